@@ -16,11 +16,14 @@ use core::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::layout::{Record, Sweep, VERSIONS, current_key, split_version_key, unescape_version_prefix};
+use crate::layout::{
+    Record, Sweep, VERSIONS, current_key, large_value_key, split_version_key, unescape_version_prefix,
+};
 use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use crate::refusal::{Error, Refusal};
 use crate::store::{OLD_VERSIONS, Store, corrupt, header};
+use crate::values::with_large_value;
 
 impl<M: OrderedMap> Store<M> {
     pub(crate) fn compact(
@@ -76,7 +79,11 @@ impl<M: OrderedMap> Store<M> {
             }
             match judge.judge(self, entry, record)? {
                 Verdict::Needed => {}
-                Verdict::Superseded => removals.push(entry.clone()),
+                Verdict::Superseded => {
+                    removals.push(entry.clone());
+                    removals
+                        .extend(with_large_value(record)?.map(|version| large_value_key(version.modified)));
+                }
                 Verdict::DeadTombstone => tombstone = Some(entry.clone()),
             }
             if tombstone.is_none() {

@@ -6,8 +6,8 @@ use core::mem;
 use bytes::Bytes;
 
 use crate::layout::{
-    ATTACHED, CURRENT, Damage, META, Record, VERSIONS, Version, split_version_key, unescape_version_prefix,
-    user_key,
+    ATTACHED, CURRENT, Damage, LARGE_VALUES, META, Record, VERSIONS, Value, Version, large_value_key,
+    split_version_key, unescape_version_prefix, user_key,
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::store::Revision;
@@ -21,6 +21,9 @@ pub struct StoredChange {
     pub sub: u32,
     /// The key with its value. Contains only the key after a deletion.
     pub pair: KeyValue,
+    /// Map key of the value if it is large. The value in `pair` is then empty. These keys have the order of the
+    /// changes.
+    pub large_value: Option<Bytes>,
     /// True if the change deleted the key.
     pub is_deletion: bool,
 }
@@ -34,7 +37,7 @@ impl StoredChange {
 
     /// True if an import of all changes creates the pair with this map key.
     pub fn is_imported(map_key: &[u8]) -> bool {
-        matches!(map_key.first(), Some(&(ATTACHED | CURRENT | META | VERSIONS)))
+        matches!(map_key.first(), Some(&(ATTACHED | CURRENT | LARGE_VALUES | META | VERSIONS)))
     }
 
     /// Decodes a pair of one of the two tables.
@@ -54,6 +57,7 @@ impl StoredChange {
                 revision: Revision(stamp.main),
                 sub: stamp.sub,
                 pair: KeyValue { key, ..KeyValue::default() },
+                large_value: None,
                 is_deletion: true,
             },
         })
@@ -61,7 +65,17 @@ impl StoredChange {
 
     fn put(key: Bytes, version: Version) -> StoredChange {
         let (revision, sub) = (Revision(version.modified.main), version.modified.sub);
-        StoredChange { revision, sub, pair: version.into_key_value(key), is_deletion: false }
+        let (value, large_value) = match &version.value {
+            Value::Inline(value) => (value.clone(), None),
+            Value::Large(_) => (Bytes::new(), Some(large_value_key(version.modified))),
+        };
+        StoredChange {
+            revision,
+            sub,
+            pair: version.to_key_value(key, value),
+            large_value,
+            is_deletion: false,
+        }
     }
 }
 
@@ -136,6 +150,7 @@ mod tests {
                     revision: Revision(number.abs()),
                     sub: 0,
                     pair: KeyValue { key: Bytes::copy_from_slice(&[key]), ..KeyValue::default() },
+                    large_value: None,
                     is_deletion: **number < 0,
                 })
             };

@@ -88,8 +88,8 @@ impl<M: OrderedMap> Store<M> {
         let mut size = Budget::of_deletion();
         for key in self.lease_keys(revoke.id)? {
             let key = current_key(&key);
-            if let Some((_, record)) = self.current(&key)? {
-                size.spend(key.len(), record.len())?;
+            if let Some((version, _)) = self.current(&key)? {
+                size.spend(key.len(), version.inline_len())?;
             }
         }
         self.end_lease(revoke.id, &mut Budget::of_deletion())?;

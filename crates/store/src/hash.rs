@@ -94,7 +94,7 @@ impl<M: OrderedMap> Store<M> {
             let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
             let key = user_key(entry);
             if version.modified.main <= at {
-                let hash = entry_hash(&version_prefix(&key), version.modified, record);
+                let hash = entry_hash(&version_prefix(&key), version.modified, &self.inlined(record)?);
                 current.push((key, hash));
             } else {
                 current.push((key, 0));
@@ -113,7 +113,7 @@ impl<M: OrderedMap> Store<M> {
             }
             visited += 1;
             if judge.judge(self, entry, record)? == Verdict::Needed && stamp.main <= at {
-                reader.sum = reader.sum.wrapping_add(entry_hash(prefix, stamp, record));
+                reader.sum = reader.sum.wrapping_add(entry_hash(prefix, stamp, &self.inlined(record)?));
             }
             Ok(ControlFlow::Continue(()))
         })?;

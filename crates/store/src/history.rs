@@ -60,7 +60,9 @@ impl<M: OrderedMap> Store<M> {
             let from = if cursor.is_empty() { first } else { cursor.clone() };
             let next = self.scan_up_to(&mut left, (&from[..], &end[..]), |entry, record| {
                 let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-                oldest.offer::<M::Error>(version.modified, || Ok(put(user_key(entry), version)))
+                oldest.offer::<M::Error>(version.modified, || {
+                    self.key_value(user_key(entry), &version).map(put)
+                })
             })?;
             if let Some(next) = next {
                 *cursor = next;
@@ -74,7 +76,7 @@ impl<M: OrderedMap> Store<M> {
             oldest.offer::<M::Error>(stamp, || {
                 let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
                 Ok(match Record::decode(record).map_err(corrupt(OLD_VERSIONS))? {
-                    Record::Live(version) => put(key, version),
+                    Record::Live(version) => put(self.key_value(key, &version)?),
                     Record::Tombstone => delete(key, stamp),
                 })
             })
@@ -129,15 +131,15 @@ impl<M: OrderedMap> Store<M> {
         }
         let mut previous = None;
         self.visit(Span::One(key), before, self.meta.revision, &mut |found| {
-            previous = Some(found.version()?.into_key_value(key.clone()));
+            previous = Some(self.key_value(key.clone(), &found.version()?)?);
             Ok(ControlFlow::Break(()))
         })?;
         Ok(previous)
     }
 }
 
-fn put(key: Bytes, version: Version) -> Event {
-    Event { r#type: EventType::Put as i32, kv: Some(version.into_key_value(key)), prev_kv: None }
+fn put(kv: KeyValue) -> Event {
+    Event { r#type: EventType::Put as i32, kv: Some(kv), prev_kv: None }
 }
 
 fn delete(key: Bytes, stamp: Stamp) -> Event {

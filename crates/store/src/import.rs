@@ -36,12 +36,13 @@ impl<M: OrderedMap> Store<M> {
         if !self.retire(&put.key)? {
             self.meta.key_count += 1;
         }
+        let modified = Stamp { main: revision.0, sub };
         let version = Version {
             created,
-            modified: Stamp { main: revision.0, sub },
+            modified,
             version: put.version,
             lease: put.lease,
-            value: put.value.clone(),
+            value: self.store_value(modified, &put.value),
         };
         self.map.put(current_key(&put.key), version.encode());
         if put.lease != 0 {

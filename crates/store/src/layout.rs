@@ -14,6 +14,14 @@ pub const KEY_BYTES_MAX: usize = MAP_KEY_BYTES_MAX - 1 - TERMINATOR.len() - STAM
 /// limit of storage engines. The node's own keys must respect it too.
 pub const MAP_KEY_BYTES_MAX: usize = u16::MAX as usize;
 
+/// First byte of the map keys of large values. These pairs are written once, in ascending order of their keys,
+/// and only removed later. A storage engine therefore need not merge them with other pairs.
+pub const LARGE_VALUES: u8 = b'w';
+
+/// Length from which a value is stored apart from its record, in bytes. For shorter values, the additional
+/// pair would cost about as much as it saves.
+pub const LARGE_VALUE_BYTES_MIN: usize = 128;
+
 pub(crate) const ATTACHED: u8 = b'a';
 pub(crate) const AUTH: u8 = b'u';
 pub(crate) const CURRENT: u8 = b'c';
@@ -28,7 +36,9 @@ const STAMP_BYTES: usize = 8 + 4;
 
 const TOMBSTONE: u8 = 0;
 const LIVE: u8 = 1;
-const META_FORMAT: u8 = 1;
+const LIVE_LARGE: u8 = 2;
+/// Format 1 is the same without large values.
+const META_FORMAT: u8 = 2;
 
 /// Description of invalid stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +125,15 @@ pub(crate) fn user_key(current: &Bytes) -> Bytes {
 /// Returns the map key of the node's own key `key`.
 pub(crate) fn node_key(key: &[u8]) -> Bytes {
     prefixed(NODE, &[key])
+}
+
+/// Returns the map key of the large value that a change wrote. Most changes are the first of their revision,
+/// and have the shorter key.
+pub(crate) fn large_value_key(Stamp { main, sub }: Stamp) -> Bytes {
+    match sub {
+        0 => prefixed(LARGE_VALUES, &[&main.to_be_bytes()]),
+        _ => prefixed(LARGE_VALUES, &[&main.to_be_bytes(), &sub.to_be_bytes()]),
+    }
 }
 
 /// Returns the map key of a lease.
@@ -245,20 +264,54 @@ pub(crate) struct Version {
     /// Number of writes since the key was created.
     pub(crate) version: i64,
     pub(crate) lease: i64,
-    pub(crate) value: Bytes,
+    pub(crate) value: Value,
+}
+
+/// The value of a version, as its record contains it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Value {
+    Inline(Bytes),
+    /// Length of a value in the table of large values, in bytes.
+    Large(u32),
+}
+
+impl Value {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Inline(value) => value.len(),
+            Self::Large(len) => *len as usize,
+        }
+    }
 }
 
 impl Version {
-    /// Encodes the version and copies its value. The copy makes the record contiguous, and does not keep the
-    /// network buffer alive.
+    /// Encodes the version and copies an inline value. The copy makes the record contiguous, and does not keep
+    /// the network buffer alive.
     pub(crate) fn encode(&self) -> Bytes {
-        let mut head = Head::new(LIVE);
+        match &self.value {
+            Value::Inline(value) => self.head(LIVE).followed_by(value),
+            Value::Large(len) => {
+                let mut head = self.head(LIVE_LARGE);
+                head.varint(u64::from(*len));
+                head.followed_by(&[])
+            }
+        }
+    }
+
+    /// Returns the length that the record has with an inline value, in bytes. Limits count this length, so that
+    /// they do not depend on where a replica has the value.
+    pub(crate) fn inline_len(&self) -> usize {
+        self.head(LIVE).len + self.value.len()
+    }
+
+    fn head(&self, kind: u8) -> Head {
+        let mut head = Head::new(kind);
         head.varint(self.created as u64);
         head.varint(self.modified.main as u64);
         head.varint(u64::from(self.modified.sub));
         head.varint(self.version as u64);
         head.varint(self.lease as u64);
-        head.followed_by(&self.value)
+        head
     }
 
     /// Decodes a version. The value shares the memory of `record`.
@@ -269,13 +322,13 @@ impl Version {
         }
     }
 
-    pub(crate) fn into_key_value(self, key: Bytes) -> KeyValue {
+    pub(crate) fn to_key_value(&self, key: Bytes, value: Bytes) -> KeyValue {
         KeyValue {
             key,
             create_revision: self.created,
             mod_revision: self.modified.main,
             version: self.version,
-            value: self.value,
+            value,
             lease: self.lease,
         }
     }
@@ -300,14 +353,20 @@ impl Record {
         let mut rest = &record[..];
         match rest.split_off_first() {
             Some(&TOMBSTONE) if rest.is_empty() => Ok(Self::Tombstone),
-            Some(&LIVE) => {
+            Some(&kind @ (LIVE | LIVE_LARGE)) => {
                 let created = take_revision(&mut rest)?;
                 let main = take_revision(&mut rest)?;
                 let sub = u32::try_from(take_varint(&mut rest)?)
                     .map_err(|_| Damage("a sub-revision out of range"))?;
                 let version = take_revision(&mut rest)?;
                 let lease = take_varint(&mut rest)? as i64;
-                let value = record.slice(record.len() - rest.len()..);
+                let value = match kind {
+                    LIVE => Value::Inline(record.slice(record.len() - rest.len()..)),
+                    _ => match u32::try_from(take_varint(&mut rest)?) {
+                        Ok(len) if rest.is_empty() => Value::Large(len),
+                        _ => return Err(Damage("a large value with an invalid length")),
+                    },
+                };
                 Ok(Self::Live(Version { created, modified: Stamp { main, sub }, version, lease, value }))
             }
             _ => Err(Damage("a record of an unknown kind")),
@@ -353,7 +412,7 @@ impl Meta {
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, Damage> {
         let mut rest = &bytes[..];
         match rest.split_off_first() {
-            Some(&META_FORMAT) => {}
+            Some(1..=META_FORMAT) => {}
             Some(_) => return Err(Damage("a format that this version of Synod does not know")),
             None => return Err(Damage("no format")),
         }
@@ -373,7 +432,7 @@ impl Meta {
 
 const VARINT_BYTES_MAX: usize = 10;
 /// Maximum number of integers in a [`Head`].
-const HEAD_NUMBERS_MAX: usize = 5;
+const HEAD_NUMBERS_MAX: usize = 6;
 
 /// Buffer for the beginning of a stored record: its kind and its integers. They are encoded first, so that
 /// the record can be allocated with its exact length. With spare capacity, `Bytes` would need a second
@@ -482,12 +541,17 @@ mod tests {
             modified: Stamp { main: 300, sub: 1 },
             version: 3,
             lease: -1,
-            value: "value".into(),
+            value: Value::Inline("value".into()),
         };
         let record = version.encode();
         let expected = b"\x01\x02\xac\x02\x01\x03\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01value";
         assert_eq!(record, expected[..]);
-        assert_eq!(Record::decode(&record), Ok(Record::Live(version)));
+        assert_eq!(Record::decode(&record), Ok(Record::Live(version.clone())));
+        let large = Version { lease: 0, value: Value::Large(256), ..version };
+        assert_eq!(large.encode(), b"\x02\x02\xac\x02\x01\x03\x00\x80\x02"[..]);
+        assert_eq!(Version::decode(&large.encode()), Ok(large));
+        assert_eq!(large_value_key(Stamp { main: 300, sub: 0 }), b"w\0\0\0\0\0\0\x01\x2c"[..]);
+        assert_eq!(large_value_key(Stamp { main: 300, sub: 1 }), b"w\0\0\0\0\0\0\x01\x2c\0\0\0\x01"[..]);
         let key = version_key(b"k\0", Stamp { main: 300, sub: 1 });
         assert_eq!(key, b"vk\0\xff\0\x01\xff\xff\xff\xff\xff\xff\xfe\xd3\xff\xff\xff\xfe"[..]);
         let meta = Meta {
@@ -496,7 +560,8 @@ mod tests {
             key_count: 2,
             sweep: Some(Sweep { target: 7, cursor: "v".into() }),
         };
-        assert_eq!(meta.encode(), b"\x01\xac\x02\x00\x02\x07v"[..]);
+        assert_eq!(meta.encode(), b"\x02\xac\x02\x00\x02\x07v"[..]);
+        assert_eq!(Meta::decode(&Bytes::from_static(b"\x01\xac\x02\x00\x02\x07v")), Ok(meta.clone()));
         assert_eq!(Meta::decode(&meta.encode()), Ok(meta));
     }
 
@@ -519,7 +584,7 @@ mod tests {
             modified: Stamp { main: 300, sub: 1 },
             version: 3,
             lease: 0,
-            value: Bytes::new(),
+            value: Value::Large(300),
         };
         let record = version.encode();
         for length in 0..record.len() {

@@ -35,7 +35,7 @@
 //! [`Store::import_put`] and its neighbours fill an empty store with the history of another one, such as
 //! etcd's. [`StoredChange`] and [`Readable`] do the opposite.
 //!
-//! # Format of the map, version 1
+//! # Format of the map, version 2
 //! The first byte of a key selects the table. Integers in keys are big-endian; integers in values are LEB128
 //! varints of at most 64 bits.
 //!
@@ -43,12 +43,13 @@
 //! |---|---|
 //! | `c` key | a record: the key's current value |
 //! | `v` escaped-key `00 01` ¬revision:8 ¬sub:4 | a record: the key's value from that change on; newest first |
+//! | `w` revision:8 sub:4 | the large value that this change wrote. A sub-revision of 0 is omitted |
 //! | `l` lease:8 | `01`, time to live in seconds, number of the grant |
 //! | `l` | `01`, epoch and incarnation of the leader that counts the leases' time, number of the last grant |
 //! | `a` lease:8 key | `01`: the key is attached to the lease |
 //! | `u` | settings of users and roles, as a protobuf message |
 //! | `u` `u` name, `u` `r` name | a user, a role, as protobuf messages |
-//! | `m` | format `01`, revision, compacted revision + 1, number of keys, and, during a sweep, its target revision and the last processed entry |
+//! | `m` | format `02`, revision, compacted revision + 1, number of keys, and, during a sweep, its target revision and the last processed entry |
 //! | `n` … | the node's own data |
 //!
 //! A *record* is the byte `01`, then created, modified, sub-revision, version, lease, and the value up to the
@@ -56,13 +57,18 @@
 //! within one revision, from 0. An *escaped key* has `00 ff` for each `00`. So the table has the order of the
 //! client's keys, and the versions of each key are contiguous.
 //!
+//! A *large value* has at least [`LARGE_VALUE_BYTES_MIN`] bytes. Its record begins with `02`, and ends with the
+//! value's length instead of the value. So a large value is written once, and only read if a client needs it.
+//! It is removed with its record. Version 1 of the format had all values in records, which stay readable.
+//!
 //! When a version is superseded, it moves unchanged from `c` to `v`. A deletion adds a tombstone to `v` and
 //! removes the key from `c`. This results in the following costs:
 //!
 //! - put of a new key: one read and one write; put of an existing key: one read and two writes;
 //! - read of the current revision: only `c`;
 //! - read of an earlier revision: `c`, and if that value is too new, the first entry in `v` that is old
-//!   enough.
+//!   enough;
+//! - a large value: one more write, or one more read.
 //!
 //! The module `compaction` describes what a compaction keeps.
 //!
@@ -97,6 +103,7 @@ mod refusal;
 mod store;
 mod txn;
 mod validate;
+mod values;
 mod watch;
 
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
@@ -105,7 +112,7 @@ pub use entry::{change_entry, checked_entry, checked_revision};
 pub use export::{Readable, StoredChange};
 pub use hash::HashReader;
 pub use history::HistoryReader;
-pub use layout::{KEY_BYTES_MAX, MAP_KEY_BYTES_MAX};
+pub use layout::{KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX};
 pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 pub use map::{MemoryMap, OrderedMap, WriteBatch};
 pub use range::RangeReader;

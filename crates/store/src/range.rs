@@ -100,7 +100,7 @@ impl<M: OrderedMap> Store<M> {
             }
             visited += 1;
             *count += 1;
-            wanted.offer(&found, budget)?;
+            wanted.offer(self, &found, budget)?;
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(next.is_none())
@@ -132,7 +132,7 @@ impl<M: OrderedMap> Store<M> {
         let mut count = 0;
         self.visit(Span::new(&request.key, &request.range_end), at, now, &mut |found| {
             count += 1;
-            wanted.offer(&found, budget)?;
+            wanted.offer(self, &found, budget)?;
             Ok(ControlFlow::Continue(()))
         })?;
         let (kvs, more) = wanted.finish(budget);
@@ -316,7 +316,12 @@ impl<'a> Wanted<'a> {
         Self { request, sort, limit, kvs_max, filtered, kvs: Vec::new(), matched: 0 }
     }
 
-    fn offer<E>(&mut self, found: &Found<'_>, budget: &mut Budget) -> Result<(), Error<E>> {
+    fn offer<M: OrderedMap>(
+        &mut self,
+        store: &Store<M>,
+        found: &Found<'_>,
+        budget: &mut Budget,
+    ) -> Result<(), Error<M::Error>> {
         if self.request.count_only {
             return Ok(());
         }
@@ -333,10 +338,9 @@ impl<'a> Wanted<'a> {
         if full {
             return Ok(());
         }
-        let mut kv = version.into_key_value(found.key());
-        if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
-            kv.value = Bytes::new();
-        }
+        let needs_value = !self.request.keys_only || self.request.sort_target() == SortTarget::Value;
+        let value = if needs_value { store.value(&version)? } else { Bytes::new() };
+        let kv = version.to_key_value(found.key(), value);
         if self.is_overfull(PAST_KEYS_MAX) {
             self.sort_and_cut(budget);
         }

@@ -405,28 +405,24 @@ impl<M: OrderedMap> Store<M> {
             && let Some((old, _)) = &old
         {
             change.returned.spend(put.key.len(), old.value.len())?;
-            prev_kv = Some(old.clone().into_key_value(put.key.clone()));
+            prev_kv = Some(self.key_value(put.key.clone(), old)?);
         }
         let stamp = change.next_stamp();
-        let mut new = Version {
-            created: stamp.main,
-            modified: stamp,
-            version: 1,
-            lease: put.lease,
-            value: put.value.clone(),
+        let value = match &old {
+            Some((old, _)) if put.ignore_value => &self.value(old)?,
+            _ => &put.value,
         };
-        let before = self
-            .events
-            .is_some()
-            .then(|| old.as_ref().map(|(old, _)| old.clone().into_key_value(user_key(&key))));
+        let value = self.store_value(stamp, value);
+        let mut new = Version { created: stamp.main, modified: stamp, version: 1, lease: put.lease, value };
+        let before = match &old {
+            Some((old, _)) if self.events.is_some() => Some(self.key_value(user_key(&key), old)?),
+            _ => None,
+        };
         let mut old_lease = 0;
         match old {
             Some((old, record)) => {
                 new.created = old.created;
                 new.version = old.version + 1;
-                if put.ignore_value {
-                    new.value = old.value;
-                }
                 if put.ignore_lease {
                     new.lease = old.lease;
                 }
@@ -442,12 +438,10 @@ impl<M: OrderedMap> Store<M> {
             }
         }
         let record = new.encode();
-        if let (Some(events), Some(prev_kv)) = (&mut self.events, before) {
-            // The value shares the memory of the record. The request's value would keep a whole network
-            // buffer.
-            let value = record.slice(record.len() - new.value.len()..);
-            let kv = Version { value, ..new }.into_key_value(user_key(&key));
-            events.push(Event { r#type: EventType::Put as i32, kv: Some(kv), prev_kv });
+        if self.events.is_some() {
+            // The event shares the stored value. The request's value would keep a whole network buffer.
+            let stored = Version::decode(&record).map_err(corrupt(CURRENT_VALUES))?;
+            self.record_event(EventType::Put, self.key_value(user_key(&key), &stored)?, before);
         }
         self.map.put(key, record);
         self.written.0 += 1;
@@ -467,7 +461,7 @@ impl<M: OrderedMap> Store<M> {
             for (key, record) in &doomed {
                 let old = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
                 change.returned.spend(key.len(), old.value.len())?;
-                prev_kvs.push(old.into_key_value(user_key(key)));
+                prev_kvs.push(self.key_value(user_key(key), &old)?);
             }
         }
         let deleted = doomed.len();
@@ -477,16 +471,21 @@ impl<M: OrderedMap> Store<M> {
             self.detach(old.lease, &key[1..]);
             self.map.put(version_key(&key[1..], old.modified), record);
             self.map.put(version_key(&key[1..], stamp), Record::TOMBSTONE);
-            if let Some(events) = &mut self.events {
+            if self.events.is_some() {
                 let kv = KeyValue { key: user_key(&key), mod_revision: stamp.main, ..KeyValue::default() };
-                let prev_kv = Some(old.into_key_value(user_key(&key)));
-                events.push(Event { r#type: EventType::Delete as i32, kv: Some(kv), prev_kv });
+                self.record_event(EventType::Delete, kv, Some(self.key_value(user_key(&key), &old)?));
             }
             self.map.remove(key);
         }
         self.meta.key_count = self.meta.key_count.saturating_sub(deleted as u64);
         self.written.1 += deleted as u64;
         Ok(DeleteRangeResponse { header: header(change.revision_seen()), deleted: deleted as i64, prev_kvs })
+    }
+
+    fn record_event(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {
+        if let Some(events) = &mut self.events {
+            events.push(Event { r#type: kind as i32, kv: Some(kv), prev_kv });
+        }
     }
 
     fn detach(&mut self, lease: i64, key: &[u8]) {
@@ -500,15 +499,16 @@ impl<M: OrderedMap> Store<M> {
         let mut doomed = Vec::new();
         if let Span::One(key) = span {
             let key = current_key(key);
-            if let Some(record) = self.map.get(&key).map_err(Error::Map)? {
-                change.deleted.spend(key.len(), record.len())?;
+            if let Some((version, record)) = self.current(&key)? {
+                change.deleted.spend(key.len(), version.inline_len())?;
                 doomed.push((key, record));
             }
             return Ok(doomed);
         }
         let (from, to) = span.in_current();
         self.scan(&from, &to, &mut |key, record| {
-            change.deleted.spend(key.len(), record.len())?;
+            let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
+            change.deleted.spend(key.len(), version.inline_len())?;
             doomed.push((key.clone(), record.clone()));
             Ok(ControlFlow::Continue(()))
         })?;

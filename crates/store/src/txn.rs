@@ -13,7 +13,7 @@ use core::slice;
 use bytes::Bytes;
 
 use crate::command::txn_is_read_only;
-use crate::layout::{Span, Stamp, Version, current_key};
+use crate::layout::{Span, Stamp, Value, Version, current_key};
 use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request;
@@ -116,11 +116,14 @@ impl<M: OrderedMap> Store<M> {
     fn compare_holds(&self, compare: &Compare) -> Result<bool, Error<M::Error>> {
         check_compare(compare)?;
         let now = self.meta.revision;
+        let is_value = compare.target == CompareTarget::Value as i32;
         let mut found_any = false;
         let mut holds = true;
         self.visit(Span::new(&compare.key, &compare.range_end), now, now, &mut |found| {
             found_any = true;
-            holds = version_meets(compare, &found.version()?);
+            let version = found.version()?;
+            let value = if is_value { self.value(&version)? } else { Bytes::new() };
+            holds = version_meets(compare, &version, &value);
             Ok(if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         if found_any {
@@ -128,8 +131,7 @@ impl<M: OrderedMap> Store<M> {
         }
         // Protobuf cannot distinguish an empty value from a missing one. So for a missing key, comparisons of
         // the value are false, and its revisions and version are 0.
-        let is_value = compare.target == CompareTarget::Value as i32;
-        Ok(!is_value && version_meets(compare, &NO_VERSION))
+        Ok(!is_value && version_meets(compare, &NO_VERSION, &[]))
     }
 
     fn check_put(&self, put: &PutRequest) -> Result<(), Error<M::Error>> {
@@ -228,10 +230,15 @@ fn for_each_op<E>(
 }
 
 /// Values used in comparisons with a missing key.
-const NO_VERSION: Version =
-    Version { created: 0, modified: Stamp { main: 0, sub: 0 }, version: 0, lease: 0, value: Bytes::new() };
+const NO_VERSION: Version = Version {
+    created: 0,
+    modified: Stamp { main: 0, sub: 0 },
+    version: 0,
+    lease: 0,
+    value: Value::Inline(Bytes::new()),
+};
 
-fn version_meets(compare: &Compare, version: &Version) -> bool {
+fn version_meets(compare: &Compare, version: &Version, value: &[u8]) -> bool {
     // If the comparison has no operand for its target, 0 or the empty value is used, as in etcd.
     let given = &compare.target_union;
     let ordering = match CompareTarget::try_from(compare.target) {
@@ -245,7 +252,7 @@ fn version_meets(compare: &Compare, version: &Version) -> bool {
             version.modified.main.cmp(&if let Some(TargetUnion::ModRevision(v)) = given { *v } else { 0 })
         }
         Ok(CompareTarget::Value) => {
-            version.value[..].cmp(if let Some(TargetUnion::Value(v)) = given { &v[..] } else { &[] })
+            value.cmp(if let Some(TargetUnion::Value(v)) = given { &v[..] } else { &[] })
         }
         Ok(CompareTarget::Lease) => {
             version.lease.cmp(&if let Some(TargetUnion::Lease(v)) = given { *v } else { 0 })

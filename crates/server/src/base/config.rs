@@ -159,6 +159,10 @@ pub struct Config {
     /// Size of the state's block cache, in bytes. Default 32 MiB.
     #[serde(deserialize_with = "size")]
     pub state_cache: u64,
+    /// Maximum size of the state's changes that are not stored yet, in bytes, from 128 MiB to 4 GiB. Near it,
+    /// the leader accepts writes more slowly. Default 256 MiB.
+    #[serde(deserialize_with = "size")]
+    pub state_buffer: u64,
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
     /// Default none.
     pub allow_origin: Vec<String>,
@@ -213,6 +217,7 @@ impl Default for Config {
             segment_size: 16 << 20,
             disk_reserve: Reserve::Bytes(1 << 30),
             state_cache: 32 << 20,
+            state_buffer: 256 << 20,
             allow_origin: Vec::new(),
             fault_injection: false,
             flight_recorder: None,
@@ -365,6 +370,7 @@ impl Config {
         within("client-connections-max", self.client_connections_max as u64, 1, 1 << 20);
         within("client-streams-max", u64::from(self.client_streams_max), 1, 1 << 20);
         within("segment-size", self.segment_size, 64 << 10, 1 << 30);
+        within("state-buffer", self.state_buffer, 128 << 20, 4 << 30);
         within("state-cache", self.state_cache, 1 << 20, 1 << 36);
         within("flight-recorder-size-max", self.flight_recorder_size_max, 1 << 16, u64::MAX);
     }

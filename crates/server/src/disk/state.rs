@@ -9,7 +9,7 @@
 //! The layers replace the tree's own journal and memtable. They are much cheaper, because the replicated log
 //! already serves as the journal. A separate thread stores a full layer as one sorted run, so the member does
 //! not wait for the tree's files. A crash loses whole layers, the newest first. The replicated log restores
-//! them.
+//! them. Large values are not in the tables, but in [files of their own](values).
 
 mod pieces;
 mod progress;
@@ -17,11 +17,12 @@ mod snapshot;
 mod storer;
 mod tables;
 mod turns;
+mod values;
 
 use super::directory::sync_directory;
-use crate::base::lower_priority;
+use crate::base::{Config, lower_priority};
 use bytes::{Bytes, BytesMut};
-use fjall::{Database, Keyspace};
+use fjall::Database;
 use pieces::Pieces;
 use progress::{Progress, Stored, ended};
 use snapshot::Staging;
@@ -41,18 +42,10 @@ use std::time::Duration;
 use storer::{Storer, Work};
 use synod_protocols::log::Ticket;
 use synod_store::{OrderedMap, WriteBatch};
-use tables::{Pairs, Published};
+use tables::{Pairs, Published, Tree};
 
 pub(crate) use turns::Turn;
 
-/// Size at which a layer is stored, in bytes. It is more than a log segment of the default size fills. So
-/// layers are usually stored when the log removes a segment, and not a second time in between.
-const LAYER_BYTES: usize = 64 << 20;
-/// Maximum size of the newest layer, in bytes. At this size a commit waits until the previous layer is
-/// stored.
-const LAYER_BYTES_MAX: usize = 128 << 20;
-/// Size of the newest layer at which the previous one no longer waits for its turn, in bytes.
-const LAYER_BYTES_HURRY: usize = 64 << 20;
 /// Approximate memory overhead of a pair, in bytes, beyond its key and value.
 const PAIR_OVERHEAD_BYTES: usize = 96;
 /// Size of the memory chunks that hold keys and values, in bytes.
@@ -62,6 +55,8 @@ const RUNS_MAX: usize = 16;
 /// Number of unmerged runs at which they are merged. Each merge also writes the tree's first level again, so
 /// more runs mean fewer bytes written, and slower reads.
 const RUNS_MERGED: u8 = 8;
+/// Size of a merged table, in bytes. The first level holds [`RUNS_MERGED`] of them.
+const TABLE_BYTES: u64 = 8 << 20;
 /// Number of the tree's worker threads, which merge tables. With two, fjall 3.1 keeps one of them free for
 /// memtables: while the other merges, the free one sends itself the same message in a busy loop. With one, it
 /// can deadlock when a full memtable is written (fjall-rs/fjall#323). But layers are stored without
@@ -82,13 +77,15 @@ pub(crate) struct FileMap {
     path: PathBuf,
     layer: Layer,
     layer_bytes: usize,
+    /// Maximum size of all layers, in bytes. At this size a commit waits until the sealed ones are stored.
+    buffer_bytes: usize,
     /// True if the next commit stores the newest layer, whatever its size.
     must_store: Cell<bool>,
     /// Memory chunk for the layer's keys and values. They are many, small, and freed together.
     chunk: BytesMut,
     /// Layers that are being stored, oldest first. There is more than one only after a view was opened.
     sealed: VecDeque<Sealed>,
-    tree: Keyspace,
+    tree: Tree,
     /// The tree's tables. Reading them does not wait for the tree's lock.
     tables: Published,
     work: mpsc::Sender<Work>,
@@ -122,11 +119,11 @@ fn create(path: &Path) -> Result<(), fjall::Error> {
 }
 
 impl FileMap {
-    /// Opens the map in `path`, creating it if it does not exist. `cache_bytes` is the size of the block
-    /// cache. `persisted` is called on another thread when a requested `StateMap::persist` is complete.
+    /// Opens the map in `path`, creating it if it does not exist. `config` has the limits of its
+    /// memory. `persisted` is called on another thread when a requested `StateMap::persist` is complete.
     pub(crate) fn open(
         path: &Path,
-        cache_bytes: u64,
+        config: &Config,
         persisted: impl Fn(Ticket, Result<(), String>) + Send + 'static,
     ) -> Result<FileMap, fjall::Error> {
         // Treat an empty directory like a missing one.
@@ -137,7 +134,7 @@ impl FileMap {
             // The tree's workers inherit the priority.
             lower_priority();
             Database::builder(path)
-                .cache_size(cache_bytes)
+                .cache_size(config.state_cache)
                 .worker_threads(WORKERS)
                 .manual_journal_persist(true)
                 .open()
@@ -159,6 +156,7 @@ impl FileMap {
             hurry: Arc::clone(&hurry),
             persisted: Box::new(persisted),
             stored: tell,
+            failure: None,
         };
         let run = move || {
             lower_priority();
@@ -170,6 +168,7 @@ impl FileMap {
             path: path.to_owned(),
             layer: Layer::new(),
             layer_bytes: 0,
+            buffer_bytes: usize::try_from(config.state_buffer).unwrap_or(usize::MAX),
             must_store: Cell::new(false),
             chunk: BytesMut::new(),
             sealed: VecDeque::new(),
@@ -203,7 +202,7 @@ impl FileMap {
     /// bytes.
     pub(crate) fn memory_bytes(&self) -> (usize, usize) {
         let sealed: usize = self.sealed.iter().map(|sealed| sealed.bytes).sum();
-        (self.layer_bytes + sealed, 2 * LAYER_BYTES_MAX)
+        (self.layer_bytes + sealed, self.buffer_bytes)
     }
 
     /// Approximate size of all pairs, in memory and on disk, in bytes.
@@ -234,6 +233,17 @@ impl FileMap {
     /// Sets this member's turn for storing layers.
     pub(crate) fn set_turn(&self, turn: Option<Turn>) {
         self.turn.set(turn);
+    }
+
+    /// True if the newest layer should be stored. With the default settings, one log segment does not fill it.
+    /// So layers are usually stored when the log removes a segment, and not a second time in between.
+    fn is_layer_full(&self) -> bool {
+        self.layer_bytes >= self.buffer_bytes / 4
+    }
+
+    /// Maximum size of the newest layer, in bytes. At this size a commit waits until the previous one is stored.
+    fn layer_bytes_max(&self) -> usize {
+        self.buffer_bytes / 2
     }
 
     /// Releases the sealed layers that have been stored. If `wait` is true, blocks until all of them are.
@@ -357,7 +367,7 @@ enum Source<'a> {
 
 impl<'a> Source<'a> {
     fn tree(mut pairs: Pairs) -> Result<Source<'a>, fjall::Error> {
-        let next = next_pair(&mut pairs)?;
+        let next = pairs.next().transpose()?;
         Ok(Source::Tree { pairs, next })
     }
 
@@ -376,17 +386,13 @@ impl<'a> Source<'a> {
             }
             Source::Tree { pairs, next } => match next.take_if(|(next, _)| next == key) {
                 Some((_, value)) => {
-                    *next = next_pair(pairs)?;
+                    *next = pairs.next().transpose()?;
                     Ok(Some(Some(value)))
                 }
                 None => Ok(None),
             },
         }
     }
-}
-
-fn next_pair(pairs: &mut Pairs) -> Result<Option<(Bytes, Bytes)>, fjall::Error> {
-    Ok(pairs.next().transpose()?.map(|(key, value)| (key.into(), value.into())))
 }
 
 /// Visits the pairs of all sources in key order. If several sources have a key, the first source wins.
@@ -416,9 +422,7 @@ impl OrderedMap for FileMap {
         if let Some(value) = self.layers().find_map(|layer| layer.get(key)) {
             return Ok(value.clone());
         }
-        // Copied, because the tree returns a slice of a block. Keeping the slice would keep the whole block
-        // in memory.
-        Ok(self.tables.get(key)?.map(|value| Bytes::copy_from_slice(&value)))
+        self.tables.get(key)
     }
 
     fn scan(
@@ -445,14 +449,14 @@ impl OrderedMap for FileMap {
             let (key, value) = (self.keep(&key), value.map(|value| self.keep(&value)));
             self.layer.insert(key, value);
         }
-        if !self.sealed.is_empty() && self.layer_bytes >= LAYER_BYTES_HURRY {
+        if !self.sealed.is_empty() && self.is_layer_full() {
             self.hurry.store(true, Ordering::Relaxed);
         }
         let (bytes, bytes_max) = self.memory_bytes();
-        if self.layer_bytes >= LAYER_BYTES_MAX || bytes >= bytes_max {
+        if self.layer_bytes >= self.layer_bytes_max() || bytes >= bytes_max {
             self.settle(true)?;
         }
-        if self.sealed.is_empty() && (self.layer_bytes >= LAYER_BYTES || self.must_store.get()) {
+        if self.sealed.is_empty() && (self.is_layer_full() || self.must_store.get()) {
             if self.must_store.take() {
                 self.hurry.store(true, Ordering::Relaxed);
             }
@@ -463,11 +467,16 @@ impl OrderedMap for FileMap {
 }
 
 #[cfg(test)]
+fn open_for_test(path: &Path) -> Result<FileMap, fjall::Error> {
+    FileMap::open(path, &Config::default(), |_, _| {})
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
     fn map(directory: &tempfile::TempDir) -> FileMap {
-        FileMap::open(directory.path(), 1 << 20, |_, _| {}).expect("opens")
+        open_for_test(directory.path()).expect("opens")
     }
 
     fn batch(pairs: &[(&'static str, Option<&'static str>)]) -> WriteBatch {
@@ -500,7 +509,7 @@ mod tests {
         fs::create_dir_all(unfinished.join("keyspaces")).expect("made");
         fs::write(unfinished.join("0.jnl"), "").expect("written");
         for _ in 0..2 {
-            FileMap::open(&path, 1 << 20, |_, _| {}).expect("opens");
+            open_for_test(&path).expect("opens");
             assert!(path.exists() && !unfinished.exists());
         }
     }
@@ -571,7 +580,7 @@ mod tests {
             let mut batch = WriteBatch::default();
             batch.put(format!("k{i:03}").into(), value.clone());
             map.commit(batch).expect("commits");
-            assert!(map.layer_bytes < LAYER_BYTES_MAX + (2 << 20));
+            assert!(map.layer_bytes < map.layer_bytes_max() + (2 << 20));
         }
         assert!(map.layer.len() < 200, "a part is elsewhere");
         assert_eq!(keys(&map, "k", None, 999).len(), 200);
@@ -643,7 +652,7 @@ mod tests {
             map.commit(writes).expect("commits");
             map.store_all().expect("stores");
         }
-        assert!(map.tree.l0_table_count() <= RUNS_MAX);
+        assert!(map.tree.keyspace.l0_table_count() <= RUNS_MAX);
         assert_eq!(keys(&map, "k", None, 99).len(), 3 * RUNS_MAX);
     }
 

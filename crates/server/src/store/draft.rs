@@ -98,7 +98,7 @@ pub(super) fn open_state(path: &Path) -> Result<(Machine, Persisted), String> {
 pub(super) fn open_map(path: &Path) -> Result<(FileMap, Persisted), String> {
     let (tell, told) = mpsc::channel();
     let persisted = move |_, result| drop(tell.send(result));
-    let map = FileMap::open(path, Config::default().state_cache, persisted);
+    let map = FileMap::open(path, &Config::default(), persisted);
     Ok((map.map_err(|error| error.to_string())?, told))
 }
 

@@ -27,8 +27,8 @@ impl Service for Calls {
             // Ignore send errors: the member has stopped.
             let _ = persisted.send((ticket, result));
         };
-        let map = FileMap::open(&directory.state(), config.state_cache, tell)
-            .map_err(|error| refused(error.to_string()))?;
+        let map =
+            FileMap::open(&directory.state(), config, tell).map_err(|error| refused(error.to_string()))?;
         SpacesMachine::open(map).map_err(|error| refused(error.to_string()))
     }
 

@@ -8,6 +8,7 @@ mod codec;
 mod cost;
 mod etcd;
 mod import;
+mod large_values;
 mod leases;
 mod model;
 mod schema;

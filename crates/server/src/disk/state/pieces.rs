@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn the_trees_tables_are_found() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut map = super::super::FileMap::open(directory.path(), 1 << 20, |_, _| {}).expect("opens");
+        let mut map = super::super::open_for_test(directory.path()).expect("opens");
         let mut writes = synod_store::WriteBatch::default();
         writes.put("key".into(), "value".into());
         synod_store::OrderedMap::commit(&mut map, writes).expect("commits");

@@ -5,12 +5,12 @@
 
 use super::progress::{Progress, Stored, ended};
 use super::storer::Work;
-use super::tables::TableList;
-use super::{FileMap, LAYER_BYTES_MAX, Layer, RUNS_MERGED, Source, merged};
+use super::tables::{TableList, Tree};
+use super::{FileMap, Layer, RUNS_MERGED, Source, TABLE_BYTES, merged};
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
-use fjall::{Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{KeyspaceCreateOptions, PersistMode};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::ops::{Bound, ControlFlow};
@@ -58,7 +58,7 @@ impl Drop for FileView {
 /// A received state that is not installed yet.
 pub(super) struct Staging {
     name: String,
-    tree: Keyspace,
+    tree: Tree,
     layer: Layer,
     bytes: usize,
     /// The run that is being stored.
@@ -82,12 +82,12 @@ impl Staging {
 
 /// Options of new trees. fjall stores them with the tree.
 fn options() -> KeyspaceCreateOptions {
-    let strategy = Leveled::default().with_l0_threshold(RUNS_MERGED);
+    let strategy = Leveled::default().with_l0_threshold(RUNS_MERGED).with_table_target_size(TABLE_BYTES);
     KeyspaceCreateOptions::default().compaction_strategy(Arc::new(strategy))
 }
 
 /// Opens the current tree and removes all others.
-pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Keyspace, fjall::Error> {
+pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree, fjall::Error> {
     let name = match fs::read_to_string(path.join(POINTER)) {
         Ok(name) => name.trim().to_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => FIRST_TREE.to_owned(),
@@ -102,7 +102,7 @@ pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Keysp
             remove_tree(database, &other)?;
         }
     }
-    database.keyspace(&name, options)
+    Tree::open(database.keyspace(&name, options)?)
 }
 
 fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), fjall::Error> {
@@ -157,7 +157,7 @@ impl StateMap for FileMap {
             return usize::MAX;
         }
         let (bytes, bytes_max) = self.memory_bytes();
-        LAYER_BYTES_MAX.saturating_sub(self.layer_bytes).min(bytes_max.saturating_sub(bytes))
+        self.layer_bytes_max().saturating_sub(self.layer_bytes).min(bytes_max.saturating_sub(bytes))
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), fjall::Error> {
@@ -176,7 +176,7 @@ impl StateMap for FileMap {
             };
             let number = (1..).find(unused).unwrap_or_default();
             let name = format!("{FIRST_TREE}-{number}");
-            let tree = self.database.keyspace(&name, options)?;
+            let tree = Tree::open(self.database.keyspace(&name, options)?)?;
             self.staging = Some(Staging { name, tree, layer: Layer::new(), bytes: 0, storing: None });
             self.hurry.store(true, Ordering::Relaxed);
         }
@@ -198,7 +198,7 @@ impl StateMap for FileMap {
         if let Some(mut staging) = self.staging.take() {
             // If the removal fails, it happens when the map is opened again.
             let _ = staging.settle(&self.progress);
-            let _ = self.database.delete_keyspace(staging.tree.clone());
+            let _ = self.database.delete_keyspace(staging.tree.keyspace.clone());
             // The last user of a deleted tree removes its files.
             self.free(staging.tree);
         }
@@ -221,7 +221,7 @@ impl StateMap for FileMap {
         self.layer_bytes = 0;
         let old = std::mem::replace(&mut self.tree, staging.tree);
         let old_tables = self.tables.replace(&self.tree);
-        self.database.delete_keyspace(old.clone())?;
+        self.database.delete_keyspace(old.keyspace.clone())?;
         // The last user of a deleted tree removes its files.
         self.free((old, old_tables));
         Ok(())
@@ -236,7 +236,7 @@ mod tests {
     use synod_store::OrderedMap;
 
     fn open(path: &Path) -> FileMap {
-        FileMap::open(path, 1 << 20, |_, _| {}).expect("opens")
+        super::super::open_for_test(path).expect("opens")
     }
 
     fn batch(from: u32, to: u32, value: &str) -> WriteBatch {
@@ -273,7 +273,7 @@ mod tests {
         let view = map.view().expect("a view");
         map.commit(batch(0, 500, "new")).expect("commits");
         map.store_all().expect("stores");
-        map.tree.major_compact().expect("compacts");
+        map.tree.keyspace.major_compact().expect("compacts");
         assert_eq!(pairs(&map, Some(&view)), expected);
         assert_ne!(pairs(&map, None), expected);
     }
@@ -285,8 +285,8 @@ mod tests {
         map.commit(batch(0, 10, "stored")).expect("commits");
         assert_eq!(map.room_bytes(), usize::MAX);
         map.seal(None);
-        assert_eq!(map.room_bytes(), LAYER_BYTES_MAX);
-        map.layer_bytes = LAYER_BYTES_MAX - 5;
+        assert_eq!(map.room_bytes(), map.layer_bytes_max());
+        map.layer_bytes = map.layer_bytes_max() - 5;
         assert_eq!(map.room_bytes(), 5);
         map.layer_bytes = 0;
         map.settle(true).expect("stores");
@@ -353,10 +353,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let told = Arc::new(AtomicU64::new(0));
         let tell = Arc::clone(&told);
-        let mut map = FileMap::open(directory.path(), 1 << 20, move |ticket: Ticket, result| {
-            assert_eq!(result, Ok(()));
-            tell.store(ticket.0, Ordering::SeqCst);
-        })
+        let mut map = FileMap::open(
+            directory.path(),
+            &crate::base::Config::default(),
+            move |ticket: Ticket, result| {
+                assert_eq!(result, Ok(()));
+                tell.store(ticket.0, Ordering::SeqCst);
+            },
+        )
         .expect("opens");
         let wait_for = |map: &mut FileMap, ticket| {
             let begun = Instant::now();
@@ -373,6 +377,6 @@ mod tests {
         map.commit(batch(10, 20, "layer")).expect("commits");
         map.persist(Ticket(2)).expect("begins");
         wait_for(&mut map, 2);
-        assert_eq!(map.tree.len().expect("counts"), 20);
+        assert_eq!(map.tree.keyspace.len().expect("counts"), 20);
     }
 }

@@ -6,12 +6,13 @@
 
 use super::pieces::Pieces;
 use super::progress::{Progress, Stored};
-use super::tables::Published;
+use super::tables::{Published, Tree};
 use super::turns::Turn;
-use super::{Layer, RUNS_MAX};
+use super::{Layer, RUNS_MAX, TABLE_BYTES};
 use fjall::{Database, Keyspace};
 use lsm_tree::AbstractTree;
 use std::any::Any;
+use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -32,20 +33,18 @@ const MERGES_POLLS_QUIET: u32 = 20;
 /// Size of a tree, in bytes, up to which an idle member merges all tables to remove deleted pairs. This takes
 /// about a second.
 const CLEANED_BYTES_MAX: u64 = 128 << 20;
-/// Number of deleted pairs that are worth it.
+/// Number of deleted pairs that are worth it, if they are also a sixteenth of all pairs.
 const DELETED_PAIRS_MIN: u64 = 10_000;
-/// Size of a table after such a merge, in bytes, as in fjall.
-const TABLE_BYTES: u64 = 64_000_000;
 
 /// A command for the storing thread.
 pub(super) enum Work {
     /// Stores a layer in this member's turn. If there is a ticket, reports that the state is durable up to
     /// this layer.
-    Store { tree: Keyspace, layer: Arc<Layer>, ticket: Option<Ticket>, turn: Option<Turn> },
+    Store { tree: Tree, layer: Arc<Layer>, ticket: Option<Ticket>, turn: Option<Turn> },
     /// Reports that everything is already stored.
     Nothing(Ticket),
     /// Stores a part of a state received from another member.
-    Stage(Keyspace, Layer, mpsc::Sender<Stored>),
+    Stage(Tree, Layer, mpsc::Sender<Stored>),
     /// Drops something. A layer consists of about a hundred thousand small allocations, and a list of tables
     /// may be the last user of many files. Both would delay the member.
     Free(Box<dyn Any + Send>),
@@ -63,11 +62,13 @@ pub(super) struct Storer {
     pub(super) hurry: Arc<AtomicBool>,
     pub(super) persisted: Box<dyn Fn(Ticket, Result<(), String>) + Send>,
     pub(super) stored: mpsc::Sender<Stored>,
+    /// Error of a garbage collection. The next layer fails with it.
+    pub(super) failure: Option<fjall::Error>,
 }
 
 impl Storer {
     /// Does the incoming work until it ends.
-    pub(super) fn run(self, incoming: mpsc::Receiver<Work>) {
+    pub(super) fn run(mut self, incoming: mpsc::Receiver<Work>) {
         let mut merges = 0;
         let mut quiet = 0;
         loop {
@@ -86,10 +87,13 @@ impl Storer {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
+                    self.progress.begin();
+                    let has_collected = self.collect_garbage().is_some();
+                    self.progress.end();
                     // Read first, so that the next search finds a merge that ends meanwhile.
                     let is_merging = self.database.active_compactions() > 0;
                     let completed = self.database.compactions_completed();
-                    quiet = if is_merging || completed != merges { 0 } else { quiet + 1 };
+                    quiet = if has_collected || is_merging || completed != merges { 0 } else { quiet + 1 };
                     if completed != merges {
                         merges = completed;
                         self.published.renew();
@@ -104,13 +108,15 @@ impl Storer {
         }
     }
 
-    fn perform(&self, work: Work) -> ControlFlow<()> {
+    fn perform(&mut self, work: Work) -> ControlFlow<()> {
         match work {
             Work::Store { tree, layer, ticket, turn } => {
                 if let Some(turn) = turn {
                     turn.wait(&self.hurry);
                 }
-                let result = self.store(&tree, &layer);
+                tree.values().begin_layer();
+                let result = self.failure.take().map_or_else(|| self.store(&tree, &layer), Err);
+                let mut bytes = layer.values().flatten().map(|value| value.len() as u64).sum::<u64>();
                 // Drop this reference first, so that the map holds the last one.
                 drop(layer);
                 let is_stored = result.is_ok();
@@ -123,6 +129,12 @@ impl Storer {
                 // Without this layer, no later one may be stored.
                 if self.stored.send(result).is_err() || !is_stored {
                     return ControlFlow::Break(());
+                }
+                // Frees at least as much as the layer added, so that garbage cannot pile up under load.
+                while let Some(freed) = self.collect_garbage()
+                    && freed < bytes
+                {
+                    bytes -= freed;
                 }
             }
             Work::Nothing(ticket) => (self.persisted)(ticket, Ok(())),
@@ -137,20 +149,37 @@ impl Storer {
     }
 
     /// Adds a layer to the tree as its newest run, atomically.
-    fn store(&self, tree: &Keyspace, layer: &Layer) -> Stored {
+    fn store(&self, tree: &Tree, layer: &Layer) -> Stored {
         if layer.is_empty() {
             return Ok(());
         }
-        make_room(&self.database, tree, || self.pieces.wake())?;
-        let mut run = tree.start_ingestion()?;
-        for (key, value) in layer {
-            match value {
-                Some(value) => run.write(key.clone(), value.clone())?,
-                None => run.write_tombstone(key.clone())?,
-            }
-            self.progress.advance();
+        make_room(&self.database, &tree.keyspace, || self.pieces.wake())?;
+        tree.values().store(&tree.keyspace, layer, &|| self.progress.advance())
+    }
+
+    /// Collects the garbage of some value files. Returns the number of freed bytes, or `None` if it did nothing.
+    ///
+    /// The values are the newest ones in the tree, because only this thread adds runs. Layers in memory are
+    /// stored later, so their changes still take precedence.
+    fn collect_garbage(&mut self) -> Option<u64> {
+        if self.failure.is_some() {
+            return None;
         }
-        run.finish()
+        let tree = self.published.list().tree.clone();
+        let collect = || {
+            let Some((layer, freed)) = tree.values().survivors(&tree.keyspace)? else { return Ok(None) };
+            self.store(&tree, &layer)?;
+            self.published.renew();
+            Ok(Some(freed))
+        };
+        match collect() {
+            Ok(freed) => return freed,
+            // The incomplete value file is gone, and a later collection may find more space.
+            Err(fjall::Error::Io(error))
+                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
+            Err(error) => self.failure = Some(error),
+        }
+        None
     }
 }
 
@@ -185,8 +214,10 @@ fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -> Stored {
 /// merged, and without new writes, nothing else merges them.
 fn remove_deleted(database: &Database, published: &Published) -> Result<(), lsm_tree::Error> {
     let list = published.list();
-    let tree = &list.tree.tree;
-    if list.bytes <= CLEANED_BYTES_MAX && tree.tombstone_count() >= DELETED_PAIRS_MIN {
+    let tree = &list.tree.keyspace.tree;
+    if tree.disk_space() <= CLEANED_BYTES_MAX
+        && tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / 16)
+    {
         // Nobody reads old versions of a pair: lists of tables keep the files that they need.
         tree.major_compact(TABLE_BYTES, database.visible_seqno())?;
         published.renew();
@@ -223,7 +254,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().expect("opens");
         let tree = database.keyspace("pairs", KeyspaceCreateOptions::default).expect("created");
-        let published = Published::new(&tree);
+        let published = Published::new(&Tree::open(tree.clone()).expect("opens"));
         let key = |i| format!("k{i:06}").into_bytes();
         let mut run = tree.start_ingestion().expect("begins");
         (0..=DELETED_PAIRS_MIN).for_each(|i| run.write(key(i), "v").expect("written"));

@@ -2,7 +2,7 @@
 //!
 //! `etcd.rs` describes etcd's buckets. Its tools ignore Synod's own one, see `format.rs`. The store has the
 //! order of the keys, and etcd's database that of the revisions. So the changes are sorted in a temporary
-//! file.
+//! file. Large values already have the order of the revisions, and are added after sorting.
 
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
@@ -17,10 +17,12 @@ use std::mem;
 use std::vec;
 use synod_node::Part;
 use synod_node::kv::read_pairs;
+use synod_protocols::Reader;
 use synod_protocols::wire::put_bytes;
 use synod_store::auth::Auth;
 use synod_store::proto::authpb::User;
-use synod_store::{Leases, Readable, Revision, StoredChange};
+use synod_store::proto::mvccpb::KeyValue;
+use synod_store::{LARGE_VALUES, Leases, Readable, Revision, StoredChange};
 
 /// Number of bytes after which the writer checks that it may continue.
 const CHECK_BYTES: usize = 16 << 20;
@@ -70,7 +72,6 @@ pub(super) fn write(
     let mut sorter = Sorter::new(sorted);
     sort_changes(&read, context.compacted, &mut sorter, &mut check)?;
     sort_own(&read, &mut sorter, &mut check)?;
-    drop(read);
 
     // The names of the buckets ascend. Those of alarms and of the old cluster's members are empty.
     let mut writer = Writer::begin(BufWriter::new(&mut database))?;
@@ -79,9 +80,11 @@ pub(super) fn write(
     writer.bucket("cluster").end()?;
     let mut merged = sorter.merge()?;
     let mut keys = writer.bucket("key");
+    let mut large_values = StoredPairs::open(&read, LARGE_VALUES);
     let mut own = loop {
         match merged.next_pair()? {
-            Some((key, value)) if key[0] != PART => {
+            Some((key, sorted)) if key[0] != PART => {
+                let value = complete_change(sorted, &mut large_values)?;
                 check.count(value.len())?;
                 keys.put(key, value)?;
             }
@@ -89,6 +92,7 @@ pub(super) fn write(
         }
     };
     keys.end()?;
+    drop(read);
     write_leases(writer.bucket("lease"), &context.leases)?;
     writer.bucket("members").end()?;
     writer.bucket("members_removed").end()?;
@@ -106,7 +110,7 @@ pub(super) fn write(
     Ok((database, bytes))
 }
 
-/// Passes all changes that etcd needs to the sorter.
+/// Passes all changes that etcd needs to the sorter. Each begins with the map key of its large value, if any.
 fn sort_changes<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
     read: &R,
     compacted: Revision,
@@ -125,11 +129,33 @@ fn sort_changes<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
         let table = if is_current { &mut current } else { &mut old };
         let Some(change) = table.advance()? else { return Ok(()) };
         if readable.contains(&change) {
-            let value = change.pair.encode_to_vec();
+            let mut value = Vec::new();
+            put_bytes(&mut value, change.large_value.as_deref().unwrap_or_default());
+            put_bytes(&mut value, &change.pair.encode_to_vec());
             check.count(value.len())?;
             sorter.push(change_key(&change), value)?;
         }
     }
+}
+
+/// Returns a change from the sorter as etcd stores it, with its value.
+fn complete_change<R: Fn(&Bytes) -> io::Result<Part>>(
+    sorted: Vec<u8>,
+    large_values: &mut StoredPairs<'_, R>,
+) -> io::Result<Vec<u8>> {
+    let mut reader = Reader::new(sorted.into());
+    let wanted = reader.bytes("the key of a large value").map_err(invalid)?;
+    let pair = reader.bytes("a change").map_err(invalid)?;
+    if wanted.is_empty() {
+        return Ok(pair.into());
+    }
+    // Other values belong to changes that are compacted, but not removed yet.
+    while let Some((key, value)) = large_values.next_pair()? {
+        if key == wanted {
+            return Ok(KeyValue { value, ..KeyValue::decode(pair).map_err(invalid)? }.encode_to_vec());
+        }
+    }
+    Err(invalid("a large value is missing in the state"))
 }
 
 /// Passes everything that etcd does not have to the sorter. The keys are greater than those of all changes.
@@ -141,7 +167,7 @@ fn sort_own<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
     let mut pairs = StoredPairs::open(read, StoredChange::CURRENT + 1);
     let (mut part, mut number) = (Vec::new(), 0_u64);
     loop {
-        // The old versions are the last table.
+        // Only large values follow the old versions.
         let pair = pairs.next_pair()?.filter(|(key, _)| key.first() < Some(&StoredChange::OLD));
         if part.len() >= OWN_PART_BYTES || (pair.is_none() && !part.is_empty()) {
             check.count(part.len())?;

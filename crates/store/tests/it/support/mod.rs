@@ -52,7 +52,8 @@ impl Random {
     }
 
     pub fn value(&mut self) -> Bytes {
-        Bytes::from_static(self.pick(&[&b""[..], b"\0", b"x", b"y", b"a longer value"]))
+const LARGE: usize = synod_store::LARGE_VALUE_BYTES_MIN;
+Bytes::from_static(self.pick(&[&b""[..], b"\0", b"x", &[b'y'; LARGE - 1], &[b'x'; LARGE], &[b'y'; LARGE]]))
     }
 
     pub fn range_end(&mut self) -> Bytes {

@@ -1,0 +1,96 @@
+//! Selection of value files for garbage collection.
+//!
+//! A collection copies at most as many bytes as it frees, or it joins many small files. When none is left to do,
+//! the files have less than twice the size of their remaining values.
+
+use super::Descriptor;
+
+/// Maximum size of the values that one collection copies, in bytes, unless they are all in one file.
+const COPIED_BYTES_MAX: u64 = 16 << 20;
+/// Size below which a file is small, in bytes.
+const SMALL_BYTES: u64 = 1 << 20;
+/// Number of small neighbours that are joined even without garbage.
+const SMALL_FILES_MIN: usize = 16;
+
+/// A file's number and descriptor.
+type Numbered<'a> = (u64, &'a Descriptor);
+
+/// Returns the files to collect next; none if nothing is worth it. They are neighbours in the order of the keys,
+/// so the keys of the new file overlap with those of no other one.
+pub(super) fn select(mut files: Vec<Numbered<'_>>) -> Vec<Numbered<'_>> {
+    files.sort_unstable_by_key(|(_, file)| &file.first);
+    let mut best: Option<(u64, &[Numbered<'_>])> = None;
+    for start in 0..files.len() {
+        let (mut copied, mut freed) = (0, 0);
+        for (end, (_, file)) in files.iter().enumerate().skip(start) {
+            copied += file.live_bytes;
+            freed += file.bytes - file.live_bytes;
+            if !is_candidate(file) || (copied > COPIED_BYTES_MAX && end > start) {
+                break;
+            }
+            let group = &files[start..=end];
+            let is_worth = freed >= copied.max(1) || group.len() >= SMALL_FILES_MIN;
+            if is_worth && best.is_none_or(|(most, other)| (freed, group.len()) > (most, other.len())) {
+                best = Some((freed, group));
+            }
+        }
+    }
+    best.map(|(_, group)| group.to_vec()).unwrap_or_default()
+}
+
+fn is_candidate(file: &Descriptor) -> bool {
+    // A compaction of the history removes values from all files, over several layers. Values that are copied
+    // meanwhile would soon be garbage too.
+    let is_shrinking = file.earlier_bytes - file.live_bytes > file.bytes / 64;
+    !is_shrinking && (file.live_bytes <= file.bytes / 2 || file.bytes < SMALL_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Selects among files with these sizes in KiB: in all, before the latest layer, and now.
+    fn selected(sizes: &[[u64; 3]]) -> Vec<u64> {
+        let describe = |(place, sizes): (u8, &[u64; 3])| {
+            let [bytes, earlier_bytes, live_bytes] = sizes.map(|size| size << 10);
+            Descriptor {
+                bytes,
+                earlier_bytes,
+                live_bytes,
+                first: vec![place].into(),
+                ..Descriptor::default()
+            }
+        };
+        let files: Vec<Descriptor> = (0..).zip(sizes).map(describe).collect();
+        select((0..).zip(&files).collect()).into_iter().map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn a_file_is_collected_when_half_of_it_is_garbage() {
+        assert!(selected(&[[8000, 4001, 4001]]).is_empty());
+        assert_eq!(selected(&[[8000, 4000, 4000]]), [0]);
+    }
+
+    #[test]
+    fn a_file_that_still_loses_values_is_not_collected() {
+        assert!(selected(&[[8000, 3000, 2000]]).is_empty());
+    }
+
+    #[test]
+    fn the_neighbours_with_the_most_garbage_are_collected_together() {
+        let (sparse, full, small) = ([8000, 10, 10], [8000; 3], [10; 3]);
+        assert_eq!(selected(&[sparse, full, small, sparse, sparse, full]), [2, 3, 4]);
+    }
+
+    #[test]
+    fn a_collection_copies_a_limited_number_of_bytes() {
+        assert_eq!(selected(&[[16_000, 8000, 8000]; 5]), [0, 1]);
+        assert_eq!(selected(&[[40_000, 20_000, 20_000]; 2]), [0]);
+    }
+
+    #[test]
+    fn many_small_files_are_joined() {
+        assert!(selected(&[[10; 3]; SMALL_FILES_MIN - 1]).is_empty());
+        assert_eq!(selected(&[[10; 3]; SMALL_FILES_MIN]).len(), SMALL_FILES_MIN);
+    }
+}

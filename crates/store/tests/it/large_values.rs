@@ -1,0 +1,64 @@
+//! Values that are stored apart from their records. The random commands of the other tests have some, too.
+
+use crate::support::{compact, delete, put, range};
+use bytes::Bytes;
+use synod_store::proto::etcdserverpb::{PutRequest, RangeRequest};
+use synod_store::{Command, Error, LARGE_VALUES, MemoryMap, Store};
+
+const VALUE: &[u8] = &[7; 1000];
+
+fn large_put(key: &'static str) -> Command {
+    Command::Put(PutRequest { value: VALUE.into(), ..put(key, "") })
+}
+
+fn after_one_put() -> Store<MemoryMap> {
+    let mut store = Store::open(MemoryMap::new()).unwrap();
+    store.apply(&large_put("k")).unwrap();
+    store.commit().unwrap();
+    store
+}
+
+/// Returns a store whose only key has lost its value, so that every read of the value fails.
+fn without_the_value() -> Store<MemoryMap> {
+    let mut map = after_one_put().into_map();
+    let key = map.iter().map(|(key, _)| key.clone()).find(|key| key[0] == LARGE_VALUES).unwrap();
+    map.replace(key, None);
+    Store::open(map).unwrap()
+}
+
+#[test]
+fn a_missing_value_is_reported() {
+    assert!(matches!(without_the_value().range(&range("k", "")), Err(Error::Corrupt { .. })));
+}
+
+#[test]
+fn counting_overwriting_deleting_and_compacting_do_not_read_values() {
+    let mut store = without_the_value();
+    store.apply(&large_put("a")).unwrap();
+    for request in [
+        RangeRequest { count_only: true, ..range("a", "z") },
+        RangeRequest { keys_only: true, ..range("a", "z") },
+        RangeRequest { limit: 1, ..range("a", "z") },
+    ] {
+        assert_eq!(store.range(&request).unwrap().count, 2);
+    }
+    store.clone().apply(&Command::DeleteRange(delete("k", ""))).unwrap();
+    store.apply(&large_put("k")).unwrap();
+    store.apply(&compact(store.revision().0)).unwrap();
+    store.commit().unwrap();
+    assert!(!store.is_sweeping());
+}
+
+#[test]
+fn a_store_of_the_first_format_has_the_same_contents_and_hash() {
+    let mut map = MemoryMap::new();
+    map.replace("m".into(), Some(Bytes::from_static(&[1, 2, 0, 1])));
+    map.replace("ck".into(), Some([&[1, 2, 2, 0, 1, 0], VALUE].concat().into()));
+    let (mut old, mut new) = (Store::open(map).unwrap(), after_one_put());
+    let keep = Command::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("k", "") });
+    for command in [keep, compact(3), large_put("k")] {
+        assert_eq!(old.range(&range("k", "")), new.range(&range("k", "")));
+        assert_eq!(old.fingerprint(), new.fingerprint());
+        assert_eq!(old.apply(&command), new.apply(&command));
+    }
+}
