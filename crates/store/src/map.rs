@@ -43,18 +43,18 @@ pub trait OrderedMap {
 /// A set of writes that are applied atomically: at most one per key, ordered by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    writes: BTreeMap<Bytes, Option<Bytes>>,
+    writes: BTreeMap<Key, Option<Bytes>>,
 }
 
 impl WriteBatch {
     /// Sets `key` to `value`.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        self.writes.insert(key, Some(value));
+        self.set(key, Some(value));
     }
 
     /// Removes `key`.
     pub fn remove(&mut self, key: Bytes) {
-        self.writes.insert(key, None);
+        self.set(key, None);
     }
 
     /// Number of keys written or removed.
@@ -68,34 +68,44 @@ impl WriteBatch {
     }
 
     /// Returns the writes in order of the keys. `None` means removal.
-    pub fn iter(&self) -> impl Iterator<Item = (&Bytes, Option<&Bytes>)> {
-        self.writes.iter().map(|(key, value)| (key, value.as_ref()))
+    pub fn iter(&self) -> Writes<'_> {
+        self.range(&[], None)
     }
 
-    pub(crate) fn lookup(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.writes.get(key)
+    /// Returns the writes from `from` (inclusive) to `to` (exclusive; `None` means the end).
+    pub fn range(&self, from: &[u8], to: Option<&[u8]>) -> Writes<'_> {
+        Writes(self.writes.range::<[u8], _>(bounds(from, to)))
     }
 
-    pub(crate) fn set(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Option<Bytes>> {
-        self.writes.insert(key, value)
+    /// Returns the write of `key`, if there is one. `Some(None)` means removal.
+    pub fn lookup(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        Key::find(&self.writes, key)
+    }
+
+    /// Sets `key` to `value`, or removes it. Returns its earlier write.
+    pub fn set(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Option<Bytes>> {
+        self.writes.insert(Key::new(key), value)
+    }
+
+    /// Returns the writes in order of the keys. `None` means removal.
+    pub fn into_writes(self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+        self.writes.into_iter().map(|(key, value)| (key.bytes, value))
     }
 
     pub(crate) fn forget(&mut self, key: &[u8]) {
         self.writes.remove(key);
     }
-
-    pub(crate) fn range(&self, from: &[u8], to: Option<&[u8]>) -> btree_map::Range<'_, Bytes, Option<Bytes>> {
-        self.writes.range::<[u8], _>(bounds(from, to))
-    }
 }
 
-impl IntoIterator for WriteBatch {
-    type Item = (Bytes, Option<Bytes>);
-    type IntoIter = btree_map::IntoIter<Bytes, Option<Bytes>>;
+/// Writes of a [`WriteBatch`] in order of the keys. `None` means removal.
+#[derive(Clone, Debug)]
+pub struct Writes<'a>(btree_map::Range<'a, Key, Option<Bytes>>);
 
-    /// Returns the writes in order of the keys. `None` means removal.
-    fn into_iter(self) -> Self::IntoIter {
-        self.writes.into_iter()
+impl<'a> Iterator for Writes<'a> {
+    type Item = (&'a Bytes, Option<&'a Bytes>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().map(|(key, value)| (&key.bytes, value.as_ref()))
     }
 }
 
@@ -105,37 +115,51 @@ pub struct MemoryMap {
     pairs: BTreeMap<Key, Bytes>,
 }
 
-/// A key with its first 16 bytes as an integer, padded with zeros. Most keys differ in them, so a search
-/// compares integers without accessing other memory.
+/// Number of a key's bytes in its head.
+const HEAD_BYTES: usize = 23;
+
+/// A key with its first bytes as integers. Most keys differ in them, so a search compares integers without
+/// accessing other memory.
 #[derive(Clone, Debug)]
 struct Key {
-    head: u128,
+    /// The first [`HEAD_BYTES`] bytes, padded with zeros. Then the length, or `HEAD_BYTES` + 1 for a longer key.
+    head: [u64; 3],
     bytes: Bytes,
 }
 
 impl Key {
     fn new(bytes: Bytes) -> Self {
-        let head = bytes.first_chunk().copied().unwrap_or_else(|| {
-            let mut head = [0; size_of::<u128>()];
-            head[..bytes.len()].copy_from_slice(&bytes);
-            head
-        });
-        Self { head: u128::from_be_bytes(head), bytes }
+        Self { head: Self::head(&bytes), bytes }
+    }
+
+    fn head(key: &[u8]) -> [u64; 3] {
+        let mut head = [[0; 8]; 3];
+        let (bytes, len) = (head.as_flattened_mut(), key.len().min(HEAD_BYTES));
+        bytes[..len].copy_from_slice(&key[..len]);
+        bytes[HEAD_BYTES] = key.len().min(HEAD_BYTES + 1) as u8;
+        head.map(u64::from_be_bytes)
+    }
+
+    /// Returns the value of `key`. A short key is found by its head alone.
+    fn find<'a, V>(map: &'a BTreeMap<Key, V>, key: &[u8]) -> Option<&'a V> {
+        match key.len() <= HEAD_BYTES {
+            true => map.get(&Self { head: Self::head(key), bytes: Bytes::new() }),
+            false => map.get(key),
+        }
     }
 }
 
 impl Ord for Key {
-    /// Compares bytewise. If the heads are equal and one key ends within its head, the rest of the other's
-    /// head is zeros, so the shorter key comes first.
+    /// Compares bytewise. If the padded bytes are equal, the shorter key is a prefix of the other one.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.head.cmp(&other.head).then_with(|| {
-            let within = |key: &Self| key.bytes.len() <= size_of::<u128>();
-            if within(self) || within(other) {
-                self.bytes.len().cmp(&other.bytes.len())
-            } else {
-                self.bytes.cmp(&other.bytes)
+        for (own, others) in self.head.iter().zip(&other.head) {
+            if own != others {
+                return own.cmp(others);
             }
-        })
+        }
+        let is_long = usize::from(self.head[2] as u8) > HEAD_BYTES;
+        if is_long { self.bytes.cmp(&other.bytes) } else { Ordering::Equal }
     }
 }
 
@@ -147,7 +171,7 @@ impl PartialOrd for Key {
 
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
+        self.cmp(other).is_eq()
     }
 }
 
@@ -202,7 +226,7 @@ impl OrderedMap for MemoryMap {
     type Error = Infallible;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
-        Ok(self.pairs.get(key).cloned())
+        Ok(Key::find(&self.pairs, key).cloned())
     }
 
     fn scan(
@@ -220,10 +244,10 @@ impl OrderedMap for MemoryMap {
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), Infallible> {
-        for (key, value) in writes {
+        for (key, value) in writes.writes {
             match value {
-                Some(value) => self.pairs.insert(Key::new(key), value),
-                None => self.pairs.remove(&key[..]),
+                Some(value) => self.pairs.insert(key, value),
+                None => self.pairs.remove(&key),
             };
         }
         Ok(())
@@ -248,7 +272,7 @@ mod tests {
     #[test]
     fn keys_are_in_the_order_of_their_bytes() {
         let mut keys: Vec<Vec<u8>> = vec![Vec::new()];
-        for len in [1, 2, 15, 16, 17, 18, 40] {
+        for len in [1, 2, 8, 9, 16, 17, 22, 23, 24, 25, 40] {
             for fill in [0, 1, 0xff] {
                 let mut key = vec![fill; len];
                 keys.push(key.clone());
@@ -263,6 +287,7 @@ mod tests {
             for other in &keys {
                 assert_eq!(key(one).cmp(&key(other)), one.cmp(other), "{one:?} {other:?}");
                 assert_eq!(key(one) == key(other), one == other);
+                assert_eq!(Key::find(&BTreeMap::from([(key(one), ())]), other).is_some(), one == other);
             }
         }
     }

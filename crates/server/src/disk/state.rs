@@ -28,8 +28,7 @@ use progress::{Progress, Stored, ended};
 use snapshot::Staging;
 use std::any::Any;
 use std::cell::Cell;
-use std::collections::btree_map::Range;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs;
 use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
@@ -41,13 +40,13 @@ use std::thread;
 use std::time::Duration;
 use storer::{Storer, Work};
 use synod_protocols::log::Ticket;
-use synod_store::{OrderedMap, WriteBatch};
+use synod_store::{OrderedMap, WriteBatch, Writes};
 use tables::{Pairs, Published, Tree};
 
 pub(crate) use turns::Turn;
 
 /// Approximate memory overhead of a pair, in bytes, beyond its key and value.
-const PAIR_OVERHEAD_BYTES: usize = 96;
+const PAIR_OVERHEAD_BYTES: usize = 144;
 /// Size of the memory chunks that hold keys and values, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of unmerged runs in the tree. At this limit the next layer waits in memory.
@@ -63,7 +62,7 @@ const TABLE_BYTES: u64 = 8 << 20;
 /// memtables.
 const WORKERS: usize = 1;
 
-type Layer = BTreeMap<Bytes, Option<Bytes>>;
+type Layer = WriteBatch;
 
 /// A layer that is being stored.
 struct Sealed {
@@ -166,7 +165,7 @@ impl FileMap {
             thread::Builder::new().name("synod-state".to_owned()).spawn(run).map_err(fjall::Error::Io)?;
         Ok(FileMap {
             path: path.to_owned(),
-            layer: Layer::new(),
+            layer: Layer::default(),
             layer_bytes: 0,
             buffer_bytes: usize::try_from(config.state_buffer).unwrap_or(usize::MAX),
             must_store: Cell::new(false),
@@ -361,7 +360,7 @@ pub(super) fn allocated(path: &Path) -> u64 {
 
 /// A sorted source of pairs for [`merged`].
 enum Source<'a> {
-    Layer(Peekable<Range<'a, Bytes, Option<Bytes>>>),
+    Layer(Peekable<Writes<'a>>),
     Tree { pairs: Pairs, next: Option<(Bytes, Bytes)> },
 }
 
@@ -382,7 +381,7 @@ impl<'a> Source<'a> {
     fn take(&mut self, key: &Bytes) -> Result<Option<Option<Bytes>>, fjall::Error> {
         match self {
             Source::Layer(pairs) => {
-                Ok(pairs.next_if(|(next, _)| *next == key).map(|(_, value)| value.clone()))
+                Ok(pairs.next_if(|(next, _)| *next == key).map(|(_, value)| value.cloned()))
             }
             Source::Tree { pairs, next } => match next.take_if(|(next, _)| next == key) {
                 Some((_, value)) => {
@@ -419,7 +418,7 @@ impl OrderedMap for FileMap {
     type Error = fjall::Error;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {
-        if let Some(value) = self.layers().find_map(|layer| layer.get(key)) {
+        if let Some(value) = self.layers().find_map(|layer| layer.lookup(key)) {
             return Ok(value.clone());
         }
         self.tables.get(key)
@@ -436,18 +435,18 @@ impl OrderedMap for FileMap {
         }
         let bounds = (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
         let mut sources: Vec<Source<'_>> =
-            self.layers().map(|layer| Source::Layer(layer.range::<[u8], _>(bounds).peekable())).collect();
+            self.layers().map(|layer| Source::Layer(layer.range(from, to).peekable())).collect();
         sources.push(Source::tree(self.tables.list().range(bounds.0, bounds.1))?);
         merged(&mut sources, visit)
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), fjall::Error> {
         self.settle(false)?;
-        for (key, value) in writes {
+        for (key, value) in writes.into_writes() {
             // Overwritten values stay in their chunk, so they still count.
             self.layer_bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + PAIR_OVERHEAD_BYTES;
             let (key, value) = (self.keep(&key), value.map(|value| self.keep(&value)));
-            self.layer.insert(key, value);
+            self.layer.set(key, value);
         }
         if !self.sealed.is_empty() && self.is_layer_full() {
             self.hurry.store(true, Ordering::Relaxed);
@@ -474,6 +473,7 @@ fn open_for_test(path: &Path) -> Result<FileMap, fjall::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
     fn map(directory: &tempfile::TempDir) -> FileMap {
         open_for_test(directory.path()).expect("opens")

@@ -391,9 +391,10 @@ fn compacting_everything_leaves_the_current_values_alone() {
             store.sweep(2).unwrap();
         }
         store.commit().unwrap();
-let all = store.range(&crate::support::range("\0", "\0")).unwrap().kvs;
-let large = all.iter().filter(|kv| kv.value.len() >= synod_store::LARGE_VALUE_BYTES_MIN).count() as u64;
-let numbers = 1;
+        let all = store.range(&crate::support::range("\0", "\0")).unwrap().kvs;
+        let large =
+            all.iter().filter(|kv| kv.value.len() >= synod_store::LARGE_VALUE_BYTES_MIN).count() as u64;
+        let numbers = 1;
         assert_eq!(store.map().len() as u64, store.key_count() + large + numbers);
     });
 }

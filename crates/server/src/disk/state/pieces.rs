@@ -15,9 +15,11 @@ use std::time::Duration;
 /// Size of a piece, in bytes. It is larger if the tables grow faster than the disk writes.
 const PIECE_BYTES: u64 = 1 << 20;
 /// Interval between two searches for tables that have grown.
-const POLL: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(25);
 /// Number of searches without a result after which the thread waits for the next layer.
-const POLLS_QUIET: u32 = 100;
+const POLLS_QUIET: u32 = 40;
+/// Number of the newest tables of a tree that are examined. Older ones are almost always complete.
+const NEWEST_TABLES: usize = 4;
 
 /// Handle of the thread. Dropping it ends the thread.
 #[derive(Debug)]
@@ -108,11 +110,16 @@ impl Tables {
     }
 }
 
-/// Returns all tables below the folder of the trees, with their lengths in bytes.
+/// Returns the newest tables of each tree in a folder, with their lengths in bytes.
 fn list(path: &Path) -> HashMap<PathBuf, u64> {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+    let newest = |tree: fs::DirEntry| {
+        let mut tables: Vec<_> = entries(&tree.path().join("tables")).collect();
+        tables.sort_by_cached_key(|table| table.file_name().to_str()?.parse::<u64>().ok());
+        tables.into_iter().rev().take(NEWEST_TABLES)
+    };
     entries(path)
-        .flat_map(|tree| entries(&tree.path().join("tables")))
+        .flat_map(newest)
         .filter_map(|table| Some((table.path(), table.metadata().ok()?.len())))
         .collect()
 }

@@ -142,11 +142,8 @@ impl StateMap for FileMap {
     ) -> Result<(), fjall::Error> {
         let Some(pairs) = &view.pairs else { return Ok(()) };
         let bounds = (Bound::Included(from), Bound::Unbounded);
-        let mut sources: Vec<Source<'_>> = pairs
-            .layers
-            .iter()
-            .map(|layer| Source::Layer(layer.range::<[u8], _>(bounds).peekable()))
-            .collect();
+        let mut sources: Vec<Source<'_>> =
+            pairs.layers.iter().map(|layer| Source::Layer(layer.range(from, None).peekable())).collect();
         sources.push(Source::tree(pairs.tables.range(bounds.0, bounds.1))?);
         merged(&mut sources, visit)
     }
@@ -177,13 +174,13 @@ impl StateMap for FileMap {
             let number = (1..).find(unused).unwrap_or_default();
             let name = format!("{FIRST_TREE}-{number}");
             let tree = Tree::open(self.database.keyspace(&name, options)?)?;
-            self.staging = Some(Staging { name, tree, layer: Layer::new(), bytes: 0, storing: None });
+            self.staging = Some(Staging { name, tree, layer: Layer::default(), bytes: 0, storing: None });
             self.hurry.store(true, Ordering::Relaxed);
         }
         let Some(staging) = &mut self.staging else { return Ok(()) };
         for (key, value) in pairs {
             staging.bytes += key.len() + value.len();
-            staging.layer.insert(key, Some(value));
+            staging.layer.put(key, value);
         }
         if staging.bytes < STAGE_BYTES {
             return Ok(());
@@ -210,14 +207,14 @@ impl StateMap for FileMap {
         };
         let layer = std::mem::take(&mut staging.layer);
         staging.store(layer, &self.progress, &self.work)?;
-        staging.store(writes.into_iter().collect(), &self.progress, &self.work)?;
+        staging.store(writes, &self.progress, &self.work)?;
         staging.settle(&self.progress)?;
         self.database.persist(PersistMode::SyncAll)?;
         // No write to the old state may still be in progress.
         self.persisting = None;
         self.settle(true)?;
         point_at(&self.path, &staging.name)?;
-        self.layer = Layer::new();
+        self.layer = Layer::default();
         self.layer_bytes = 0;
         let old = std::mem::replace(&mut self.tree, staging.tree);
         let old_tables = self.tables.replace(&self.tree);

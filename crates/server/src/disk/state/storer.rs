@@ -116,7 +116,8 @@ impl Storer {
                 }
                 tree.values().begin_layer();
                 let result = self.failure.take().map_or_else(|| self.store(&tree, &layer), Err);
-                let mut bytes = layer.values().flatten().map(|value| value.len() as u64).sum::<u64>();
+                let mut bytes =
+                    layer.iter().map(|(_, value)| value.map_or(0, |value| value.len() as u64)).sum::<u64>();
                 // Drop this reference first, so that the map holds the last one.
                 drop(layer);
                 let is_stored = result.is_ok();

@@ -183,7 +183,7 @@ impl ValueFiles {
     /// that storing it frees. `None` if no file is worth it.
     pub(super) fn survivors(&self, tree: &Keyspace) -> Result<Option<(Layer, u64)>, fjall::Error> {
         let files = self.files.iter().map(|(number, (descriptor, _))| (*number, descriptor)).collect();
-        let (mut layer, mut freed) = (Layer::new(), 0);
+        let (mut layer, mut freed) = (Layer::default(), 0);
         for (number, descriptor) in garbage::select(files) {
             freed += descriptor.bytes - descriptor.live_bytes;
             let keys = (Bound::Included(&descriptor.first[..]), Bound::Included(&descriptor.last[..]));
@@ -192,7 +192,7 @@ impl ValueFiles {
                 let pointer = self.decode(pointer.into())?;
                 if pointer.file == number {
                     let value = self.files[&number].1.read(&key, pointer)?;
-                    layer.insert(Bytes::copy_from_slice(&key), Some(value));
+                    layer.put(Bytes::copy_from_slice(&key), value);
                 }
             }
         }

@@ -119,7 +119,7 @@ impl Storage {
     fn commit(&mut self, writes: WriteBatch) {
         let before = self.digest;
         let count = writes.len() as u32;
-        for (key, value) in writes {
+        for (key, value) in writes.into_writes() {
             if let Some(value) = &value {
                 self.digest = self.digest.wrapping_add(pair_digest(&key, value));
             }

@@ -52,8 +52,15 @@ impl Random {
     }
 
     pub fn value(&mut self) -> Bytes {
-const LARGE: usize = synod_store::LARGE_VALUE_BYTES_MIN;
-Bytes::from_static(self.pick(&[&b""[..], b"\0", b"x", &[b'y'; LARGE - 1], &[b'x'; LARGE], &[b'y'; LARGE]]))
+        const LARGE: usize = synod_store::LARGE_VALUE_BYTES_MIN;
+        Bytes::from_static(self.pick(&[
+            &b""[..],
+            b"\0",
+            b"x",
+            &[b'y'; LARGE - 1],
+            &[b'x'; LARGE],
+            &[b'y'; LARGE],
+        ]))
     }
 
     pub fn range_end(&mut self) -> Bytes {
