@@ -14,21 +14,29 @@
 //! coordinator or orchestrator asks again. An adapter never guesses, and never treats "not found" as "done".
 
 mod cluster;
+mod database;
 mod description;
 mod neighbour;
+#[cfg(feature = "postgres")]
 mod postgres;
 mod service;
+#[cfg(not(feature = "postgres"))]
+mod without_postgres;
 
 pub(crate) use cluster::admitted;
 pub(crate) use description::{Description, Found};
 pub(crate) use neighbour::find_keyspace;
+#[cfg(not(feature = "postgres"))]
+pub(crate) use without_postgres::Postgres;
 
 pub use crate::transport::BadUrl;
 pub use cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, KeyspaceThere, MESSAGES_MAX,
     MESSAGES_PATH, PeerError, To,
 };
-pub use postgres::{Cannot, CannotUrl, Damage, InDoubt, Postgres, Timing};
+pub use database::{Damage, InDoubt, Timing};
+#[cfg(feature = "postgres")]
+pub use postgres::{Cannot, CannotUrl, Postgres};
 pub use service::{HttpService, OUTPUT_BYTES_MAX};
 
 use base64::Engine;

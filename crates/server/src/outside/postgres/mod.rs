@@ -51,8 +51,8 @@ mod voting;
 mod work;
 
 pub use register::{Cannot, CannotUrl};
-pub use resolution::Damage;
 
+use super::database::{Damage, InDoubt, Timing};
 use bytes::Bytes;
 use marks::{Name, TxnState};
 use session::{Failure, Session, Sessions};
@@ -72,42 +72,6 @@ const REMEMBERED_MAX: usize = 65_536;
 const ACKNOWLEDGED_MAX: usize = 16_384;
 /// Number of transactions by which the floor must advance before old marks are deleted.
 const FORGET_EVERY: u64 = 256;
-
-/// Timeouts of the adapter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Maximum time to wait for a lock. After that, the vote is no. Default 500 ms.
-    pub lock: Duration,
-    /// Timeout of a statement, and of waiting for a session. Default 2 s.
-    pub statement: Duration,
-    /// Timeout of any response from PostgreSQL. After that, the connection counts as lost. Default 5 s.
-    pub answer: Duration,
-    /// Maximum idle time of a transaction with work before phase 1. Default 5 s.
-    pub open: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
-            lock: Duration::from_millis(500),
-            statement: Duration::from_secs(2),
-            answer: Duration::from_secs(5),
-            open: Duration::from_secs(5),
-        }
-    }
-}
-
-/// A transaction in doubt: it is prepared in the database, and holds its locks until it is decided.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InDoubt {
-    /// The transaction.
-    pub txn: TxnId,
-    /// Time since the transaction was prepared, by the database's clock.
-    pub age: Duration,
-    /// Tables that it has locked or in which it has locked rows, at most 100. PostgreSQL does not list the
-    /// rows.
-    pub locks: Vec<String>,
-}
 
 /// The adapter for a PostgreSQL database.
 pub struct Postgres {

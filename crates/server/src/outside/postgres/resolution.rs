@@ -16,21 +16,8 @@
 
 use super::marks::{self, Name};
 use super::session::Failure;
-use super::{Postgres, Turn, words};
+use super::{Damage, Postgres, Turn, words};
 use synod_protocols::commit::{CannotResolve, Decision, HeuristicDecision, Refusal, TxnId};
-
-/// Heuristic damage: a transaction has ended in this database differently than its coordinator decided. It is
-/// no longer atomic, and must be repaired manually.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// The transaction.
-    pub txn: TxnId,
-    /// Outcome in this database. `None` if the transaction is neither prepared nor marked: it was rolled back
-    /// with SQL, or this is another database than the one that prepared it.
-    pub here: Option<Decision>,
-    /// Decision of the coordinator.
-    pub decided: Decision,
-}
 
 /// Manual resolution and inspection.
 impl Postgres {

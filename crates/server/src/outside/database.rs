@@ -1,0 +1,53 @@
+//! Settings and reports of the adapter for a database.
+
+use std::time::Duration;
+use synod_protocols::commit::{Decision, TxnId};
+
+/// Timeouts of the adapter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// Maximum time to wait for a lock. After that, the vote is no. Default 500 ms.
+    pub lock: Duration,
+    /// Timeout of a statement, and of waiting for a session. Default 2 s.
+    pub statement: Duration,
+    /// Timeout of any response from PostgreSQL. After that, the connection counts as lost. Default 5 s.
+    pub answer: Duration,
+    /// Maximum idle time of a transaction with work before phase 1. Default 5 s.
+    pub open: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
+            lock: Duration::from_millis(500),
+            statement: Duration::from_secs(2),
+            answer: Duration::from_secs(5),
+            open: Duration::from_secs(5),
+        }
+    }
+}
+
+/// A transaction in doubt: it is prepared in the database, and holds its locks until it is decided.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InDoubt {
+    /// The transaction.
+    pub txn: TxnId,
+    /// Time since the transaction was prepared, by the database's clock.
+    pub age: Duration,
+    /// Tables that it has locked or in which it has locked rows, at most 100. PostgreSQL does not list the
+    /// rows.
+    pub locks: Vec<String>,
+}
+
+/// Heuristic damage: a transaction has ended in this database differently than its coordinator decided. It is
+/// no longer atomic, and must be repaired manually.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// The transaction.
+    pub txn: TxnId,
+    /// Outcome in this database. `None` if the transaction is neither prepared nor marked: it was rolled back
+    /// with SQL, or this is another database than the one that prepared it.
+    pub here: Option<Decision>,
+    /// Decision of the coordinator.
+    pub decided: Decision,
+}

@@ -1,0 +1,52 @@
+//! The adapter for PostgreSQL in builds without the feature `postgres`.
+//!
+//! Databases cannot be registered. One that another member has registered counts as unreachable: its
+//! transactions stay open until a member with the feature leads. Refusing them could contradict the database.
+
+use super::database::{Damage, InDoubt, Timing};
+use synod_protocols::NodeId;
+use synod_protocols::commit::{CannotResolve, Decision, HeuristicDecision, Message, TxnId};
+
+const MISSING: &str =
+    "this member was built without PostgreSQL: enable the feature `postgres` of synod-server";
+
+pub(crate) struct Postgres;
+
+impl Postgres {
+    pub(crate) fn new(_url: &str, _participant: NodeId, _timing: Timing) -> Result<Postgres, String> {
+        Ok(Postgres)
+    }
+
+    /// Returns no URL, because its password cannot be removed without the parser.
+    pub(crate) fn url(&self) -> &str {
+        ""
+    }
+
+    pub(crate) async fn register(&self) -> Result<(), &'static str> {
+        Err(MISSING)
+    }
+
+    pub(crate) async fn handle(&self, _from: NodeId, _message: Message) -> Vec<Message> {
+        Vec::new()
+    }
+
+    pub(crate) async fn in_doubt(&self) -> Result<Vec<InDoubt>, String> {
+        Err(MISSING.into())
+    }
+
+    pub(crate) async fn heuristics(&self) -> Result<Vec<HeuristicDecision>, String> {
+        Err(MISSING.into())
+    }
+
+    pub(crate) async fn resolve(&self, _: TxnId, _: Decision) -> Result<Result<(), CannotResolve>, String> {
+        Err(MISSING.into())
+    }
+
+    pub(crate) fn lost(&self) -> Vec<TxnId> {
+        Vec::new()
+    }
+
+    pub(crate) fn take_news(&self) -> Vec<Damage> {
+        Vec::new()
+    }
+}
