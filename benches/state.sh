@@ -9,10 +9,10 @@
 # six times the size. --quick checks in seconds that everything works; its figures mean nothing.
 set -euo pipefail
 
-megabytes=200 span=5s row=(--clients 16 --for 10s)
+megabytes=200 span=5s rounds=6 row=(--clients 16 --for 10s --keep)
 if [ "${1:-}" = --quick ]; then
   shift
-  megabytes=1 span=300ms row=(--clients 4 --for 300ms --warmup 100ms)
+  megabytes=1 span=300ms rounds=1 row=(--clients 4 --for 300ms --warmup 100ms)
 fi
 bytes=$((${1:-$megabytes} * 1000000))
 # Ports for clients, then for members.
@@ -53,9 +53,10 @@ size() {
 for n in 1 2 3; do serve $n; done
 for port in "$c1" "$c2" "$c3"; do await "$port"; done
 
+# Each round overwrites keys of its own, so most of the state is history.
 empty=$(size)
 while
-  synod bench --clients 64 --outstanding 16 --value-bytes 1024 --key-bytes 24 --keys 1000000 --keep \
+  synod bench --clients 64 --outstanding 16 --value-bytes 1024 --key-bytes 24 --keys 10000 --keep \
     --warmup 0s --for $span > /dev/null
   [ $(($(size) - empty)) -lt $bytes ]
 do :; done
@@ -70,16 +71,14 @@ serve 3
 await "$c3"
 echo "start after a crash: $(($(millis) - began)) ms"
 
+# All keys: from the byte 0 to the end, in base64.
+began=$(millis)
+count=$(curl -sf -d '{"key": "AA==", "range_end": "AA==", "limit": 1}' "127.0.0.1:$c1/v3/kv/range" |
+  sed 's/.*"count":"\([0-9]*\)".*/\1/')
+echo "range with a limit, which counts $count keys: $(($(millis) - began)) ms"
+
 printf '\nWrites without other work:\n'
 synod bench "${row[@]}"
-
-printf '\nWrites during a compaction of the history:\n'
-revision=$(figure etcd_debugging_mvcc_current_revision)
-synod bench "${row[@]}" &
-load=$!
-sleep 0.2
-curl -sf -d "{\"revision\": \"$revision\"}" "127.0.0.1:$c1/v3/kv/compaction" > /dev/null
-wait $load
 
 printf '\nWrites while a new member receives the state:\n'
 command=$(synod member add "127.0.0.1:$p4" --clients "127.0.0.1:$c4" --name n4 --json |
@@ -95,3 +94,12 @@ while
 do :; done
 wait $waiting
 echo "start of the new member until it was ready: $(($(cat ready) - began)) ms"
+
+printf '\nWrites during a compaction of the history:\n'
+revision=$(figure etcd_debugging_mvcc_current_revision)
+for _ in $(seq $rounds); do synod bench "${row[@]}"; done &
+load=$!
+sleep 0.2
+curl -sf -d "{\"revision\": \"$revision\"}" "127.0.0.1:$c1/v3/kv/compaction" > /dev/null
+wait $load
+echo "state: $(($(size) / 1000000)) MB; memory: $(($(figure process_resident_memory_bytes) / 1000000)) MB"

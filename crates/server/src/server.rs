@@ -7,7 +7,7 @@ use crate::base::tls::{PortTls, Stream, client_port};
 use crate::base::{Config, Error, LogMessage, close_when_silent, raise_file_limit};
 use crate::http;
 use crate::member::{Door, Log, Running, Stop, Waits, listen};
-use crate::store::{Calls, Member, auto_compaction, disk_alarm, etcd, stall};
+use crate::store::{Calls, Member, auto_compaction, disk_alarm, etcd, stall, sweep};
 use crate::transactions::Transactions;
 use crate::transport::{Caller, ClientConnection};
 use std::io::{self, Write};
@@ -149,6 +149,7 @@ impl Door<Calls> for ClientPort {
     fn welcome(member: &Rc<Member>, port: OpenPort) {
         spawn_local(auto_compaction::run(Rc::clone(member)));
         spawn_local(disk_alarm::watch(Rc::clone(member)));
+        spawn_local(sweep::run(Rc::clone(member)));
         spawn_local(stall::watch(Rc::clone(member)));
         spawn_local(accept_clients(Transactions::start(member), port));
     }

@@ -1,9 +1,9 @@
 //! Compaction of history: immediate for readers, incremental in the map.
 //!
 //! After a compaction to revision C, reads before C are refused. A *sweep* removes the unreadable versions.
-//! It scans the table of versions, advances by a bounded number of entries with every commit, and stores its
-//! position in the same commit. Clients cannot see how far the sweep is, so replicas may sweep at different
-//! speeds.
+//! It scans the table of versions in steps of a bounded number of entries, and stores its position in the
+//! same commit as the removals. It advances in proportion to new writes, and when the host has time for it.
+//! Clients cannot see how far the sweep is, so replicas may sweep at different speeds.
 //!
 //! A version is still needed if it is newer than C. It is also needed if it is the newest of its key up to C,
 //! is not a tombstone, and the current value is newer than C. A tombstone of revision C itself is kept until
@@ -17,13 +17,22 @@ use core::ops::ControlFlow;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::layout::{
-    Record, Sweep, VERSIONS, current_key, large_value_key, split_version_key, unescape_version_prefix,
+    Record, Stamp, Sweep, VERSIONS, current_key, large_value_key, split_version_key, unescape_version_prefix,
+    version_key,
 };
 use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use crate::refusal::{Error, Refusal};
 use crate::store::{OLD_VERSIONS, Store, corrupt, header};
 use crate::values::with_large_value;
+
+/// Minimum number of entries in a step of the sweep. Each step has to find its position in the map first.
+const STEP_ENTRIES_MIN: usize = 256;
+/// Maximum number of entries in a step, so that a large batch does not cause a long pause.
+const STEP_ENTRIES_MAX: usize = 4096;
+/// Number of entries to check for each new version. The sweep passes a version while it is needed, when it
+/// removes it, and while the map still has it as a removed entry.
+const ENTRIES_PER_VERSION: usize = 4;
 
 impl<M: OrderedMap> Store<M> {
     pub(crate) fn compact(
@@ -38,19 +47,56 @@ impl<M: OrderedMap> Store<M> {
             return Err(Refusal::FUTURE_REVISION.into());
         }
         self.meta.compacted = target;
+        self.pace.due += STEP_ENTRIES_MIN;
         // A sweep in progress continues; the next one starts after it.
         self.meta.sweep.get_or_insert_with(|| Sweep { target, cursor: Bytes::new() });
         Ok(CompactionResponse { header: header(self.meta.revision) })
     }
 
-    /// True while unreadable history is still in the map. Every commit removes some of it. Before a physical
-    /// compaction, a host should commit until this is false.
+    /// True while unreadable history is still in the map. Commits and [`Store::sweep_if_idle`] remove it.
     pub fn is_sweeping(&self) -> bool {
         self.meta.sweep.is_some()
     }
 
+    /// Makes a short step of the sweep and writes it to the map, unless a commit has made one since the last
+    /// call. A host calls it at regular intervals, so that the sweep also ends without new writes.
+    ///
+    /// Does nothing while there are uncommitted changes: those must reach the map with the host's applied
+    /// index.
+    ///
+    /// # Errors
+    /// As [`Store::commit`].
+    pub fn sweep_if_idle(&mut self) -> Result<(), Error<M::Error>> {
+        if mem::take(&mut self.pace.has_stepped) || !self.is_committed() {
+            return Ok(());
+        }
+        self.sweep_step()?;
+        self.write_pending()
+    }
+
+    /// Makes a step if enough versions were added since the last one, or if the commit has no writes.
+    pub(crate) fn sweep_for_commit(&mut self) -> Result<(), Error<M::Error>> {
+        let versions = mem::take(&mut self.pace.versions);
+        if !self.is_sweeping() {
+            self.pace.due = 0;
+            return Ok(());
+        }
+        self.pace.due += ENTRIES_PER_VERSION * versions;
+        if self.map.pending_len() == 0 || self.pace.due >= STEP_ENTRIES_MIN {
+            self.pace.has_stepped = true;
+            self.sweep_step()?;
+        }
+        Ok(())
+    }
+
+    fn sweep_step(&mut self) -> Result<(), Error<M::Error>> {
+        let entries = self.pace.due.clamp(STEP_ENTRIES_MIN, STEP_ENTRIES_MAX);
+        self.pace.due = self.pace.due.saturating_sub(entries);
+        self.sweep(entries)
+    }
+
     /// Continues the sweep, if there is one, by up to `entries_max` entries (at least two). The next commit
-    /// writes the removals. Commits sweep automatically; call this to use idle time.
+    /// writes the removals.
     ///
     /// # Errors
     /// Errors of the map.
@@ -62,21 +108,16 @@ impl<M: OrderedMap> Store<M> {
         let mut from = BytesMut::from(&sweep.cursor[..]);
         // The first entry after the cursor, or the first of the table if the cursor is empty.
         from.put_u8(if sweep.cursor.is_empty() { VERSIONS } else { 0 });
+        let entries = self.next_entries(&from, &[VERSIONS + 1], entries_max.max(2))?;
         let mut removals = Vec::new();
-        // Tombstone of the current key, and the last entry that is completely processed.
-        let mut tombstone = None;
-        let mut cursor = sweep.cursor.clone();
-        let mut visited = 0;
-        let mut finished = true;
-        self.scan(&from, &[VERSIONS + 1], &mut |entry, record| {
-            if visited >= entries_max.max(2) {
-                finished = false;
-                return Ok(ControlFlow::Break(()));
-            }
-            visited += 1;
+        // Tombstone of the current key that waits for the removal of the older versions.
+        let mut tombstone = self.waiting_tombstone(&sweep)?;
+        for (entry, record) in &entries {
             if judge.is_of_another_key(entry)? {
                 removals.extend(tombstone.take());
             }
+            // A removed entry can be the cursor too: all older versions of its key are unreadable.
+            let Some(record) = record else { continue };
             match judge.judge(self, entry, record)? {
                 Verdict::Needed => {}
                 Verdict::Superseded => {
@@ -86,24 +127,48 @@ impl<M: OrderedMap> Store<M> {
                 }
                 Verdict::DeadTombstone => tombstone = Some(entry.clone()),
             }
-            if tombstone.is_none() {
-                cursor = entry.clone();
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        if finished {
-            removals.extend(tombstone);
-            let target = self.meta.compacted;
-            self.meta.sweep = (sweep.target < target).then(|| Sweep { target, cursor: Bytes::new() });
-        } else {
-            self.meta.sweep = Some(Sweep { target: sweep.target, cursor });
         }
+        self.meta.sweep = match entries.get(entries_max.max(2) - 1) {
+            Some((last, _)) => Some(Sweep { target: sweep.target, cursor: last.clone() }),
+            None => {
+                removals.extend(tombstone);
+                let target = self.meta.compacted;
+                (sweep.target < target).then(|| Sweep { target, cursor: Bytes::new() })
+            }
+        };
         for entry in removals {
             self.map.remove(entry);
         }
         Ok(())
     }
+
+    /// Returns the tombstone that earlier steps have passed, and left for the end of its key.
+    fn waiting_tombstone(&self, sweep: &Sweep) -> Result<Option<Bytes>, Error<M::Error>> {
+        if sweep.cursor.is_empty() {
+            return Ok(None);
+        }
+        let (prefix, _) = split_version_key(&sweep.cursor).map_err(corrupt(OLD_VERSIONS))?;
+        let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
+        let from = version_key(&key, Stamp { main: (sweep.target - 1).max(0), sub: u32::MAX });
+        // It was the first of these entries. Since then, the key's current value may have moved before it.
+        let entries = self.next_entries(&from, &[&sweep.cursor[..], &[0]].concat(), 2)?;
+        Ok(entries.into_iter().find_map(|(entry, record)| Record::is_tombstone(&record?).then_some(entry)))
+    }
+
+    /// Returns the first `count` entries of a range, at least one. Removed entries count too.
+    fn next_entries(&self, from: &[u8], to: &[u8], count: usize) -> Result<Entries, Error<M::Error>> {
+        let mut entries = Vec::new();
+        let mut visit = |entry: &Bytes, record: Option<&Bytes>| {
+            entries.push((entry.clone(), record.cloned()));
+            if entries.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        self.map.scan_with_removed(from, Some(to), &mut visit).map_err(Error::Map)?;
+        Ok(entries)
+    }
 }
+
+/// Map keys with their records. A removed entry has none.
+type Entries = Vec<(Bytes, Option<Bytes>)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {

@@ -21,8 +21,8 @@ pub struct StoredChange {
     pub sub: u32,
     /// The key with its value. Contains only the key after a deletion.
     pub pair: KeyValue,
-    /// Map key of the value if it is large. The value in `pair` is then empty. These keys have the order of the
-    /// changes.
+    /// Map key of the value if it is large. The value in `pair` is then empty. These keys have the order of
+    /// the changes.
     pub large_value: Option<Bytes>,
     /// True if the change deleted the key.
     pub is_deletion: bool,

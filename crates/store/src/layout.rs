@@ -14,8 +14,8 @@ pub const KEY_BYTES_MAX: usize = MAP_KEY_BYTES_MAX - 1 - TERMINATOR.len() - STAM
 /// limit of storage engines. The node's own keys must respect it too.
 pub const MAP_KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// First byte of the map keys of large values. These pairs are written once, in ascending order of their keys,
-/// and only removed later. A storage engine therefore need not merge them with other pairs.
+/// First byte of the map keys of large values. These pairs are written once, in ascending order of their
+/// keys, and only removed later. A storage engine therefore need not merge them with other pairs.
 pub const LARGE_VALUES: u8 = b'w';
 
 /// Length from which a value is stored apart from its record, in bytes. For shorter values, the additional
@@ -285,8 +285,8 @@ impl Value {
 }
 
 impl Version {
-    /// Encodes the version and copies an inline value. The copy makes the record contiguous, and does not keep
-    /// the network buffer alive.
+    /// Encodes the version and copies an inline value. The copy makes the record contiguous, and does not
+    /// keep the network buffer alive.
     pub(crate) fn encode(&self) -> Bytes {
         match &self.value {
             Value::Inline(value) => self.head(LIVE).followed_by(value),
@@ -298,8 +298,8 @@ impl Version {
         }
     }
 
-    /// Returns the length that the record has with an inline value, in bytes. Limits count this length, so that
-    /// they do not depend on where a replica has the value.
+    /// Returns the length that the record has with an inline value, in bytes. Limits count this length, so
+    /// that they do not depend on where a replica has the value.
     pub(crate) fn inline_len(&self) -> usize {
         self.head(LIVE).len + self.value.len()
     }

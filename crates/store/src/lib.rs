@@ -57,9 +57,9 @@
 //! within one revision, from 0. An *escaped key* has `00 ff` for each `00`. So the table has the order of the
 //! client's keys, and the versions of each key are contiguous.
 //!
-//! A *large value* has at least [`LARGE_VALUE_BYTES_MIN`] bytes. Its record begins with `02`, and ends with the
-//! value's length instead of the value. So a large value is written once, and only read if a client needs it.
-//! It is removed with its record. Version 1 of the format had all values in records, which stay readable.
+//! A *large value* has at least [`LARGE_VALUE_BYTES_MIN`] bytes. Its record begins with `02`, and ends with
+//! the value's length instead of the value. So a large value is written once, and only read if a client needs
+//! it. It is removed with its record. Version 1 of the format had all values in records, which stay readable.
 //!
 //! When a version is superseded, it moves unchanged from `c` to `v`. A deletion adds a tombstone to `v` and
 //! removes the key from `c`. This results in the following costs:
@@ -114,11 +114,9 @@ pub use hash::HashReader;
 pub use history::HistoryReader;
 pub use layout::{KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX};
 pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
-pub use map::{MemoryMap, OrderedMap, WriteBatch, Writes};
+pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes};
 pub use range::RangeReader;
 pub use refusal::{Code, Error, Refusal};
-pub use store::{
-    DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX, Revision, SWEEP_ENTRIES_MIN, Store,
-};
+pub use store::{DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX, Revision, Store};
 pub use validate::{Limits, TXN_DEPTH_MAX, validate, validate_range};
 pub use watch::{RECENT_BYTES_MAX, Watched, WatcherId, Watchers};

@@ -33,12 +33,27 @@ pub trait OrderedMap {
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), Self::Error>;
 
+    /// Same as [`OrderedMap::scan`], but also visits each removed key that the map has to pass, with `None`.
+    ///
+    /// A storage engine may keep millions of them for a while. A caller that counts them can limit its time.
+    fn scan_with_removed(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), Self::Error> {
+        self.scan(from, to, &mut |key, value| visit(key, Some(value)))
+    }
+
     /// Applies all writes atomically, also in case of a crash.
     ///
     /// The writes need not be durable when this returns. Lost commits are replayed from the replicated log.
     /// But commits must survive in order: a later one never without the earlier ones.
     fn commit(&mut self, writes: WriteBatch) -> Result<(), Self::Error>;
 }
+
+/// Callback for a key with its value, or with `None` if it was removed. It can end the scan.
+pub type VisitWrite<'a> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> ControlFlow<()>;
 
 /// A set of writes that are applied atomically: at most one per key, ordered by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -122,7 +137,8 @@ const HEAD_BYTES: usize = 23;
 /// accessing other memory.
 #[derive(Clone, Debug)]
 struct Key {
-    /// The first [`HEAD_BYTES`] bytes, padded with zeros. Then the length, or `HEAD_BYTES` + 1 for a longer key.
+    /// The first [`HEAD_BYTES`] bytes, padded with zeros. Then the length, or `HEAD_BYTES` + 1 for a longer
+    /// key.
     head: [u64; 3],
     bytes: Bytes,
 }
@@ -153,9 +169,10 @@ impl Ord for Key {
     /// Compares bytewise. If the padded bytes are equal, the shorter key is a prefix of the other one.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        for (own, others) in self.head.iter().zip(&other.head) {
+        for word in 0..self.head.len() {
+            let (own, others) = (self.head[word], other.head[word]);
             if own != others {
-                return own.cmp(others);
+                return own.cmp(&others);
             }
         }
         let is_long = usize::from(self.head[2] as u8) > HEAD_BYTES;

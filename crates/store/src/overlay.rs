@@ -7,7 +7,7 @@ use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::map::{OrderedMap, WriteBatch};
+use crate::map::{OrderedMap, VisitWrite, WriteBatch};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Overlay<M> {
@@ -111,36 +111,35 @@ impl<M: OrderedMap> Overlay<M> {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), M::Error> {
+        self.scan_with_removed(from, to, &mut |key, value| {
+            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
+        })
+    }
+
+    /// Same as [`OrderedMap::scan_with_removed`], including the pending writes.
+    pub(crate) fn scan_with_removed(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), M::Error> {
         let mut pending = self.pending.range(from, to).peekable();
         if pending.peek().is_none() {
-            return self.base.scan(from, to, visit);
+            return self.base.scan_with_removed(from, to, visit);
         }
-        let mut broken = false;
-        self.base.scan(from, to, &mut |key, value| {
-            let mut hidden = false;
-            while let Some((over, change)) = pending.next_if(|(over, _)| *over <= key) {
-                hidden = over == key;
-                if let Some(change) = change
-                    && visit(over, change).is_break()
-                {
-                    broken = true;
-                    return ControlFlow::Break(());
-                }
+        let mut merge = |key: &Bytes, value: Option<&Bytes>| {
+            while let Some((before, change)) = pending.next_if(|(over, _)| *over < key) {
+                visit(before, change)?;
             }
-            if !hidden && visit(key, value).is_break() {
-                broken = true;
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
+            visit(key, pending.next_if(|(over, _)| *over == key).map_or(value, |(_, change)| change))
+        };
+        let mut flow = ControlFlow::Continue(());
+        self.base.scan_with_removed(from, to, &mut |key, value| {
+            flow = merge(key, value);
+            flow
         })?;
-        if !broken {
-            for (over, change) in pending {
-                if let Some(change) = change
-                    && visit(over, change).is_break()
-                {
-                    break;
-                }
-            }
+        if flow.is_continue() {
+            let _ = pending.try_for_each(|(key, change)| visit(key, change));
         }
         Ok(())
     }

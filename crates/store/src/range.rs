@@ -160,7 +160,7 @@ impl<M: OrderedMap> Store<M> {
         visit: Visit<'_, M::Error>,
     ) -> Result<(), Error<M::Error>> {
         if let Span::One(key) = span {
-            return self.visit_one(key, at, visit);
+            return self.visit_one(key, at, now, visit);
         }
         if at < now {
             return self.visit_past(span, at, visit);
@@ -169,13 +169,22 @@ impl<M: OrderedMap> Store<M> {
         self.scan(&from, &to, &mut |entry, record| visit(Found { entry, record }))
     }
 
-    fn visit_one(&self, key: &[u8], at: i64, visit: Visit<'_, M::Error>) -> Result<(), Error<M::Error>> {
+    fn visit_one(
+        &self,
+        key: &[u8],
+        at: i64,
+        now: i64,
+        visit: Visit<'_, M::Error>,
+    ) -> Result<(), Error<M::Error>> {
         let entry = current_key(key);
         let current = self.current(&entry)?;
         if let Some((version, record)) = current
             && version.modified.main <= at
         {
             return visit(Found { entry: &entry, record: &record }).map(drop);
+        }
+        if at >= now {
+            return Ok(());
         }
         let newest = version_key(key, Stamp { main: at, sub: u32::MAX });
         let (_, to) = Span::One(key).in_versions();

@@ -37,13 +37,6 @@ pub const KEY_VALUE_OVERHEAD_BYTES: usize = 48;
 /// [`RESPONSE_BYTES_MAX`]: 256 MiB. They stay in memory until the batch is committed.
 pub const DELETE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Minimum number of old versions that a commit checks during a sweep. For large batches it checks two
-/// versions per write, so that the sweep keeps up with new versions.
-pub const SWEEP_ENTRIES_MIN: usize = 512;
-
-/// Maximum number of old versions that a commit checks, so that a large batch does not cause a long pause.
-const SWEEP_ENTRIES_MAX: usize = 4096;
-
 /// A revision of the store. A store starts at revision 1, and every command that changes something creates
 /// the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,12 +58,26 @@ pub struct Store<M> {
     pub(crate) meta: Meta,
     /// Metadata at the last commit to the map.
     committed_meta: Meta,
+    pub(crate) pace: Pace,
     pub(crate) leases: Leases,
     /// Changes since the last [`Store::take_events`]; `None` if they are not recorded.
     pub(crate) events: Option<Vec<Event>>,
+    /// True if recorded changes lack the key as it was before. A large value would have to be read for that.
+    pub(crate) omits_previous: bool,
     pub(crate) auth: Auth,
     /// Number of keys that were put and deleted since the store was opened.
     written: (u64, u64),
+}
+
+/// Speed of the sweep on this replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pace {
+    /// Number of versions that commands have added since the last commit.
+    pub(crate) versions: usize,
+    /// Number of entries that the next steps have to check.
+    pub(crate) due: usize,
+    /// True if a commit has made a step since the last [`Store::sweep_if_idle`].
+    pub(crate) has_stepped: bool,
 }
 
 /// A command in progress: its new revision and its changes so far.
@@ -172,7 +179,17 @@ impl<M: OrderedMap> Store<M> {
     pub fn open(map: M) -> Result<Self, Error<M::Error>> {
         let (meta, leases, auth) = (stored_meta(&map)?, Leases::load(&map)?, Auth::load(&map)?);
         let (map, committed_meta) = (Overlay::new(map), meta.clone());
-        Ok(Self { map, meta, committed_meta, leases, events: None, auth, written: (0, 0) })
+        Ok(Self {
+            map,
+            meta,
+            committed_meta,
+            pace: Pace::default(),
+            leases,
+            events: None,
+            omits_previous: false,
+            auth,
+            written: (0, 0),
+        })
     }
 
     /// Applies a committed command. Refusals are part of the replicated semantics: every replica refuses the
@@ -220,7 +237,8 @@ impl<M: OrderedMap> Store<M> {
         }
     }
 
-    /// Returns the recorded changes since the last call, in order, each with the key as it was before.
+    /// Returns the recorded changes since the last call, in order. Each has the key as it was before, unless
+    /// there are [`Watchers`](crate::Watchers) that do not need it.
     ///
     /// Changes that arrive with [`Store::replace`] are missing. The revision then shows a gap.
     pub fn take_events(&mut self) -> Vec<Event> {
@@ -234,12 +252,20 @@ impl<M: OrderedMap> Store<M> {
     /// Errors of the map. The store must then be dropped, because its state in memory may differ from the
     /// map.
     pub fn commit(&mut self) -> Result<(), Error<M::Error>> {
-        if self.is_sweeping() {
-            self.sweep((2 * self.map.pending_len()).clamp(SWEEP_ENTRIES_MIN, SWEEP_ENTRIES_MAX))?;
-        }
+        self.sweep_for_commit()?;
         if self.leases.take_unstored() {
             self.store_lease_numbers();
         }
+        self.write_pending()
+    }
+
+    /// True if the map has all changes of keys and revisions.
+    pub(crate) fn is_committed(&self) -> bool {
+        self.map.pending_len() == 0 && self.meta == self.committed_meta
+    }
+
+    /// Writes the pending pairs and the metadata to the map atomically.
+    pub(crate) fn write_pending(&mut self) -> Result<(), Error<M::Error>> {
         if self.meta != self.committed_meta {
             self.map.put(Bytes::from_static(Meta::KEY), self.meta.encode());
             self.committed_meta = self.meta.clone();
@@ -379,6 +405,7 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn end_change(&mut self, change: &Change) {
         debug_assert_eq!(change.revision, self.meta.revision + 1, "one change at a time");
         self.meta.revision = change.revision_seen();
+        self.pace.versions += change.count as usize;
     }
 
     pub(crate) fn current(&self, current: &[u8]) -> Result<Option<(Version, Bytes)>, Error<M::Error>> {
@@ -415,8 +442,8 @@ impl<M: OrderedMap> Store<M> {
         let value = self.store_value(stamp, value);
         let mut new = Version { created: stamp.main, modified: stamp, version: 1, lease: put.lease, value };
         let before = match &old {
-            Some((old, _)) if self.events.is_some() => Some(self.key_value(user_key(&key), old)?),
-            _ => None,
+            Some((old, _)) => self.previous_for_event(&key, old)?,
+            None => None,
         };
         let mut old_lease = 0;
         match old {
@@ -473,13 +500,22 @@ impl<M: OrderedMap> Store<M> {
             self.map.put(version_key(&key[1..], stamp), Record::TOMBSTONE);
             if self.events.is_some() {
                 let kv = KeyValue { key: user_key(&key), mod_revision: stamp.main, ..KeyValue::default() };
-                self.record_event(EventType::Delete, kv, Some(self.key_value(user_key(&key), &old)?));
+                self.record_event(EventType::Delete, kv, self.previous_for_event(&key, &old)?);
             }
             self.map.remove(key);
         }
         self.meta.key_count = self.meta.key_count.saturating_sub(deleted as u64);
         self.written.1 += deleted as u64;
         Ok(DeleteRangeResponse { header: header(change.revision_seen()), deleted: deleted as i64, prev_kvs })
+    }
+
+    fn previous_for_event(
+        &self,
+        current: &Bytes,
+        old: &Version,
+    ) -> Result<Option<KeyValue>, Error<M::Error>> {
+        let is_needed = self.events.is_some() && !self.omits_previous;
+        is_needed.then(|| self.key_value(user_key(current), old)).transpose()
     }
 
     fn record_event(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {

@@ -81,6 +81,8 @@ pub struct Watchers {
     recent: VecDeque<Event>,
     recent_from: i64,
     recent_bytes: usize,
+    /// First revision whose changes have the key as it was before. `None` until a watcher needs that.
+    previous_from: Option<i64>,
     /// Last revision whose changes the watchers know of.
     seen: i64,
     /// Watchers that have fallen behind since the last [`Watchers::update`].
@@ -120,6 +122,10 @@ impl Watchers {
     ) -> Result<(), Revision> {
         self.take_events(store);
         store.record_events(true);
+        if request.prev_kv {
+            self.previous_from.get_or_insert(self.seen + 1);
+        }
+        store.omits_previous = self.previous_from.is_none();
         let has = |filter: FilterType| request.filters.contains(&(filter as i32));
         let start = match request.start_revision {
             0 => self.seen + 1,
@@ -157,6 +163,7 @@ impl Watchers {
         if self.watchers.is_empty() {
             // Nothing is recorded without watchers, so the buffer would have gaps.
             self.forget_recent(self.seen + 1);
+            self.previous_from = None;
         }
         true
     }
@@ -280,7 +287,7 @@ impl Watchers {
             return Ok(Some(Watched::Nothing));
         };
         let compacted = store.compacted_revision().0;
-        if from < self.recent_from.min(compacted) {
+        if from < compacted && self.needs_history(id) {
             *reading = None;
             self.remove(id);
             return Ok(Some(Watched::Compacted { revision: compacted }));
@@ -312,7 +319,8 @@ impl Watchers {
 
     /// True if the next changes for a watcher are no longer in the buffer.
     pub fn needs_history(&self, id: WatcherId) -> bool {
-        self.behind.get(&id).is_some_and(|from| *from < self.recent_from)
+        let lacks_previous = |from| Some(from) < self.previous_from && self.watchers[&id].has_previous;
+        self.behind.get(&id).is_some_and(|from| *from < self.recent_from || lacks_previous(*from))
     }
 
     /// Last revision whose changes the watchers know of. A watcher that is not behind has received everything

@@ -7,7 +7,7 @@ use std::path::Path;
 use synod_node::disk_space::DiskSpace;
 
 /// Size up to which the whole state may be merged at once, in bytes. Only parts of a larger state are: the
-/// newest runs, and the tree's first level of 512 MiB.
+/// newest runs, and a level of up to 640 MiB.
 const MERGED_BYTES_MAX: u64 = 768 << 20;
 
 /// Measures the space on the file system of a data directory. `unstored` is the size of everything that the

@@ -30,8 +30,7 @@ use std::any::Any;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fs;
-use std::iter::Peekable;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,8 +39,8 @@ use std::thread;
 use std::time::Duration;
 use storer::{Storer, Work};
 use synod_protocols::log::Ticket;
-use synod_store::{OrderedMap, WriteBatch, Writes};
-use tables::{Pairs, Published, Tree};
+use synod_store::{OrderedMap, VisitWrite, WriteBatch};
+use tables::{Published, TableList, Tree};
 
 pub(crate) use turns::Turn;
 
@@ -89,6 +88,7 @@ pub(crate) struct FileMap {
     tables: Published,
     work: mpsc::Sender<Work>,
     stored: mpsc::Receiver<Stored>,
+    failure: mpsc::Receiver<Stored>,
     progress: Arc<Progress>,
     storer: Option<thread::JoinHandle<()>>,
     database: Database,
@@ -146,6 +146,7 @@ impl FileMap {
         let pieces = Pieces::start(path, Arc::clone(&progress)).map_err(fjall::Error::Io)?;
         let (work, incoming) = mpsc::channel();
         let (tell, stored) = mpsc::channel();
+        let (failed, failure) = mpsc::channel();
         let hurry = Arc::new(AtomicBool::new(false));
         let storer = Storer {
             database: database.clone(),
@@ -155,7 +156,8 @@ impl FileMap {
             hurry: Arc::clone(&hurry),
             persisted: Box::new(persisted),
             stored: tell,
-            failure: None,
+            failed: Some(failed),
+            retired: Vec::new(),
         };
         let run = move || {
             lower_priority();
@@ -175,6 +177,7 @@ impl FileMap {
             tables,
             work,
             stored,
+            failure,
             progress,
             storer: Some(storer),
             database,
@@ -214,6 +217,11 @@ impl FileMap {
         self.progress.stalled()
     }
 
+    /// Returns the error of a garbage collection, once. The member must stop then.
+    pub(crate) fn check(&self) -> Result<(), fjall::Error> {
+        self.failure.try_recv().unwrap_or(Ok(()))
+    }
+
     /// Returns the number of merges that are running, the number of completed ones, and the time that those
     /// took.
     pub(crate) fn merges(&self) -> (u64, u64, Duration) {
@@ -229,18 +237,30 @@ impl FileMap {
         self.hurry.store(true, Ordering::Relaxed);
     }
 
+    /// Begins to store the newest layer. Returns false if that must wait, because another one is being
+    /// stored.
+    pub(crate) fn flush(&mut self) -> Result<bool, fjall::Error> {
+        self.settle(false)?;
+        let is_ready = self.sealed.is_empty();
+        if is_ready && !self.layer.is_empty() {
+            self.seal(None);
+        }
+        Ok(is_ready)
+    }
+
     /// Sets this member's turn for storing layers.
     pub(crate) fn set_turn(&self, turn: Option<Turn>) {
         self.turn.set(turn);
     }
 
-    /// True if the newest layer should be stored. With the default settings, one log segment does not fill it.
-    /// So layers are usually stored when the log removes a segment, and not a second time in between.
+    /// True if the newest layer should be stored. With the default settings, one log segment does not fill
+    /// it. So layers are usually stored when the log removes a segment, and not a second time in between.
     fn is_layer_full(&self) -> bool {
         self.layer_bytes >= self.buffer_bytes / 4
     }
 
-    /// Maximum size of the newest layer, in bytes. At this size a commit waits until the previous one is stored.
+    /// Maximum size of the newest layer, in bytes. At this size a commit waits until the previous one is
+    /// stored.
     fn layer_bytes_max(&self) -> usize {
         self.buffer_bytes / 2
     }
@@ -358,60 +378,32 @@ pub(super) fn allocated(path: &Path) -> u64 {
         .sum()
 }
 
-/// A sorted source of pairs for [`merged`].
-enum Source<'a> {
-    Layer(Peekable<Writes<'a>>),
-    Tree { pairs: Pairs, next: Option<(Bytes, Bytes)> },
-}
-
-impl<'a> Source<'a> {
-    fn tree(mut pairs: Pairs) -> Result<Source<'a>, fjall::Error> {
-        let next = pairs.next().transpose()?;
-        Ok(Source::Tree { pairs, next })
-    }
-
-    fn key(&mut self) -> Option<Bytes> {
-        match self {
-            Source::Layer(pairs) => pairs.peek().map(|(key, _)| (*key).clone()),
-            Source::Tree { next, .. } => next.as_ref().map(|(key, _)| key.clone()),
-        }
-    }
-
-    /// Takes the next entry if its key is `key`. A removal is returned as `Some(None)`.
-    fn take(&mut self, key: &Bytes) -> Result<Option<Option<Bytes>>, fjall::Error> {
-        match self {
-            Source::Layer(pairs) => {
-                Ok(pairs.next_if(|(next, _)| *next == key).map(|(_, value)| value.cloned()))
-            }
-            Source::Tree { pairs, next } => match next.take_if(|(next, _)| next == key) {
-                Some((_, value)) => {
-                    *next = pairs.next().transpose()?;
-                    Ok(Some(Some(value)))
-                }
-                None => Ok(None),
-            },
-        }
-    }
-}
-
-/// Visits the pairs of all sources in key order. If several sources have a key, the first source wins.
+/// Visits the pairs and removed keys of a range in order. If several layers have a key, the first one wins.
+/// The tables come last.
 fn merged(
-    sources: &mut [Source<'_>],
-    visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
+    layers: &mut dyn Iterator<Item = &Layer>,
+    tables: &TableList,
+    (from, to): (&[u8], Option<&[u8]>),
+    visit: VisitWrite<'_>,
 ) -> Result<(), fjall::Error> {
-    while let Some(key) = sources.iter_mut().filter_map(Source::key).min() {
-        let mut newest = None;
-        for source in &mut *sources {
-            let value = source.take(&key)?;
-            newest = newest.or(value);
+    let mut layers: Vec<_> = layers.map(|layer| layer.range(from, to).peekable()).collect();
+    let mut pairs = tables.range(from, to);
+    let mut stored = pairs.next().transpose()?;
+    loop {
+        let heads = layers.iter_mut().filter_map(|layer| layer.peek().copied());
+        let heads = heads.chain(stored.as_ref().map(|(key, value)| (key, value.as_ref())));
+        // Returns the first of equal keys.
+        let Some((key, value)) = heads.min_by_key(|(key, _)| *key) else { return Ok(()) };
+        if visit(key, value).is_break() {
+            return Ok(());
         }
-        if let Some(Some(value)) = newest
-            && visit(&key, &value).is_break()
-        {
-            break;
+        for layer in &mut layers {
+            layer.next_if(|(next, _)| *next == key);
+        }
+        if stored.as_ref().is_some_and(|(next, _)| next == key) {
+            stored = pairs.next().transpose()?;
         }
     }
-    Ok(())
 }
 
 impl OrderedMap for FileMap {
@@ -430,14 +422,18 @@ impl OrderedMap for FileMap {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), fjall::Error> {
-        if to.is_some_and(|to| to <= from) {
-            return Ok(());
-        }
-        let bounds = (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
-        let mut sources: Vec<Source<'_>> =
-            self.layers().map(|layer| Source::Layer(layer.range(from, to).peekable())).collect();
-        sources.push(Source::tree(self.tables.list().range(bounds.0, bounds.1))?);
-        merged(&mut sources, visit)
+        self.scan_with_removed(from, to, &mut |key, value| {
+            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
+        })
+    }
+
+    fn scan_with_removed(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), fjall::Error> {
+        merged(&mut self.layers(), &self.tables.list(), (from, to), visit)
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), fjall::Error> {

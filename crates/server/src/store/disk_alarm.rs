@@ -30,9 +30,6 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Number of intervals for which a member with an alarm reclaims space after it has removed old versions. The
 /// storage engine merges its tables only after several runs.
 const RECLAIM_INTERVALS: u32 = 20;
-/// Number of commands per interval while there are old versions to remove. Each one lets all members remove
-/// some.
-const SWEEP_COMMANDS: usize = 16;
 /// Size of changes that are always worth storing to reclaim space, in bytes.
 const RECLAIM_BYTES: u64 = 256 << 10;
 
@@ -114,11 +111,10 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
         } else if is_sweeping || machine.store().map().unstored_bytes() > worth_max.min(RECLAIM_BYTES) {
             alarm.reclaims = RECLAIM_INTERVALS;
         }
-        let mut repeats = 0;
-        if alarm.reclaims > 0 {
+        let repeats = alarm.reclaims > 0;
+        if repeats {
             alarm.reclaims -= 1;
             machine.store().map().store_soon();
-            repeats = if is_sweeping { SWEEP_COMMANDS } else { 1 };
         }
         let members: Vec<NodeId> = core.node.members().iter().map(|member| member.id).collect();
         let mut commands = changes(machine.alarms(), &members, member.id, is_low, repeats);
@@ -165,10 +161,11 @@ fn changes(
     members: &[NodeId],
     me: NodeId,
     is_low: bool,
-    repeats: usize,
+    repeats: bool,
 ) -> Vec<Command> {
     let is_changed = is_low != alarms.contains(&me);
-    let mut changes = vec![Command::Alarm { member: me, is_raised: is_low }; repeats.max(is_changed.into())];
+    let mut changes =
+        Vec::from_iter((repeats || is_changed).then_some(Command::Alarm { member: me, is_raised: is_low }));
     if members.contains(&me) {
         let removed = alarms.iter().filter(|member| !members.contains(member));
         changes.extend(removed.map(|member| Command::Alarm { member: *member, is_raised: false }));
@@ -257,9 +254,9 @@ mod tests {
         let members = [1, 2, 3].map(NodeId);
         let told =
             |alarms: &[u64], is_low, repeats| changes(&ids(alarms), &members, NodeId(1), is_low, repeats);
-        assert!(told(&[2], false, 0).is_empty() && told(&[1], true, 0).is_empty());
-        assert_eq!(told(&[2], true, 0), [alarm(1, true)]);
-        assert_eq!(told(&[1], true, 2), [alarm(1, true), alarm(1, true)]);
-        assert_eq!(told(&[1, 7], false, 0), [alarm(1, false), alarm(7, false)]);
+        assert!(told(&[2], false, false).is_empty() && told(&[1], true, false).is_empty());
+        assert_eq!(told(&[2], true, false), [alarm(1, true)]);
+        assert_eq!(told(&[1], true, true), [alarm(1, true)]);
+        assert_eq!(told(&[1, 7], false, false), [alarm(1, false), alarm(7, false)]);
     }
 }

@@ -27,6 +27,7 @@ mod service;
 pub(crate) mod session;
 pub(crate) mod stall;
 mod streams;
+pub(crate) mod sweep;
 mod txn_work;
 mod watch;
 

@@ -2,8 +2,8 @@
 
 use crate::support::{compact, delete, put, range};
 use bytes::Bytes;
-use synod_store::proto::etcdserverpb::{PutRequest, RangeRequest};
-use synod_store::{Command, Error, LARGE_VALUES, MemoryMap, Store};
+use synod_store::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
+use synod_store::{Command, Error, LARGE_VALUES, MemoryMap, Store, Watched, WatcherId, Watchers};
 
 const VALUE: &[u8] = &[7; 1000];
 
@@ -34,6 +34,8 @@ fn a_missing_value_is_reported() {
 #[test]
 fn counting_overwriting_deleting_and_compacting_do_not_read_values() {
     let mut store = without_the_value();
+    let watch = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
+    Watchers::default().add(WatcherId { stream: 1, watch: 1 }, &watch, &mut store).unwrap();
     store.apply(&large_put("a")).unwrap();
     for request in [
         RangeRequest { count_only: true, ..range("a", "z") },
@@ -60,5 +62,21 @@ fn a_store_of_the_first_format_has_the_same_contents_and_hash() {
         assert_eq!(old.range(&range("k", "")), new.range(&range("k", "")));
         assert_eq!(old.fingerprint(), new.fingerprint());
         assert_eq!(old.apply(&command), new.apply(&command));
+    }
+}
+
+#[test]
+fn the_first_watcher_of_previous_values_gets_them_for_earlier_changes_too() {
+    let (mut store, mut watchers) = (after_one_put(), Watchers::default());
+    let [first, second] = [1, 2].map(|watch| WatcherId { stream: 1, watch });
+    let watch = WatchCreateRequest { key: "k".into(), start_revision: 3, ..WatchCreateRequest::default() };
+    watchers.add(first, &watch, &mut store).unwrap();
+    store.apply(&large_put("k")).unwrap();
+    watchers.add(second, &WatchCreateRequest { prev_kv: true, ..watch }, &mut store).unwrap();
+    for _ in 0..2 {
+        let Ok(Watched::Events { events, .. }) = watchers.next(second, &store) else { panic!("no change") };
+        assert_eq!(events[0].prev_kv.as_ref().unwrap().value, VALUE);
+        store.apply(&large_put("k")).unwrap();
+        watchers.update(&mut store);
     }
 }

@@ -13,4 +13,5 @@ mod leases;
 mod model;
 mod schema;
 mod semantics;
+mod sweep;
 mod watch;

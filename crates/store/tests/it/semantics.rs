@@ -569,11 +569,11 @@ fn no_deleted_value_reappears_while_history_is_removed() {
     let mut store = with(&[("a", "1"), ("a", "2"), ("a", "3"), ("a", "4")]);
     do_delete(&mut store, delete("a", ""));
     do_compact(&mut store, 6).unwrap();
+    do_put(&mut store, put("b", "")).unwrap();
     while store.is_sweeping() {
         store.sweep(2).unwrap();
         assert_eq!(value_at(&store, "a", 6), None);
     }
-    do_put(&mut store, put("b", "")).unwrap();
     do_compact(&mut store, 7).unwrap();
     store.commit().unwrap();
     assert_eq!(store.map().len(), 2);

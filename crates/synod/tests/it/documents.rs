@@ -54,7 +54,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod bench watchers", With("--watchers 50 --for 200ms --warmup 100ms", &[0])),
     ("synod bench leases", With("--leases 20 --ttl 5s --for 200ms --warmup 100ms", &[0])),
     ("bash benches/etcd.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
-    ("bash benches/state.sh", Not("takes a minute; `.ci/nightly` runs it with --quick")),
+    ("bash benches/state.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("synod bench levels", Not("takes minutes; levels.rs runs it with --quick")),
     ("synod bench transfers", Not("takes a minute; bench_transfers.rs runs it")),
     ("synod probe", With("--for 2s", &[0])),

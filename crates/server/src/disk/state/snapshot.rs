@@ -6,14 +6,14 @@
 use super::progress::{Progress, Stored, ended};
 use super::storer::Work;
 use super::tables::{TableList, Tree};
-use super::{FileMap, Layer, RUNS_MERGED, Source, TABLE_BYTES, merged};
+use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, merged};
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::{KeyspaceCreateOptions, PersistMode};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -141,11 +141,12 @@ impl StateMap for FileMap {
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), fjall::Error> {
         let Some(pairs) = &view.pairs else { return Ok(()) };
-        let bounds = (Bound::Included(from), Bound::Unbounded);
-        let mut sources: Vec<Source<'_>> =
-            pairs.layers.iter().map(|layer| Source::Layer(layer.range(from, None).peekable())).collect();
-        sources.push(Source::tree(pairs.tables.range(bounds.0, bounds.1))?);
-        merged(&mut sources, visit)
+        merged(
+            &mut pairs.layers.iter().map(|layer| &**layer),
+            &pairs.tables,
+            (from, None),
+            &mut |key, value| value.map_or(ControlFlow::Continue(()), |value| visit(key, value)),
+        )
     }
 
     fn room_bytes(&self) -> usize {

@@ -6,19 +6,19 @@
 
 use super::pieces::Pieces;
 use super::progress::{Progress, Stored};
-use super::tables::{Published, Tree};
+use super::tables::{Published, TableList, Tree};
 use super::turns::Turn;
 use super::{Layer, RUNS_MAX, TABLE_BYTES};
+use crate::disk::space::free_and_total;
 use fjall::{Database, Keyspace};
 use lsm_tree::AbstractTree;
 use std::any::Any;
-use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_protocols::log::Ticket;
 
 /// Interval at which the number of unmerged runs is checked.
@@ -30,8 +30,12 @@ const ATTEMPTS_MAX: u32 = 500;
 const MERGES_POLL: Duration = Duration::from_millis(100);
 /// Number of searches without a merge after which the thread waits for work.
 const MERGES_POLLS_QUIET: u32 = 20;
+/// Time without work after which the member counts as idle.
+const IDLE: Duration = Duration::from_secs(10);
+/// Pause between two removals of deleted pairs, as a multiple of the time that the first one took.
+const CLEANING_PAUSE_FACTOR: u32 = 50;
 /// Size of a tree, in bytes, up to which an idle member merges all tables to remove deleted pairs. This takes
-/// about a second.
+/// a few seconds.
 const CLEANED_BYTES_MAX: u64 = 128 << 20;
 /// Number of deleted pairs that are worth it, if they are also a sixteenth of all pairs.
 const DELETED_PAIRS_MIN: u64 = 10_000;
@@ -62,8 +66,10 @@ pub(super) struct Storer {
     pub(super) hurry: Arc<AtomicBool>,
     pub(super) persisted: Box<dyn Fn(Ticket, Result<(), String>) + Send>,
     pub(super) stored: mpsc::Sender<Stored>,
-    /// Error of a garbage collection. The next layer fails with it.
-    pub(super) failure: Option<fjall::Error>,
+    /// Takes the error of a garbage collection. `None` after one.
+    pub(super) failed: Option<mpsc::Sender<Stored>>,
+    /// Old lists that the member may still read. This thread drops them, because that may remove files.
+    pub(super) retired: Vec<Arc<TableList>>,
 }
 
 impl Storer {
@@ -71,12 +77,11 @@ impl Storer {
     pub(super) fn run(mut self, incoming: mpsc::Receiver<Work>) {
         let mut merges = 0;
         let mut quiet = 0;
+        let mut clean_from = Instant::now();
         loop {
-            let work = match quiet < MERGES_POLLS_QUIET {
-                true => incoming.recv_timeout(MERGES_POLL),
-                false => incoming.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            };
-            match work {
+            self.retired.retain(|list| Arc::strong_count(list) > 1);
+            let is_quiet = quiet >= MERGES_POLLS_QUIET;
+            match incoming.recv_timeout(if is_quiet { IDLE } else { MERGES_POLL }) {
                 Ok(work) => {
                     quiet = 0;
                     self.progress.begin();
@@ -87,6 +92,10 @@ impl Storer {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
+                    if is_quiet {
+                        // No more values are being removed.
+                        self.published.list().tree.values().begin_layer();
+                    }
                     self.progress.begin();
                     let has_collected = self.collect_garbage().is_some();
                     self.progress.end();
@@ -96,11 +105,13 @@ impl Storer {
                     quiet = if has_collected || is_merging || completed != merges { 0 } else { quiet + 1 };
                     if completed != merges {
                         merges = completed;
-                        self.published.renew();
+                        self.retired.push(self.published.renew());
                     }
-                    if quiet == MERGES_POLLS_QUIET {
+                    let begun = Instant::now();
+                    if is_quiet && quiet > 0 && begun >= clean_from {
                         // Ignore errors: the next layer that is stored reports them.
                         let _ = remove_deleted(&self.database, &self.published);
+                        clean_from = begun + begun.elapsed() * CLEANING_PAUSE_FACTOR;
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -115,14 +126,14 @@ impl Storer {
                     turn.wait(&self.hurry);
                 }
                 tree.values().begin_layer();
-                let result = self.failure.take().map_or_else(|| self.store(&tree, &layer), Err);
+                let result = self.store(&tree, &layer);
                 let mut bytes =
                     layer.iter().map(|(_, value)| value.map_or(0, |value| value.len() as u64)).sum::<u64>();
                 // Drop this reference first, so that the map holds the last one.
                 drop(layer);
                 let is_stored = result.is_ok();
                 if is_stored {
-                    self.published.renew();
+                    self.retired.push(self.published.renew());
                 }
                 if let Some(ticket) = ticket {
                     (self.persisted)(ticket, result.as_ref().map(|_| ()).map_err(ToString::to_string));
@@ -158,29 +169,28 @@ impl Storer {
         tree.values().store(&tree.keyspace, layer, &|| self.progress.advance())
     }
 
-    /// Collects the garbage of some value files. Returns the number of freed bytes, or `None` if it did nothing.
+    /// Collects the garbage of some value files. Returns the number of freed bytes, or `None` if it did
+    /// nothing.
     ///
     /// The values are the newest ones in the tree, because only this thread adds runs. Layers in memory are
     /// stored later, so their changes still take precedence.
     fn collect_garbage(&mut self) -> Option<u64> {
-        if self.failure.is_some() {
-            return None;
-        }
+        self.failed.as_ref()?;
         let tree = self.published.list().tree.clone();
-        let collect = || {
-            let Some((layer, freed)) = tree.values().survivors(&tree.keyspace)? else { return Ok(None) };
-            self.store(&tree, &layer)?;
-            self.published.renew();
-            Ok(Some(freed))
-        };
-        match collect() {
-            Ok(freed) => return freed,
-            // The incomplete value file is gone, and a later collection may find more space.
-            Err(fjall::Error::Io(error))
-                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
-            Err(error) => self.failure = Some(error),
+        // A collection must not fill the disk: the log and merges need space too.
+        let room = free_and_total(tree.keyspace.path()).map_or(u64::MAX, |(free, _)| free / 4);
+        let survivors = tree.values().survivors(&tree.keyspace, room).transpose()?;
+        match survivors.and_then(|(layer, freed)| self.store(&tree, &layer).map(|()| freed)) {
+            Ok(freed) => {
+                self.retired.push(self.published.renew());
+                Some(freed)
+            }
+            Err(error) => {
+                // Ignore send errors: the member has stopped.
+                let _ = self.failed.take()?.send(Err(error));
+                None
+            }
         }
-        None
     }
 }
 

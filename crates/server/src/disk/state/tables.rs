@@ -8,16 +8,14 @@
 use super::values::{DESCRIPTORS, ValueFiles, is_large};
 use bytes::Bytes;
 use fjall::{Keyspace, Slice};
+use lsm_tree::merge::Merger;
+use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree, SeqNo};
-use std::ops::Bound;
+use lsm_tree::{AbstractTree, SeqNo, Table};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Pairs in order of the keys.
-pub(super) type Pairs = Box<dyn Iterator<Item = Result<(Bytes, Bytes), fjall::Error>>>;
-
-type Get = dyn Fn(&[u8]) -> Result<Option<Bytes>, fjall::Error> + Send + Sync;
-type Range = dyn Fn(Bound<&[u8]>, Bound<&[u8]>) -> Pairs + Send + Sync;
+/// Pairs in order of the keys. A removed key has no value.
+pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<(Bytes, Option<Bytes>), fjall::Error>> + 'a>;
 
 /// A tree with its value files. Only the storing thread changes it.
 #[derive(Clone)]
@@ -42,56 +40,65 @@ pub(super) struct TableList {
     pub(super) tree: Tree,
     /// Size of the tables and of the values that they refer to, in bytes.
     pub(super) bytes: u64,
-    // These are functions, because the tree's types for lists have no public names.
-    get: Box<Get>,
-    range: Box<Range>,
+    /// Newer runs come first. The tables of a run are in the order of their keys, and do not overlap.
+    runs: Vec<Vec<Table>>,
+    values: ValueFiles,
 }
 
 impl TableList {
     /// Lists the current tables of a tree. May wait for its lock.
     fn of(tree: &Tree) -> TableList {
-        let locked = tree.values();
-        let (values, same_values) = (locked.clone(), Arc::new(locked.clone()));
+        let values = tree.values();
         let list = tree.keyspace.tree.current_version();
         let bytes = list.iter_levels().map(|level| level.size()).sum::<u64>() + values.live_bytes();
-        let get = move |key: &[u8]| -> Result<Option<Bytes>, fjall::Error> {
-            let hash = Bloom::get_hash(key);
-            // Newer tables come first.
-            let runs = list.iter_levels().flat_map(|level| level.iter());
-            for table in runs.filter_map(|run| run.get_for_key(key)) {
-                if let Some(pair) = table.get(key, SeqNo::MAX, hash)? {
-                    return Ok(match pair.is_tombstone() {
-                        true => None,
-                        false if is_large(key) => Some(values.read(key, pair.value.into())?),
-                        // Copied, because a slice would keep its whole block in memory.
-                        false => Some(Bytes::copy_from_slice(&pair.value)),
-                    });
-                }
-            }
-            Ok(None)
-        };
-        let list = tree.keyspace.tree.get_version_history_lock().latest_version();
-        let range = move |from: Bound<&[u8]>, to: Bound<&[u8]>| -> Pairs {
-            let bounds = (from.map(Slice::from), to.map(Slice::from));
-            let pairs =
-                lsm_tree::Tree::create_internal_range::<Slice, _>(list.clone(), &bounds, SeqNo::MAX, None);
-            let values = Arc::clone(&same_values);
-            let pairs =
-                pairs.take_while(|pair| !matches!(pair, Ok(pair) if pair.key.user_key[0] == DESCRIPTORS));
-            Box::new(pairs.map(move |pair| {
-                let pair = pair?;
-                let (key, stored) = (Bytes::from(pair.key.user_key), Bytes::from(pair.value));
-                let value = if is_large(&key) { values.read(&key, stored)? } else { stored };
-                Ok((key, value))
-            }))
-        };
-        TableList { tree: tree.clone(), bytes, get: Box::new(get), range: Box::new(range) }
+        let runs = list.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
+        TableList { tree: tree.clone(), bytes, runs, values: values.clone() }
     }
 
-    /// Returns the pairs between two keys.
-    pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Pairs {
-        (self.range)(from, to)
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {
+        let hash = Bloom::get_hash(key);
+        for table in self.runs.iter().flat_map(|run| overlapping(run, key, key)) {
+            let Some(pair) = table.get(key, SeqNo::MAX, hash)? else { continue };
+            return Ok(match pair.is_tombstone() {
+                true => None,
+                false if is_large(key) => Some(self.values.read(key, pair.value.into())?),
+                // Copied, because a slice would keep its whole block in memory.
+                false => Some(Bytes::copy_from_slice(&pair.value)),
+            });
+        }
+        Ok(None)
     }
+
+    /// Returns the pairs from `from` (inclusive) to `to` (exclusive; `None` means the end).
+    pub(super) fn range(&self, from: &[u8], to: Option<&[u8]>) -> Pairs<'_> {
+        let end = &[DESCRIPTORS][..];
+        let to = to.map_or(end, |to| to.min(end));
+        if to <= from {
+            return Box::new(std::iter::empty());
+        }
+        let bounds = Slice::from(from)..Slice::from(to);
+        let runs = self.runs.iter().map(|run| {
+            let bounds = bounds.clone();
+            overlapping(run, from, to).iter().flat_map(move |table| Box::new(table.range(bounds.clone())))
+        });
+        Box::new(MvccStream::new(Merger::new(runs.collect())).map(|pair| {
+            let pair = pair?;
+            let value = match pair.is_tombstone() {
+                true => None,
+                false if is_large(&pair.key.user_key) => {
+                    Some(self.values.read(&pair.key.user_key, pair.value.into())?)
+                }
+                false => Some(pair.value.into()),
+            };
+            Ok((pair.key.user_key.into(), value))
+        }))
+    }
+}
+
+/// Returns the tables of a run that may have keys from `first` to `last`, both inclusive.
+fn overlapping<'a>(run: &'a [Table], first: &[u8], last: &[u8]) -> &'a [Table] {
+    let rest = &run[run.partition_point(|table| **table.metadata.key_range.max() < *first)..];
+    &rest[..rest.partition_point(|table| **table.metadata.key_range.min() <= *last)]
 }
 
 /// The list that the member reads.
@@ -107,7 +114,7 @@ impl Published {
     /// Returns the value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {
         // Locked meanwhile, so that the storing thread drops an old list, and not the member.
-        (self.lock().get)(key)
+        self.lock().get(key)
     }
 
     /// Returns the list.
@@ -115,17 +122,15 @@ impl Published {
         Arc::clone(&self.lock())
     }
 
-    /// Publishes the current tables of the same tree.
-    pub(super) fn renew(&self) {
+    /// Publishes the current tables of the same tree. Returns the old list; dropping it may remove files.
+    pub(super) fn renew(&self) -> Arc<TableList> {
         let mut list = Arc::new(TableList::of(&self.list().tree));
         let mut published = self.lock();
         // Another tree may have replaced it.
         if Arc::ptr_eq(&published.tree.values, &list.tree.values) {
             std::mem::swap(&mut *published, &mut list);
         }
-        // Unlock first: dropping the old list may remove files.
-        drop(published);
-        drop(list);
+        list
     }
 
     /// Publishes the tables of another tree. Returns the old list.

@@ -1,18 +1,19 @@
 //! Files for large values, beside the tree.
 //!
 //! A tree writes each pair again in every merge. So it holds only a *pointer* for each large value, as in
-//! WiscKey (Lu et al., FAST 2016, section 3). The values of a layer follow each other in a new file, which never
-//! changes. The tree also has a *descriptor* of each file, with the number of bytes that pointers refer to.
+//! WiscKey (Lu et al., FAST 2016, section 3). The values of a layer follow each other in a new file, which
+//! never changes. The tree also has a *descriptor* of each file, with the number of bytes that pointers refer
+//! to.
 //!
 //! # Crashes
-//! A file is synced before the run that refers to it. Pointers and descriptors change atomically, in one run. A
-//! file is removed after the run that removes its descriptor, once nobody reads it. So a crash can only leave
-//! files without a descriptor, and the next start removes them.
+//! A file is synced before the run that refers to it. Pointers and descriptors change atomically, in one run.
+//! A file is removed after the run that removes its descriptor, once nobody reads it. So a crash can only
+//! leave files without a descriptor, and the next start removes them.
 //!
 //! # Garbage collection
 //! The remaining values of sparse or small files are stored again, like a layer. That leaves those files
-//! without pointers. Unlike in WiscKey, files contain no keys: the keys of large values ascend, so the pointers
-//! to a file are neighbours in the tree.
+//! without pointers. Unlike in WiscKey, files contain no keys: the keys of large values ascend, so the
+//! pointers to a file are neighbours in the tree.
 
 mod file;
 mod garbage;
@@ -179,12 +180,12 @@ impl ValueFiles {
         Ok(())
     }
 
-    /// Selects files for garbage collection. Returns their remaining values as a layer, and the number of bytes
-    /// that storing it frees. `None` if no file is worth it.
-    pub(super) fn survivors(&self, tree: &Keyspace) -> Result<Option<(Layer, u64)>, fjall::Error> {
+    /// Selects files for garbage collection. Returns their remaining values as a layer, and the number of
+    /// bytes that storing it frees. `None` if no file is worth it. The values have at most `room` bytes.
+    pub(super) fn survivors(&self, tree: &Keyspace, room: u64) -> Result<Option<(Layer, u64)>, fjall::Error> {
         let files = self.files.iter().map(|(number, (descriptor, _))| (*number, descriptor)).collect();
         let (mut layer, mut freed) = (Layer::default(), 0);
-        for (number, descriptor) in garbage::select(files) {
+        for (number, descriptor) in garbage::select(files, room) {
             freed += descriptor.bytes - descriptor.live_bytes;
             let keys = (Bound::Included(&descriptor.first[..]), Bound::Included(&descriptor.last[..]));
             for pair in tree.range::<&[u8], _>(keys) {
@@ -209,7 +210,8 @@ impl ValueFiles {
         pointer.ok_or_else(|| damaged(&self.folder, "a pointer refers to no file"))
     }
 
-    /// Subtracts the stored value of `key` from its file's descriptor in `changed`. Returns false if there is none.
+    /// Subtracts the stored value of `key` from its file's descriptor in `changed`. Returns false if there is
+    /// none.
     fn release(
         &self,
         tree: &Keyspace,

@@ -1,7 +1,7 @@
 //! Selection of value files for garbage collection.
 //!
-//! A collection copies at most as many bytes as it frees, or it joins many small files. When none is left to do,
-//! the files have less than twice the size of their remaining values.
+//! A collection copies at most as many bytes as it frees, or it joins many small files. When none is left to
+//! do, the files have less than twice the size of their remaining values.
 
 use super::Descriptor;
 
@@ -15,9 +15,9 @@ const SMALL_FILES_MIN: usize = 16;
 /// A file's number and descriptor.
 type Numbered<'a> = (u64, &'a Descriptor);
 
-/// Returns the files to collect next; none if nothing is worth it. They are neighbours in the order of the keys,
-/// so the keys of the new file overlap with those of no other one.
-pub(super) fn select(mut files: Vec<Numbered<'_>>) -> Vec<Numbered<'_>> {
+/// Returns the files to collect next; none if nothing is worth it. They are neighbours in the order of the
+/// keys, so the keys of the new file overlap with those of no other one. It has at most `room` bytes.
+pub(super) fn select(mut files: Vec<Numbered<'_>>, room: u64) -> Vec<Numbered<'_>> {
     files.sort_unstable_by_key(|(_, file)| &file.first);
     let mut best: Option<(u64, &[Numbered<'_>])> = None;
     for start in 0..files.len() {
@@ -25,7 +25,7 @@ pub(super) fn select(mut files: Vec<Numbered<'_>>) -> Vec<Numbered<'_>> {
         for (end, (_, file)) in files.iter().enumerate().skip(start) {
             copied += file.live_bytes;
             freed += file.bytes - file.live_bytes;
-            if !is_candidate(file) || (copied > COPIED_BYTES_MAX && end > start) {
+            if !is_candidate(file) || copied > room || (copied > COPIED_BYTES_MAX && end > start) {
                 break;
             }
             let group = &files[start..=end];
@@ -62,7 +62,7 @@ mod tests {
             }
         };
         let files: Vec<Descriptor> = (0..).zip(sizes).map(describe).collect();
-        select((0..).zip(&files).collect()).into_iter().map(|(number, _)| number).collect()
+        select((0..).zip(&files).collect(), 25 << 20).into_iter().map(|(number, _)| number).collect()
     }
 
     #[test]
@@ -86,6 +86,7 @@ mod tests {
     fn a_collection_copies_a_limited_number_of_bytes() {
         assert_eq!(selected(&[[16_000, 8000, 8000]; 5]), [0, 1]);
         assert_eq!(selected(&[[40_000, 20_000, 20_000]; 2]), [0]);
+        assert!(selected(&[[60_000, 30_000, 30_000]]).is_empty(), "the disk has no room");
     }
 
     #[test]

@@ -170,10 +170,10 @@ fn a_damaged_value_is_neither_returned_nor_copied() {
     let error = map.get(&key(9)).expect_err("damaged").to_string();
     assert!(error.contains("the value at byte 9000 has a wrong checksum"), "{error}");
     store(&mut map, 0..0, 0..8);
-    // The collection after this layer finds the damage, and the next layer reports it.
+    // The collection after this layer finds the damage. It ends before the next layer is stored.
     store(&mut map, 0..0, 0..0);
-    map.seal(None);
-    assert_eq!(map.store_all().expect_err("damaged").to_string(), error);
+    store(&mut map, 0..0, 0..0);
+    assert_eq!(map.check().expect_err("damaged").to_string(), error);
 }
 
 #[test]

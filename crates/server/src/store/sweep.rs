@@ -1,0 +1,59 @@
+//! Removal of compacted history while clients write little or nothing.
+//!
+//! Under load, commits advance the store's sweep, and full layers take its removals to the disk. Without this
+//! task, an idle member would never free the space.
+
+use super::Member;
+use crate::base::Error;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Pause between two steps. An idle member then checks about 20,000 old versions a second.
+const STEP_PAUSE: Duration = Duration::from_millis(10);
+/// Interval at which the task looks for a new compaction.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of revisions in an interval at which the member counts as idle.
+const IDLE_REVISIONS_MAX: i64 = 100;
+
+/// Sweeps after each compaction, for as long as the member runs.
+pub(crate) async fn run(member: Rc<Member>) {
+    let mut seen = Seen { revision: 0, flushed: -1 };
+    while !member.is_stopping() {
+        match step(&member, &mut seen) {
+            Ok(pause) => sleep(pause).await,
+            Err(why) => {
+                return member.fail(Error::Fatal(format!("the compacted history cannot be removed: {why}")));
+            }
+        }
+    }
+}
+
+struct Seen {
+    /// Revision of the store an interval ago.
+    revision: i64,
+    /// Last compaction whose removals are on their way to the disk.
+    flushed: i64,
+}
+
+/// Makes one step. Returns the time until the next one.
+fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
+    member.core.borrow().node.machine().store().map().check().map_err(|error| error.to_string())?;
+    let space = member.calls.borrow().disk_alarm.space;
+    // With too little space, storing the state could fail, and would stop the member.
+    if space.free < space.needed {
+        return Ok(INTERVAL);
+    }
+    let mut core = member.core.borrow_mut();
+    let store = core.node.machine_mut().store_mut();
+    if store.is_sweeping() {
+        store.sweep_if_idle().map_err(|error| error.to_string())?;
+        return Ok(STEP_PAUSE);
+    }
+    let (revision, compacted) = (store.revision().0, store.compacted_revision().0);
+    let is_idle = revision - std::mem::replace(&mut seen.revision, revision) <= IDLE_REVISIONS_MAX;
+    if is_idle && compacted > seen.flushed && store.map_mut().flush().map_err(|error| error.to_string())? {
+        seen.flushed = compacted;
+    }
+    Ok(INTERVAL)
+}
