@@ -19,6 +19,11 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two looks at the page in [`Page::wait_for`]: the first one, and the longest.
 const POLL_MIN: Duration = Duration::from_millis(4);
 const POLL_MAX: Duration = Duration::from_millis(64);
+/// Parts of Chromium that no test uses. They take a third of the processor time of a short test. Chromium
+/// ignores names that it does not know.
+const UNUSED_FEATURES: &str = "InitialWebUI,MediaRouter,OptimizationHints,PreloadTopChromeWebUI,\
+    SpareRendererForSitePerProcess,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,WebUIOmniboxPopup,\
+    WebUIReloadButton";
 
 /// A running Chromium with a temporary profile. Dropping it ends the process and deletes the profile.
 pub struct Browser {
@@ -47,7 +52,9 @@ impl Browser {
         let mut child = Command::new(program)
             .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"])
             .args(["--disable-background-networking", "--disable-component-update", "--disable-sync"])
-            .args(["--hide-scrollbars", "--remote-debugging-port=0", "about:blank"])
+            .args(["--hide-scrollbars", "--remote-debugging-port=0", "--no-startup-window"])
+            .args(["--disable-extensions", "--disable-default-apps", "--disable-breakpad"])
+            .arg(format!("--disable-features={UNUSED_FEATURES}"))
             .arg(format!("--user-data-dir={}", profile.display()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())

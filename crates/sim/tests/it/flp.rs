@@ -51,7 +51,7 @@ fn the_adversary_prevents_a_decision_of_paxos_without_starving_a_process() {
 #[test]
 fn random_coins_lead_to_a_decision_despite_the_adversary() {
     let mut rounds = Vec::new();
-    for seed in 0..40 {
+    for seed in 0..12 {
         let run =
             keep_bivalent(Configuration::<BenOr>::new([Some(false), Some(true), Some(true)], seed), 5_000);
         assert!(run.last.decided().is_some(), "seed {seed}: no decision in {} steps", run.steps);

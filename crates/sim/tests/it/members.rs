@@ -159,6 +159,7 @@ fn a_clock_that_is_slower_than_its_leases_allow_serves_a_stale_read() {
     }
 }
 
+/// `synod sim matrix`, in `.ci/nightly`, runs the same with more seeds.
 #[test]
 fn changing_members_keep_their_promises() {
     for protocol in CHANGING {
@@ -169,12 +170,12 @@ fn changing_members_keep_their_promises() {
                 only: Some(only),
                 ..Swarm::default()
             };
-            let mut campaign = Campaign::new(swarm, 0..40);
+            let mut campaign = Campaign::new(swarm, 0..12);
             campaign.threads = 2;
             let report = campaign.run(&|_| true).expect("the protocol is known");
             let failures: Vec<String> = report.failures.iter().map(|failure| failure.to_string()).collect();
             assert!(failures.is_empty(), "{}", failures.join("\n"));
-            assert!(report.counts.changes > 30, "{:?}", report.counts);
+            assert!(report.counts.changes > 9, "{:?}", report.counts);
         }
     }
 }

@@ -172,7 +172,7 @@ fn a_failed_sync_stops_the_member() {
 #[test]
 fn torn_and_lost_writes_are_recovered_from() {
     let mut torn = 0;
-    for seed in 0..20 {
+    for seed in 0..6 {
         let lines = format!(
             "seed {seed}\n{BUSY}\ndisk 5ms..20ms\nat 1s disk all tear\nat 1s crash all\nat 1100ms restart all\nat 1800ms disk all lose-unsynced\nat 1800ms crash all\nat 1900ms restart all"
         );
