@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::compaction::{Judge, Verdict};
 use crate::layout::{
-    CURRENT, Stamp, VERSIONS, Version, current_key, split_version_key, unescape_version_prefix, user_key,
-    version_prefix,
+    CURRENT, LARGE_VALUE_BYTES_MIN, Record, Stamp, VERSIONS, Value, Version, current_key, large_value_key,
+    split_version_key, unescape_version_prefix, user_key, version_prefix,
 };
 use crate::map::OrderedMap;
 use crate::refusal::{Error, Refusal};
@@ -28,6 +28,9 @@ pub struct HashReader {
     compacted: i64,
     /// First key of the next part. `None` after the last one.
     next: Option<Bytes>,
+    /// Map key of the next large value after the compacted revision. Clients can read all of these, so they
+    /// are added last and in their own order, which is much faster. `None` after the last one.
+    next_value: Option<Bytes>,
     /// A sum, which does not depend on the order: a version may be in either table, depending on later
     /// writes.
     sum: u64,
@@ -69,7 +72,8 @@ impl<M: OrderedMap> Store<M> {
         let at = self.revision_to_read(revision.0, self.meta.revision)?;
         let compacted = self.meta.compacted;
         let sum = mix(at as u64).wrapping_add(mix(!compacted as u64));
-        Ok(HashReader { asked: revision, at, compacted, next: Some(Bytes::new()), sum })
+        let next_value = Some(first_value_after(compacted));
+        Ok(HashReader { asked: revision, at, compacted, next: Some(Bytes::new()), next_value, sum })
     }
 
     /// Adds the next part, with about `entries_max` entries of each table, and at least one key. Returns true
@@ -81,7 +85,7 @@ impl<M: OrderedMap> Store<M> {
         if reader.compacted != self.meta.compacted {
             *reader = self.begin_hash(reader.asked)?;
         }
-        let Some(first) = reader.next.take() else { return Ok(true) };
+        let Some(first) = reader.next.take() else { return self.hash_values(reader, entries_max.max(1)) };
         let (at, entries_max) = (reader.at, entries_max.max(1));
         // Key at which this part ends.
         let mut end: Option<Bytes> = None;
@@ -94,7 +98,7 @@ impl<M: OrderedMap> Store<M> {
             let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
             let key = user_key(entry);
             if version.modified.main <= at {
-                let hash = entry_hash(&version_prefix(&key), version.modified, &self.inlined(record)?);
+                let hash = self.version_hash(&version_prefix(&key), version.modified, record)?;
                 current.push((key, hash));
             } else {
                 current.push((key, 0));
@@ -113,7 +117,7 @@ impl<M: OrderedMap> Store<M> {
             }
             visited += 1;
             if judge.judge(self, entry, record)? == Verdict::Needed && stamp.main <= at {
-                reader.sum = reader.sum.wrapping_add(entry_hash(prefix, stamp, &self.inlined(record)?));
+                reader.sum = reader.sum.wrapping_add(self.version_hash(prefix, stamp, record)?);
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -121,8 +125,47 @@ impl<M: OrderedMap> Store<M> {
             reader.sum = reader.sum.wrapping_add(*hash);
         }
         reader.next = end;
-        Ok(reader.next.is_none())
+        Ok(false)
     }
+
+    /// Adds up to `left` large values. Returns true after the last one.
+    fn hash_values(&self, reader: &mut HashReader, mut left: usize) -> Result<bool, Error<M::Error>> {
+        let Some(from) = reader.next_value.take() else { return Ok(true) };
+        self.scan(&from, &first_value_after(reader.at), &mut |key, value| {
+            if left == 0 {
+                reader.next_value = Some(key.clone());
+                return Ok(ControlFlow::Break(()));
+            }
+            left -= 1;
+            reader.sum = reader.sum.wrapping_add(value_hash(key, value));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(reader.next_value.is_none())
+    }
+
+    /// Returns the hash of a version, without what [`Store::hash_values`] adds. The sum of both is the same
+    /// if the record contains a large value itself, as in the first format.
+    fn version_hash(&self, prefix: &[u8], stamp: Stamp, record: &Bytes) -> Result<u64, Error<M::Error>> {
+        let version = match Record::decode(record).map_err(corrupt(OLD_VERSIONS))? {
+            Record::Live(version) if version.value.len() >= LARGE_VALUE_BYTES_MIN => version,
+            _ => return Ok(entry_hash(prefix, stamp, record)),
+        };
+        let of_value = match version.value {
+            Value::Large(_) if stamp.main > self.meta.compacted => 0,
+            _ => value_hash(&large_value_key(stamp), &self.value(&version)?),
+        };
+        let record = Version { value: Value::Large(version.value.len() as u32), ..version }.encode();
+        Ok(entry_hash(prefix, stamp, &record).wrapping_add(of_value))
+    }
+}
+
+fn first_value_after(revision: i64) -> Bytes {
+    large_value_key(Stamp { main: revision.saturating_add(1), sub: 0 })
+}
+
+/// Hash of a large value. Its map key contains the stamp.
+fn value_hash(key: &[u8], value: &[u8]) -> u64 {
+    entry_hash(key, Stamp { main: 0, sub: 0 }, value)
 }
 
 /// FNV-1a hash of one version, with a finalizer, so that sums of hashes do not cancel out. It is stable

@@ -37,15 +37,6 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn key_value(&self, key: Bytes, version: &Version) -> Result<KeyValue, Error<M::Error>> {
         Ok(version.to_key_value(key, self.value(version)?))
     }
-
-    /// Returns a record with its value inline. It is the same on all replicas, in whatever format they stored
-    /// it.
-    pub(crate) fn inlined(&self, record: &Bytes) -> Result<Bytes, Error<M::Error>> {
-        Ok(match with_large_value(record)? {
-            Some(version) => Version { value: Value::Inline(self.value(&version)?), ..version }.encode(),
-            None => record.clone(),
-        })
-    }
 }
 
 /// Returns the version in a record if it has a large value.
