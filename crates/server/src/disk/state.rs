@@ -16,11 +16,12 @@ mod progress;
 mod snapshot;
 mod storer;
 mod tables;
+mod trash;
 mod turns;
 mod values;
 
 use super::directory::sync_directory;
-use crate::base::{Config, lower_priority};
+use crate::base::Config;
 use bytes::{Bytes, BytesMut};
 use fjall::Database;
 use pieces::Pieces;
@@ -129,17 +130,13 @@ impl FileMap {
         if fs::remove_dir(path).is_ok() || !path.exists() {
             create(path)?;
         }
-        let open = || {
-            // The tree's workers inherit the priority.
-            lower_priority();
-            Database::builder(path)
-                .cache_size(config.state_cache)
-                .worker_threads(WORKERS)
-                .manual_journal_persist(true)
-                .open()
-        };
-        let opened = thread::scope(|scope| scope.spawn(open).join());
-        let database = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        // All threads keep the member's priority. With a lower one they fall behind on a busy machine, and
+        // the member has to wait for them.
+        let database = Database::builder(path)
+            .cache_size(config.state_cache)
+            .worker_threads(WORKERS)
+            .manual_journal_persist(true)
+            .open()?;
         let tree = snapshot::open_tree(&database, path)?;
         let tables = Published::new(&tree);
         let progress = Arc::new(Progress::new());
@@ -158,11 +155,9 @@ impl FileMap {
             stored: tell,
             failed: Some(failed),
             retired: Vec::new(),
+            trash: trash::Trash::start()?,
         };
-        let run = move || {
-            lower_priority();
-            storer.run(incoming);
-        };
+        let run = move || storer.run(incoming);
         let storer =
             thread::Builder::new().name("synod-state".to_owned()).spawn(run).map_err(fjall::Error::Io)?;
         Ok(FileMap {

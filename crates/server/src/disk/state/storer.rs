@@ -7,6 +7,7 @@
 use super::pieces::Pieces;
 use super::progress::{Progress, Stored};
 use super::tables::{Published, TableList, Tree};
+use super::trash::Trash;
 use super::turns::Turn;
 use super::{Layer, RUNS_MAX, TABLE_BYTES};
 use crate::disk::space::free_and_total;
@@ -60,6 +61,7 @@ pub(super) enum Work {
 pub(super) struct Storer {
     pub(super) database: Database,
     pub(super) pieces: Pieces,
+    pub(super) trash: Trash,
     pub(super) published: Published,
     pub(super) progress: Arc<Progress>,
     /// True if the thread must not wait for its turn.
@@ -105,7 +107,7 @@ impl Storer {
                     quiet = if has_collected || is_merging || completed != merges { 0 } else { quiet + 1 };
                     if completed != merges {
                         merges = completed;
-                        self.retired.push(self.published.renew());
+                        self.publish();
                     }
                     let begun = Instant::now();
                     if is_quiet && quiet > 0 && begun >= clean_from {
@@ -133,7 +135,7 @@ impl Storer {
                 drop(layer);
                 let is_stored = result.is_ok();
                 if is_stored {
-                    self.retired.push(self.published.renew());
+                    self.publish();
                 }
                 if let Some(ticket) = ticket {
                     (self.persisted)(ticket, result.as_ref().map(|_| ()).map_err(ToString::to_string));
@@ -160,6 +162,13 @@ impl Storer {
         ControlFlow::Continue(())
     }
 
+    /// Publishes the tree's current tables, and retires the old list.
+    fn publish(&mut self) {
+        let (old, new) = (self.published.renew(), self.published.list());
+        old.files().difference(&new.files()).for_each(|file| self.trash.add(file));
+        self.retired.push(old);
+    }
+
     /// Adds a layer to the tree as its newest run, atomically.
     fn store(&self, tree: &Tree, layer: &Layer) -> Stored {
         if layer.is_empty() {
@@ -182,7 +191,7 @@ impl Storer {
         let survivors = tree.values().survivors(&tree.keyspace, room).transpose()?;
         match survivors.and_then(|(layer, freed)| self.store(&tree, &layer).map(|()| freed)) {
             Ok(freed) => {
-                self.retired.push(self.published.renew());
+                self.publish();
                 Some(freed)
             }
             Err(error) => {

@@ -12,6 +12,8 @@ use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
 use lsm_tree::{AbstractTree, SeqNo, Table};
+use std::collections::HashSet;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Pairs in order of the keys. A removed key has no value.
@@ -53,6 +55,11 @@ impl TableList {
         let bytes = list.iter_levels().map(|level| level.size()).sum::<u64>() + values.live_bytes();
         let runs = list.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
         TableList { tree: tree.clone(), bytes, runs, values: values.clone() }
+    }
+
+    /// Returns the paths of all tables and value files.
+    pub(super) fn files(&self) -> HashSet<&Path> {
+        self.runs.iter().flatten().map(|table| table.path.as_path()).chain(self.values.paths()).collect()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {

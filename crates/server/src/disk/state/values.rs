@@ -27,7 +27,7 @@ use litemap::LiteMap;
 use std::fs;
 use std::io;
 use std::ops::Bound;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use synod_protocols::wire::{put_bytes, put_varint};
 use synod_protocols::{DecodeError, Reader};
@@ -103,6 +103,10 @@ impl ValueFiles {
     /// Total size of the values that have pointers, in bytes.
     pub(super) fn live_bytes(&self) -> u64 {
         self.files.values().map(|(descriptor, _)| descriptor.live_bytes).sum()
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.files.values().map(|(_, file)| file.path.as_path())
     }
 
     /// Reads and verifies the value of `key`, for which the tree has `pointer`.

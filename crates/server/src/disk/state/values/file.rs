@@ -50,7 +50,7 @@ impl Pointer {
 
 /// A file of values. Dropping it removes the file, unless the tree needs it.
 pub(super) struct ValueFile {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     open: OnceLock<File>,
     is_needed: AtomicBool,
 }

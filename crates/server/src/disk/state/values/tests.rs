@@ -3,7 +3,6 @@ use super::super::{FileMap, open_for_test as open};
 use super::*;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
-use std::path::Path;
 use std::time::{Duration, Instant};
 use synod_node::kv::StateMap;
 use synod_protocols::Rng;
