@@ -58,11 +58,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use std::process::ExitCode;
-
-/// With 64 clients, a cluster does about 15 % more puts than with the allocator of glibc. The one of musl,
-/// which static programs would use, is slower still.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use synod_allocator as _;
 
 fn main() -> ExitCode {
     let parsed = parse().unwrap_or_else(|error| {

@@ -110,8 +110,13 @@ fn not_text(start: &[u8]) -> Option<&'static str> {
 /// # Ok::<(), synod_check::Error>(())
 /// ```
 pub fn any(mut input: impl BufRead, limits: ReadLimits) -> Result<(History, Format), Error> {
+    detect_and_read(&mut input, limits)
+}
+
+/// Not generic, so that the parsers are compiled and optimised with this crate.
+fn detect_and_read(input: &mut dyn BufRead, limits: ReadLimits) -> Result<(History, Format), Error> {
     let mut start = Vec::new();
-    input.by_ref().take(LOOK_BYTES).read_to_end(&mut start)?;
+    (&mut *input).take(LOOK_BYTES).read_to_end(&mut start)?;
     if let Some(problem) = not_text(&start) {
         return Err(Error::Malformed { line: 1, problem: problem.into() });
     }

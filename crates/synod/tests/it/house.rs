@@ -18,6 +18,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("synod-store", &[]),
     ("synod-bench", &[]),
     ("synod-origin", &[]),
+    ("synod-allocator", &[]),
     ("synod-http-client", &[]),
     ("synod-node", &["synod-protocols", "synod-store"]),
     ("synod-sim", &["synod-protocols", "synod-store", "synod-node", "synod-check"]),
