@@ -109,6 +109,8 @@ enum Step {
 
 /// Results of a row.
 struct Figures {
+    /// Time in which transfers were counted.
+    span: Duration,
     failed: u64,
     /// Latencies of successful transfers.
     latencies: Histogram,
@@ -287,9 +289,11 @@ async fn commit(session: &mut Session, request: &Value) -> Result<Value, CallErr
     }
 }
 
-/// Runs closed-loop clients until the time is up.
+/// Runs closed-loop clients until the time is up. If no transfer has succeeded by then, waits up to
+/// [`TIMEOUT`] for the first one.
 async fn load(options: &BenchTransfers, cluster: &Supervisor, row: &Row) -> Figures {
-    let figures = Figures { failed: 0, latencies: Histogram::default(), last_error: None };
+    let figures =
+        Figures { span: options.span, failed: 0, latencies: Histogram::default(), last_error: None };
     let figures = Rc::new(RefCell::new(figures));
     let counted_from = Instant::now() + WARMUP;
     let until = counted_from + options.span;
@@ -301,17 +305,22 @@ async fn load(options: &BenchTransfers, cluster: &Supervisor, row: &Row) -> Figu
         let (from, to, is_atomic) = (row.from.clone(), row.to.clone(), row.is_atomic);
         let accounts = options.accounts;
         tokio::task::spawn_local(async move {
-            while Instant::now() < until {
+            let is_over = || {
+                let is_empty = figures.borrow().latencies.count() == 0;
+                Instant::now() > if is_empty { until + TIMEOUT } else { until }
+            };
+            while !is_over() {
                 let steps = steps(&from, &to, is_atomic, &mut rng, accounts);
                 let begun = Instant::now();
                 let mut done = Ok(());
                 for step in &steps {
                     done = done.and(client.take(step).await);
                 }
-                if begun < counted_from || Instant::now() > until {
+                if begun < counted_from || is_over() {
                     continue;
                 }
                 let mut figures = figures.borrow_mut();
+                figures.span = figures.span.max(counted_from.elapsed());
                 match done {
                     Ok(()) => figures.latencies.record(begun.elapsed()),
                     Err(why) => {
@@ -386,7 +395,7 @@ fn steps(from: &Place, to: &Place, is_atomic: bool, rng: &mut Rng, accounts: u32
 }
 
 fn print_row(options: &BenchTransfers, row: &Row, figures: &Figures) {
-    let rate = figures.latencies.count() as f64 / options.span.as_secs_f64();
+    let rate = figures.latencies.count() as f64 / figures.span.as_secs_f64();
     let [p50, p99] = [0.5, 0.99].map(|quantile| figures.latencies.quantile(quantile).as_secs_f64() * 1e3);
     if options.json {
         println!(

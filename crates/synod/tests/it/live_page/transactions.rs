@@ -30,6 +30,12 @@ fn sums(page: &mut Page, alice: &str, bob: &str) {
     );
 }
 
+/// Activates a control below the list of open transactions. The list changes its height at any time, so a
+/// click at the control's position could miss it.
+fn activate(page: &mut Page, selector: &str) {
+    page.evaluate(&format!("document.querySelector({}).click()", Value::from(selector)));
+}
+
 /// Clicks a button and returns the outcome that the page shows.
 fn outcome(page: &mut Page, button: &str) -> String {
     let count = page.evaluate("document.querySelectorAll('.moves li').length").as_u64().expect("a count");
@@ -77,18 +83,18 @@ fn money_moves_all_or_nothing_and_by_sagas_that_wait_for_a_person_or_are_undone(
     assert!(refused.contains("aborted, no money moved") && refused.contains("alice"), "{refused}");
     sums(&mut page, "70", "30");
     write(&mut page, "move-amount", "a lot");
-    page.click("[data-do=transact]");
+    activate(&mut page, "[data-do=transact]");
     page.wait_for("why not", "document.getElementById('toast').textContent.includes('whole number above 0')");
     write(&mut page, "move-amount", "10");
-    page.click("#move-person");
+    activate(&mut page, "#move-person");
     begins_saga(&mut page);
     page.wait_for("it waits for a person", "document.querySelector('[data-resume$=\"/give\"]') !== null");
     sums(&mut page, "60", "30");
     assert!(page.text(".sums").contains("total 90"), "the money is nowhere: {}", page.text(".sums"));
     seen_by_everybody(&mut page, "#panel-transactions", "saga-paused");
-    page.click("[data-resume$='/give']");
+    activate(&mut page, "[data-resume$='/give']");
     page.wait_for("its end", "document.querySelector('.saga[data-state=done]') !== null");
-    page.click("#move-person");
+    activate(&mut page, "#move-person");
     write(&mut page, "move-to-key", "nobody");
     begins_saga(&mut page);
     page.wait_for("it undone", "document.querySelector('.saga[data-state=compensated]') !== null");
