@@ -1,6 +1,9 @@
 //! `synod crash-test`: crashes and data loss in a cluster of processes under load.
 //!
-//! At the end every acknowledged write must exist, and every member that lost data must have been refused.
+//! At the end every member must have every acknowledged write, and every member that lost data must have been
+//! refused.
+
+mod writes;
 
 use crate::arguments::protocol;
 use crate::client::grpc;
@@ -13,21 +16,18 @@ use clap::Args;
 use litemap::LiteMap;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 use synod_lab::LiveVerb;
+use synod_node::frame::{SEGMENT_HEADER_BYTES, has_frame_magic, peek_frame_header};
 use synod_protocols::rng::Rng;
-use synod_store::proto::etcdserverpb::{
-    MemberListRequest, MemberListResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-};
+use synod_store::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use tokio::process::Child;
 use tokio::task::LocalSet;
+use writes::{CALL_TIMEOUT, Writers};
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -41,7 +41,8 @@ Examples:
 The command starts a cluster of processes, and injects these faults under load:
 kill a member; kill all members; delete a data directory; restore an older copy
 of one; overwrite the end of a log; start a second process on a copy. A member
-that lost data must be refused, and is then replaced.
+that lost data must be refused, and is then replaced. At the end, the keys and
+values of all acknowledged writes are read from every member.
 
 With --workload, the clients of `synod probe` run as well, and their history is
 checked. Then members are also paused, and their links are cut.
@@ -51,12 +52,9 @@ Exit codes:
   1  an acknowledged write is missing, a member that lost data took part, or the
      history of --workload is not valid";
 
-/// Number of clients that write at the same time.
-const WRITERS: usize = 4;
-/// Time limit of a write. After it the outcome is unknown.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two writes of a client.
-const WRITE_EVERY: Duration = Duration::from_millis(5);
+/// Options of the members. With small segments, a member stores its state and truncates its log about once a
+/// second, and a new member needs a snapshot.
+const MEMBER_OPTIONS: &[&str] = &["--segment-size", "128KiB"];
 /// Time under load between two steps of a fault.
 const LOAD: Duration = Duration::from_millis(400);
 /// Time for which a member is paused or isolated: longer than the leases of the workload `lease`.
@@ -160,9 +158,15 @@ async fn all(options: &CrashTest) -> Done {
             options.faults, options.nodes, options.protocol
         );
     }
-    let started =
-        Supervisor::start_unwatched("crash-test", &folder, &options.protocol, options.nodes, Ports::Any)
-            .await;
+    let started = Supervisor::start_unwatched(
+        "crash-test",
+        &folder,
+        &options.protocol,
+        options.nodes,
+        Ports::Any,
+        MEMBER_OPTIONS,
+    )
+    .await;
     let test = Test { cluster: started.map_err(Failure::Storage)?, folder: folder.clone(), copies: 0 };
     let outcome = test.run(options, Rng::new(seed)).await;
     if options.data_dir.is_none() && outcome.is_ok() {
@@ -190,17 +194,7 @@ struct Test {
 
 impl Test {
     async fn run(mut self, options: &CrashTest, mut rng: Rng) -> Done {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
-        let writers: Vec<_> = (0..WRITERS)
-            .map(|number| {
-                tokio::task::spawn_local(write(
-                    number,
-                    self.cluster.endpoints(),
-                    Arc::clone(&stop),
-                    Arc::clone(&acknowledged),
-                ))
-            })
-            .collect();
+        let writers = Writers::start(self.cluster.endpoints(), options.workload.is_none());
         let probe = options.workload.map(|workload| self.start_probe(workload)).transpose()?;
         let bar = Progress::new(options.faults, "faults");
         let mut counts: LiteMap<Fault, (u64, u64)> = LiteMap::new();
@@ -225,19 +219,14 @@ impl Test {
             bar.inc(1);
         }
         tokio::time::sleep(LOAD).await;
-        stop.store(true, Ordering::SeqCst);
-        for writer in writers {
-            let _ = writer.await;
-        }
+        let acknowledged = writers.stop().await;
         drop(bar);
         let judgement = match (probe, &failure) {
             (Some(probe), None) => judgement(probe).await.map(Some),
             _ => Ok(None),
         };
-        let acknowledged =
-            std::mem::take(&mut *acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
         let missing = match failure {
-            None => self.missing(&acknowledged).await,
+            None => writes::missing(&self.cluster.endpoints(), &acknowledged).await,
             Some(_) => Ok(Vec::new()),
         };
         self.cluster.stop().await;
@@ -495,35 +484,6 @@ impl Test {
             code => Err(format!("the second process ended with exit code {code:?} instead of 4")),
         }
     }
-
-    /// Returns the acknowledged writes that are missing.
-    async fn missing(&self, acknowledged: &[String]) -> Result<Vec<String>, Failure> {
-        let all = RangeRequest {
-            key: "w".into(),
-            range_end: "x".into(),
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        let begun = Instant::now();
-        loop {
-            let found: Result<RangeResponse, _> =
-                grpc::call(&self.cluster.endpoints(), SETTLE_TIMEOUT, "/etcdserverpb.KV/Range", &all).await;
-            match found {
-                Ok(found) => {
-                    let found: HashSet<_> = found.kvs.into_iter().map(|pair| pair.key).collect();
-                    return Ok(acknowledged
-                        .iter()
-                        .filter(|key| !found.contains(key.as_bytes()))
-                        .cloned()
-                        .collect());
-                }
-                Err(error) if begun.elapsed() > SETTLE_TIMEOUT => {
-                    return Err(Failure::Unreachable(error.to_string()));
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            }
-        }
-    }
 }
 
 /// Stops the clients of `synod probe`, and returns their judgement. Fails if their history is not valid.
@@ -543,30 +503,6 @@ async fn judgement(probe: Child) -> Result<Value, Failure> {
     Err(Failure::No(format!("The history of `synod probe`, history.jsonl, is not valid: {words}")))
 }
 
-/// Writes new keys one after the other, and records those that were acknowledged.
-async fn write(
-    number: usize,
-    endpoints: Vec<String>,
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<Mutex<Vec<String>>>,
-) {
-    for count in 0_u64.. {
-        if stop.load(Ordering::SeqCst) {
-            return;
-        }
-        let key = format!("w{number}/{count:08}");
-        let put = PutRequest { key: key.clone().into(), value: "value".into(), ..PutRequest::default() };
-        // Each write goes to the next member, so that every member acknowledges writes.
-        let endpoint = &endpoints[(number + count as usize) % endpoints.len()..][..1];
-        let answer: Result<PutResponse, _> =
-            grpc::call(endpoint, CALL_TIMEOUT, "/etcdserverpb.KV/Put", &put).await;
-        if answer.is_ok() {
-            acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(key);
-        }
-        tokio::time::sleep(WRITE_EVERY).await;
-    }
-}
-
 fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -580,16 +516,31 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Overwrites up to 4,096 bytes with zeros at the end of the last segment's content.
+/// Overwrites up to 4,096 bytes with zeros at the end of the log.
 fn cut_log(log: &Path, rng: &mut Rng) -> io::Result<()> {
     let mut segments: Vec<PathBuf> =
         fs::read_dir(log)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
     segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
     segments.sort();
-    let Some(segment) = segments.last() else { return Ok(()) };
-    let mut bytes = fs::read(segment)?;
-    let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let from = end.saturating_sub(rng.between(1, 4096) as usize);
-    bytes[from..end].fill(0);
-    fs::write(segment, bytes)
+    for segment in segments.iter().rev() {
+        let mut bytes = fs::read(segment)?;
+        // The next segment is prepared in advance, and has no header yet.
+        if bytes.first().is_some_and(|byte| *byte != 0) {
+            let end = end_of_frames(&bytes);
+            bytes[end.saturating_sub(rng.between(1, 4096) as usize)..end].fill(0);
+            return fs::write(segment, bytes);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the end of a segment's frames. A reused file has older ones after them.
+fn end_of_frames(segment: &[u8]) -> usize {
+    let (mut end, mut sequence) = (SEGMENT_HEADER_BYTES, 0);
+    while let Some(rest) = segment.get(end..).filter(|rest| has_frame_magic(rest))
+        && let Some(header) = peek_frame_header(rest).ok().filter(|header| header.sequence > sequence)
+    {
+        (end, sequence) = (end + header.frame_len(), header.sequence);
+    }
+    end.min(segment.len())
 }

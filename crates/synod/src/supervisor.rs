@@ -98,7 +98,7 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<Supervisor, String> {
-        let supervisor = Supervisor::start_unwatched(cluster, folder, protocol, count, ports).await?;
+        let supervisor = Supervisor::start_unwatched(cluster, folder, protocol, count, ports, &[]).await?;
         supervisor.watch_all();
         Ok(supervisor)
     }
@@ -111,7 +111,7 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<(Supervisor, Vec<String>), String> {
-        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports).await?;
+        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports, &[]).await?;
         if absent.len() * 2 >= supervisor.shared.members.len() {
             return Err(absent.join("\n"));
         }
@@ -126,15 +126,17 @@ impl Supervisor {
     }
 
     /// Like [`Supervisor::start_named`], but does not forward events. Producing events costs the members
-    /// time, which would distort measurements.
+    /// time, which would distort measurements. `options` are added to the command line of each member.
     pub async fn start_unwatched(
         cluster: &str,
         folder: &Path,
         protocol: &str,
         count: u64,
         ports: Ports,
+        options: &[&str],
     ) -> Result<Supervisor, String> {
-        let (supervisor, absent) = Supervisor::launch(cluster, folder, protocol, count, ports).await?;
+        let (supervisor, absent) =
+            Supervisor::launch(cluster, folder, protocol, count, ports, options).await?;
         absent.into_iter().next().map_or(Ok(supervisor), Err)
     }
 
@@ -145,6 +147,7 @@ impl Supervisor {
         protocol: &str,
         count: u64,
         ports: Ports,
+        options: &[&str],
     ) -> Result<(Supervisor, Vec<String>), String> {
         let (clients, peers) = match ports {
             Ports::Usual => (free_ports(CLIENT_PORT, count)?, free_ports(PEER_PORT, count)?),
@@ -166,7 +169,7 @@ impl Supervisor {
             fs::create_dir_all(&data).map_err(|e| format!("Cannot create {}: {e}.", data.display()))?;
             let folder = data.display().to_string();
             let fixed = ["serve", "--cluster", cluster, "--fault-injection", "--until-stdin-closes"];
-            let mut arguments = fixed.map(String::from).to_vec();
+            let mut arguments: Vec<String> = fixed.iter().chain(options).map(|word| (*word).into()).collect();
             arguments.extend(["--protocol".into(), protocol.into()]);
             arguments.extend(["--name".into(), name.clone(), "--data-dir".into(), folder]);
             arguments.extend(list.iter().cloned());
