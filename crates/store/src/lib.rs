@@ -114,7 +114,7 @@ pub use hash::HashReader;
 pub use history::HistoryReader;
 pub use layout::{KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX};
 pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
-pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes};
+pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes, skip_removed};
 pub use range::RangeReader;
 pub use refusal::{Code, Error, Refusal};
 pub use store::{DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX, Revision, Store};

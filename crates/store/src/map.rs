@@ -55,6 +55,13 @@ pub trait OrderedMap {
 /// Callback for a key with its value, or with `None` if it was removed. It can end the scan.
 pub type VisitWrite<'a> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> ControlFlow<()>;
 
+/// Adapts the callback of [`OrderedMap::scan`] to a scan that also visits removed keys.
+pub fn skip_removed(
+    visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
+) -> impl FnMut(&Bytes, Option<&Bytes>) -> ControlFlow<()> {
+    |key, value| value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
+}
+
 /// A set of writes that are applied atomically: at most one per key, ordered by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {

@@ -7,7 +7,7 @@ use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::map::{OrderedMap, VisitWrite, WriteBatch};
+use crate::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Overlay<M> {
@@ -111,9 +111,7 @@ impl<M: OrderedMap> Overlay<M> {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), M::Error> {
-        self.scan_with_removed(from, to, &mut |key, value| {
-            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
-        })
+        self.scan_with_removed(from, to, &mut skip_removed(visit))
     }
 
     /// Same as [`OrderedMap::scan_with_removed`], including the pending writes.

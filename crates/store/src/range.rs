@@ -1,5 +1,6 @@
 //! Reads of the current and of earlier revisions.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::ControlFlow;
@@ -7,7 +8,7 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::layout::{
-    Record, Span, Stamp, Version, current_key, split_version_key, unescape_version_prefix, user_key,
+    Record, Span, Stamp, Value, Version, current_key, split_version_key, unescape_version_prefix, user_key,
     version_key,
 };
 use crate::map::OrderedMap;
@@ -21,6 +22,10 @@ use crate::validate::check_range;
 /// Maximum number of keys from the table of versions that a read of an earlier revision buffers to merge them
 /// with the current values.
 const PAST_KEYS_MAX: usize = 256;
+
+/// Highest limit of a sorted range whose large values are read only for the keys that remain. They are then
+/// read all at once. With a higher limit, each value is read with its key.
+const DEFERRED_VALUES_MAX: usize = 1000;
 
 /// A key and its value, found by a scan.
 pub(crate) struct Found<'a> {
@@ -59,8 +64,8 @@ pub struct RangeReader<'a> {
 
 impl RangeReader<'_> {
     /// Returns the response, once [`Store::read_part`] has returned true.
-    pub fn finish(mut self) -> RangeResponse {
-        let (kvs, more) = self.wanted.finish(&mut self.budget);
+    pub fn finish(self) -> RangeResponse {
+        let (kvs, more) = self.wanted.finish();
         RangeResponse { header: header(self.now), kvs, more, count: self.count }
     }
 }
@@ -103,6 +108,9 @@ impl<M: OrderedMap> Store<M> {
             wanted.offer(self, &found, budget)?;
             Ok(ControlFlow::Continue(()))
         })?;
+        if next.is_none() {
+            wanted.complete(self, budget)?;
+        }
         Ok(next.is_none())
     }
 
@@ -135,7 +143,8 @@ impl<M: OrderedMap> Store<M> {
             wanted.offer(self, &found, budget)?;
             Ok(ControlFlow::Continue(()))
         })?;
-        let (kvs, more) = wanted.finish(budget);
+        wanted.complete(self, budget)?;
+        let (kvs, more) = wanted.finish();
         Ok(RangeResponse { header: header(now), kvs, more, count })
     }
 
@@ -290,7 +299,8 @@ struct Wanted<'a> {
     /// Maximum number of pairs to collect before sorting; `None` for all.
     kvs_max: Option<usize>,
     filtered: bool,
-    kvs: Vec<KeyValue>,
+    /// Each pair, with its version if the value is not read yet.
+    kvs: Vec<(KeyValue, Option<Box<Version>>)>,
     /// Number of visited keys that pass the filters.
     matched: usize,
 }
@@ -347,19 +357,23 @@ impl<'a> Wanted<'a> {
         if full {
             return Ok(());
         }
-        let needs_value = !self.request.keys_only || self.request.sort_target() == SortTarget::Value;
-        let value = if needs_value { store.value(&version)? } else { Bytes::new() };
-        let kv = version.to_key_value(found.key(), value);
+        let is_compared = self.request.sort_target() == SortTarget::Value;
+        let needs_value = !self.request.keys_only || is_compared;
+        let may_be_cut =
+            self.kvs_max.is_none() && self.limit.is_some_and(|limit| limit <= DEFERRED_VALUES_MAX);
+        let defers = needs_value && may_be_cut && !is_compared && matches!(version.value, Value::Large(_));
+        let value = if needs_value && !defers { store.value(&version)? } else { Bytes::new() };
+        let pair = (version.to_key_value(found.key(), value), defers.then(|| Box::new(version)));
         if self.is_overfull(PAST_KEYS_MAX) {
             self.sort_and_cut(budget);
         }
-        if budget.spend(kv.key.len(), kv.value.len()).is_err() {
+        if budget.spend(pair.0.key.len(), value_len(&pair)).is_err() {
             if self.is_overfull(1) {
                 self.sort_and_cut(budget);
             }
-            budget.spend(kv.key.len(), kv.value.len())?;
+            budget.spend(pair.0.key.len(), value_len(&pair))?;
         }
-        self.kvs.push(kv);
+        self.kvs.push(pair);
         Ok(())
     }
 
@@ -381,7 +395,7 @@ impl<'a> Wanted<'a> {
 
     fn sort_and_cut(&mut self, budget: &mut Budget) {
         if let Some((target, order)) = self.sort {
-            self.kvs.sort_by(|a, b| match order {
+            self.kvs.sort_by(|(a, _), (b, _)| match order {
                 SortOrder::Descend => compare(target, b, a),
                 SortOrder::None | SortOrder::Ascend => compare(target, a, b),
             });
@@ -389,22 +403,38 @@ impl<'a> Wanted<'a> {
         if let Some(limit) = self.limit
             && self.kvs.len() > limit
         {
-            for kv in self.kvs.drain(limit..) {
-                budget.refund(kv.key.len(), kv.value.len());
+            for pair in self.kvs.drain(limit..) {
+                budget.refund(pair.0.key.len(), value_len(&pair));
             }
         }
     }
 
-    fn finish(mut self, budget: &mut Budget) -> (Vec<KeyValue>, bool) {
+    /// Selects the pairs of the response after the last key, and reads their remaining values.
+    fn complete<M: OrderedMap>(
+        &mut self,
+        store: &Store<M>,
+        budget: &mut Budget,
+    ) -> Result<(), Error<M::Error>> {
         self.sort_and_cut(budget);
-        if self.request.keys_only {
-            for kv in &mut self.kvs {
+        for (kv, unread) in &mut self.kvs {
+            if let Some(version) = unread.take() {
+                kv.value = store.value(&version)?;
+            } else if self.request.keys_only {
                 kv.value = Bytes::new();
             }
         }
-        let more = self.limit.is_some_and(|limit| self.matched > limit);
-        (self.kvs, more)
+        Ok(())
     }
+
+    fn finish(self) -> (Vec<KeyValue>, bool) {
+        let more = self.limit.is_some_and(|limit| self.matched > limit);
+        (self.kvs.into_iter().map(|(kv, _)| kv).collect(), more)
+    }
+}
+
+/// Returns the length of a pair's value in bytes, also if it is not read yet.
+fn value_len((kv, unread): &(KeyValue, Option<Box<Version>>)) -> usize {
+    unread.as_ref().map_or(kv.value.len(), |version| version.value.len())
 }
 
 fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {

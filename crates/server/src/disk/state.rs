@@ -11,6 +11,7 @@
 //! not wait for the tree's files. A crash loses whole layers, the newest first. The replicated log restores
 //! them. Large values are not in the tables, but in [files of their own](values).
 
+mod error;
 mod pieces;
 mod progress;
 mod snapshot;
@@ -40,9 +41,10 @@ use std::thread;
 use std::time::Duration;
 use storer::{Storer, Work};
 use synod_protocols::log::Ticket;
-use synod_store::{OrderedMap, VisitWrite, WriteBatch};
+use synod_store::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 
+pub(crate) use error::StateError;
 pub(crate) use turns::Turn;
 
 /// Approximate memory overhead of a pair, in bytes, beyond its key and value.
@@ -106,7 +108,7 @@ pub(crate) struct FileMap {
 
 /// Creates an empty state. Writes it under a temporary name and renames it at the end, because the engine
 /// cannot open an incomplete one.
-fn create(path: &Path) -> Result<(), fjall::Error> {
+fn create(path: &Path) -> Result<(), StateError> {
     let unfinished = path.with_extension("unfinished");
     if unfinished.exists() {
         fs::remove_dir_all(&unfinished)?;
@@ -125,7 +127,7 @@ impl FileMap {
         path: &Path,
         config: &Config,
         persisted: impl Fn(Ticket, Result<(), String>) + Send + 'static,
-    ) -> Result<FileMap, fjall::Error> {
+    ) -> Result<FileMap, StateError> {
         // Treat an empty directory like a missing one.
         if fs::remove_dir(path).is_ok() || !path.exists() {
             create(path)?;
@@ -140,7 +142,7 @@ impl FileMap {
         let tree = snapshot::open_tree(&database, path)?;
         let tables = Published::new(&tree);
         let progress = Arc::new(Progress::new());
-        let pieces = Pieces::start(path, Arc::clone(&progress)).map_err(fjall::Error::Io)?;
+        let pieces = Pieces::start(path, Arc::clone(&progress))?;
         let (work, incoming) = mpsc::channel();
         let (tell, stored) = mpsc::channel();
         let (failed, failure) = mpsc::channel();
@@ -158,8 +160,7 @@ impl FileMap {
             trash: trash::Trash::start()?,
         };
         let run = move || storer.run(incoming);
-        let storer =
-            thread::Builder::new().name("synod-state".to_owned()).spawn(run).map_err(fjall::Error::Io)?;
+        let storer = thread::Builder::new().name("synod-state".to_owned()).spawn(run)?;
         Ok(FileMap {
             path: path.to_owned(),
             layer: Layer::default(),
@@ -213,7 +214,7 @@ impl FileMap {
     }
 
     /// Returns the error of a garbage collection, once. The member must stop then.
-    pub(crate) fn check(&self) -> Result<(), fjall::Error> {
+    pub(crate) fn check(&self) -> Result<(), StateError> {
         self.failure.try_recv().unwrap_or(Ok(()))
     }
 
@@ -234,7 +235,7 @@ impl FileMap {
 
     /// Begins to store the newest layer. Returns false if that must wait, because another one is being
     /// stored.
-    pub(crate) fn flush(&mut self) -> Result<bool, fjall::Error> {
+    pub(crate) fn flush(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
         let is_ready = self.sealed.is_empty();
         if is_ready && !self.layer.is_empty() {
@@ -261,7 +262,7 @@ impl FileMap {
     }
 
     /// Releases the sealed layers that have been stored. If `wait` is true, blocks until all of them are.
-    fn settle(&mut self, wait: bool) -> Result<(), fjall::Error> {
+    fn settle(&mut self, wait: bool) -> Result<(), StateError> {
         if self.sealed.is_empty() {
             return Ok(());
         }
@@ -335,7 +336,7 @@ impl FileMap {
         std::iter::once(&self.layer).chain(self.sealed.iter().rev().map(|sealed| &*sealed.layer))
     }
 
-    fn store_all(&mut self) -> Result<(), fjall::Error> {
+    fn store_all(&mut self) -> Result<(), StateError> {
         self.settle(true)?;
         if !self.layer.is_empty() {
             self.seal(None);
@@ -380,7 +381,7 @@ fn merged(
     tables: &TableList,
     (from, to): (&[u8], Option<&[u8]>),
     visit: VisitWrite<'_>,
-) -> Result<(), fjall::Error> {
+) -> Result<(), StateError> {
     let mut layers: Vec<_> = layers.map(|layer| layer.range(from, to).peekable()).collect();
     let mut pairs = tables.range(from, to);
     let mut stored = pairs.next().transpose()?;
@@ -402,9 +403,9 @@ fn merged(
 }
 
 impl OrderedMap for FileMap {
-    type Error = fjall::Error;
+    type Error = StateError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         if let Some(value) = self.layers().find_map(|layer| layer.lookup(key)) {
             return Ok(value.clone());
         }
@@ -416,10 +417,8 @@ impl OrderedMap for FileMap {
         from: &[u8],
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), fjall::Error> {
-        self.scan_with_removed(from, to, &mut |key, value| {
-            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
-        })
+    ) -> Result<(), StateError> {
+        self.scan_with_removed(from, to, &mut skip_removed(visit))
     }
 
     fn scan_with_removed(
@@ -427,11 +426,11 @@ impl OrderedMap for FileMap {
         from: &[u8],
         to: Option<&[u8]>,
         visit: VisitWrite<'_>,
-    ) -> Result<(), fjall::Error> {
+    ) -> Result<(), StateError> {
         merged(&mut self.layers(), &self.tables.list(), (from, to), visit)
     }
 
-    fn commit(&mut self, writes: WriteBatch) -> Result<(), fjall::Error> {
+    fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         self.settle(false)?;
         for (key, value) in writes.into_writes() {
             // Overwritten values stay in their chunk, so they still count.
@@ -457,7 +456,7 @@ impl OrderedMap for FileMap {
 }
 
 #[cfg(test)]
-fn open_for_test(path: &Path) -> Result<FileMap, fjall::Error> {
+fn open_for_test(path: &Path) -> Result<FileMap, StateError> {
     FileMap::open(path, &Config::default(), |_, _| {})
 }
 

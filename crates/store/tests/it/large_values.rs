@@ -2,6 +2,7 @@
 
 use crate::support::{compact, delete, put, range};
 use bytes::Bytes;
+use synod_store::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use synod_store::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use synod_store::{Command, Error, LARGE_VALUES, MemoryMap, Store, Watched, WatcherId, Watchers};
 
@@ -49,6 +50,20 @@ fn counting_overwriting_deleting_and_compacting_do_not_read_values() {
     store.apply(&compact(store.revision().0)).unwrap();
     store.commit().unwrap();
     assert!(!store.is_sweeping());
+}
+
+#[test]
+fn a_sorted_range_reads_only_the_values_within_its_limit() {
+    let mut store = without_the_value();
+    store.apply(&large_put("z")).unwrap();
+    let (sort_order, sort_target) = (SortOrder::Descend as i32, SortTarget::Mod as i32);
+    let newest = RangeRequest { limit: 1, sort_order, sort_target, ..range("a", "zz") };
+    let response = store.range(&newest).unwrap();
+    assert_eq!((response.count, response.more, response.kvs.len()), (2, true, 1));
+    assert_eq!((&response.kvs[0].key[..], &response.kvs[0].value[..]), (&b"z"[..], VALUE));
+    let mut reader = store.begin_range(&newest).unwrap();
+    while !store.read_part(&mut reader, 1).unwrap() {}
+    assert_eq!(reader.finish(), response);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use synod_store::proto::etcdserverpb::RangeRequest;
-use synod_store::{Command, OrderedMap, Store, VisitWrite, WriteBatch};
+use synod_store::{Command, OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
 
 #[derive(Default)]
 struct Engine {
@@ -28,9 +28,7 @@ impl OrderedMap for Engine {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), Infallible> {
-        self.scan_with_removed(from, to, &mut |key, value| {
-            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
-        })
+        self.scan_with_removed(from, to, &mut skip_removed(visit))
     }
 
     fn scan_with_removed(

@@ -3,6 +3,7 @@
 //! A disk that does not answer, and faults of fjall, can stop the thread for good. A member that waits for it
 //! would then hang without a message.
 
+use super::StateError;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -17,7 +18,7 @@ const STALL_POLL: Duration = Duration::from_millis(100);
 const STALL_POLLS: u32 = 10;
 
 /// Result of storing a layer.
-pub(super) type Stored = Result<(), fjall::Error>;
+pub(super) type Stored = Result<(), StateError>;
 
 /// Progress of the storing thread, including the merges for which it waits.
 #[derive(Debug)]
@@ -90,7 +91,7 @@ impl Progress {
 }
 
 /// The error if the storing thread has ended.
-pub(super) fn ended() -> fjall::Error {
+pub(super) fn ended() -> StateError {
     io::Error::other("the thread that writes the state has ended").into()
 }
 

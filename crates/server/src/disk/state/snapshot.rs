@@ -3,6 +3,7 @@
 //! A received state is staged in a second tree. Installing it makes that tree the current one. A pointer
 //! file, replaced by a rename, names the current tree. Opening the map removes all others.
 
+use super::StateError;
 use super::progress::{Progress, Stored, ended};
 use super::storer::Work;
 use super::tables::{TableList, Tree};
@@ -10,6 +11,7 @@ use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, merged};
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
+use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
 use fjall::{KeyspaceCreateOptions, PersistMode};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -19,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use synod_node::kv::StateMap;
 use synod_protocols::log::Ticket;
-use synod_store::WriteBatch;
+use synod_store::{WriteBatch, skip_removed};
 
 /// Name of the initial tree.
 const FIRST_TREE: &str = "pairs";
@@ -83,11 +85,13 @@ impl Staging {
 /// Options of new trees. fjall stores them with the tree.
 fn options() -> KeyspaceCreateOptions {
     let strategy = Leveled::default().with_l0_threshold(RUNS_MERGED).with_table_target_size(TABLE_BYTES);
-    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(strategy))
+    // fjall's filters for new runs test twice as many bits. Each is a cache miss, for every put.
+    let filters = FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)));
+    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(strategy)).filter_policy(filters)
 }
 
 /// Opens the current tree and removes all others.
-pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree, fjall::Error> {
+pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree, StateError> {
     let name = match fs::read_to_string(path.join(POINTER)) {
         Ok(name) => name.trim().to_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => FIRST_TREE.to_owned(),
@@ -105,9 +109,9 @@ pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree,
     Tree::open(database.keyspace(&name, options)?)
 }
 
-fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), fjall::Error> {
+fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), StateError> {
     let tree = database.keyspace(name, KeyspaceCreateOptions::default)?;
-    database.delete_keyspace(tree)
+    Ok(database.delete_keyspace(tree)?)
 }
 
 fn point_at(path: &Path, name: &str) -> io::Result<()> {
@@ -122,7 +126,7 @@ fn point_at(path: &Path, name: &str) -> io::Result<()> {
 impl StateMap for FileMap {
     type View = FileView;
 
-    fn view(&mut self) -> Result<FileView, fjall::Error> {
+    fn view(&mut self) -> Result<FileView, StateError> {
         self.settle(false)?;
         if self.layer_bytes > VIEW_COPY_BYTES_MAX {
             self.seal(None);
@@ -139,13 +143,13 @@ impl StateMap for FileMap {
         view: &FileView,
         from: &[u8],
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), fjall::Error> {
+    ) -> Result<(), StateError> {
         let Some(pairs) = &view.pairs else { return Ok(()) };
         merged(
             &mut pairs.layers.iter().map(|layer| &**layer),
             &pairs.tables,
             (from, None),
-            &mut |key, value| value.map_or(ControlFlow::Continue(()), |value| visit(key, value)),
+            &mut skip_removed(visit),
         )
     }
 
@@ -158,14 +162,14 @@ impl StateMap for FileMap {
         self.layer_bytes_max().saturating_sub(self.layer_bytes).min(bytes_max.saturating_sub(bytes))
     }
 
-    fn persist(&mut self, ticket: Ticket) -> Result<(), fjall::Error> {
+    fn persist(&mut self, ticket: Ticket) -> Result<(), StateError> {
         self.persisting = Some(ticket);
         self.settle(false)?;
         self.go_on_persisting();
         Ok(())
     }
 
-    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), fjall::Error> {
+    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), StateError> {
         if first {
             self.unstage();
             let unused = |number: &u64| {
@@ -202,7 +206,7 @@ impl StateMap for FileMap {
         }
     }
 
-    fn install(&mut self, writes: WriteBatch) -> Result<(), fjall::Error> {
+    fn install(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         let Some(mut staging) = self.staging.take() else {
             return Err(io::Error::other("there is no received state to install").into());
         };

@@ -112,7 +112,9 @@ impl Storer {
                     let begun = Instant::now();
                     if is_quiet && quiet > 0 && begun >= clean_from {
                         // Ignore errors: the next layer that is stored reports them.
-                        let _ = remove_deleted(&self.database, &self.published);
+                        if let Ok(true) = remove_deleted(&self.database, &self.published) {
+                            self.publish();
+                        }
                         clean_from = begun + begun.elapsed() * CLEANING_PAUSE_FACTOR;
                     }
                 }
@@ -231,18 +233,17 @@ fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -> Stored {
 }
 
 /// Merges all tables of a small tree if they have many deleted pairs. Scans visit these pairs until they are
-/// merged, and without new writes, nothing else merges them.
-fn remove_deleted(database: &Database, published: &Published) -> Result<(), lsm_tree::Error> {
+/// merged, and without new writes, nothing else merges them. Returns true if it merged.
+fn remove_deleted(database: &Database, published: &Published) -> Result<bool, lsm_tree::Error> {
     let list = published.list();
     let tree = &list.tree.keyspace.tree;
-    if tree.disk_space() <= CLEANED_BYTES_MAX
-        && tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / 16)
-    {
+    let is_worth = tree.disk_space() <= CLEANED_BYTES_MAX
+        && tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / 16);
+    if is_worth {
         // Nobody reads old versions of a pair: lists of tables keep the files that they need.
         tree.major_compact(TABLE_BYTES, database.visible_seqno())?;
-        published.renew();
     }
-    Ok(())
+    Ok(is_worth)
 }
 
 #[cfg(test)]
@@ -283,14 +284,15 @@ mod tests {
         (1..DELETED_PAIRS_MIN).for_each(|i| run.write_tombstone(key(i)).expect("written"));
         run.finish().expect("stored");
         published.renew();
-        remove_deleted(&database, &published).expect("counts");
+        assert!(!remove_deleted(&database, &published).expect("counts"));
         assert_eq!(tree.tree.tombstone_count(), DELETED_PAIRS_MIN - 1, "too few for a merge");
 
         let mut run = tree.start_ingestion().expect("begins");
         run.write_tombstone(key(DELETED_PAIRS_MIN)).expect("written");
         run.finish().expect("stored");
         published.renew();
-        remove_deleted(&database, &published).expect("merges");
+        assert!(remove_deleted(&database, &published).expect("merges"));
+        published.renew();
         assert_eq!(tree.tree.tombstone_count(), 0);
         assert_eq!(tree.len().expect("counts"), 1);
         assert_eq!(published.get(&key(0)).expect("reads").as_deref(), Some(&b"v"[..]));

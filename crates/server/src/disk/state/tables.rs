@@ -5,6 +5,7 @@
 //! therefore reads a list of tables that the storing thread has published. An older list has the same pairs,
 //! because a layer stays in memory until the list with its tables is published.
 
+use super::StateError;
 use super::values::{DESCRIPTORS, ValueFiles, is_large};
 use bytes::Bytes;
 use fjall::{Keyspace, Slice};
@@ -17,7 +18,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Pairs in order of the keys. A removed key has no value.
-pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<(Bytes, Option<Bytes>), fjall::Error>> + 'a>;
+pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<(Bytes, Option<Bytes>), StateError>> + 'a>;
 
 /// A tree with its value files. Only the storing thread changes it.
 #[derive(Clone)]
@@ -27,7 +28,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub(super) fn open(keyspace: Keyspace) -> Result<Tree, fjall::Error> {
+    pub(super) fn open(keyspace: Keyspace) -> Result<Tree, StateError> {
         Ok(Tree { values: Arc::new(Mutex::new(ValueFiles::open(&keyspace)?)), keyspace })
     }
 
@@ -62,7 +63,7 @@ impl TableList {
         self.runs.iter().flatten().map(|table| table.path.as_path()).chain(self.values.paths()).collect()
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let hash = Bloom::get_hash(key);
         for table in self.runs.iter().flat_map(|run| overlapping(run, key, key)) {
             let Some(pair) = table.get(key, SeqNo::MAX, hash)? else { continue };
@@ -119,7 +120,7 @@ impl Published {
     }
 
     /// Returns the value of a key.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, fjall::Error> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         // Locked meanwhile, so that the storing thread drops an old list, and not the member.
         self.lock().get(key)
     }

@@ -19,6 +19,7 @@ mod file;
 mod garbage;
 
 use super::Layer;
+use super::StateError;
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use file::{Pointer, ValueFile, Writer, damaged};
@@ -71,7 +72,7 @@ impl ValueFiles {
     ///
     /// # Errors
     /// Errors of the disk, and files that are missing or have the wrong length. Nothing is removed then.
-    pub(super) fn open(tree: &Keyspace) -> Result<ValueFiles, fjall::Error> {
+    pub(super) fn open(tree: &Keyspace) -> Result<ValueFiles, StateError> {
         let folder = tree.path().join(FOLDER);
         let mut files = LiteMap::new();
         for pair in tree.prefix([DESCRIPTORS]) {
@@ -131,7 +132,7 @@ impl ValueFiles {
         tree: &Keyspace,
         layer: &Layer,
         advance: &dyn Fn(),
-    ) -> Result<(), fjall::Error> {
+    ) -> Result<(), StateError> {
         let greatest = self.files.values().map(|(descriptor, _)| &descriptor.last).max().cloned();
         let mut changed = LiteMap::new();
         let mut writers: Vec<Writer> = Vec::new();
@@ -186,7 +187,7 @@ impl ValueFiles {
 
     /// Selects files for garbage collection. Returns their remaining values as a layer, and the number of
     /// bytes that storing it frees. `None` if no file is worth it. The values have at most `room` bytes.
-    pub(super) fn survivors(&self, tree: &Keyspace, room: u64) -> Result<Option<(Layer, u64)>, fjall::Error> {
+    pub(super) fn survivors(&self, tree: &Keyspace, room: u64) -> Result<Option<(Layer, u64)>, StateError> {
         let files = self.files.iter().map(|(number, (descriptor, _))| (*number, descriptor)).collect();
         let (mut layer, mut freed) = (Layer::default(), 0);
         for (number, descriptor) in garbage::select(files, room) {
@@ -221,7 +222,7 @@ impl ValueFiles {
         tree: &Keyspace,
         key: &[u8],
         changed: &mut LiteMap<u64, (Descriptor, Arc<ValueFile>)>,
-    ) -> Result<bool, fjall::Error> {
+    ) -> Result<bool, StateError> {
         let Some(pointer) = tree.get(key)? else { return Ok(false) };
         let pointer = self.decode(pointer.into())?;
         let (descriptor, _) =

@@ -167,7 +167,7 @@ fn a_damaged_value_is_neither_returned_nor_copied() {
     bytes[9500] ^= 1;
     fs::write(&file, bytes).expect("written");
     let error = map.get(&key(9)).expect_err("damaged").to_string();
-    assert!(error.contains("the value at byte 9000 has a wrong checksum"), "{error}");
+    assert_eq!(error, format!("{} is damaged: the value at byte 9000 has a wrong checksum", file.display()));
     store(&mut map, 0..0, 0..8);
     // The collection after this layer finds the damage. It ends before the next layer is stored.
     store(&mut map, 0..0, 0..0);
