@@ -8,9 +8,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use synod_protocols::ben_or::BenOr;
 use synod_protocols::paxos::Paxos;
-use synod_sim::flp::{
-    Bivalence, Configuration, MEMBERS, Run, TIMEOUT_MS, Turn, Valence, keep_bivalent, with_timeouts,
-};
+use synod_sim::flp::{Findings, Run, TIMEOUT_MS, Turn};
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -22,11 +20,6 @@ Fischer, Lynch and Paterson proved that no deterministic protocol can guarantee
 a decision if messages may take any time and one process may crash. Here an
 adversary chooses the order of the messages. It delivers every message, but
 Paxos never decides. Randomisation (Ben-Or) or bounded delays end this.";
-
-/// Maximum number of configurations that the exhaustive proof visits.
-const CONFIGURATIONS_MAX: usize = 5_000_000;
-/// Maximum number of steps of a run with Ben-Or.
-const COIN_STEPS_MAX: u64 = 100_000;
 
 /// Options of `synod flp`.
 #[derive(Args, Debug)]
@@ -51,66 +44,20 @@ pub struct Flp {
     pub json: bool,
 }
 
-/// Simulated message delays in milliseconds. All messages of a run have the same delay.
-const DELAYS_MS: [u64; 5] = [1, TIMEOUT_MS / 10, TIMEOUT_MS / 2, TIMEOUT_MS, 10 * TIMEOUT_MS];
 /// Maximum number of rounds that are printed.
 const ROUNDS_SHOWN_MAX: u64 = 20;
 
-/// Proposals: one process for each value, and one process without a proposal.
-const TWO: [Option<bool>; MEMBERS] = [Some(false), Some(true), None];
-
-/// Results of all experiments.
-struct Findings {
-    /// Decisions that are possible if both proposers want 0, and if both want 1.
-    same: [Valence; 2],
-    /// Two schedules from the same start: one decides 0, the other 1.
-    open: Bivalence,
-    paxos: Run<Paxos>,
-    coins: Vec<Run<BenOr>>,
-    /// Decision times of Paxos, in ascending order, for each message delay in milliseconds.
-    bounded: Vec<(u64, Vec<Duration>)>,
-}
-
 pub fn run(options: &Flp) -> Done {
-    let found = find(options);
+    let progress = Progress::spinner();
+    let found =
+        Findings::of(options.steps, options.seeds, options.wakes, &|doing| progress.set_message(doing));
+    drop(progress);
     if options.json {
         println!("{}", report(options, &found));
     } else {
         tell(options, &found);
     }
     Ok(())
-}
-
-fn find(options: &Flp) -> Findings {
-    let progress = Progress::spinner();
-    progress.set_message("possible decisions of every schedule");
-    let same = [false, true].map(|value| {
-        let first = Configuration::<Paxos>::new([Some(value), Some(value), None], 1);
-        first.valence(options.wakes, CONFIGURATIONS_MAX)
-    });
-    let first = Configuration::<Paxos>::new(TWO, 1);
-    let open = first.bivalence().expect("a beginning with both values is bivalent");
-    let coins = |seed| {
-        progress.set_message(format!("Ben-Or, run {} of {}", seed + 1, options.seeds));
-        keep_bivalent(Configuration::new([Some(false), Some(true), Some(true)], seed), COIN_STEPS_MAX)
-    };
-    let decisions = |delay_ms| {
-        progress.set_message(format!("Paxos with messages that take {delay_ms} ms"));
-        let delay = Duration::from_millis(delay_ms);
-        let until = (delay + Duration::from_millis(TIMEOUT_MS)) * 10_000;
-        let runs = (0..options.seeds).filter_map(|seed| with_timeouts(TWO, seed, delay, until));
-        let mut decided: Vec<_> = runs.collect();
-        decided.sort_unstable();
-        (delay_ms, decided)
-    };
-    progress.set_message("the adversary against Paxos");
-    Findings {
-        same,
-        open,
-        paxos: keep_bivalent(first, options.steps),
-        coins: (0..options.seeds).map(coins).collect(),
-        bounded: DELAYS_MS.map(decisions).to_vec(),
-    }
 }
 
 fn tell(options: &Flp, found: &Findings) {

@@ -29,6 +29,10 @@
 //! Before that delivery, the adversary searches for steps after which the delivery leaves the configuration
 //! bivalent. According to the lemma, such steps always exist.
 
+mod findings;
+
+pub use findings::Findings;
+
 use super::processes::{SINGLE_PAXOS, run_single_paxos};
 use crate::report::event::NoTrace;
 use crate::script::units::Span;
