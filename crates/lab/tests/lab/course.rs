@@ -63,10 +63,6 @@ enum Hand {
     Keyboard,
 }
 
-/// Windows in CSS pixels in which each part is played, and the input device there.
-const READERS: [(u32, u32, Hand); 3] =
-    [(1440, 900, Hand::Keyboard), (1024, 768, Hand::Mouse), (390, 844, Hand::Mouse)];
-
 /// Moment of a run, number of moves as the network, or text of a scene without either.
 const PROGRESS: &str = "(document.querySelector('#learn .run')?.dataset.t ?? \
     document.querySelector('#learn .score')?.dataset.moves ?? document.getElementById('learn').textContent)";
@@ -189,29 +185,44 @@ fn play(page: &mut Page, hand: Hand, place: &str, actions: &[&str]) {
 }
 
 #[test]
-fn each_part_of_the_course_can_be_played_on_every_screen_and_by_keyboard_alone() {
+fn each_part_of_the_course_can_be_played_by_keyboard_alone() {
+    play_the_course(1440, 900, Hand::Keyboard);
+}
+
+#[test]
+fn each_part_of_the_course_can_be_played_on_a_tablet() {
+    play_the_course(1024, 768, Hand::Mouse);
+}
+
+#[test]
+fn each_part_of_the_course_can_be_played_on_a_phone() {
+    play_the_course(390, 844, Hand::Mouse);
+}
+
+fn play_the_course(width: u32, height: u32, hand: Hand) {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, READERS[0].0, READERS[0].1, "");
+    let mut page = open(&browser, &lab, width, height, "");
     for (i, (place, actions)) in PARTS.iter().enumerate() {
-        for (reader, (width, height, hand)) in READERS.into_iter().enumerate() {
-            page.resize(width, height);
-            if reader > 0 {
-                // The browser's Back button leads from the next part to this one.
-                page.evaluate("delete document.getElementById('learn').dataset.ready; history.back()");
-                wait_for_part(&mut page, place);
+        play(&mut page, hand, place, actions);
+        assert_eq!(page.evaluate(OUTSIDE), "", "{place} at {width} px");
+        page.picture(&format!("{}-{width}", place.replace('/', "-")));
+        activate(&mut page, hand, if place.is_empty() { ".landing-start" } else { ".next" });
+        if let Some((next, _)) = PARTS.get(i + 1) {
+            wait_for_part(&mut page, next);
+            let top = page.evaluate("document.documentElement.scrollTop");
+            assert_eq!(top, 0, "{next} does not open at its beginning at {width} px");
+            if hand == Hand::Mouse && width > 1000 {
+                // The browser's buttons lead back to this part, and to the next one again.
+                for (button, to) in [("back", place), ("forward", next)] {
+                    page.evaluate(&format!(
+                        "delete document.getElementById('learn').dataset.ready; history.{button}()"
+                    ));
+                    wait_for_part(&mut page, to);
+                }
             }
-            play(&mut page, hand, place, actions);
-            assert_eq!(page.evaluate(OUTSIDE), "", "{place} at {width} px");
-            page.picture(&format!("{}-{width}", place.replace('/', "-")));
-            activate(&mut page, hand, if place.is_empty() { ".landing-start" } else { ".next" });
-            if let Some((next, _)) = PARTS.get(i + 1) {
-                wait_for_part(&mut page, next);
-                let top = page.evaluate("document.documentElement.scrollTop");
-                assert_eq!(top, 0, "{next} does not open at its beginning at {width} px");
-            } else {
-                page.wait_for("the lab", "document.getElementById('lab').dataset.place === 'sim'");
-            }
+        } else {
+            page.wait_for("the lab", "document.getElementById('lab').dataset.place === 'sim'");
         }
     }
     page.assert_clean();

@@ -461,9 +461,13 @@ fn every_command_of_the_documents_works() {
     let (alone, shared): (Vec<Found>, Vec<Found>) = to_run.partition(|found| is_alone(&found.text));
     let mut seen = HashSet::new();
     let alone: Vec<Found> = alone.into_iter().filter(|found| seen.insert(words(&found.text))).collect();
+    // These take long, and need no file of another command.
+    let is_long =
+        |found: &Found| found.text.starts_with("synod failover") || found.text.starts_with("synod flp");
+    let (long, alone): (Vec<Found>, Vec<Found>) = alone.into_iter().partition(is_long);
     let demo = Demo::steady("documents");
     let failed: Vec<String> = std::thread::scope(|scope| {
-        let lanes = [("shared", shared), ("alone", alone)].map(|(name, commands)| {
+        let lanes = [("shared", shared), ("alone", alone), ("long", long)].map(|(name, commands)| {
             let desk = Desk::new(name, &demo);
             scope.spawn(move || run_all(&desk, &commands))
         });
