@@ -87,7 +87,7 @@ pub use participant::{
     CannotResolve, HeuristicDecision, InDoubt, Participant, ParticipantConfig, ParticipantEvent,
     ParticipantRequest,
 };
-pub use resource::{Refusal, Resource};
+pub use resource::{Refusal, Resource, one_line};
 
 use crate::types::NodeId;
 use core::fmt;

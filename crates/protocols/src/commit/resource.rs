@@ -46,6 +46,19 @@ pub trait Resource: Clone + Debug + Hash {
     fn restore(&mut self, committed: Bytes) -> Result<(), DecodeError>;
 }
 
+/// Maximum length of text that is passed on from another system, in characters.
+const WORDS_MAX: usize = 400;
+
+/// Puts text from another system on one line, and truncates it to 400 characters. Reasons of refusals are
+/// stored in logs and shown to operators.
+pub fn one_line(words: &str) -> String {
+    let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
+    match words.char_indices().nth(WORDS_MAX) {
+        Some((end, _)) => alloc::format!("{}…", &words[..end]),
+        None => words,
+    }
+}
+
 /// Reason for refused work. Nothing was changed, and the transaction cannot commit any more.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {

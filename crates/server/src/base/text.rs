@@ -1,4 +1,4 @@
-//! Conversion of bytes to and from JSON, and cleaning of text from other systems.
+//! Conversion of bytes to and from JSON.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -27,18 +27,6 @@ pub(crate) fn bytes(value: &Value, what: &str) -> Result<Bytes, String> {
     decoded.map(Bytes::from).ok_or_else(|| {
         format!(r#"{what} is neither a string nor bytes: send "text" or {{"base64":"dGV4dA=="}}"#)
     })
-}
-
-/// Maximum length of text that is passed on from another system, in characters.
-const WORDS_MAX: usize = 400;
-
-/// Puts text from another system on one line, and truncates it to [`WORDS_MAX`] characters.
-pub(crate) fn one_line(words: &str) -> String {
-    let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
-    match words.char_indices().nth(WORDS_MAX) {
-        Some((end, _)) => format!("{}…", &words[..end]),
-        None => words,
-    }
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Content> {
-    if gateway::has(request.uri().path()) {
+    if synod_gateway::has(request.uri().path()) {
         return gateway::answer(&transactions.member, caller, request).await;
     }
     let answer = match taken_apart(&transactions.member, request).await {

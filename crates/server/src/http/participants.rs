@@ -6,7 +6,7 @@ use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter};
 use super::{Call, no_such_path};
-use crate::outside::{Description, Found, KeyspaceThere, Postgres, Timing, find_keyspace};
+use crate::outside::{Description, Found, KeyspaceThere, database, find_keyspace};
 use crate::store::Member;
 use crate::transactions::{Seen, Transactions};
 use crate::transport::http1::{ApiError, Content, json_response};
@@ -66,7 +66,7 @@ async fn register(
     }
     if let Description::Postgres { url } = &description {
         let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
-        let adapter = Postgres::new(url, id, Timing::default()).map_err(|why| cannot(why.to_string()))?;
+        let adapter = database(url, id).map_err(|why| cannot(why.to_string()))?;
         adapter.register().await.map_err(|why| cannot(why.to_string()))?;
     }
     let command = Command::Register { name: name.to_owned(), description: written.into() };
@@ -132,7 +132,7 @@ async fn check_is_free(transactions: &Transactions, outside: &Outside) -> Result
         ));
     }
     let Ok(Description::Postgres { url }) = Description::parse(&outside.description) else { return Ok(()) };
-    let Ok(adapter) = Postgres::new(&url, NodeId(outside.id.0), Timing::default()) else { return Ok(()) };
+    let Ok(adapter) = database(&url, NodeId(outside.id.0)) else { return Ok(()) };
     match adapter.in_doubt().await {
         Ok(in_doubt) if in_doubt.is_empty() => Ok(()),
         Ok(in_doubt) => {

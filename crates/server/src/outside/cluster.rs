@@ -9,7 +9,6 @@
 //! it must find its coordinator when in doubt. The protocol tolerates lost, repeated and late messages.
 
 use super::{from_base64, to_base64};
-use crate::base::text::one_line;
 use crate::transport::{BadUrl, Base, Client};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,6 +16,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use synod_protocols::NodeId;
+use synod_protocols::commit::one_line;
 use synod_protocols::commit::{Message, Stamp, TxnId};
 use synod_protocols::wire::Wire;
 

@@ -1,7 +1,7 @@
 //! Descriptions of external participants, as stored in the registry.
 
 use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
-use super::{Postgres, Timing};
+use super::database;
 use crate::transport::Base;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ impl Description {
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
             Description::Postgres { url } => {
-                Postgres::new(url, NodeId(0), Timing::default()).map(drop).map_err(|why| why.to_string())
+                database(url, NodeId(0)).map(drop).map_err(|why| why.to_string())
             }
             Description::Http { url } => Base::parse(url).map(drop).map_err(|why| why.to_string()),
             Description::Cluster { endpoints, keyspace, .. } => {
@@ -100,7 +100,7 @@ impl Description {
     pub(crate) fn shown(&self) -> Value {
         match self {
             Description::Postgres { url } => {
-                let adapter = Postgres::new(url, NodeId(0), Timing::default());
+                let adapter = database(url, NodeId(0));
                 let url = adapter.map_or_else(|_| String::new(), |adapter| adapter.url().to_owned());
                 json!({"kind": "postgres", "url": url})
             }

@@ -14,11 +14,8 @@
 //! coordinator or orchestrator asks again. An adapter never guesses, and never treats "not found" as "done".
 
 mod cluster;
-mod database;
 mod description;
 mod neighbour;
-#[cfg(feature = "postgres")]
-mod postgres;
 mod service;
 #[cfg(not(feature = "postgres"))]
 mod without_postgres;
@@ -27,21 +24,28 @@ pub(crate) use cluster::admitted;
 pub(crate) use description::{Description, Found};
 pub(crate) use neighbour::find_keyspace;
 #[cfg(not(feature = "postgres"))]
-pub(crate) use without_postgres::Postgres;
+pub(crate) use without_postgres::{Postgres, database};
 
 pub use crate::transport::BadUrl;
 pub use cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, KeyspaceThere, MESSAGES_MAX,
     MESSAGES_PATH, PeerError, To,
 };
-pub use database::{Damage, InDoubt, Timing};
-#[cfg(feature = "postgres")]
-pub use postgres::{Cannot, CannotUrl, Postgres};
 pub use service::{HttpService, OUTPUT_BYTES_MAX};
+#[cfg(feature = "postgres")]
+pub use synod_postgres::{Cannot, CannotUrl, Postgres};
+pub use synod_postgres::{Damage, InDoubt, Timing};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+
+/// Creates the adapter for the database at `url`, with this member's settings for TLS.
+#[cfg(feature = "postgres")]
+pub(crate) fn database(url: &str, participant: synod_protocols::NodeId) -> Result<Postgres, CannotUrl> {
+    let load = || Ok(crate::base::tls::outgoing::client()?.without_protocol());
+    Ok(Postgres::new(url, participant, Timing::default())?.with_tls(load))
+}
 
 fn to_base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)

@@ -1,7 +1,6 @@
 //! Identification of another cluster and its keyspace, for registration.
 
 use super::cluster::KeyspaceThere;
-use crate::base::text::one_line;
 use crate::transport::{Base, Client};
 use http::StatusCode;
 use serde_json::Value;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use synod_node::ClusterId;
 use synod_node::processes::coordinator_of;
 use synod_protocols::NodeId;
+use synod_protocols::commit::one_line;
 
 /// Maximum size of a response, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;

@@ -22,7 +22,6 @@
 //! A gateway in front of the service may respond with 401 or 403 even if the service has acted. Therefore
 //! these do not count as a refusal. If such a step is given up, it is compensated.
 
-use crate::base::text::one_line;
 use crate::outputs::readable;
 use crate::transport::{BadUrl, Base, Client};
 use bytes::Bytes;
@@ -34,6 +33,7 @@ use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use synod_http_client::Answer;
+use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 
 /// Maximum size of a step's output, in bytes. A larger response counts as no response.

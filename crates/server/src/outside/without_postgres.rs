@@ -3,7 +3,7 @@
 //! Databases cannot be registered. One that another member has registered counts as unreachable: its
 //! transactions stay open until a member with the feature leads. Refusing them could contradict the database.
 
-use super::database::{Damage, InDoubt, Timing};
+use synod_postgres::{Damage, InDoubt};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{CannotResolve, Decision, HeuristicDecision, Message, TxnId};
 
@@ -12,11 +12,11 @@ const MISSING: &str =
 
 pub(crate) struct Postgres;
 
-impl Postgres {
-    pub(crate) fn new(_url: &str, _participant: NodeId, _timing: Timing) -> Result<Postgres, String> {
-        Ok(Postgres)
-    }
+pub(crate) fn database(_url: &str, _participant: NodeId) -> Result<Postgres, String> {
+    Ok(Postgres)
+}
 
+impl Postgres {
     /// Returns no URL, because its password cannot be removed without the parser.
     pub(crate) fn url(&self) -> &str {
         ""

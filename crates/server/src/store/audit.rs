@@ -4,12 +4,12 @@ use super::Member;
 use super::auth::{self, ChangeCall, Credentials};
 use super::calls::Asked;
 use crate::base::Audit;
-use crate::base::text::one_line;
 use crate::transport::grpc::Responder;
 use bytes::Bytes;
 use prost::Message;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use synod_protocols::commit::one_line;
 use synod_store::proto::authpb::Permission;
 use synod_store::proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,

@@ -3,7 +3,7 @@
 
 use super::host::{Happened, Mailbox};
 use crate::base::spawn_local;
-use crate::outside::{Description, InDoubt, Postgres, Timing};
+use crate::outside::{Description, InDoubt, Postgres, database};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ impl Adapters {
             return Some(Arc::clone(&known.adapter));
         }
         let Ok(Description::Postgres { url }) = Description::parse(&outside.description) else { return None };
-        let adapter = Arc::new(Postgres::new(&url, id, Timing::default()).ok()?);
+        let adapter = Arc::new(database(&url, id).ok()?);
         let (description, known) = (outside.description.clone(), Arc::clone(&adapter));
         self.databases.insert(id, Database { description, adapter: known });
         Some(adapter)

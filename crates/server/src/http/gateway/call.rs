@@ -9,11 +9,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
-use prost_reflect::MethodDescriptor;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::LocalKey;
+use synod_gateway::Method;
 use synod_store::{Code, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -60,7 +60,7 @@ impl Responses {
     pub(super) async fn to(
         member: &Rc<Member>,
         caller: &Caller,
-        method: &MethodDescriptor,
+        method: &Method,
         headers: &HeaderMap,
         requests: Vec<Bytes>,
     ) -> Result<Responses, Refusal> {
@@ -155,7 +155,7 @@ async fn enter(
 
 /// True for streams, and for calls that wait for a lock or an election. They must not keep others from being
 /// served.
-fn is_long(method: &MethodDescriptor) -> bool {
+fn is_long(method: &Method) -> bool {
     method.is_server_streaming() || !method.parent_service().full_name().starts_with("etcdserverpb.")
 }
 

@@ -1,14 +1,8 @@
-//! Conversion between JSON and protobuf, in the forms of etcd: 64-bit numbers are strings, bytes are base64,
-//! and fields with default values are omitted.
+//! Scheduling of conversions between JSON and protobuf.
 
 use crate::store::STOPPED;
-use bytes::Bytes;
-use prost::Message;
-use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions};
-use serde::{Serialize, Serializer};
-use serde_json::Value;
 use std::sync::Arc;
-use synod_store::{Code, Refusal};
+use synod_store::Refusal;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
@@ -17,8 +11,6 @@ const AT_ONCE_BYTES: usize = 256 << 10;
 /// Maximum number of larger messages that are converted at the same time. Others wait. Parsed JSON may need
 /// more than ten times the memory of its text.
 const LARGE_MAX: usize = 4;
-/// Responses have the names of the schema. Requests may also have the names in `camelCase`.
-const FORM: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
 thread_local! {
     /// Permits for the conversion of large messages. A member is one thread.
@@ -45,120 +37,12 @@ pub(super) async fn run<T: Send + 'static>(
     converting.await.unwrap_or(Err(STOPPED))
 }
 
-/// Converts the JSON objects of a body to encoded requests. A method that takes only one request ignores the
-/// rest, and an empty body is a request without fields, as in etcd.
-pub(super) fn requests(body: &[u8], method: &MethodDescriptor) -> Result<Vec<Bytes>, Refusal> {
-    let form = method.input();
-    let objects = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
-    let mut requests = objects.map(|object| request(object, &form));
-    if method.is_client_streaming() {
-        return requests.collect();
-    }
-    Ok(vec![requests.next().transpose()?.unwrap_or_default()])
-}
-
-fn request(object: serde_json::Result<Value>, form: &MessageDescriptor) -> Result<Bytes, Refusal> {
-    let message = object.and_then(|mut object| {
-        remove_unknown(&mut object, form);
-        DynamicMessage::deserialize(form.clone(), object)
-    });
-    message.map(|message| message.encode_to_vec().into()).map_err(|error| {
-        let text = format!("the body is not a valid {} in JSON: {error}", form.name());
-        Refusal::new(Code::InvalidArgument, text)
-    })
-}
-
-/// Removes fields that are not in the schema, because etcd ignores them. The library could ignore them too,
-/// but then it would also ignore unknown values of enumerations.
-fn remove_unknown(value: &mut Value, form: &MessageDescriptor) {
-    match value {
-        Value::Object(fields) => fields.retain(|name, value| {
-            let field = form.get_field_by_json_name(name).or_else(|| form.get_field_by_name(name));
-            if let Some(Kind::Message(form)) = field.as_ref().map(|field| field.kind()) {
-                remove_unknown(value, &form);
-            }
-            field.is_some()
-        }),
-        Value::Array(items) => items.iter_mut().for_each(|item| remove_unknown(item, form)),
-        _ => {}
-    }
-}
-
-/// A response that is written as JSON.
-pub(super) struct Json(DynamicMessage);
-
-impl Json {
-    /// Decodes a response.
-    pub(super) fn of(message: Bytes, form: &MessageDescriptor) -> Result<Json, Refusal> {
-        DynamicMessage::decode(form.clone(), message).map(Json).map_err(|error| internal(&error))
-    }
-
-    pub(super) fn text(&self) -> Result<String, Refusal> {
-        text(self)
-    }
-}
-
-impl Serialize for Json {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize_with_options(serializer, &FORM)
-    }
-}
-
-pub(super) fn text(value: &impl Serialize) -> Result<String, Refusal> {
-    serde_json::to_string(value).map_err(|error| internal(&error))
-}
-
-fn internal(error: &dyn std::fmt::Display) -> Refusal {
-    Refusal::new(Code::Internal, format!("the response cannot be converted to JSON: {error}"))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::routes;
     use super::*;
     use futures_util::future::join_all;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
-    use synod_store::proto::etcdserverpb::{LeaseKeepAliveRequest, Member, MemberListResponse, RangeRequest};
-
-    fn converted(path: &str, body: &str) -> Result<Vec<Bytes>, Refusal> {
-        requests(body.as_bytes(), routes::method(path).expect("a method"))
-    }
-
-    #[test]
-    fn requests_may_have_either_form_of_names_numbers_and_enumerations() {
-        let expected = RangeRequest {
-            key: "foo".into(),
-            range_end: vec![0].into(),
-            limit: 5,
-            sort_order: 2,
-            ..Default::default()
-        };
-        for body in [
-            r#"{"key":"Zm9v","range_end":"AA==","limit":5,"sort_order":"DESCEND"}"#,
-            r#"{"key":"Zm9v","rangeEnd":"AA==","limit":"5","sortOrder":2,"unknown":[{}],"revision":null}"#,
-            r#"{"key":"Zm9v","range_end":"AA==","limit":5,"sort_order":"DESCEND"} trailing"#,
-        ] {
-            let requests = converted("/v3/kv/range", body).expect(body);
-            assert_eq!(requests, [Bytes::from(expected.encode_to_vec())], "{body}");
-        }
-        assert_eq!(converted("/v3/kv/range", " "), Ok(vec![Bytes::new()]));
-    }
-
-    #[test]
-    fn invalid_requests_are_refused_with_the_reason() {
-        for (body, reason) in [
-            (r#"{"key":"Zm9v","sort_order":"descend","unknown":1}"#, "descend"),
-            (r#"{"key":"*"}"#, "base64"),
-            (r#"{"limit":"x"}"#, "invalid digit"),
-            ("[1]", "expected a map"),
-            ("x", "expected value"),
-        ] {
-            let refusal = converted("/v3/kv/range", body).expect_err(body);
-            assert_eq!(refusal.code, Code::InvalidArgument);
-            assert!(refusal.message.contains(reason), "{body}: {refusal}");
-        }
-    }
 
     #[test]
     fn few_large_messages_are_converted_at_once() {
@@ -176,31 +60,5 @@ mod tests {
         let results = runtime.block_on(join_all(conversions));
         assert!(results.iter().all(Result::is_ok));
         assert!((1..=LARGE_MAX).contains(&most.load(Ordering::SeqCst)));
-    }
-
-    #[test]
-    fn a_stream_has_one_request_for_each_object() {
-        let requests = converted("/v3/lease/keepalive", r#"{"ID":7}{"ID":"8"}"#).expect("two");
-        let expected = [7, 8].map(|id| Bytes::from(LeaseKeepAliveRequest { id }.encode_to_vec()));
-        assert_eq!(requests, expected);
-    }
-
-    #[test]
-    fn responses_have_the_names_of_etcd() {
-        let response = MemberListResponse {
-            members: vec![Member {
-                id: u64::MAX,
-                peer_urls: vec!["http://a:1".into()],
-                is_learner: true,
-                known_as: "n1".into(),
-                ..Default::default()
-            }],
-            ..Default::default()
-        };
-        let form = routes::method("/v3/cluster/member/list").expect("a method").output();
-        let json = Json::of(response.encode_to_vec().into(), &form).and_then(|json| json.text());
-        let expected =
-            r#"{"members":[{"ID":"18446744073709551615","peerURLs":["http://a:1"],"isLearner":true}]}"#;
-        assert_eq!(json.as_deref(), Ok(expected));
     }
 }

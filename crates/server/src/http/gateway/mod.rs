@@ -1,12 +1,10 @@
 //! etcd's JSON API: gRPC calls as HTTP requests, below `/v3`.
 //!
-//! As in etcd, the gateway is a gRPC client of its own member, here over a connection in memory. It converts
-//! requests and responses by the schema. Permissions, limits and errors are therefore those of gRPC. A new
-//! call needs only a line in `routes.rs`.
+//! As in etcd, the gateway is a gRPC client of its own member, here over a connection in memory. Permissions,
+//! limits and errors are therefore those of gRPC. `synod-gateway` has the paths, and converts the messages.
 
 mod call;
 mod convert;
-mod routes;
 
 use super::body_bytes_max;
 use crate::base::spawn_local;
@@ -14,11 +12,9 @@ use crate::store::Member;
 use crate::transport::Caller;
 use crate::transport::http1::{Content, body, respond, text};
 use call::Responses;
-use convert::Json;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use serde_json::json;
 use std::rc::Rc;
 use synod_store::{Code, Refusal};
@@ -28,18 +24,13 @@ use tokio::sync::mpsc;
 /// reached.
 const LINES_MAX: usize = 16;
 
-/// True if a path belongs to the gateway.
-pub(super) fn has(path: &str) -> bool {
-    routes::below(path).is_some()
-}
-
 /// Responds to a request below `/v3`.
 pub(super) async fn answer(
     member: &Rc<Member>,
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Content> {
-    let Some(method) = routes::method(request.uri().path()) else {
+    let Some(method) = synod_gateway::method(request.uri().path()) else {
         return text(StatusCode::NOT_FOUND, "Not Found");
     };
     if request.method() != Method::POST {
@@ -54,20 +45,20 @@ pub(super) async fn answer(
 async fn forward(
     member: &Rc<Member>,
     caller: &Caller,
-    method: &'static MethodDescriptor,
+    method: &'static synod_gateway::Method,
     request: Request<Incoming>,
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
     // The only other error is an incomplete body. Then the client has disconnected.
     let body =
         body(incoming, body_bytes_max(&member.config)).await.map_err(|_| Refusal::REQUEST_TOO_LARGE)?;
-    let requests = convert::run(body.len(), move || convert::requests(&body, method)).await?;
+    let requests = convert::run(body.len(), move || synod_gateway::requests(&body, method)).await?;
     let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
-        return Ok(stream(responses, method.output()).await);
+        return Ok(stream(responses, method).await);
     }
     let message = responses.next().await?.unwrap_or_default();
-    let json = convert::run(message.len(), move || Json::of(message, &method.output())?.text()).await?;
+    let json = convert::run(message.len(), move || synod_gateway::response(message, method)).await?;
     Ok(respond(StatusCode::OK, "application/json", json))
 }
 
@@ -80,9 +71,9 @@ fn refused(refusal: &Refusal) -> Response<Content> {
 }
 
 /// Responds with one line for each message of a call.
-async fn stream(mut responses: Responses, form: MessageDescriptor) -> Response<Content> {
+async fn stream(mut responses: Responses, method: &'static synod_gateway::Method) -> Response<Content> {
     // As in etcd, the call's first message determines the status.
-    let first = next_line(&mut responses, &form).await;
+    let first = next_line(&mut responses, method).await;
     let status = first.as_ref().err().map_or(StatusCode::OK, |refusal| http_status(refusal.code));
     let (sender, receiver) = mpsc::channel(LINES_MAX);
     spawn_local(async move {
@@ -97,7 +88,7 @@ async fn stream(mut responses: Responses, form: MessageDescriptor) -> Response<C
                 if sender.send(line.into()).await.is_err() || is_last {
                     return;
                 }
-                next = next_line(&mut responses, &form).await;
+                next = next_line(&mut responses, method).await;
             }
         };
         tokio::select! {
@@ -111,11 +102,13 @@ async fn stream(mut responses: Responses, form: MessageDescriptor) -> Response<C
     response
 }
 
-async fn next_line(responses: &mut Responses, form: &MessageDescriptor) -> Result<Option<String>, Refusal> {
+async fn next_line(
+    responses: &mut Responses,
+    method: &'static synod_gateway::Method,
+) -> Result<Option<String>, Refusal> {
     let Some(message) = responses.next().await? else { return Ok(None) };
-    let form = form.clone();
     convert::run(message.len(), move || {
-        let result = Json::of(message, &form)?.text()?;
+        let result = synod_gateway::response(message, method)?;
         Ok(Some(format!("{{\"result\":{result}}}\n")))
     })
     .await

@@ -1,5 +1,6 @@
 //! Measures the cost of two-phase commit between two PostgreSQL servers, compared with the same two updates
-//! without a protocol: `cargo run --release -p synod-server --example postgres_pair [SECONDS]`
+//! without a protocol:
+//! `cargo bench --profile dist -p synod-server --bench postgres_pair -- [SECONDS]`
 //!
 //! Starts two servers on this machine. The coordinator runs in this process, and syncs its log before it
 //! sends a message. Every transfer moves one unit from a random account on one server to one on the other. At
@@ -38,7 +39,8 @@ struct Stats {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let seconds = std::env::args().nth(1).map_or(Ok(5), |seconds| seconds.parse())?;
+    let seconds =
+        std::env::args().nth(1).filter(|word| word != "--bench").map_or(Ok(5), |seconds| seconds.parse())?;
     let length = Duration::from_secs(seconds);
     let mut servers = Vec::new();
     for (_, bank) in BANKS {

@@ -16,7 +16,7 @@
 
 use super::marks::{self, Name};
 use super::session::Failure;
-use super::{Damage, Postgres, Turn, words};
+use super::{Damage, Postgres, Reply, Turn, words};
 use synod_protocols::commit::{CannotResolve, Decision, HeuristicDecision, Refusal, TxnId};
 
 /// Manual resolution and inspection.
@@ -26,30 +26,36 @@ impl Postgres {
     ///
     /// # Errors
     /// A message for the user, if the outcome is unknown or the note could not be written.
-    pub async fn resolve(&self, txn: TxnId, decision: Decision) -> Result<Result<(), CannotResolve>, String> {
-        let Some(name) = Name::of(txn, self.participant) else { return Ok(Err(CannotResolve::Unknown)) };
-        let busy = || format!("{txn} is being processed: try again");
-        let _turn = Turn::take(self, txn).ok_or_else(busy)?;
-        if !self.end(txn, name, decision).await.map_err(words)? {
-            let state = self.look_up(txn, name).await.map_err(words)?;
-            let over = state.mark.map(|mark| CannotResolve::Over { decision: mark.decision() });
-            return Ok(Err(over.unwrap_or(CannotResolve::Unknown)));
-        }
-        let noted = async {
-            if decision == Decision::Abort {
-                self.abort(txn, name, &Refusal::Over).await?;
+    pub fn resolve(
+        &self,
+        txn: TxnId,
+        decision: Decision,
+    ) -> Reply<'_, Result<Result<(), CannotResolve>, String>> {
+        Box::pin(async move {
+            let Some(name) = Name::of(txn, self.participant) else { return Ok(Err(CannotResolve::Unknown)) };
+            let busy = || format!("{txn} is being processed: try again");
+            let _turn = Turn::take(self, txn).ok_or_else(busy)?;
+            if !self.end(txn, name, decision).await.map_err(words)? {
+                let state = self.look_up(txn, name).await.map_err(words)?;
+                let over = state.mark.map(|mark| CannotResolve::Over { decision: mark.decision() });
+                return Ok(Err(over.unwrap_or(CannotResolve::Unknown)));
             }
-            self.note(name, decision, false).await
-        };
-        match noted.await {
-            Ok(_) => Ok(Ok(())),
-            Err(failure) => Err(format!(
-                "the decision for {txn} ({decision}) took effect here, but could not be recorded as a manual \
+            let noted = async {
+                if decision == Decision::Abort {
+                    self.abort(txn, name, &Refusal::Over).await?;
+                }
+                self.note(name, decision, false).await
+            };
+            match noted.await {
+                Ok(_) => Ok(Ok(())),
+                Err(failure) => Err(format!(
+                    "the decision for {txn} ({decision}) took effect here, but could not be recorded as a manual \
                  resolution. Synod will therefore not report if the coordinator decides otherwise: compare \
                  the data yourself. {}",
-                words(failure)
-            )),
-        }
+                    words(failure)
+                )),
+            }
+        })
     }
 
     /// Lists manual resolutions that the coordinator has not confirmed, at most 1,000, the oldest first. They
@@ -58,14 +64,16 @@ impl Postgres {
     ///
     /// # Errors
     /// A message for the user, if the database cannot be queried.
-    pub async fn heuristics(&self) -> Result<Vec<HeuristicDecision>, String> {
-        let found = async {
-            let session = self.sessions.to_decide().await?;
-            let notes = marks::notes(&session, self.participant).await?;
-            self.sessions.give_back(session);
-            Ok(notes)
-        };
-        found.await.map_err(words)
+    pub fn heuristics(&self) -> Reply<'_, Result<Vec<HeuristicDecision>, String>> {
+        Box::pin(async move {
+            let found = async {
+                let session = self.sessions.to_decide().await?;
+                let notes = marks::notes(&session, self.participant).await?;
+                self.sessions.give_back(session);
+                Ok(notes)
+            };
+            found.await.map_err(words)
+        })
     }
 
     /// Lists transactions that the coordinator has committed, and that are neither prepared nor marked in

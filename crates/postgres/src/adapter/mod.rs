@@ -51,13 +51,15 @@ mod voting;
 mod work;
 
 pub use register::{Cannot, CannotUrl};
+pub use session::LoadTls;
 
-use super::database::{Damage, InDoubt, Timing};
+use crate::database::{Damage, InDoubt, Timing};
 use bytes::Bytes;
 use marks::{Name, TxnState};
 use session::{Failure, Session, Sessions};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use synod_protocols::NodeId;
@@ -72,6 +74,10 @@ const REMEMBERED_MAX: usize = 65_536;
 const ACKNOWLEDGED_MAX: usize = 16_384;
 /// Number of transactions by which the floor must advance before old marks are deleted.
 const FORGET_EVERY: u64 = 256;
+
+/// The result of a call that waits for the database. It is boxed, so that the call is compiled in this crate,
+/// and not again in each caller.
+pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The adapter for a PostgreSQL database.
 pub struct Postgres {
@@ -160,38 +166,40 @@ impl Postgres {
     /// if another message about the same transaction is in progress. The sender repeats the message.
     ///
     /// Requires a tokio runtime with I/O and time. Safe to cancel at any time.
-    pub async fn handle(&self, from: NodeId, message: Message) -> Vec<Message> {
-        let Some(txn) = subject(&message) else { return Vec::new() };
-        let Some(name) = Name::of(txn, self.participant) else { return Vec::new() };
-        let Some(_turn) = Turn::take(self, txn) else { return Vec::new() };
-        let answer = match message {
-            Message::Work { stamp, sequence, work, .. } => {
-                self.on_work(Order { stamp, txn, name }, sequence, &work).await
+    pub fn handle(&self, from: NodeId, message: Message) -> Reply<'_, Vec<Message>> {
+        Box::pin(async move {
+            let Some(txn) = subject(&message) else { return Vec::new() };
+            let Some(name) = Name::of(txn, self.participant) else { return Vec::new() };
+            let Some(_turn) = Turn::take(self, txn) else { return Vec::new() };
+            let answer = match message {
+                Message::Work { stamp, sequence, work, .. } => {
+                    self.on_work(Order { stamp, txn, name }, sequence, &work).await
+                }
+                Message::Prepare { stamp, peers, incarnation, work, .. } => {
+                    self.on_prepare(Order { stamp, txn, name }, peers, incarnation, work).await
+                }
+                Message::OnePhase { stamp, incarnation, work, .. } => {
+                    self.on_one_phase(Order { stamp, txn, name }, incarnation, work).await
+                }
+                Message::Decide { stamp, decision, .. } => {
+                    self.on_decide(Order { stamp, txn, name }, decision).await
+                }
+                Message::Ask { incarnation, .. } => self.on_ask(txn, name, incarnation).await,
+                Message::Tell { decision, .. } => self.on_tell(from, txn, name, decision).await,
+                _ => Ok(None),
+            };
+            let mut memory = self.memory();
+            match answer {
+                Ok(answer) => {
+                    memory.trouble = None;
+                    answer.into_iter().collect()
+                }
+                Err(failure) => {
+                    memory.trouble = Some(words(failure));
+                    Vec::new()
+                }
             }
-            Message::Prepare { stamp, peers, incarnation, work, .. } => {
-                self.on_prepare(Order { stamp, txn, name }, peers, incarnation, work).await
-            }
-            Message::OnePhase { stamp, incarnation, work, .. } => {
-                self.on_one_phase(Order { stamp, txn, name }, incarnation, work).await
-            }
-            Message::Decide { stamp, decision, .. } => {
-                self.on_decide(Order { stamp, txn, name }, decision).await
-            }
-            Message::Ask { incarnation, .. } => self.on_ask(txn, name, incarnation).await,
-            Message::Tell { decision, .. } => self.on_tell(from, txn, name, decision).await,
-            _ => Ok(None),
-        };
-        let mut memory = self.memory();
-        match answer {
-            Ok(answer) => {
-                memory.trouble = None;
-                answer.into_iter().collect()
-            }
-            Err(failure) => {
-                memory.trouble = Some(words(failure));
-                Vec::new()
-            }
-        }
+        })
     }
 
     /// Lists the transactions that this participant has prepared in the database, through any adapter. For
@@ -200,22 +208,24 @@ impl Postgres {
     ///
     /// # Errors
     /// A message for the user, if the database cannot be queried.
-    pub async fn in_doubt(&self) -> Result<Vec<InDoubt>, String> {
-        let found = async {
-            let session = self.sessions.to_decide().await?;
-            let rows = session.within(session.client().query(PREPARED, &[])).await?;
-            self.sessions.give_back(session);
-            Ok(rows)
-        };
-        let rows = found.await.map_err(words)?;
-        let in_doubt = |row: tokio_postgres::Row| {
-            let txn = Name::parse(row.try_get(0).ok()?, self.participant)?;
-            let seconds: f64 = row.try_get(1).ok()?;
-            let age = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or_default();
-            Some(InDoubt { txn, age, locks: row.try_get(2).ok()? })
-        };
-        let found: Vec<InDoubt> = rows.into_iter().filter_map(in_doubt).collect();
-        Ok(found)
+    pub fn in_doubt(&self) -> Reply<'_, Result<Vec<InDoubt>, String>> {
+        Box::pin(async move {
+            let found = async {
+                let session = self.sessions.to_decide().await?;
+                let rows = session.within(session.client().query(PREPARED, &[])).await?;
+                self.sessions.give_back(session);
+                Ok(rows)
+            };
+            let rows = found.await.map_err(words)?;
+            let in_doubt = |row: tokio_postgres::Row| {
+                let txn = Name::parse(row.try_get(0).ok()?, self.participant)?;
+                let seconds: f64 = row.try_get(1).ok()?;
+                let age = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or_default();
+                Some(InDoubt { txn, age, locks: row.try_get(2).ok()? })
+            };
+            let found: Vec<InDoubt> = rows.into_iter().filter_map(in_doubt).collect();
+            Ok(found)
+        })
     }
 
     /// Returns the error of the last message, if it failed.

@@ -1,12 +1,10 @@
 //! Connection pool for PostgreSQL, with timeouts and error classification.
 
 use super::Timing;
-use crate::base::text::one_line;
-use crate::base::tls::outgoing;
 use litemap::LiteMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
-use synod_protocols::commit::Refusal;
+use synod_protocols::commit::{Refusal, one_line};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio_postgres::config::SslMode;
@@ -24,6 +22,9 @@ const WORKING_MAX: usize = 16;
 const DECIDING_MAX: usize = 8;
 /// Maximum number of prepared statements per session. When it is reached, all are dropped.
 const STATEMENTS_MAX: usize = 64;
+
+/// Returns the TLS configuration for a connection, or the reason why there is none.
+pub type LoadTls = fn() -> Result<rustls::ClientConfig, String>;
 
 /// Reason why an operation failed. After `Lost` the outcome is unknown; after all others it had no effect.
 #[derive(Debug)]
@@ -172,6 +173,7 @@ impl Session {
 pub(super) struct Sessions {
     config: Config,
     timing: Timing,
+    pub(super) tls: LoadTls,
     idle: Mutex<Vec<Session>>,
     working: Arc<Semaphore>,
     deciding: Arc<Semaphore>,
@@ -183,6 +185,7 @@ impl Sessions {
         Sessions {
             config,
             timing,
+            tls: || Err("the URL requires TLS, but the adapter has none: call `Postgres::with_tls`".into()),
             idle: Mutex::default(),
             working: Arc::new(Semaphore::new(WORKING_MAX)),
             deciding: Arc::new(Semaphore::new(DECIDING_MAX)),
@@ -227,8 +230,8 @@ impl Sessions {
     async fn connect(&self) -> Result<Session, Failure> {
         let (client, driver) = match self.config.get_ssl_mode() {
             SslMode::Require => {
-                let tls = outgoing::client().map_err(Failure::Unreachable)?;
-                self.connect_with(MakeRustlsConnect::new(tls.without_protocol())).await?
+                let tls = (self.tls)().map_err(Failure::Unreachable)?;
+                self.connect_with(MakeRustlsConnect::new(tls)).await?
             }
             // Other modes do not protect from an attacker, who could turn TLS off.
             _ => self.connect_with(NoTls).await?,

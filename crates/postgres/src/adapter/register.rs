@@ -1,8 +1,8 @@
 //! Registration of a database: checks if it can take part, and recommends changes if not.
 
 use super::marks::{self, Name, TABLES};
-use super::session::{Failure, Session, Sessions};
-use super::{BEGIN, Memory, Postgres, Timing, new_incarnation, words};
+use super::session::{Failure, LoadTls, Session, Sessions};
+use super::{BEGIN, Memory, Postgres, Reply, Timing, new_incarnation, words};
 use std::fmt;
 use std::sync::Mutex;
 use synod_protocols::NodeId;
@@ -67,8 +67,8 @@ impl std::error::Error for Cannot {}
 impl Postgres {
     /// Creates an adapter for the database at `url`, for the participant with this id. Does not connect yet.
     ///
-    /// The connection uses TLS if the URL has `sslmode=require` or `sslmode=verify-full`. Both verify the
-    /// server's certificate.
+    /// The connection uses TLS if the URL has `sslmode=require` or `sslmode=verify-full`. Both need
+    /// [`Postgres::with_tls`], and verify the server's certificate.
     ///
     /// # Errors
     /// Fails if the URL is invalid.
@@ -90,18 +90,28 @@ impl Postgres {
         })
     }
 
+    /// Sets the source of the TLS configuration. It is called for each new connection with TLS.
+    #[must_use]
+    pub fn with_tls(mut self, load: LoadTls) -> Postgres {
+        self.sessions.tls = load;
+        self
+    }
+
     /// Checks if the database can take part, creates missing tables, and tests a prepared transaction. Can be
     /// repeated.
     ///
     /// # Errors
     /// Returns [`Cannot`] with the reason and a recommendation.
-    pub async fn register(&self) -> Result<(), Cannot> {
-        let mut session = self.sessions.to_decide().await.map_err(|failure| Cannot::Reach(words(failure)))?;
-        check_server(&session).await?;
-        make_tables(&session).await?;
-        self.try_a_promise(&mut session).await?;
-        self.sessions.give_back(session);
-        Ok(())
+    pub fn register(&self) -> Reply<'_, Result<(), Cannot>> {
+        Box::pin(async move {
+            let mut session =
+                self.sessions.to_decide().await.map_err(|failure| Cannot::Reach(words(failure)))?;
+            check_server(&session).await?;
+            make_tables(&session).await?;
+            self.try_a_promise(&mut session).await?;
+            self.sessions.give_back(session);
+            Ok(())
+        })
     }
 
     async fn try_a_promise(&self, session: &mut Session) -> Result<(), Cannot> {

@@ -2,7 +2,7 @@
 //! that slows down the writes:
 //!
 //! ```text
-//! cargo run --release -p synod-server --example catchup -- [MEGABYTES] [WRITES-A-SECOND]
+//! cargo bench --profile dist -p synod-server --bench catchup -- [MEGABYTES] [WRITES-A-SECOND]
 //! ```
 //!
 //! Two of three founding members store the given number of megabytes (default 1000) in values of 64 KiB. Each
@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 const CALL: Duration = Duration::from_secs(30);
 
 fn main() -> Done<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if let [command, name, data_dir, members @ ..] = &arguments[..]
         && command == "member"
     {

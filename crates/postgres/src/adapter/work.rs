@@ -1,11 +1,11 @@
 //! Work of a transaction in a database: SQL statements, with the expected number of rows.
 
 use super::session::{Failure, Session};
-use crate::base::text::one_line;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::pin::pin;
+use synod_protocols::commit::one_line;
 use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 
 /// Maximum number of statements in a piece of work.

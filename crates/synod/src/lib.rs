@@ -1,0 +1,126 @@
+//! The command line of Synod.
+//!
+//! `cli` lists the commands. Options and code of each are in the module of the same name:
+//! `synod sim failover` is `sim/failover.rs`. The commands share `arguments`, `client`, `supervisor` (which
+//! runs a cluster of processes), `failure`, `runtime` and `out`.
+//!
+//! It is a library only for the sake of the build: Cargo can start it before its dependencies are complete.
+
+// Only `run` is reachable from outside. Elsewhere `pub` marks the items that a module offers to others.
+#![allow(unreachable_pub)]
+
+#[macro_use]
+mod out;
+
+mod arguments;
+mod bench;
+mod cert;
+mod check;
+mod cli;
+mod client;
+mod crash_test;
+mod del;
+mod demo;
+mod elect;
+mod failover;
+mod failure;
+mod flp;
+mod get;
+mod holding;
+mod keys;
+mod keyspace;
+mod lab;
+mod lease;
+mod lock;
+mod manual;
+mod member;
+mod move_leader;
+mod ops;
+mod participant;
+mod probe;
+mod progress;
+mod put;
+mod recover;
+mod replay;
+mod running_demos;
+mod runtime;
+mod saga;
+mod serve;
+mod session_file;
+mod shrink;
+mod sim;
+mod snapshot;
+mod state_folder;
+mod status;
+mod supervisor;
+mod txn;
+mod watch;
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches};
+use cli::{Cli, Command};
+use std::process::ExitCode;
+
+/// Runs the command in the arguments of this process, and returns its exit code.
+pub fn run() -> ExitCode {
+    let parsed = parse().unwrap_or_else(|error| {
+        let checks =
+            std::env::args_os().nth(1).is_some_and(|command| command == "check" || command == "probe");
+        // An error in the flags of `check` or `probe` must not look like a verdict on a history.
+        if checks && error.use_stderr() {
+            let _ = error.print();
+            std::process::exit(check::UNUSABLE.into());
+        }
+        error.exit()
+    });
+    let command = parsed.command.unwrap_or_else(|| Command::Demo(demo::Demo::default()));
+    let done = match command {
+        Command::Demo(options) => demo::run(&options),
+        Command::Serve(options) => serve::run(&options),
+        Command::Cert(options) => cert::run(&options),
+        Command::Lab(options) => lab::run(&options),
+        Command::Sim(options) => sim::run(&options),
+        Command::Check(options) => return check::run(&options),
+        Command::Probe(options) => return probe::run(&options),
+        Command::Shrink(options) => shrink::run(&options),
+        Command::Flp(options) => flp::run(&options),
+        Command::Replay(options) => replay::run(&options),
+        Command::Put(options) => put::run(&options),
+        Command::Get(options) => get::run(&options),
+        Command::Del(options) => del::run(&options),
+        Command::Watch(options) => watch::run(&options),
+        Command::Lease(command) => lease::run(&command),
+        Command::Lock(options) => lock::run(&options),
+        Command::Elect(options) => elect::run(&options),
+        Command::Keyspace(command) => keyspace::run(&command),
+        Command::Status(options) => status::run(&options),
+        Command::Member(command) => member::run(&command),
+        Command::Txn(command) => txn::run(&command),
+        Command::Saga(command) => saga::run(&command),
+        Command::Participant(command) => participant::run(&command),
+        Command::CrashTest(options) => crash_test::run(&options),
+        Command::Recover(options) => recover::run(&options),
+        Command::Snapshot(command) => snapshot::run(&command),
+        Command::MoveLeader(options) => move_leader::run(&options),
+        Command::Bench(options) => bench::run(&options),
+        Command::Failover(options) => failover::run(&options),
+        Command::Completions(options) => manual::completions(&options, Cli::command()),
+        Command::Man(options) => manual::man(&options, Cli::command()),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            if !failure.text().is_empty() {
+                eprintln!("synod: {}", failure.text());
+            }
+            ExitCode::from(failure.code())
+        }
+    }
+}
+
+/// Parses the command line, and sets up TLS for the command's connections.
+fn parse() -> Result<Cli, clap::Error> {
+    let matches = Cli::command().try_get_matches()?;
+    client::tls::configure(&matches).map_err(|why| Cli::command().error(ErrorKind::ValueValidation, why))?;
+    Cli::from_arg_matches(&matches)
+}
