@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use synod_sim::NodeId;
 use synod_sim::Paxos;
-use synod_sim::flp::{Configuration, MEMBERS, Step, Valence, harmless};
+use synod_sim::flp::{Configuration, MEMBERS, Step, Valence};
 
 /// Maximum number of steps in a schedule.
 pub(crate) const STEPS_MAX: usize = 1_000;
@@ -136,10 +136,7 @@ fn mark(configuration: &Configuration<Paxos>) -> Mark {
     if let Some(decided) = configuration.decided() {
         return of(decided);
     }
-    if configuration.bivalence().is_some() {
-        return Mark::Bivalent;
-    }
-    match configuration.valence(0, PROOF_CONFIGURATIONS_MAX) {
+    match configuration.classify(PROOF_CONFIGURATIONS_MAX) {
         Valence::Univalent { outcome: Some(outcome), .. } => of(outcome),
         Valence::Bivalent => Mark::Bivalent,
         Valence::Univalent { outcome: None, .. } | Valence::Unknown { .. } => Mark::Unknown,
@@ -153,6 +150,6 @@ fn turn(now: &Configuration<Paxos>, served: &[u64; MEMBERS]) -> Option<Turn> {
     }
     let member = (0..MEMBERS).filter(|i| now.due(id(*i)).is_some()).min_by_key(|i| (served[*i], *i))?;
     let due = now.due(id(member))?;
-    let before = harmless(now, due, 0).map(|steps| steps.iter().map(Step::to_string).collect());
+    let before = now.detour(due).map(|steps| steps.iter().map(Step::to_string).collect());
     Some(Turn { member: id(member).to_string(), due: due.to_string(), before })
 }

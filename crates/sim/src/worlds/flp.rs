@@ -552,6 +552,23 @@ pub fn harmless<P: Consensus>(from: &Configuration<P>, due: Step, turn: u64) -> 
     None
 }
 
+/// The searches for Paxos. They are not generic, so they are optimised even if their caller is not.
+impl Configuration<Paxos> {
+    /// Returns the valence without further retries. If no witness of bivalence is found, searches up to
+    /// `configurations_max` configurations.
+    pub fn classify(&self, configurations_max: usize) -> Valence {
+        match self.bivalence() {
+            Some(_) => Valence::Bivalent,
+            None => self.valence(0, configurations_max),
+        }
+    }
+
+    /// Returns the fewest steps after which `due` keeps both outcomes possible, if the search finds them.
+    pub fn detour(&self, due: Step) -> Option<Vec<Step>> {
+        harmless(self, due, 0)
+    }
+}
+
 /// Runs Paxos in the simulator, where every message takes exactly `delay`, and timers fire when they are due.
 /// Returns the time from the proposals to the first decision, or `None` if there is none by `until`.
 pub fn with_timeouts(
