@@ -544,3 +544,31 @@ fn end_of_frames(segment: &[u8]) -> usize {
     }
     end.min(segment.len())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_node::frame::{FRAME_HEADER_BYTES, FrameKind, Place, seal_frame};
+    use synod_node::{ClusterId, SegmentId};
+    use synod_protocols::NodeId;
+
+    #[test]
+    fn a_cut_changes_the_newest_frames_and_not_a_prepared_segment() {
+        const FRAME_BYTES: usize = 8192;
+        let place = Place { cluster: ClusterId(1), node: NodeId(1), segment: SegmentId(1), offset: 0 };
+        let mut segment = vec![1; SEGMENT_HEADER_BYTES];
+        // The last frame is from an earlier use of the file.
+        for sequence in [8, 9, 3] {
+            let mut frame = vec![1; FRAME_BYTES];
+            seal_frame(&mut frame, &place, FrameKind::Records, FRAME_BYTES - FRAME_HEADER_BYTES, sequence, 0);
+            segment.extend(frame);
+        }
+        let log = tempfile::tempdir().expect("a directory");
+        fs::write(log.path().join("00000001.log"), &segment).expect("written");
+        fs::write(log.path().join("00000002.log"), [0; 4096]).expect("written");
+        cut_log(log.path(), &mut Rng::new(1)).expect("cut");
+        let cut = fs::read(log.path().join("00000001.log")).expect("read");
+        let last_change = cut.iter().zip(&segment).rposition(|(new, old)| new != old);
+        assert_eq!(last_change, Some(SEGMENT_HEADER_BYTES + 2 * FRAME_BYTES - 1));
+    }
+}

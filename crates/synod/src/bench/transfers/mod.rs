@@ -141,7 +141,8 @@ async fn clusters(options: &BenchTransfers, folder: &Path) -> Done {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
     let start = |name: &'static str| {
         let (folder, name) = (folder.join(name), format!("{name}-{since_1970:x}"));
-        async move { Supervisor::start_unwatched(&name, &folder, &options.protocol, 3, Ports::Any, &[]).await }
+        let protocol = &options.protocol;
+        async move { Supervisor::start_unwatched(&name, &folder, protocol, 3, Ports::Any, &[]).await }
     };
     let here = start("bench-1").await.map_err(Failure::Storage)?;
     let outcome = match start("bench-2").await {
