@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tungstenite::stream::MaybeTlsStream;
 use tungstenite::{Message, WebSocket};
@@ -25,19 +26,59 @@ const UNUSED_FEATURES: &str = "InitialWebUI,MediaRouter,OptimizationHints,Preloa
     SpareRendererForSitePerProcess,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,WebUIOmniboxPopup,\
     WebUIReloadButton";
 
-/// A running Chromium with a temporary profile. Dropping it ends the process and deletes the profile.
+/// The process that the running tests share. Starting one takes as long as a short test.
+static SHARED: Mutex<Weak<Chromium>> = Mutex::new(Weak::new());
+
+/// A browser with its own windows, storage and cache. Dropping it closes its pages.
 pub struct Browser {
+    chromium: Arc<Chromium>,
+    /// The connection that owns the context.
+    _owner: Page,
+    context: Value,
+}
+
+impl Browser {
+    /// Opens a browser. Prints a notice and returns `None` if Chromium is not installed.
+    ///
+    /// `SYNOD_CHROMIUM` sets the path of the program. If `SYNOD_REQUIRE_TOOLS` is set, a missing Chromium is
+    /// a panic.
+    pub fn start() -> Option<Browser> {
+        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        let chromium = shared.upgrade().or_else(|| Chromium::start().map(Arc::new))?;
+        *shared = Arc::downgrade(&chromium);
+        drop(shared);
+        let mut owner = chromium.connect();
+        let mut created = owner.call("Target.createBrowserContext", json!({ "disposeOnDetach": true }));
+        Some(Browser { chromium, _owner: owner, context: created["browserContextId"].take() })
+    }
+
+    /// Opens a new page of this size in CSS pixels.
+    pub fn page(&self, width: u32, height: u32) -> Page {
+        let mut page = self.chromium.connect();
+        let target = page
+            .call("Target.createTarget", json!({ "url": "about:blank", "browserContextId": self.context }));
+        let target = target["targetId"].as_str().expect("a target").to_owned();
+        let attached = page.call("Target.attachToTarget", json!({ "targetId": target, "flatten": true }));
+        page.session = Some(attached["sessionId"].as_str().expect("a session").to_owned());
+        for domain in ["Page.enable", "Runtime.enable", "Log.enable", "Network.enable"] {
+            page.call(domain, json!({}));
+        }
+        // The windows of other tests must not take the focus.
+        page.call("Emulation.setFocusEmulationEnabled", json!({ "enabled": true }));
+        page.resize(width, height);
+        page
+    }
+}
+
+/// A running Chromium with a temporary profile. Dropping it ends the process and deletes the profile.
+struct Chromium {
     child: Child,
     profile: PathBuf,
     address: String,
 }
 
-impl Browser {
-    /// Starts Chromium. Prints a notice and returns `None` if it is not installed.
-    ///
-    /// `SYNOD_CHROMIUM` sets the path of the program. If `SYNOD_REQUIRE_TOOLS` is set, a missing Chromium is
-    /// a panic.
-    pub fn start() -> Option<Browser> {
+impl Chromium {
+    fn start() -> Option<Chromium> {
         let Some(program) = find() else {
             assert!(
                 std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(),
@@ -69,30 +110,21 @@ impl Browser {
             .expect("Chromium says where its DevTools listen");
         // Keep reading: Chromium would block once the pipe is full.
         std::thread::spawn(move || lines.for_each(drop));
-        Some(Browser { child, profile, address })
+        Some(Chromium { child, profile, address })
     }
 
-    /// Opens a new page of this size in CSS pixels.
-    pub fn page(&self, width: u32, height: u32) -> Page {
+    /// Opens a connection that is not attached to a page yet.
+    fn connect(&self) -> Page {
         let (socket, _) = tungstenite::connect(self.address.as_str()).expect("DevTools answer");
         if let MaybeTlsStream::Plain(stream) = socket.get_ref() {
             let _: &TcpStream = stream;
             stream.set_read_timeout(Some(ANSWER_MAX)).expect("a time limit");
         }
-        let mut page = Page { socket, session: None, next: 0, faults: Vec::new() };
-        let target = page.call("Target.createTarget", json!({ "url": "about:blank" }));
-        let target = target["targetId"].as_str().expect("a target").to_owned();
-        let attached = page.call("Target.attachToTarget", json!({ "targetId": target, "flatten": true }));
-        page.session = Some(attached["sessionId"].as_str().expect("a session").to_owned());
-        for domain in ["Page.enable", "Runtime.enable", "Log.enable", "Network.enable"] {
-            page.call(domain, json!({}));
-        }
-        page.resize(width, height);
-        page
+        Page { socket, session: None, next: 0, faults: Vec::new() }
     }
 }
 
-impl Drop for Browser {
+impl Drop for Chromium {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

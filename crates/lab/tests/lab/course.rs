@@ -190,6 +190,7 @@ fn each_part_of_the_course_can_be_played_by_keyboard_alone() {
 }
 
 #[test]
+#[ignore = "repeats the other two screens; `.ci/nightly` runs it"]
 fn each_part_of_the_course_can_be_played_on_a_tablet() {
     play_the_course(1024, 768, Hand::Mouse);
 }

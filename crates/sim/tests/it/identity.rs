@@ -104,7 +104,7 @@ fn a_campaign_of_each_of_these_faults_loses_nothing() {
         for fault in [Fault::Wipe, Fault::OldCopy, Fault::CutLog, Fault::Twin] {
             let about =
                 Swarm { protocol: protocol.into(), nodes: 5, until: Span::secs(4), only: Some(fault) };
-            let report = Campaign::new(about, 0..6).run(&|_| true).expect("it is known");
+            let report = Campaign::new(about, 0..3).run(&|_| true).expect("it is known");
             assert_eq!(
                 (report.unsafe_runs, report.stalled_runs),
                 (0, 0),

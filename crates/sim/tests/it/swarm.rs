@@ -13,13 +13,14 @@ fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
     report
 }
 
+/// `.ci/nightly` runs 2,000 seeds for each protocol.
 #[test]
 fn five_members_keep_their_promises() {
-    let report = campaign(5, 0..200);
+    let report = campaign(5, 0..100);
     let counts = report.counts;
     // A campaign without enough events would prove nothing.
-    assert!(counts.elections > 400 && counts.crashes > 400 && counts.commits > 20_000, "{counts:?}");
-    assert!(counts.unknown > 50 && counts.refused > 10 && counts.lost > 10_000, "{counts:?}");
+    assert!(counts.elections > 200 && counts.crashes > 200 && counts.commits > 10_000, "{counts:?}");
+    assert!(counts.unknown > 25 && counts.refused > 5 && counts.lost > 5_000, "{counts:?}");
 }
 
 #[test]

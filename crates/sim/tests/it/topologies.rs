@@ -37,13 +37,14 @@ fn a_topology_that_isolates_the_leader_has_another_hub() {
     }
 }
 
+/// `synod sim matrix`, in `.ci/nightly`, runs the same with more seeds.
 #[test]
 fn every_topology_elects_a_member_that_reaches_a_quorum() {
     for fault in [Fault::QuorumLoss, Fault::Constrained, Fault::Chained, Fault::Bridge] {
         for protocol in PROTOCOLS {
             let swarm =
                 Swarm { protocol: (*protocol).into(), only: Some(fault), until: Span::secs(6), nodes: 5 };
-            let report = Campaign::new(swarm, 0..6).run(&|_| true).expect("the protocol is known");
+            let report = Campaign::new(swarm, 0..3).run(&|_| true).expect("the protocol is known");
             let failures: Vec<String> = report.failures.iter().map(|failure| failure.to_string()).collect();
             assert!(failures.is_empty(), "{fault}: {}", failures.join("\n"));
         }
