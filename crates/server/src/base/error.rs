@@ -120,8 +120,7 @@ pub enum Error {
     /// A fatal failure while the member ran, such as a disk failure.
     #[error(
         "this member stopped: {0}. Acknowledged writes are safe while a majority of the members keep their \
-         disks. If its files are damaged, replace the member: run `synod member replace NAME`, then the \
-         command that it prints. Otherwise fix the cause, and start the member again"
+         disks. Fix the cause, and start the member again"
     )]
     Fatal(String),
     /// The member was removed from the cluster.

@@ -94,10 +94,12 @@ impl Directory {
         self.path.join("state")
     }
 
-    /// Creates an error for a failure of the state engine. It recommends rebuilding the state if the log is
-    /// complete, and replacing the member otherwise.
+    /// Creates an error for a failure of the state engine. It recommends rebuilding the state if the log may
+    /// be complete, and replacing the member otherwise.
     pub(crate) fn state_error(&self, why: String) -> Error {
-        let is_whole = self.log().join("00000001.log").exists();
+        // A member that joined later usually began with a snapshot.
+        let is_founder = self.identity.as_ref().is_none_or(Identity::is_founder);
+        let is_whole = is_founder && self.log().join("00000001.log").exists();
         let remedy = if is_whole { REBUILD } else { REPLACE };
         Error::State { path: self.state(), why, remedy }
     }
@@ -160,8 +162,9 @@ pub(crate) fn write_identity(path: &Path, identity: &Identity) -> io::Result<()>
 const REPLACE: &str = "If files of this directory were moved, move them back. Otherwise replace the member: \
     run `synod member replace NAME`, then the command that it prints";
 
-const REBUILD: &str = "The log is complete, so the state can be rebuilt from it: move the directory `state` \
-    away, and start the member again";
+const REBUILD: &str = "If the cluster was not created by `synod snapshot restore` or `synod recover`, the state \
+    can be rebuilt: move the directory `state` away, and start the member again. Otherwise replace the member \
+    (`synod member replace NAME`), or restore a backup if it is the only one";
 
 /// Syncs a directory, which makes creations, renames and removals in it durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {

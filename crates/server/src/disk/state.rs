@@ -104,6 +104,8 @@ pub(crate) struct FileMap {
     turn: Cell<Option<Turn>>,
     /// True if the storing thread must not wait for the turn, because the member waits for the thread.
     hurry: Arc<AtomicBool>,
+    /// True after a call has met damaged data.
+    is_damaged: Cell<bool>,
 }
 
 /// Creates an empty state. Writes it under a temporary name and renames it at the end, because the engine
@@ -181,6 +183,7 @@ impl FileMap {
             staging: None,
             turn: Cell::new(None),
             hurry,
+            is_damaged: Cell::new(false),
         })
     }
 
@@ -215,7 +218,17 @@ impl FileMap {
 
     /// Returns the error of a garbage collection, once. The member must stop then.
     pub(crate) fn check(&self) -> Result<(), StateError> {
-        self.failure.try_recv().unwrap_or(Ok(()))
+        self.noted(self.failure.try_recv().unwrap_or(Ok(())))
+    }
+
+    /// True if a call has failed because of damaged files.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.get()
+    }
+
+    /// Returns `result`, and remembers if it reports damage.
+    fn noted<T>(&self, result: Result<T, StateError>) -> Result<T, StateError> {
+        result.inspect_err(|error| self.is_damaged.set(self.is_damaged.get() || error.is_damage()))
     }
 
     /// Returns the number of merges that are running, the number of completed ones, and the time that those
@@ -278,7 +291,7 @@ impl FileMap {
                     Err(mpsc::TryRecvError::Disconnected) => Err(ended()),
                 },
             };
-            result?;
+            self.noted(result)?;
             if let Some(Sealed { layer, .. }) = self.sealed.pop_front() {
                 self.free(layer);
             }
@@ -409,7 +422,7 @@ impl OrderedMap for FileMap {
         if let Some(value) = self.layers().find_map(|layer| layer.lookup(key)) {
             return Ok(value.clone());
         }
-        self.tables.get(key)
+        self.noted(self.tables.get(key))
     }
 
     fn scan(
@@ -427,7 +440,7 @@ impl OrderedMap for FileMap {
         to: Option<&[u8]>,
         visit: VisitWrite<'_>,
     ) -> Result<(), StateError> {
-        merged(&mut self.layers(), &self.tables.list(), (from, to), visit)
+        self.noted(merged(&mut self.layers(), &self.tables.list(), (from, to), visit))
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {

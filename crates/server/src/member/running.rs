@@ -186,7 +186,12 @@ fn run<S: Service, D: Door<S>>(
             });
             D::welcome(&member, door);
             let _ = ready.send(addresses);
-            let result = member.run(replies, done, weak_replies, stop).await;
+            let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {
+                Error::Fatal(why) if S::is_damaged(member.core.borrow().node.machine()) => {
+                    directory.borrow().state_error(why)
+                }
+                other => other,
+            });
             member.wind_up();
             sleep(FAREWELL).await;
             // Unlock the directory last, after the disk thread has ended with the member.

@@ -12,6 +12,9 @@ use synod_protocols::log::{Epoch, Role};
 use synod_protocols::{NodeId, Time};
 use tokio::sync::mpsc::UnboundedSender;
 
+const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its disk \
+    has space, and start the member again";
+
 impl Service for Calls {
     type Machine = Machine;
 
@@ -28,8 +31,15 @@ impl Service for Calls {
             let _ = persisted.send((ticket, result));
         };
         let map =
-            FileMap::open(&directory.state(), config, tell).map_err(|error| refused(error.to_string()))?;
+            FileMap::open(&directory.state(), config, tell).map_err(|error| match error.is_denial() {
+                true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
+                false => refused(error.to_string()),
+            })?;
         SpacesMachine::open(map).map_err(|error| refused(error.to_string()))
+    }
+
+    fn is_damaged(machine: &Machine) -> bool {
+        machine.store().map().is_damaged()
     }
 
     fn clients_at(config: &Config) -> Option<String> {

@@ -69,6 +69,32 @@ fn foreign_or_lost_data_directories_are_refused() {
 }
 
 #[test]
+fn a_damaged_value_stops_the_member_with_advice_that_works() {
+    let mut cluster = alone();
+    let value = "v".repeat(500);
+    put_surely(&cluster.endpoint(0), "large", &value);
+    cluster.down(0);
+    let state = cluster.configs[0].data_dir.join("state");
+    let trees = std::fs::read_dir(state.join("keyspaces")).expect("a list").flatten();
+    let file = trees.map(|tree| tree.path().join("large-values/1")).find(|file| file.exists());
+    let file = file.expect("a value file");
+    let mut bytes = std::fs::read(&file).expect("read");
+    bytes[9] ^= 1;
+    std::fs::write(&file, bytes).expect("written");
+    cluster.up(0);
+    let server = cluster.servers[0].take().expect("it runs");
+    until("the member stops", || {
+        assert!(get(&cluster.endpoint(0), "large").is_err(), "a damaged value is not served");
+        (!server.is_running()).then_some(())
+    });
+    let said = server.wait().expect_err("it has failed").to_string();
+    assert!(said.contains("wrong checksum") && said.contains("move the directory `state` away"), "{said}");
+    std::fs::rename(&state, cluster.directory.path().join("state-aside")).expect("moved");
+    cluster.up(0);
+    assert_eq!(get_surely(&cluster.endpoint(0), "large"), Some(value.into()));
+}
+
+#[test]
 fn start_errors_name_the_directory_or_port() {
     let cluster = alone();
     let config = cluster.configs[0].clone();

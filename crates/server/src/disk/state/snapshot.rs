@@ -145,12 +145,8 @@ impl StateMap for FileMap {
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
         let Some(pairs) = &view.pairs else { return Ok(()) };
-        merged(
-            &mut pairs.layers.iter().map(|layer| &**layer),
-            &pairs.tables,
-            (from, None),
-            &mut skip_removed(visit),
-        )
+        let layers = &mut pairs.layers.iter().map(|layer| &**layer);
+        self.noted(merged(layers, &pairs.tables, (from, None), &mut skip_removed(visit)))
     }
 
     fn room_bytes(&self) -> usize {
