@@ -41,8 +41,8 @@ Examples:
 The command starts a cluster of processes, and injects these faults under load:
 kill a member; kill all members; delete a data directory; restore an older copy
 of one; overwrite the end of a log; start a second process on a copy. A member
-that lost data must be refused, and is then replaced. At the end, the keys and
-values of all acknowledged writes are read from every member.
+that lost data must be refused, and is then replaced. Before such a fault and at
+the end, the keys and values of the acknowledged writes are read back.
 
 With --workload, the clients of `synod probe` run as well, and their history is
 checked. Then members are also paused, and their links are cut.
@@ -55,6 +55,8 @@ Exit codes:
 /// Options of the members. With small segments, a member stores its state and truncates its log about once a
 /// second, and a new member needs a snapshot.
 const MEMBER_OPTIONS: &[&str] = &["--segment-size", "128KiB"];
+/// Exit code of a member whose data directory is refused.
+const REFUSED: i32 = 4;
 /// Time under load between two steps of a fault.
 const LOAD: Duration = Duration::from_millis(400);
 /// Time for which a member is paused or isolated: longer than the leases of the workload `lease`.
@@ -119,6 +121,11 @@ impl Fault {
     /// Faults of a run. The last two lose no write, so only a workload can notice their effects.
     fn of(options: &CrashTest) -> &'static [Fault] {
         if options.workload.is_some() { Fault::ALL } else { &Fault::ALL[..6] }
+    }
+
+    /// True if the member may get a new data directory, which would hide an earlier loss.
+    fn may_replace(self) -> bool {
+        matches!(self, Fault::LostDisk | Fault::OlderCopy | Fault::LogCut)
     }
 
     fn name(self) -> &'static str {
@@ -206,7 +213,13 @@ impl Test {
             let victim = names[rng.below(names.len() as u64) as usize].clone();
             bar.set_message(format!("{victim}: {}", fault.name()));
             tokio::time::sleep(LOAD).await;
-            match self.inject(fault, &victim, &mut rng).await {
+            let injected = async {
+                if fault.may_replace() {
+                    self.check(&victim, &writers).await?;
+                }
+                self.inject(fault, &victim, &mut rng).await
+            };
+            match injected.await {
                 Ok(refused) => {
                     let (injected, count) = counts.entry(fault).or_default();
                     (*injected, *count) = (*injected + 1, *count + u64::from(refused));
@@ -239,7 +252,8 @@ impl Test {
                 .iter()
                 .map(|(fault, (injected, refused))| json!({"fault": fault.name(), "injected": injected, "refused": refused}))
                 .collect();
-            let mut said = json!({"acknowledged": acknowledged.len(), "missing": missing, "faults": faults});
+            let mut said =
+                json!({"acknowledged": acknowledged.keys.len(), "missing": missing, "faults": faults});
             if let Some(judgement) = judgement {
                 said["probe"] = judgement;
             }
@@ -249,7 +263,11 @@ impl Test {
             for (fault, (injected, refused)) in &counts {
                 println!("{:<26} {injected:>8} {refused:>8}", fault.name());
             }
-            println!("{} acknowledged writes, of which {} are missing", acknowledged.len(), missing.len());
+            println!(
+                "{} acknowledged writes, of which {} are missing",
+                acknowledged.keys.len(),
+                missing.len()
+            );
             if let Some(judgement) = &judgement {
                 let (operations, model) = (&judgement["operations"], &judgement["required"]);
                 println!("{operations} operations of synod probe are {}", model.as_str().unwrap_or_default());
@@ -261,6 +279,17 @@ impl Test {
                 "{} acknowledged writes are missing. The first is {first}.",
                 missing.len()
             ))),
+        }
+    }
+
+    /// Checks that a member has all writes that were acknowledged so far.
+    async fn check(&self, name: &str, writers: &Writers) -> Result<(), String> {
+        let place = self.cluster.names().iter().position(|other| other == name).expect("it is a member");
+        let missing =
+            writes::missing(&self.cluster.endpoints()[place..=place], &writers.acknowledged()).await;
+        match missing.map_err(|failure| failure.text().to_owned())?.first() {
+            Some(key) => Err(format!("before this fault, it had lost the write of {key}")),
+            None => Ok(()),
         }
     }
 
@@ -419,6 +448,9 @@ impl Test {
 
     /// Replaces a refused member, as its error message says.
     async fn replace(&mut self, name: &str) -> Result<bool, String> {
+        if self.cluster.exit_code(name) != Some(REFUSED) {
+            return Err(format!("it failed instead of being refused: {}", self.last_line(name)));
+        }
         let program = std::env::current_exe().map_err(|e| e.to_string())?;
         let endpoints = self.cluster.endpoints().join(",");
         let output = tokio::process::Command::new(program)
@@ -480,8 +512,8 @@ impl Test {
             .map_err(|e| e.to_string())?;
         let _ = fs::remove_dir_all(copy);
         match status.code() {
-            Some(4) => Ok(true),
-            code => Err(format!("the second process ended with exit code {code:?} instead of 4")),
+            Some(REFUSED) => Ok(true),
+            code => Err(format!("the second process ended with exit code {code:?} instead of {REFUSED}")),
         }
     }
 }

@@ -255,6 +255,12 @@ impl Supervisor {
         self.shared.members.iter().any(|member| member.name == name && member.process().pid.is_some())
     }
 
+    /// Returns the exit code of a member's last process, unless it runs or a signal ended it.
+    pub fn exit_code(&self, name: &str) -> Option<i32> {
+        let process = self.shared.members.iter().find(|member| member.name == name)?.process();
+        process.exit_code.filter(|_| process.pid.is_none())
+    }
+
     /// Command line that starts a member.
     pub fn command_line(&self, name: &str) -> Vec<String> {
         let member = self.shared.members.iter().find(|member| member.name == name);
@@ -399,7 +405,9 @@ impl Supervisor {
     async fn reap(self, i: usize, mut child: Child) {
         let status = child.wait().await;
         let member = &self.shared.members[i];
-        let again = std::mem::take(&mut *member.process()).again;
+        let exit_code = status.as_ref().ok().and_then(|status| status.code());
+        let again =
+            std::mem::replace(&mut *member.process(), Process { exit_code, ..Process::default() }).again;
         self.tell_process(member);
         if let Ok(status) = status {
             self.tell(

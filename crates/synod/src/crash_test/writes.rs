@@ -8,13 +8,14 @@ use crate::client::grpc;
 use crate::failure::Failure;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_store::LARGE_VALUE_BYTES_MIN;
 use synod_store::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
+use synod_store::proto::mvccpb::KeyValue;
 use tokio::task::{JoinHandle, spawn_local};
 
 /// Number of clients that write at the same time.
@@ -25,6 +26,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITE_EVERY: Duration = Duration::from_millis(5);
 /// Lengths of the values of new keys, in bytes.
 const VALUE_BYTES: [usize; 5] = [5, LARGE_VALUE_BYTES_MIN - 1, LARGE_VALUE_BYTES_MIN, 20, 700];
+/// The key that is overwritten. It is in the range of the writers' keys.
+const OVERWRITTEN: &str = "w-overwritten";
 /// Length of the value that is overwritten, in bytes. Most of a value file thus becomes garbage.
 const GARBAGE_BYTES: usize = 4000;
 /// Interval between two overwrites.
@@ -43,7 +46,16 @@ pub struct Writers {
 struct Shared {
     endpoints: Vec<String>,
     is_stopped: Cell<bool>,
-    acknowledged: RefCell<Vec<String>>,
+    acknowledged: RefCell<Acknowledged>,
+}
+
+/// The writes that the cluster has acknowledged.
+#[derive(Clone, Default)]
+pub struct Acknowledged {
+    /// Keys that were written once.
+    pub keys: Vec<String>,
+    /// Revision of the latest write of [`OVERWRITTEN`]; 0 before the first.
+    overwritten: i64,
 }
 
 impl Writers {
@@ -59,8 +71,13 @@ impl Writers {
         Writers { shared, tasks }
     }
 
-    /// Stops the clients, and returns the keys of their acknowledged writes.
-    pub async fn stop(self) -> Vec<String> {
+    /// Returns the writes that were acknowledged so far.
+    pub fn acknowledged(&self) -> Acknowledged {
+        self.shared.acknowledged.borrow().clone()
+    }
+
+    /// Stops the clients, and returns their acknowledged writes.
+    pub async fn stop(self) -> Acknowledged {
         self.shared.is_stopped.set(true);
         for task in self.tasks {
             task.await.expect("a client does not panic");
@@ -69,22 +86,33 @@ impl Writers {
     }
 }
 
-/// Returns the acknowledged keys that some member lacks, or for which it has another value.
-pub async fn missing(endpoints: &[String], acknowledged: &[String]) -> Result<Vec<String>, Failure> {
-    let mut members = Vec::new();
+/// Returns the keys for which some member lacks an acknowledged write, or has a value that nobody wrote.
+pub async fn missing(endpoints: &[String], acknowledged: &Acknowledged) -> Result<Vec<String>, Failure> {
+    let mut missing = BTreeSet::new();
     for endpoint in endpoints {
-        members.push(intact_keys(endpoint).await?);
+        missing.extend(differences(&read_all(endpoint).await?, acknowledged));
     }
-    let is_missing = |key: &&String| members.iter().any(|keys| !keys.contains(key.as_bytes()));
-    Ok(acknowledged.iter().filter(is_missing).cloned().collect())
+    Ok(missing.into_iter().collect())
 }
 
-/// Reads all keys of the writers from one member. Returns those with the right value.
-async fn intact_keys(endpoint: &str) -> Result<HashSet<Bytes>, Failure> {
+/// Compares the pairs of one member, in order of their keys, with the acknowledged writes.
+fn differences(pairs: &[KeyValue], acknowledged: &Acknowledged) -> Vec<String> {
+    let revision = |key: &str| {
+        let place = pairs.binary_search_by(|pair| pair.key[..].cmp(key.as_bytes()));
+        place.map_or(0, |place| pairs[place].mod_revision)
+    };
+    let lost = acknowledged.keys.iter().filter(|key| revision(key) == 0).cloned();
+    let stale = (revision(OVERWRITTEN) < acknowledged.overwritten).then(|| OVERWRITTEN.to_owned());
+    let wrong = pairs.iter().filter(|pair| pair.value != value_of(&pair.key));
+    lost.chain(stale).chain(wrong.map(|pair| String::from_utf8_lossy(&pair.key).into_owned())).collect()
+}
+
+/// Reads all pairs of the writers from one member.
+async fn read_all(endpoint: &str) -> Result<Vec<KeyValue>, Failure> {
     let endpoint = [endpoint.to_owned()];
     let mut page =
         RangeRequest { key: "w".into(), range_end: "x".into(), limit: PAGE_KEYS, ..RangeRequest::default() };
-    let (mut keys, mut answered) = (HashSet::new(), Instant::now());
+    let (mut pairs, mut answered) = (Vec::new(), Instant::now());
     loop {
         let found: RangeResponse =
             match grpc::call(&endpoint, SETTLE_TIMEOUT, "/etcdserverpb.KV/Range", &page).await {
@@ -98,20 +126,21 @@ async fn intact_keys(endpoint: &str) -> Result<HashSet<Bytes>, Failure> {
                 }
             };
         answered = Instant::now();
-        let intact = found.kvs.iter().filter(|pair| pair.value == value_of(&pair.key));
-        // Copied, because a key would keep its whole response in memory.
-        keys.extend(intact.map(|pair| Bytes::copy_from_slice(&pair.key)));
-        match found.kvs.last() {
+        pairs.extend(found.kvs);
+        match pairs.last() {
             Some(last) if found.more => page.key = [&last.key[..], &[0]].concat().into(),
-            _ => return Ok(keys),
+            _ => return Ok(pairs),
         }
     }
 }
 
 /// Returns the value of a key: the key, repeated to a length that its last digit selects.
 fn value_of(key: &[u8]) -> Bytes {
-    let digit = key.last().map_or(0, |digit| usize::from(*digit));
-    key.iter().copied().cycle().take(VALUE_BYTES[digit % VALUE_BYTES.len()]).collect()
+    let len = match key.last() {
+        Some(digit) if digit.is_ascii_digit() => VALUE_BYTES[usize::from(*digit) % VALUE_BYTES.len()],
+        _ => GARBAGE_BYTES,
+    };
+    key.iter().copied().cycle().take(len).collect()
 }
 
 /// Writes new keys one after the other, and records those that were acknowledged.
@@ -125,7 +154,7 @@ async fn write(number: usize, shared: Rc<Shared>) {
         let answer: Result<PutResponse, _> =
             grpc::call(endpoint, CALL_TIMEOUT, "/etcdserverpb.KV/Put", &put).await;
         if answer.is_ok() {
-            shared.acknowledged.borrow_mut().push(key);
+            shared.acknowledged.borrow_mut().keys.push(key);
         }
         tokio::time::sleep(WRITE_EVERY).await;
     }
@@ -133,20 +162,40 @@ async fn write(number: usize, shared: Rc<Shared>) {
 
 /// Overwrites one key, and compacts the history. Ignores errors, which the faults cause.
 async fn make_garbage(shared: Rc<Shared>) {
-    let put = PutRequest {
-        key: "garbage".into(),
-        value: vec![b'g'; GARBAGE_BYTES].into(),
-        ..PutRequest::default()
-    };
+    let value = value_of(OVERWRITTEN.as_bytes());
+    let put = PutRequest { key: OVERWRITTEN.into(), value, ..PutRequest::default() };
     for count in (1_u64..).take_while(|_| !shared.is_stopped.get()) {
         let answer = grpc::call(&shared.endpoints, CALL_TIMEOUT, "/etcdserverpb.KV/Put", &put).await;
-        if let Ok(PutResponse { header: Some(header), .. }) = answer
-            && count % COMPACT_EVERY == 0
-        {
-            let compact = CompactionRequest { revision: header.revision, physical: false };
-            let _: Result<CompactionResponse, _> =
-                grpc::call(&shared.endpoints, CALL_TIMEOUT, "/etcdserverpb.KV/Compact", &compact).await;
+        if let Ok(PutResponse { header: Some(header), .. }) = answer {
+            shared.acknowledged.borrow_mut().overwritten = header.revision;
+            if count % COMPACT_EVERY == 0 {
+                let compact = CompactionRequest { revision: header.revision, physical: false };
+                let _: Result<CompactionResponse, _> =
+                    grpc::call(&shared.endpoints, CALL_TIMEOUT, "/etcdserverpb.KV/Compact", &compact).await;
+            }
         }
         tokio::time::sleep(GARBAGE_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_stale_and_wrong_values_are_found() {
+        let pair = |key: &'static str, mod_revision| KeyValue {
+            key: key.into(),
+            value: value_of(key.as_bytes()),
+            mod_revision,
+            ..KeyValue::default()
+        };
+        let acknowledged = Acknowledged { keys: vec!["w0/1".into(), "w0/2".into()], overwritten: 7 };
+        let mut pairs = vec![pair(OVERWRITTEN, 7), pair("w0/1", 2), pair("w0/2", 3), pair("w0/3", 4)];
+        assert!(differences(&pairs, &acknowledged).is_empty());
+        pairs[0].mod_revision = 6;
+        pairs[3].value = "other".into();
+        pairs.remove(1);
+        assert_eq!(differences(&pairs, &acknowledged), ["w0/1", OVERWRITTEN, "w0/3"]);
     }
 }

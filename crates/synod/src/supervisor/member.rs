@@ -34,6 +34,8 @@ pub(super) struct Process {
     pub(super) killed: bool,
     /// True if the process must be started again as soon as it has ended.
     pub(super) again: bool,
+    /// Exit code of the last process, unless it runs or a signal ended it.
+    pub(super) exit_code: Option<i32>,
     /// Standard input of the process. The member stops when this end closes, even if the supervisor crashes.
     pub(super) _leash: Option<tokio::process::ChildStdin>,
 }
