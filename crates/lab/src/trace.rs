@@ -6,11 +6,11 @@
 //! [`CHECKPOINT_EVERY`] events and only contain event indices.
 
 use litemap::LiteMap;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{self, BufRead, Read};
 use synod_check::history::History;
+use synod_sim::Facts;
 
 /// Number of events between two checkpoints.
 const CHECKPOINT_EVERY: usize = 512;
@@ -69,27 +69,6 @@ impl std::fmt::Display for TraceError {
 }
 
 impl std::error::Error for TraceError {}
-
-/// Fields of an event that keyframes depend on.
-#[derive(Deserialize)]
-struct Facts {
-    t: u64,
-    k: String,
-    #[serde(default)]
-    n: Option<String>,
-    #[serde(default)]
-    m: Option<u64>,
-    #[serde(default)]
-    c: Option<String>,
-    #[serde(default)]
-    o: Option<u64>,
-    #[serde(default)]
-    phase: Option<String>,
-    #[serde(default)]
-    lost: Option<String>,
-    #[serde(default)]
-    cuts: Option<Vec<(String, String)>>,
-}
 
 /// State at one point in time, as indices of the events that define it.
 #[derive(Clone, Default)]
@@ -207,7 +186,7 @@ impl Trace {
     fn push(&mut self, moment: &mut Moment, event: Box<str>) -> Result<(), TraceError> {
         let position = self.events.len();
         let bad = |why: String| TraceError::Event { line: position + 2, why };
-        let facts: Facts = serde_json::from_str(&event).map_err(|error| bad(error.to_string()))?;
+        let facts = Facts::parse(&event).map_err(|error| bad(error.to_string()))?;
         if self.times.last().is_some_and(|last| *last > facts.t) {
             return Err(bad(format!("its time {} is before that of the previous event", facts.t)));
         }
@@ -322,7 +301,7 @@ impl Trace {
         let mut moment = self.checkpoints.get(checkpoint).cloned().unwrap_or_default();
         for place in checkpoint * CHECKPOINT_EVERY..position {
             // Every event was successfully parsed when it was added.
-            if let Ok(facts) = serde_json::from_str::<Facts>(&self.events[place]) {
+            if let Ok(facts) = Facts::parse(&self.events[place]) {
                 moment.advance(place, &facts);
             }
         }

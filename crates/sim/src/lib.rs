@@ -23,7 +23,7 @@ pub use report::event::{Event, LOG_SHOWN, Lines, Mark, NoTrace, NodeState, Sink}
 pub use report::outcome::{Counts, Linearizable, Outcome, Verdict, Violation};
 pub use report::shrink::{Shrunk, broken, shrink};
 pub use report::story::Story;
-pub use report::trace::{TRACE_BYTES_MAX, TRACE_EVENTS_MAX, TRACE_VERSION, Trace};
+pub use report::trace::{Facts, TRACE_BYTES_MAX, TRACE_EVENTS_MAX, TRACE_VERSION, Trace};
 pub use script::Script;
 pub use script::parse::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ScriptError, WORD_BYTES_MAX};
 pub use script::swarm::{Expected, Fault, Faults, Swarm, swarm};

@@ -3,7 +3,7 @@
 use crate::report::event::{Event, Sink};
 use crate::report::outcome::Outcome;
 use crate::script::Member;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// Maximum number of events in a trace. Later events are dropped and counted.
@@ -19,6 +19,39 @@ pub struct Trace {
     text: String,
     len: usize,
     left_out: u64,
+}
+
+/// The fields of an event's line that determine the state after it. `docs/scripts.md` describes all fields.
+#[derive(Debug, Deserialize)]
+pub struct Facts {
+    /// Virtual time, in nanoseconds.
+    pub t: u64,
+    /// Kind of the event.
+    pub k: String,
+    /// Name of the node.
+    pub n: Option<String>,
+    /// Number of the message.
+    pub m: Option<u64>,
+    /// Name of the client.
+    pub c: Option<String>,
+    /// Number of the client's operation.
+    pub o: Option<u64>,
+    /// Phase of the operation.
+    pub phase: Option<String>,
+    /// Reason why a message is lost when it is sent.
+    pub lost: Option<String>,
+    /// All links that are cut after a fault.
+    pub cuts: Option<Vec<(String, String)>>,
+}
+
+impl Facts {
+    /// Reads a line of a trace.
+    ///
+    /// # Errors
+    /// The line is not a JSON object with a time and a kind.
+    pub fn parse(line: &str) -> serde_json::Result<Facts> {
+        serde_json::from_str(line)
+    }
 }
 
 #[derive(Serialize)]
