@@ -50,8 +50,8 @@ impl Postgres {
                 Ok(_) => Ok(Ok(())),
                 Err(failure) => Err(format!(
                     "the decision for {txn} ({decision}) took effect here, but could not be recorded as a \
-                     manual resolution. Synod will therefore not report if the coordinator decides otherwise: compare \
-                 the data yourself. {}",
+                     manual resolution. Synod will therefore not report if the coordinator decides \
+                     otherwise: compare the data yourself. {}",
                     words(failure)
                 )),
             }

@@ -162,9 +162,9 @@ pub(crate) fn write_identity(path: &Path, identity: &Identity) -> io::Result<()>
 const REPLACE: &str = "If files of this directory were moved, move them back. Otherwise replace the member: \
     run `synod member replace NAME`, then the command that it prints";
 
-const REBUILD: &str = "If the cluster was not created by `synod snapshot restore` or `synod recover`, the state \
-    can be rebuilt: move the directory `state` away, and start the member again. Otherwise replace the member \
-    (`synod member replace NAME`), or restore a backup if it is the only one";
+const REBUILD: &str = "If the cluster was not created by `synod snapshot restore` or `synod recover`, the \
+    state can be rebuilt: move the directory `state` away, and start the member again. Otherwise replace \
+    the member (`synod member replace NAME`), or restore a backup if it is the only one";
 
 /// Syncs a directory, which makes creations, renames and removals in it durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {

@@ -12,8 +12,8 @@ use synod_protocols::log::{Epoch, Role};
 use synod_protocols::{NodeId, Time};
 use tokio::sync::mpsc::UnboundedSender;
 
-const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its disk \
-    has space, and start the member again";
+const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
+    disk has space, and start the member again";
 
 impl Service for Calls {
     type Machine = Machine;

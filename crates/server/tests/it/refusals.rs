@@ -91,7 +91,7 @@ fn a_damaged_value_stops_the_member_with_advice_that_works() {
     assert!(said.contains("wrong checksum") && said.contains("move the directory `state` away"), "{said}");
     std::fs::rename(&state, cluster.directory.path().join("state-aside")).expect("moved");
     cluster.up(0);
-    assert_eq!(get_surely(&cluster.endpoint(0), "large"), Some(value.into()));
+    assert_eq!(get_surely(&cluster.endpoint(0), "large"), Some(value));
 }
 
 #[test]
