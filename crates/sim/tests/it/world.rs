@@ -1,7 +1,7 @@
 //! Properties of the simulated world: determinism, visible faults, and limits.
 
 use serde_json::Value;
-use synod_sim::{Linearizable, NoTrace, Outcome, PROTOCOLS, Script, Trace};
+use synod_sim::{Linearizable, Mark, NoTrace, Outcome, PROTOCOLS, Script, Trace};
 
 fn script(lines: &str) -> Script {
     format!("synod-script 1\n{lines}\n").parse().unwrap_or_else(|error| panic!("{error}\n{lines}"))
@@ -207,6 +207,16 @@ fn a_member_that_comes_back_behind_the_logs_beginning_is_sent_a_snapshot() {
         snapshots += outcome.marks.iter().filter(|mark| mark.kind == "snapshot").count();
     }
     assert!(snapshots >= 6, "{snapshots}");
+}
+
+#[test]
+fn a_member_may_become_leader_in_the_step_in_which_it_installs_a_snapshot() {
+    let script = include_str!("elected_with_snapshot.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
+    let is_together =
+        |marks: &[Mark]| marks[0].t == marks[1].t && (marks[0].kind, marks[1].kind) == ("snapshot", "leader");
+    assert!(outcome.marks.windows(2).any(is_together), "the script no longer leads to that step");
 }
 
 #[test]

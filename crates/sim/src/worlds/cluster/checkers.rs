@@ -218,8 +218,16 @@ impl Checkers {
         // Later entries in its log may be gone, because they may belong to another history.
         (shadow.delivered, shadow.promised, shadow.writing) = (index, index, None);
         shadow.durable = shadow.durable.max(index);
-        // The snapshot replaces the log up to there.
-        shadow.log.iter_mut().take(index as usize).for_each(|epoch| *epoch = UNSEEN);
+    }
+
+    /// Forgets a member's entries up to `index`, which a snapshot has replaced. Call it before
+    /// [`Checkers::observe`] sees that step.
+    pub(crate) fn on_log_replaced(&mut self, member: u8, index: u64) {
+        self.members[usize::from(member)]
+            .log
+            .iter_mut()
+            .take(index as usize)
+            .for_each(|epoch| *epoch = UNSEEN);
     }
 
     /// Handles the loss or replacement of a member's files.

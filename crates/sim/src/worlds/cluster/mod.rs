@@ -294,6 +294,12 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
         }
         let node = self.members[at].node.as_ref().expect("it has just made a step");
         let status = node.status();
+        // A member may become leader in the step in which a snapshot replaces its log.
+        for notice in &self.outbox.notices {
+            if let Notice::Installed { point, .. } = notice {
+                self.checkers.on_log_replaced(index, point.index.0);
+            }
+        }
         self.checkers.observe(self.run.now, index, node.process(), &status.log);
         let mut fatal = None;
         if !self.outbox.notices.is_empty() {
