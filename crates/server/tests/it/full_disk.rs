@@ -115,10 +115,9 @@ fn a_member_with_a_full_disk_catches_up_after_space_is_freed() {
     assert!([8, 14].contains(&refused.code), "full, or not there: {refused:?}");
 
     disk.free();
-    resume(&mut cluster, 0);
-    put_surely(&cluster.endpoint(0), "later", "too");
+    resumed(&mut cluster, |endpoint| put(endpoint, "later", "too"));
     for i in [0, 39, 40, written_while_full - 1] {
-        assert_eq!(get_surely(&cluster.endpoint(0), &format!("k{i:04}")), Some(value(i)));
+        assert_eq!(resumed(&mut cluster, |endpoint| get(endpoint, &format!("k{i:04}"))), Some(value(i)));
     }
 }
 
@@ -168,11 +167,11 @@ fn a_single_member_with_a_full_disk_keeps_acknowledged_writes() {
         assert!(!error.to_string().contains('\n') && error.to_string().contains("No space left"), "{error}");
     }
     disk.free();
-    resume(&mut cluster, 0);
     for i in acknowledged {
-        assert_eq!(get_surely(&cluster.endpoint(0), &format!("k{i:04}")), Some(value(i)), "k{i:04}");
+        let key = format!("k{i:04}");
+        assert_eq!(resumed(&mut cluster, |endpoint| get(endpoint, &key)), Some(value(i)), "{key}");
     }
-    put_surely(&cluster.endpoint(0), "later", "too");
+    resumed(&mut cluster, |endpoint| put(endpoint, "later", "too"));
 }
 
 fn alarms(endpoint: &str) -> Vec<u64> {
@@ -256,11 +255,15 @@ fn stop(cluster: &mut Cluster, i: usize) {
     }
 }
 
-/// Continues after the disk has free space: starts the member again if it has stopped.
-fn resume(cluster: &mut Cluster, i: usize) {
-    let running = cluster.servers[i].as_ref().is_some_and(|server| server.is_running());
-    if !running {
-        stop(cluster, i);
-        cluster.up(i);
-    }
+/// Repeats a request to the first member, whose disk has free space again, until it succeeds.
+///
+/// Starts the member whenever it has stopped. A write that failed on the full disk may stop it only now.
+fn resumed<T>(cluster: &mut Cluster, ask: impl Fn(&str) -> Answer<T>) -> T {
+    until("the member answers again", || {
+        if !cluster.servers[0].as_ref().is_some_and(|server| server.is_running()) {
+            stop(cluster, 0);
+            cluster.up(0);
+        }
+        ask(&cluster.endpoint(0)).ok()
+    })
 }

@@ -47,6 +47,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of one request. It is longer than a member's own timeout, so that the member reports the reason.
 pub const CALL: Duration = Duration::from_secs(30);
 
+/// Number of the last log messages that a failed test prints.
+const LINES_SHOWN: usize = 40;
+
 /// Configurations of `count` members on free ports, with their data below `root`.
 pub fn configs(root: &std::path::Path, count: usize) -> Vec<Config> {
     let addresses = local_addresses(2 * count).expect("free ports");
@@ -165,6 +168,23 @@ impl Cluster {
                 .then_some(first)
         });
         self.configs.iter().position(|config| config.name == name).expect("a member")
+    }
+}
+
+impl Drop for Cluster {
+    /// Prints the members' log messages if the test has failed.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        if let Ok(lines) = self.lines.lock() {
+            lines[lines.len().saturating_sub(LINES_SHOWN)..].iter().for_each(|line| eprintln!("{line}"));
+        }
+        for (config, server) in self.configs.iter().zip(&mut self.servers) {
+            if let Some(Err(error)) = server.take_if(|server| !server.is_running()).map(Server::stop) {
+                eprintln!("{} has stopped: {error}", config.name);
+            }
+        }
     }
 }
 
