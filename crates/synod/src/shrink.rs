@@ -2,7 +2,7 @@
 
 use crate::failure::{Done, Failure};
 use crate::progress::Progress;
-use crate::sim::{Run, address, save, script, simulate};
+use crate::sim::{Run, address, page_line, save, script, simulate};
 use clap::Args;
 use std::io::Write;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ pub fn run(options: &Shrink) -> Done {
         shrunk.runs
     );
     println!("{small}\n{}", story.text(&outcome));
-    println!("on the page (`synod lab`)  {}", address(&outcome));
+    println!("{}", page_line(&address(&outcome)));
     if let Some(path) = &options.out {
         save(path, |file| file.write_all(small.to_string().as_bytes()))?;
     }

@@ -242,7 +242,7 @@ fn one(options: &Sim) -> Done {
             "  took       {:.2} s: {speed:.0} times real time, {steps:.0} steps per second",
             took.as_secs_f64()
         );
-        println!("  on the page (`synod lab`)  {}", address(&outcome));
+        println!("  {}", page_line(&address(&outcome)));
     }
     verdict(outcome.passed())
 }
@@ -302,7 +302,7 @@ fn campaign(options: &Sim, count: u64) -> Done {
             campaign.threads
         );
         for failure in &report.failures {
-            println!("  on the page (`synod lab`)  {}", page_address(&failure.script, &failure.hash));
+            println!("  {}", page_line(&page_address(&failure.script, &failure.hash)));
         }
     }
     match report.failures.len() {
@@ -322,6 +322,19 @@ fn print_campaign(report: &CampaignReport) {
     match report.failures.as_slice() {
         [] => println!("  verdict    all guarantees held"),
         failures => failures.iter().for_each(|failure| println!("  {failure}")),
+    }
+}
+
+/// Returns the line that offers an address of the page. An address contains the whole script, so one with
+/// thousands of faults would push the verdict off the screen.
+pub fn page_line(address: &str) -> String {
+    const SHOWN_BYTES_MAX: usize = 4000;
+    match address.len() {
+        ..=SHOWN_BYTES_MAX => format!("on the page (`synod lab`)  {address}"),
+        len => format!(
+            "on the page (`synod lab`)  the address has {} kB: `synod sim` prints it for one run with --json",
+            len / 1000
+        ),
     }
 }
 

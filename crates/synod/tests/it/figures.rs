@@ -85,3 +85,13 @@ fn invalid_measurements_are_refused() {
         assert!(!output.stderr.is_empty());
     }
 }
+
+#[test]
+fn a_long_address_of_the_page_is_printed_only_as_json() {
+    assert!(text(&synod(&["--for", "1s"])).contains("#sim&v=1&s="));
+    let many_faults = ["--swarm=storm", "--for", "10s"];
+    let output = synod(&many_faults);
+    assert!(text(&output).contains("--json") && !text(&output).contains("#sim"), "{}", text(&output));
+    let found = json(&[&many_faults[..], &["--json"]].concat());
+    assert!(found["address"].as_str().expect("an address").contains("#sim&v=1&s="));
+}
