@@ -193,7 +193,7 @@ pub fn script(options: &Run) -> Result<Script, Failure> {
     if options.swarm.is_some() {
         return Ok(swarm(options.seed, &swarm_of(options)));
     }
-    let quiet = Script {
+    let mut quiet = Script {
         protocol: options.protocol.clone(),
         nodes: nodes(options),
         seed: options.seed,
@@ -202,6 +202,10 @@ pub fn script(options: &Run) -> Result<Script, Failure> {
         progress: Some(Expected { elections: PROGRESS_ELECTIONS }),
         ..Script::default()
     };
+    // A short run may end before the first election.
+    if quiet.progress_window().is_some_and(|(_, due)| due > quiet.until) {
+        quiet.progress = None;
+    }
     // Parsing the text applies the same limits as for a script in a file.
     quiet.to_string().parse().map_err(|e| Failure::Usage(format!("{e}")))
 }
