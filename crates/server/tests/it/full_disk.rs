@@ -130,12 +130,11 @@ fn a_single_member_with_a_full_disk_keeps_acknowledged_writes() {
     cluster.configs[0].request_timeout = Duration::from_secs(2);
     cluster.up(0);
     cluster.leader();
-    let mut acknowledged = Vec::new();
+    let mut acknowledged = Vec::from_iter(0..60);
+    acknowledged.iter().for_each(|i| put_surely(&cluster.endpoint(0), &format!("k{i:04}"), &value(*i)));
+    disk.fill();
     let mut refusals = Vec::new();
-    for i in 0..200 {
-        if i == 60 {
-            disk.fill();
-        }
+    for i in 60..200 {
         match put(&cluster.endpoint(0), &format!("k{i:04}"), &value(i)) {
             Ok(_) => acknowledged.push(i),
             Err(refused) => refusals.push(refused),
@@ -144,11 +143,7 @@ fn a_single_member_with_a_full_disk_keeps_acknowledged_writes() {
             break;
         }
     }
-    assert!(
-        acknowledged.len() >= 60 && refusals.len() == 3,
-        "{} were taken: {refusals:?}",
-        acknowledged.len()
-    );
+    assert_eq!(refusals.len(), 3, "{} were taken: {refusals:?}", acknowledged.len());
     // Its connections can end a moment before it has stopped.
     let stops = refusals.iter().any(|refused| refused.message.starts_with("unreachable"));
     let goes_on = until("it says so, or has stopped for it", || {
@@ -251,7 +246,9 @@ fn stop(cluster: &mut Cluster, i: usize) {
         && let Err(error) = server.stop()
     {
         let said = error.to_string();
-        assert!(said.contains("this member stopped") && said.contains("No space left"), "{said}");
+        // fjall does not keep the cause if one of its merges fails.
+        let is_for_space = said.contains("No space left") || said.contains("an earlier write to its files");
+        assert!(said.contains("this member stopped") && is_for_space, "{said}");
     }
 }
 
