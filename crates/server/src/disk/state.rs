@@ -29,9 +29,10 @@ use pieces::Pieces;
 use progress::{Progress, Stored, ended};
 use snapshot::Staging;
 use std::any::Any;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
 use std::fs;
+use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -91,7 +92,9 @@ pub(crate) struct FileMap {
     tables: Published,
     work: mpsc::Sender<Work>,
     stored: mpsc::Receiver<Stored>,
-    failure: mpsc::Receiver<Stored>,
+    failure: mpsc::Receiver<StateError>,
+    /// Text of the error from `failure`. Its first reader may be a request that does not stop the member.
+    cause: OnceCell<String>,
     progress: Arc<Progress>,
     storer: Option<thread::JoinHandle<()>>,
     database: Database,
@@ -125,10 +128,11 @@ fn create(path: &Path) -> Result<(), StateError> {
 impl FileMap {
     /// Opens the map in `path`, creating it if it does not exist. `config` has the limits of its
     /// memory. `persisted` is called on another thread when a requested `StateMap::persist` is complete.
+    /// If it fails, the next commit or [`FileMap::check`] returns the error.
     pub(crate) fn open(
         path: &Path,
         config: &Config,
-        persisted: impl Fn(Ticket, Result<(), String>) + Send + 'static,
+        persisted: impl Fn(Ticket) + Send + 'static,
     ) -> Result<FileMap, StateError> {
         // Treat an empty directory like a missing one.
         if fs::remove_dir(path).is_ok() || !path.exists() {
@@ -156,7 +160,7 @@ impl FileMap {
             progress: Arc::clone(&progress),
             hurry: Arc::clone(&hurry),
             persisted: Box::new(persisted),
-            stored: tell,
+            stored: Some(tell),
             failed: Some(failed),
             retired: Vec::new(),
             trash: trash::Trash::start()?,
@@ -176,6 +180,7 @@ impl FileMap {
             work,
             stored,
             failure,
+            cause: OnceCell::new(),
             progress,
             storer: Some(storer),
             database,
@@ -216,9 +221,13 @@ impl FileMap {
         self.progress.stalled()
     }
 
-    /// Returns the error of a garbage collection, once. The member must stop then.
+    /// Returns the first error of the storing thread, in every call from then on. The member must stop then.
     pub(crate) fn check(&self) -> Result<(), StateError> {
-        self.noted(self.failure.try_recv().unwrap_or(Ok(())))
+        if let Ok(error) = self.failure.try_recv() {
+            self.cause.get_or_init(|| error.to_string());
+            return self.noted(Err(error));
+        }
+        self.cause.get().map_or(Ok(()), |cause| Err(io::Error::other(cause.clone()).into()))
     }
 
     /// True if a call has failed because of damaged files.
@@ -291,7 +300,8 @@ impl FileMap {
                     Err(mpsc::TryRecvError::Disconnected) => Err(ended()),
                 },
             };
-            self.noted(result)?;
+            // The thread reports the cause before it closes the channel of stored layers.
+            result.map_err(|error| self.check().err().unwrap_or(error))?;
             if let Some(Sealed { layer, .. }) = self.sealed.pop_front() {
                 self.free(layer);
             }
@@ -470,7 +480,7 @@ impl OrderedMap for FileMap {
 
 #[cfg(test)]
 fn open_for_test(path: &Path) -> Result<FileMap, StateError> {
-    FileMap::open(path, &Config::default(), |_, _| {})
+    FileMap::open(path, &Config::default(), |_| {})
 }
 
 #[cfg(test)]
@@ -642,6 +652,23 @@ mod tests {
                 map.settle(false).expect("stores");
             }
         }
+    }
+
+    #[test]
+    fn a_layer_that_cannot_be_stored_is_reported_with_its_cause() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (tell, persisted) = mpsc::channel();
+        let tell = move |ticket| tell.send(ticket).expect("the test listens");
+        let mut map = FileMap::open(directory.path(), &Config::default(), tell).expect("opens");
+        fs::remove_dir_all(map.tree.keyspace.path().join("tables")).expect("removed");
+        map.commit(batch(&[("a", Some("1"))])).expect("commits");
+        synod_node::kv::StateMap::persist(&mut map, Ticket(1)).expect("begins");
+        for result in [map.store_all(), map.check(), map.commit(batch(&[("b", Some("2"))]))] {
+            let error = result.expect_err("the folder is missing").to_string();
+            assert!(error.contains("No such file"), "{error}");
+        }
+        // A closed channel would stop the member without the cause.
+        assert_eq!(persisted.try_recv(), Err(mpsc::TryRecvError::Empty));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use synod_node::identity::Identity;
 use synod_node::spaces::SpacesMachine;
 use synod_node::{Salvaged, StateMachine};
+use synod_protocols::log::Ticket;
 
 /// Interval at which a state that is being stored is asked to continue.
 const POLL: Duration = Duration::from_millis(20);
@@ -85,8 +86,8 @@ pub(super) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Results of [`StateMachine::persist`](synod_node::StateMachine::persist).
-pub(super) type Persisted = mpsc::Receiver<Result<(), String>>;
+/// Completions of [`StateMachine::persist`](synod_node::StateMachine::persist).
+pub(super) type Persisted = mpsc::Receiver<Ticket>;
 
 /// Opens the state in a data directory.
 pub(super) fn open_state(path: &Path) -> Result<(Machine, Persisted), String> {
@@ -97,7 +98,10 @@ pub(super) fn open_state(path: &Path) -> Result<(Machine, Persisted), String> {
 /// Opens the map below the state in a data directory.
 pub(super) fn open_map(path: &Path) -> Result<(FileMap, Persisted), String> {
     let (tell, told) = mpsc::channel();
-    let persisted = move |_, result| drop(tell.send(result));
+    let persisted = move |ticket| {
+        // Ignore send errors: the draft was given up.
+        let _ = tell.send(ticket);
+    };
     let map = FileMap::open(path, &Config::default(), persisted);
     Ok((map.map_err(|error| error.to_string())?, told))
 }
@@ -107,8 +111,9 @@ pub(super) fn close_state(mut machine: Machine, persisted: &Persisted) -> Result
     let failed = |why: String| format!("the new state cannot be written: {why}");
     loop {
         match persisted.recv_timeout(POLL) {
-            Ok(result) => return result.map_err(failed),
+            Ok(_) => return Ok(()),
             // If an earlier part was still being stored, the state waits for the next call to continue.
+            // That call also returns errors.
             Err(RecvTimeoutError::Timeout) => {
                 machine.persist(Salvaged::TICKET).map_err(|error| failed(error.to_string()))?;
             }

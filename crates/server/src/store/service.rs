@@ -26,9 +26,9 @@ impl Service for Calls {
     ) -> Result<Machine, Error> {
         self.belong_to(config.cluster_id(), config.id());
         let refused = |why: String| directory.state_error(why);
-        let tell = move |ticket, result| {
+        let tell = move |ticket| {
             // Ignore send errors: the member has stopped.
-            let _ = persisted.send((ticket, result));
+            let _ = persisted.send((ticket, Ok(())));
         };
         let map =
             FileMap::open(&directory.state(), config, tell).map_err(|error| match error.is_denial() {

@@ -16,10 +16,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of revisions in an interval at which the member counts as idle.
 const IDLE_REVISIONS_MAX: i64 = 100;
 
-/// Sweeps after each compaction, for as long as the member runs.
+/// Sweeps after each compaction, for as long as the member runs. Stops an idle member whose state
+/// cannot be stored.
 pub(crate) async fn run(member: Rc<Member>) {
     let mut seen = Seen { revision: 0, flushed: -1 };
     while !member.is_stopping() {
+        let stored = member.core.borrow().node.machine().store().map().check();
+        if let Err(why) = stored {
+            return member.fail(Error::Fatal(format!("the state cannot be stored: {why}")));
+        }
         match step(&member, &mut seen) {
             Ok(pause) => sleep(pause).await,
             Err(why) => {
@@ -38,7 +43,6 @@ struct Seen {
 
 /// Makes one step. Returns the time until the next one.
 fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
-    member.core.borrow().node.machine().store().map().check().map_err(|error| error.to_string())?;
     let space = member.calls.borrow().disk_alarm.space;
     // With too little space, storing the state could fail, and would stop the member.
     if space.free < space.needed {

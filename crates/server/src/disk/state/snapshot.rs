@@ -351,15 +351,11 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let told = Arc::new(AtomicU64::new(0));
         let tell = Arc::clone(&told);
-        let mut map = FileMap::open(
-            directory.path(),
-            &crate::base::Config::default(),
-            move |ticket: Ticket, result| {
-                assert_eq!(result, Ok(()));
-                tell.store(ticket.0, Ordering::SeqCst);
-            },
-        )
-        .expect("opens");
+        let mut map =
+            FileMap::open(directory.path(), &crate::base::Config::default(), move |ticket: Ticket| {
+                tell.store(ticket.0, Ordering::SeqCst)
+            })
+            .expect("opens");
         let wait_for = |map: &mut FileMap, ticket| {
             let begun = Instant::now();
             while told.load(Ordering::SeqCst) < ticket {

@@ -3,13 +3,16 @@
 //! fjall merges tables on a thread of its own. That thread attempts one merge for each stored run, which may
 //! be too few, and it ends after an error. A thread that only waits for it could wait forever. While the tree
 //! has too many runs, the storing thread therefore merges too: it either makes progress or gets the error.
+//!
+//! After a layer has failed, the thread stores no later one, but stays until the map is dropped. The member
+//! learns the cause from [`FileMap::check`](super::FileMap::check).
 
 use super::pieces::Pieces;
 use super::progress::{Progress, Stored};
 use super::tables::{Published, TableList, Tree};
 use super::trash::Trash;
 use super::turns::Turn;
-use super::{Layer, RUNS_MAX, TABLE_BYTES};
+use super::{Layer, RUNS_MAX, StateError, TABLE_BYTES};
 use crate::disk::space::free_and_total;
 use fjall::{Database, Keyspace};
 use lsm_tree::AbstractTree;
@@ -66,10 +69,11 @@ pub(super) struct Storer {
     pub(super) progress: Arc<Progress>,
     /// True if the thread must not wait for its turn.
     pub(super) hurry: Arc<AtomicBool>,
-    pub(super) persisted: Box<dyn Fn(Ticket, Result<(), String>) + Send>,
-    pub(super) stored: mpsc::Sender<Stored>,
-    /// Takes the error of a garbage collection. `None` after one.
-    pub(super) failed: Option<mpsc::Sender<Stored>>,
+    pub(super) persisted: Box<dyn Fn(Ticket) + Send>,
+    /// Reports each stored layer. `None` after one has failed.
+    pub(super) stored: Option<mpsc::Sender<Stored>>,
+    /// Takes the first error of a layer or a garbage collection. `None` after one.
+    pub(super) failed: Option<mpsc::Sender<StateError>>,
     /// Old lists that the member may still read. This thread drops them, because that may remove files.
     pub(super) retired: Vec<Arc<TableList>>,
 }
@@ -125,25 +129,29 @@ impl Storer {
 
     fn perform(&mut self, work: Work) -> ControlFlow<()> {
         match work {
+            // Without the failed layer, no later one may be stored.
+            Work::Store { .. } | Work::Nothing(_) if self.stored.is_none() => {}
             Work::Store { tree, layer, ticket, turn } => {
                 if let Some(turn) = turn {
                     turn.wait(&self.hurry);
                 }
                 tree.values().begin_layer();
                 let result = self.store(&tree, &layer);
-                let mut bytes =
-                    layer.iter().map(|(_, value)| value.map_or(0, |value| value.len() as u64)).sum::<u64>();
                 // Drop this reference first, so that the map holds the last one.
                 drop(layer);
-                let is_stored = result.is_ok();
-                if is_stored {
-                    self.publish();
-                }
+                let mut bytes = match result {
+                    Ok(bytes) => bytes,
+                    Err(error) => {
+                        self.fail(error);
+                        self.stored = None;
+                        return ControlFlow::Continue(());
+                    }
+                };
+                self.publish();
                 if let Some(ticket) = ticket {
-                    (self.persisted)(ticket, result.as_ref().map(|_| ()).map_err(ToString::to_string));
+                    (self.persisted)(ticket);
                 }
-                // Without this layer, no later one may be stored.
-                if self.stored.send(result).is_err() || !is_stored {
+                if self.stored.as_ref().is_some_and(|stored| stored.send(Ok(())).is_err()) {
                     return ControlFlow::Break(());
                 }
                 // Frees at least as much as the layer added, so that garbage cannot pile up under load.
@@ -153,15 +161,23 @@ impl Storer {
                     bytes -= freed;
                 }
             }
-            Work::Nothing(ticket) => (self.persisted)(ticket, Ok(())),
+            Work::Nothing(ticket) => (self.persisted)(ticket),
             Work::Stage(tree, layer, stored) => {
                 // Ignore send errors: the staging may have been cancelled.
-                let _ = stored.send(self.store(&tree, &layer));
+                let _ = stored.send(self.store(&tree, &layer).map(drop));
             }
             Work::Free(garbage) => drop(garbage),
             Work::End => return ControlFlow::Break(()),
         }
         ControlFlow::Continue(())
+    }
+
+    /// Reports an error that must stop the member, unless there was an earlier one.
+    fn fail(&mut self, error: StateError) {
+        if let Some(failed) = self.failed.take() {
+            // Ignore send errors: the member has stopped.
+            let _ = failed.send(error);
+        }
     }
 
     /// Publishes the tree's current tables, and retires the old list.
@@ -171,10 +187,10 @@ impl Storer {
         self.retired.push(old);
     }
 
-    /// Adds a layer to the tree as its newest run, atomically.
-    fn store(&self, tree: &Tree, layer: &Layer) -> Stored {
+    /// Adds a layer to the tree as its newest run, atomically. Returns the size of its values, in bytes.
+    fn store(&self, tree: &Tree, layer: &Layer) -> Result<u64, StateError> {
         if layer.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
         make_room(&self.database, &tree.keyspace, || self.pieces.wake())?;
         tree.values().store(&tree.keyspace, layer, &|| self.progress.advance())
@@ -191,14 +207,13 @@ impl Storer {
         // A collection must not fill the disk: the log and merges need space too.
         let room = free_and_total(tree.keyspace.path()).map_or(u64::MAX, |(free, _)| free / 4);
         let survivors = tree.values().survivors(&tree.keyspace, room).transpose()?;
-        match survivors.and_then(|(layer, freed)| self.store(&tree, &layer).map(|()| freed)) {
+        match survivors.and_then(|(layer, freed)| self.store(&tree, &layer).map(|_| freed)) {
             Ok(freed) => {
                 self.publish();
                 Some(freed)
             }
             Err(error) => {
-                // Ignore send errors: the member has stopped.
-                let _ = self.failed.take()?.send(Err(error));
+                self.fail(error);
                 None
             }
         }

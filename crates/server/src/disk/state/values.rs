@@ -132,7 +132,8 @@ impl ValueFiles {
         tree: &Keyspace,
         layer: &Layer,
         advance: &dyn Fn(),
-    ) -> Result<(), StateError> {
+    ) -> Result<u64, StateError> {
+        let mut bytes = 0;
         let greatest = self.files.values().map(|(descriptor, _)| &descriptor.last).max().cloned();
         let mut changed = LiteMap::new();
         let mut writers: Vec<Writer> = Vec::new();
@@ -145,6 +146,7 @@ impl ValueFiles {
             let may_exist = !is_large
                 || (greatest.as_ref().is_some_and(|greatest| key <= greatest)
                     && self.release(tree, key, &mut changed)?);
+            bytes += value.map_or(0, |value| value.len() as u64);
             match value {
                 Some(value) if is_large => {
                     let writer = self.writer(&mut writers, advance)?;
@@ -182,7 +184,7 @@ impl ValueFiles {
                 _ => self.files.insert(number, (descriptor, file)),
             };
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Selects files for garbage collection. Returns their remaining values as a layer, and the number of
