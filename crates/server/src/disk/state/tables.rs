@@ -12,7 +12,7 @@ use fjall::{Keyspace, Slice};
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree, SeqNo, Table};
+use lsm_tree::{AbstractTree, InternalValue, SeqNo, Table};
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -65,8 +65,8 @@ impl TableList {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let hash = Bloom::get_hash(key);
-        for table in self.runs.iter().flat_map(|run| overlapping(run, key, key)) {
-            let Some(pair) = table.get(key, SeqNo::MAX, hash)? else { continue };
+        for run in &self.runs {
+            let Some(pair) = get_in(run, key, hash)? else { continue };
             return Ok(match pair.is_tombstone() {
                 true => None,
                 false if is_large(key) => Some(self.values.read(key, pair.value.into())?),
@@ -101,6 +101,43 @@ impl TableList {
             Ok((pair.key.user_key.into(), value))
         }))
     }
+}
+
+/// Returns the values that the tree's current tables have for `keys`, which must be in order. Calls `advance`
+/// from time to time.
+///
+/// Searches one run for all keys before the next one, so that its filter stays in the processor's cache.
+pub(super) fn get_sorted(
+    tree: &Keyspace,
+    keys: &[&[u8]],
+    advance: &dyn Fn(),
+) -> Result<Vec<Option<Bytes>>, StateError> {
+    let mut values = vec![None; keys.len()];
+    let mut missing: Vec<(usize, u64)> = keys.iter().map(|key| Bloom::get_hash(key)).enumerate().collect();
+    let list = tree.tree.current_version();
+    for run in list.iter_levels().flat_map(|level| level.iter()) {
+        for (count, (at, hash)) in std::mem::take(&mut missing).into_iter().enumerate() {
+            match get_in(run, keys[at], hash)? {
+                // Copied, because a slice would keep its whole block in memory.
+                Some(pair) => {
+                    values[at] = (!pair.is_tombstone()).then(|| Bytes::copy_from_slice(&pair.value))
+                }
+                None => missing.push((at, hash)),
+            }
+            if count % 1024 == 0 {
+                advance();
+            }
+        }
+    }
+    Ok(values)
+}
+
+/// Returns the newest pair or tombstone that a run has for a key with this hash.
+fn get_in(run: &[Table], key: &[u8], hash: u64) -> lsm_tree::Result<Option<InternalValue>> {
+    overlapping(run, key, key)
+        .iter()
+        .find_map(|table| table.get(key, SeqNo::MAX, hash).transpose())
+        .transpose()
 }
 
 /// Returns the tables of a run that may have keys from `first` to `last`, both inclusive.

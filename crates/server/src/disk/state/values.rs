@@ -20,6 +20,7 @@ mod garbage;
 
 use super::Layer;
 use super::StateError;
+use super::tables::get_sorted;
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use file::{Pointer, ValueFile, Writer, damaged};
@@ -123,7 +124,8 @@ impl ValueFiles {
         }
     }
 
-    /// Adds a layer to the tree as its newest run, atomically. Calls `advance` from time to time.
+    /// Adds a layer to the tree as its newest run, atomically. Calls `advance` from time to time. Returns the
+    /// size of the layer's values, in bytes.
     ///
     /// # Errors
     /// Errors of the disk. The list then has the same files as before.
@@ -133,19 +135,17 @@ impl ValueFiles {
         layer: &Layer,
         advance: &dyn Fn(),
     ) -> Result<u64, StateError> {
-        let mut bytes = 0;
-        let greatest = self.files.values().map(|(descriptor, _)| &descriptor.last).max().cloned();
         let mut changed = LiteMap::new();
+        let mut existed = self.release(tree, layer, &mut changed, advance)?.into_iter();
         let mut writers: Vec<Writer> = Vec::new();
+        let mut bytes = 0;
         let mut run = tree.start_ingestion()?;
         for (count, (key, value)) in layer.iter().enumerate() {
             if key.first() == Some(&DESCRIPTORS) {
                 return Err(io::Error::other("a key of the state begins with the reserved byte 0xff").into());
             }
             let is_large = is_large(key);
-            let may_exist = !is_large
-                || (greatest.as_ref().is_some_and(|greatest| key <= greatest)
-                    && self.release(tree, key, &mut changed)?);
+            let may_exist = !is_large || existed.next() == Some(true);
             bytes += value.map_or(0, |value| value.len() as u64);
             match value {
                 Some(value) if is_large => {
@@ -217,22 +217,29 @@ impl ValueFiles {
         pointer.ok_or_else(|| damaged(&self.folder, "a pointer refers to no file"))
     }
 
-    /// Subtracts the stored value of `key` from its file's descriptor in `changed`. Returns false if there is
-    /// none.
+    /// Subtracts the stored values that a layer replaces or removes from their files' descriptors in `changed`.
+    ///
+    /// Returns for each large key of the layer if it had a value. New keys at the end are left out.
     fn release(
         &self,
         tree: &Keyspace,
-        key: &[u8],
+        layer: &Layer,
         changed: &mut LiteMap<u64, (Descriptor, Arc<ValueFile>)>,
-    ) -> Result<bool, StateError> {
-        let Some(pointer) = tree.get(key)? else { return Ok(false) };
-        let pointer = self.decode(pointer.into())?;
-        let (descriptor, _) =
-            changed.entry(pointer.file).or_insert_with(|| self.files[&pointer.file].clone());
-        let rest = descriptor.live.checked_sub(1).zip(descriptor.live_bytes.checked_sub(pointer.len));
-        (descriptor.live, descriptor.live_bytes) =
-            rest.ok_or_else(|| damaged(&self.folder, "a file has more pointers than values"))?;
-        Ok(true)
+        advance: &dyn Fn(),
+    ) -> Result<Vec<bool>, StateError> {
+        let greatest = self.files.values().map(|(descriptor, _)| &descriptor.last).max();
+        let keys = layer.range(&[LARGE_VALUES], None).map(|(key, _)| key);
+        let keys: Vec<&[u8]> = keys.take_while(|key| Some(*key) <= greatest).map(|key| &key[..]).collect();
+        let pointers = get_sorted(tree, &keys, advance)?;
+        for pointer in pointers.iter().flatten() {
+            let pointer = self.decode(pointer.clone())?;
+            let (descriptor, _) =
+                changed.entry(pointer.file).or_insert_with(|| self.files[&pointer.file].clone());
+            let rest = descriptor.live.checked_sub(1).zip(descriptor.live_bytes.checked_sub(pointer.len));
+            (descriptor.live, descriptor.live_bytes) =
+                rest.ok_or_else(|| damaged(&self.folder, "a file has more pointers than values"))?;
+        }
+        Ok(pointers.iter().map(Option::is_some).collect())
     }
 
     /// Returns the last writer. Adds one first if there is none, or if its file is complete.
