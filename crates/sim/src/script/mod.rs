@@ -277,7 +277,7 @@ pub enum Action {
     Operator(OperatorChange),
     /// Runs one client operation, on the given member if any.
     Client(Option<Member>, HandOperation),
-    /// Fires the member's timer now.
+    /// Fires the member's timer now: its clock jumps ahead to its next deadline.
     Timeout(Target),
     /// Starts a second process on a copy of the member's files. It takes over the member's connections.
     Twin(Target),

@@ -36,3 +36,16 @@ fn a_lease_outlives_a_pause_of_the_leader_and_a_fast_clock() {
         assert!(outcome.counts.leases > 5 && outcome.counts.elections > 2, "{outcome}");
     }
 }
+
+#[test]
+fn forced_timeouts_shorten_a_lease_only_by_the_jumps_of_the_clock() {
+    for protocol in PROTOCOLS {
+        for nodes in [1, 3] {
+            let mut text = format!("synod-script 1\nprotocol {protocol}\nnodes {nodes}\nfor 6s\nleases 12\n");
+            text += "at 2100ms timeout leader\nat 2101ms timeout leader\nat 2102ms timeout leader\n";
+            let outcome =
+                synod_sim::run(&text.parse().expect("a script"), &mut NoTrace).expect("it is known");
+            assert!(outcome.passed() && outcome.counts.leases > 5, "{outcome}");
+        }
+    }
+}

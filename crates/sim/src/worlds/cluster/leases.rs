@@ -77,18 +77,21 @@ impl Leases {
 }
 
 /// Returns the time for which a lease must last in this script. Members whose clocks run faster than allowed
-/// end it earlier. A clock that jumps ahead while no time passes may end it at once.
+/// end it earlier, and so do clocks that jump ahead.
 pub(super) fn lasts(script: &Script) -> u64 {
     let allowed = 1_000_000 + u64::from(DRIFT_PPM);
     let mut fastest = allowed;
+    let mut left = TTL.unsigned_abs() * SECOND;
     for timed in &script.actions {
         match timed.action {
             Action::Clock(_, ClockFault::Rate(rate)) => fastest = fastest.max(rate.0),
-            Action::Clock(_, ClockFault::Jump(_)) => return 0,
+            Action::Clock(_, ClockFault::Jump(span)) => left = left.saturating_sub(span.0),
+            // The clock jumps to the member's next deadline. A leader has one within an election timeout.
+            Action::Timeout(_) => left = left.saturating_sub(script.election.0),
             _ => {}
         }
     }
-    TTL.unsigned_abs() * SECOND / 1000 * allowed / fastest * 1000
+    left / 1000 * allowed / fastest * 1000
 }
 
 /// Returns the value of a lock's key after this request has acquired it.
