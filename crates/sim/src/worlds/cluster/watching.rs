@@ -4,7 +4,6 @@
 
 use super::{World, coordination};
 use bytes::Bytes;
-use synod_protocols::Incarnation;
 use synod_protocols::log::ReplicatedLog;
 use synod_store::proto::etcdserverpb::WatchCreateRequest;
 use synod_store::proto::mvccpb::Event;
@@ -18,8 +17,9 @@ const ALL: Bytes = Bytes::from_static(&[0]);
 #[derive(Debug)]
 pub(super) struct Watching {
     clients: Vec<Client>,
-    /// Watchers at each member, with the incarnation that has them.
-    members: Vec<(Incarnation, Watchers)>,
+    /// Watchers at each member, with the machine's incarnation that has them. The node's own number repeats
+    /// if it crashes before its start is synced.
+    members: Vec<(u32, Watchers)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,10 +51,10 @@ impl<P: ReplicatedLog> World<'_, P> {
             return;
         }
         let (incarnation, watchers) = &mut members[usize::from(index)];
-        let Some(node) = &self.members[usize::from(index)].node else { return };
-        let restarted = node.status().incarnation != *incarnation;
+        let current = self.members[usize::from(index)].state.incarnation;
+        let restarted = current != *incarnation;
         if restarted {
-            (*incarnation, *watchers) = (node.status().incarnation, Watchers::default());
+            (*incarnation, *watchers) = (current, Watchers::default());
         }
         for client in clients.iter_mut() {
             let is_lost =
