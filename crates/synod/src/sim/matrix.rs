@@ -104,11 +104,11 @@ pub(super) fn conclude(out: Option<&Path>, markdown: &str, unexpected: usize, gu
 
 fn print(matrix: &Matrix, cells: &[Cell]) {
     print!("{:<18}", "");
-    matrix.protocols.iter().for_each(|protocol| print!("{protocol:<24}"));
+    matrix.protocols.iter().for_each(|protocol| print!("{protocol:<23} "));
     println!();
     for fault in &matrix.faults {
         print!("{fault:<18}");
-        cells.iter().filter(|cell| cell.fault == *fault).for_each(|cell| print!("{cell:<24}"));
+        cells.iter().filter(|cell| cell.fault == *fault).for_each(|cell| print!("{cell:<23} "));
         println!();
     }
     let steps: u64 = cells.iter().map(|cell| cell.steps).sum();

@@ -155,11 +155,11 @@ fn print_matrix(matrix: &Matrix, cells: &[Cell]) {
         matrix.seeds
     );
     print!("{:<16}", "");
-    matrix.levels.iter().for_each(|level| print!("{level:<30}"));
+    matrix.levels.iter().for_each(|level| print!("{level:<29} "));
     println!();
     for (fault, row) in matrix.faults.iter().zip(cells.chunks(matrix.levels.len())) {
         print!("{fault:<16}");
-        row.iter().for_each(|cell| print!("{cell:<30}"));
+        row.iter().for_each(|cell| print!("{cell:<29} "));
         println!();
     }
     let sum = |of: fn(&Cell) -> u64| cells.iter().map(of).sum::<u64>();
