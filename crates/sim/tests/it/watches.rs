@@ -22,8 +22,8 @@ fn watchers_miss_and_repeat_nothing_under_random_faults() {
 
 #[test]
 fn watchers_end_with_a_process_whose_start_was_never_synced() {
-    let text = "synod-script 1\nprotocol zab\nnodes 1\nseed 41624214\nfor 1s\nlatency 672.105us\nelection 50ms\n\
-                heartbeat 10ms\ndisk 6.328125ms\nleases 6\nwatchers 3\n";
+    let text = "synod-script 1\nprotocol zab\nnodes 1\nseed 41624214\nfor 1s\nlatency 672.105us\n\
+                election 50ms\nheartbeat 10ms\ndisk 6.328125ms\nleases 6\nwatchers 3\n";
     let text = text.to_owned() + &"at 550ms crash n1\nat 550ms restart n1\n".repeat(3);
     let outcome =
         synod_sim::run(&text.parse().expect("a script"), &mut NoTrace).expect("the protocol is known");

@@ -217,7 +217,7 @@ impl ValueFiles {
         pointer.ok_or_else(|| damaged(&self.folder, "a pointer refers to no file"))
     }
 
-    /// Subtracts the stored values that a layer replaces or removes from their files' descriptors in `changed`.
+    /// Subtracts the values that a layer replaces or removes from their files' descriptors in `changed`.
     ///
     /// Returns for each large key of the layer if it had a value. New keys at the end are left out.
     fn release(
