@@ -4,14 +4,15 @@ mod driver;
 
 use bytes::Bytes;
 use driver::explore::{Budget, Found, Kept, explore};
-use driver::timed::Timed;
+use driver::simulated::{Run, each_seed};
 use driver::{Driver, Network};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_protocols::ballot::Ballot;
 use synod_protocols::paxos::{Chosen, Config, Message, Paxos, Propose, Record};
-use synod_protocols::types::{NodeId, Time};
+use synod_protocols::types::NodeId;
 use synod_protocols::{Input, Rng, Wire};
+use synod_sim::Script;
 
 #[derive(Clone)]
 struct World {
@@ -214,18 +215,19 @@ fn two_proposers_can_preempt_each_other_for_ever() {
 
 #[test]
 fn duels_end_when_messages_take_less_than_the_timeout() {
-    for seed in 0..200 {
-        let size = 3 + 2 * Rng::new(seed).below(2);
-        let mut run = Timed::new(World::new(size, seed), seed, 0..=40_000);
-        run.loss = 100;
+    each_seed(200, |seed| {
+        let nodes = 3 + 2 * Rng::new(seed).below(2);
+        let network = "transport datagrams\nlatency 0ms..40ms\nloss 10%\nreorder 10%";
+        let script: Script =
+            format!("synod-script 1\nnodes {nodes}\nseed {seed}\n{network}").parse().expect("a script");
+        let mut run = Run::new(&script, World::new(nodes, seed));
         for (id, value) in [(1, "a"), (2, "b"), (3, "c")] {
-            run.world.propose(id, value);
+            run.at(NodeId(id), |world, _| world.propose(id, value));
         }
-        run.advance(Time::from_millis(600_000));
-        assert_eq!(run.world.chosen.len(), 1, "seed {seed}: nothing was chosen");
-        let waiting = run.world.next_deadline();
-        assert_eq!(waiting, None, "seed {seed}: a proposer never learnt the outcome");
-    }
+        run.pass(Duration::from_secs(600));
+        assert_eq!(run.world().chosen.len(), 1, "nothing was chosen");
+        assert_eq!(run.world().next_deadline(), None, "a proposer never learnt the outcome");
+    });
 }
 
 #[test]

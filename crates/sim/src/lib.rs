@@ -5,7 +5,7 @@
 //! protocols.
 //!
 //! [`Simulation`] tests your own code under the same faults: a protocol, or a state machine on any replicated
-//! log.
+//! log. [`Engine`] runs any other machines, with clients and checks that you write.
 //!
 //! Not simulated: memory and processor faults, and Byzantine (malicious) members.
 
@@ -32,6 +32,7 @@ pub use worlds::cluster::checkers::VIOLATIONS_MAX;
 pub use worlds::cluster::disk::{SECTOR_BYTES, SimDisk};
 pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulation, Told};
 pub use worlds::replay::{ReplayError, Replayed, replay};
+pub use worlds::system::{Engine, System, SystemInput};
 pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, run, run_with, weak};
 
 pub use synod_protocols::paxos::Paxos;

@@ -14,7 +14,7 @@ use crate::finder::Finder;
 use party::TwoPhase;
 
 fn seeds(max: u64) -> Finder {
-    Finder::Seeds(max, |seed| random::drive::<TwoPhase>(seed, &mut random::Totals::default(), false))
+    Finder::Seeds(max, |seed| random::drive::<TwoPhase>(seed, &mut random::Totals::default()))
 }
 
 fn script(name: &'static str) -> Finder {

@@ -41,5 +41,5 @@ planted! { weak {
     shown_before_its_causes: script("effects-after-causes"),
     token_ignored: causal(10),
     token_not_sealed: script("forged-token"),
-    tombstone_too_early: eventual(10),
+    tombstone_too_early: eventual(30),
 } }

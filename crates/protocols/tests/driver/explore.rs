@@ -27,7 +27,7 @@ impl<D: Driver> Kept<D> {
     /// Changes the world, and keeps the messages that it sends.
     pub fn act(&mut self, act: impl FnOnce(&mut D)) {
         act(&mut self.world);
-        for Flying { from, to, message } in self.world.network_mut().flight.take_all() {
+        while let Some(Flying { from, to, message }) = self.world.network_mut().flight.take_oldest() {
             self.sent.insert((from, to, message.to_bytes()), message);
         }
     }

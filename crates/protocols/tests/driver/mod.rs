@@ -1,15 +1,13 @@
-//! Drives processes step by step. The test decides which message arrives, which timer fires and which disk
-//! syncs next; nothing happens by itself.
-//!
-//! The simulator's engine is the counterpart with virtual time and faults from a seed. Both run processes on
-//! [`synod_protocols::memory_host`], which contains the disk, the durability rule and crashes.
+//! Drives processes step by step, on [`synod_protocols::memory_host`]. Nothing happens by itself: a golden
+//! script, a search or the simulator's engine decides which message arrives, which timer fires and which disk
+//! syncs next.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`network`] | machines and messages in flight; [`Driver`], which a world of a protocol implements |
 //! | [`golden`] | the golden scripts: the commands that all of their languages share |
 //! | [`explore`] | every interleaving of a small instance |
-//! | [`timed`] | messages that arrive after random delays |
+//! | [`simulated`] | runs on the simulator's engine, with its virtual time and random faults |
 //! | [`either`] | worlds with two types of processes |
 //! | [`damage`] | damaged inputs for decoders, also for tests of other crates |
 
@@ -21,6 +19,6 @@ pub mod either;
 pub mod explore;
 pub mod golden;
 pub mod network;
-pub mod timed;
+pub mod simulated;
 
 pub use network::{Driver, Flying, Network};

@@ -1,5 +1,6 @@
 //! Machines and the messages between them.
 
+use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -7,7 +8,7 @@ use std::hash::Hash;
 use std::time::Duration;
 use synod_protocols::memory_host::{MemoryHost, Outgoing, Start};
 use synod_protocols::release::Local;
-use synod_protocols::{Describe, Fingerprint, Input, LinkSession, NodeId, Process, Rng, Time, Wire};
+use synod_protocols::{Describe, Fingerprint, Input, LinkSession, NodeId, Process, Time, Wire};
 
 /// Maximum number of deliveries in [`Driver::run`].
 const DELIVERIES_MAX: u32 = 1_000_000;
@@ -157,10 +158,6 @@ impl<M> Default for Flight<M> {
 }
 
 impl<M: Clone + Wire> Flight<M> {
-    pub fn len(&self) -> usize {
-        self.links.values().map(VecDeque::len).sum()
-    }
-
     /// Puts a message behind all others.
     pub fn push(&mut self, from: NodeId, to: NodeId, message: M) {
         self.sent += 1;
@@ -193,40 +190,20 @@ impl<M: Clone + Wire> Flight<M> {
         }
     }
 
-    /// Removes the message at this position in the order in which all of them were sent.
-    pub fn take_nth(&mut self, position: usize) -> Option<Flying<M>> {
-        let (from, to, at) = match position {
-            0 => {
-                let first = |(link, queue): (&(NodeId, NodeId), &VecDeque<(u64, M)>)| {
-                    queue.front().map(|(number, _)| (*number, *link))
-                };
-                let (_, (from, to)) = self.links.iter().filter_map(first).min()?;
-                (from, to, 0)
-            }
-            _ => {
-                let numbers = |(link, queue): (&(NodeId, NodeId), &VecDeque<(u64, M)>)| {
-                    let link = *link;
-                    let number = move |(at, (number, _)): (usize, &(u64, M))| (*number, link, at);
-                    queue.iter().enumerate().map(number).collect::<Vec<_>>()
-                };
-                let mut all: Vec<_> = self.links.iter().flat_map(numbers).collect();
-                all.sort_unstable();
-                let (_, (from, to), at) = *all.get(position)?;
-                (from, to, at)
-            }
-        };
-        self.take(from, to, at).map(|message| Flying { from, to, message })
+    /// Removes the message that was sent first.
+    pub fn take_oldest(&mut self) -> Option<Flying<M>> {
+        let first = |(link, queue): (&(NodeId, NodeId), &VecDeque<(u64, M)>)| Some((queue.front()?.0, *link));
+        let (_, (from, to)) = self.links.iter().filter_map(first).min()?;
+        self.take(from, to, 0).map(|message| Flying { from, to, message })
     }
 
-    /// Removes all messages, in the order in which they were sent.
-    pub fn take_all(&mut self) -> Vec<Flying<M>> {
+    /// Removes all messages from one machine. Those to the same receiver keep their order.
+    pub fn take_from(&mut self, from: NodeId) -> Vec<Flying<M>> {
         let mut all = Vec::new();
-        for ((from, to), link) in &mut self.links {
-            let flying = |(number, message)| (number, Flying { from: *from, to: *to, message });
-            all.extend(link.drain(..).map(flying));
+        for ((_, to), link) in self.links.iter_mut().filter(|((sender, _), _)| *sender == from) {
+            all.extend(link.drain(..).map(|(_, message)| Flying { from, to: *to, message }));
         }
-        all.sort_unstable_by_key(|(number, _)| *number);
-        all.into_iter().map(|(_, flying)| flying).collect()
+        all
     }
 
     fn fingerprint(&self, digest: &mut Fingerprint) {
@@ -268,6 +245,11 @@ pub trait Driver: Sized {
 
     /// Called after a crash.
     fn crashed(&mut self, _id: NodeId) {}
+
+    /// The leader, if the protocol has one.
+    fn leader(&self) -> Option<NodeId> {
+        None
+    }
 
     /// Reading of a machine's clock.
     fn clock(&self, _id: NodeId) -> Time {
@@ -407,29 +389,20 @@ pub trait Driver: Sized {
 
     /// Delivers a message. Only its bytes cross the network.
     fn arrive(&mut self, from: NodeId, to: NodeId, message: Message<Self>) {
-        let message: Message<Self> = Wire::from_bytes(message.to_bytes()).expect("a message can be decoded");
+        self.receive(from, to, message.to_bytes());
+    }
+
+    fn receive(&mut self, from: NodeId, to: NodeId, bytes: Bytes) {
+        let message: Message<Self> = Wire::from_bytes(bytes).expect("a message can be decoded");
         let describe = |message: &Message<Self>| format!("{} ({})", message.name(), message.detail());
         self.network_mut().note(|| format!("{to} receives from {from} {}", describe(&message)));
         self.step(to, Input::Message { from, message });
     }
 
-    /// Loses or delivers the message at this position in the order of sending. A message may also stay in
-    /// flight as a copy. Probabilities are in thousandths.
-    fn deliver_or_lose(&mut self, position: usize, lose: u64, repeat: u64, rng: &mut Rng) {
-        let Some(Flying { from, to, message }) = self.network_mut().flight.take_nth(position) else { return };
-        if rng.chance(lose, 1_000) {
-            return;
-        }
-        if rng.chance(repeat, 1_000) {
-            self.network_mut().flight.push(from, to, message.clone());
-        }
-        self.arrive(from, to, message);
-    }
-
     /// Delivers all messages, and those that they cause.
     fn run(&mut self) {
         for _ in 0..DELIVERIES_MAX {
-            let Some(Flying { from, to, message }) = self.network_mut().flight.take_nth(0) else { return };
+            let Some(Flying { from, to, message }) = self.network_mut().flight.take_oldest() else { return };
             self.arrive(from, to, message);
         }
         panic!("the processes never stop sending");

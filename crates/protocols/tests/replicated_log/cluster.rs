@@ -79,11 +79,9 @@ impl Node {
 
 /// Kind of start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start<'a> {
+pub enum Start {
     First,
     Resume,
-    /// These records are lost, see [`Segments::lose`].
-    Damaged(&'a [usize]),
     /// The state machine is empty, and the log is unchanged.
     Stateless,
     Join,
@@ -114,6 +112,16 @@ impl<P: ReplicatedLog> Driver for Cluster<P> {
 
     fn start(&mut self, id: NodeId) {
         self.start_with(id, Start::Resume);
+    }
+
+    /// The leader. If several members believe that they lead, the one in the highest epoch.
+    fn leader(&self) -> Option<NodeId> {
+        let status = |id: NodeId| Some((self.network.process(id)?.status(), id));
+        let leaders = self.network.machines.keys().copied().filter_map(status);
+        leaders
+            .filter(|(status, _)| status.role == Role::Leader)
+            .max_by_key(|(status, _)| status.epoch)
+            .map(|(_, id)| id)
     }
 
     fn clock(&self, id: NodeId) -> Time {
@@ -255,17 +263,7 @@ impl<P: ReplicatedLog> Cluster<P> {
         &mut self.nodes[slot(id)]
     }
 
-    /// The leader. If several members believe that they lead, the one in the highest epoch.
-    pub fn leader(&self) -> Option<NodeId> {
-        let status = |id: NodeId| Some((self.network.process(id)?.status(), id));
-        let leaders = self.network.machines.keys().copied().filter_map(status);
-        leaders
-            .filter(|(status, _)| status.role == Role::Leader)
-            .max_by_key(|(status, _)| status.epoch)
-            .map(|(_, id)| id)
-    }
-
-    pub fn start_with(&mut self, id: NodeId, how: Start<'_>) {
+    pub fn start_with(&mut self, id: NodeId, how: Start) {
         self.network.note(|| format!("{id}: {how:?}"));
         let disk = &mut self.network.machine(id).host.disk;
         let node = &mut self.nodes[slot(id)];
@@ -273,14 +271,11 @@ impl<P: ReplicatedLog> Cluster<P> {
         let start = match how {
             Start::First => memory_host::Start::First,
             Start::Join => memory_host::Start::Join,
-            Start::Resume | Start::Damaged(_) | Start::Stateless => memory_host::Start::Restart,
+            Start::Resume | Start::Stateless => memory_host::Start::Restart,
         };
         if how == Start::Stateless {
             (node.applied, node.snapshot) = (Index::ZERO, None);
             node.segments.lose_beginning(disk);
-        }
-        if let Start::Damaged(lost) = how {
-            node.segments.lose(disk, lost);
         }
         let delivered = node.delivered.clone();
         node.delivered.truncate(node.applied.0 as usize);
@@ -290,6 +285,12 @@ impl<P: ReplicatedLog> Cluster<P> {
         if is_whole {
             check_recovered(id, self.network.process(id).expect("just started"), &delivered);
         }
+    }
+
+    /// Loses records of a member that is down, see [`Segments::lose`].
+    pub fn lose_records(&mut self, id: NodeId, positions: &[usize]) {
+        self.network.note(|| format!("{id} loses the records {positions:?}"));
+        self.nodes[slot(id)].segments.lose(&mut self.network.machine(id).host.disk, positions);
     }
 
     /// Begins a new segment of the log, with the hard state repeated.

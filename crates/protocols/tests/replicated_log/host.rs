@@ -81,15 +81,13 @@ impl<P: ReplicatedLog> Cluster<P> {
         true
     }
 
-    /// Like [`Cluster::answer`] to a request for a snapshot, but the member crashes when the state is durable
-    /// and before its process is told.
-    pub fn answer_and_crash(&mut self, id: NodeId) -> bool {
+    /// Fetches the snapshot that a process has asked for, without telling it. The caller crashes the member.
+    /// Returns false if nothing was fetched.
+    pub fn fetch_unnoticed(&mut self, id: NodeId) -> bool {
         let asks = &mut self.network.machine(id).host.asks;
         let Some(LogAsk::Snapshot { from, index }) = asks.front().copied() else { return false };
         asks.pop_front();
-        let has_fetched = self.fetch(id, from, index).is_some();
-        self.crash(id, 0);
-        has_fetched
+        self.fetch(id, from, index).is_some()
     }
 
     /// Replaces a member's state by a peer's, durably. Returns `None` if the peer is not reachable or its

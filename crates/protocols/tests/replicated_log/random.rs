@@ -1,9 +1,10 @@
-//! Random runs of a cluster: messages are lost, repeated and reordered, members crash with unsynced
-//! records and come back, connections break, disks sync late. Safety is checked at every step;
-//! then everything heals, and the cluster must make progress.
+//! Random runs of a cluster on the simulator's engine. Clients propose and read, hosts compact their logs, and
+//! an operator changes the members. Safety is checked at every step. When the faults have ended, the cluster
+//! must make progress.
 
-use super::cluster::{Answer, Cluster, Settings, Start};
+use super::cluster::{Answer, Cluster, Settings};
 use crate::driver::Driver;
+use crate::driver::simulated::{Run, faults};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::Rng;
@@ -11,32 +12,90 @@ use synod_protocols::log::{
     CommittedEntry, Index, Lease, LogLimits, MembershipChange, Payload, ReplicatedLog, Role, Timing,
 };
 use synod_protocols::types::NodeId;
+use synod_sim::script::Action;
+use synod_sim::{Fault, Script};
 
-const ACTIONS: u64 = 2_000;
+/// Number of machines that wait to be added, in a run with membership changes.
+const SPARES: u64 = 3;
+/// Election timeouts after the last fault within which all members must apply a new command.
+const PROGRESS_ELECTIONS: u32 = 200;
 
-/// Maximum number of machines that a run with membership changes adds.
-const MACHINES_MAX: u64 = 4;
-
-/// Totals of all runs. A test fails if the runs did nothing.
-#[derive(Default)]
+/// Totals of all runs. A test fails if the runs did little.
+#[derive(Debug, Default)]
 pub struct Totals {
     pub steps: u64,
     pub crashes: u64,
     pub committed: u64,
     pub reads: u64,
+    /// Number of reads under a lease.
     pub leased: u64,
-    pub epochs: u64,
-    pub done: u64,
-    pub fetched: u64,
+    pub elections: u64,
+    /// Number of membership changes and leadership transfers.
+    pub changes: u64,
+    pub snapshots: u64,
     pub damaged: u64,
 }
 
-/// A cluster whose size, limits, leases and priorities are drawn from the seed.
-pub fn cluster<P: ReplicatedLog>(seed: u64) -> Cluster<P> {
+/// Probability of each rare action in this run, in thousandths.
+struct Workload {
+    compact: u64,
+    change: u64,
+    transfer: u64,
+    /// A member that is down loses a record.
+    damage: u64,
+    /// A member's timer fires early, so that elections collide.
+    timeout: u64,
+}
+
+/// Runs one seed. Panics if a guarantee is violated.
+pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
     let mut rng = Rng::new(seed ^ 0x5EED);
+    let founders = [1, 2, 3, 3, 3, 5, 5, 5][rng.below(8) as usize];
+    let has_leases = rng.chance(1, 5);
+    let mut draw = |choices: [u64; 3]| choices[rng.below(3) as usize];
+    let change = draw([0, 0, 60]);
+    let workload = Workload {
+        change,
+        compact: draw([0, 40, 150]),
+        transfer: draw([0, 10, 40]),
+        // A quorum without the damaged member must be left.
+        damage: if change == 0 && founders > 2 { draw([0, 0, 200]) } else { 0 },
+        // The clock jumps to the deadline, which leases do not allow.
+        timeout: if has_leases { 0 } else { draw([0, 30, 200]) },
+    };
+    let spares = if change > 0 { SPARES } else { 0 };
+    let script = faults(seed, founders + spares, has_leases.then_some(Fault::LeaseDrift));
+    let settings = settings(&script, founders, &mut rng);
+    let election = settings.timing.election;
+    let mut cluster = Cluster::<P>::new(founders, settings);
+    (0..spares).for_each(|_| _ = cluster.join());
+
+    let mut run = Run::new(&script, cluster);
+    let pace = election / rng.between(4, 20) as u32;
+    let mut commands = 0;
+    while run.tick(pace) {
+        commands += 1;
+        act(&mut run, &workload, commands, total);
+    }
+    recover(&mut run, election);
+
+    total.crashes += run.counts().crashes;
+    let cluster = run.world();
+    let count = |what: fn(&Answer) -> bool| cluster.outcomes.values().filter(|answer| what(answer)).count();
+    total.reads += count(|answer| matches!(answer, Answer::Ready(..))) as u64;
+    total.leased += count(|answer| matches!(answer, Answer::Ready(_, Some(_)))) as u64;
+    total.changes += count(|answer| *answer == Answer::Done) as u64;
+    total.steps += cluster.network.steps();
+    total.committed += cluster.oracle.committed().0;
+    total.snapshots += cluster.fetched;
+    total.elections += cluster.oracle.leaders();
+}
+
+/// Returns the script's timing and leases, with random limits and priorities.
+fn settings(script: &Script, founders: u64, rng: &mut Rng) -> Settings {
     let mut limits = LogLimits::default();
     if rng.chance(1, 2) {
-        // Bounds so small that all of them are met.
+        // These bounds are so small that all of them are met.
         limits.message_bytes_max = if rng.chance(1, 2) { 1 } else { 200 };
         limits.window_bytes_max = 500;
         limits.window_messages_max = 4;
@@ -44,252 +103,137 @@ pub fn cluster<P: ReplicatedLog>(seed: u64) -> Cluster<P> {
         limits.tail_bytes_max = 300;
         limits.reads_max = 3;
     }
-    // Drawn apart, so that what else a seed means does not depend on it.
-    limits.alpha = [1, 2, 5, 30, 1_024][Rng::new(seed ^ 0xA1FA).below(5) as usize];
-    let size = [1, 2, 3, 3, 3, 5, 5, 5][rng.below(8) as usize];
-    let mut settings = Settings { limits, seed, ..Settings::default() };
-    if rng.chance(1, 4) {
-        // Clocks as different as they may be, and so much that it matters.
-        settings.lease = Some(Lease { drift_ppm: 100_000 });
-        for id in (1..=size + MACHINES_MAX).map(NodeId) {
-            settings.drifts.insert(id, rng.below(95_000) as i64 - 47_500);
-        }
-    }
+    limits.alpha = [1, 2, 5, 30, 1_024][rng.below(5) as usize];
+    let (heartbeat, election) = (script.heartbeat.0, script.election.0);
+    let timing =
+        Timing { heartbeat: Duration::from_nanos(heartbeat), election: Duration::from_nanos(election) };
+    let lease = script.lease.map(|drift| Lease { drift_ppm: drift.0 });
+    let mut settings = Settings { timing, limits, lease, seed: script.seed, ..Settings::default() };
     if rng.chance(1, 4) {
         let priority = |id| (NodeId(id), [0, 1, 5][rng.below(3) as usize]);
-        settings.priorities = (1..=size).map(priority).collect();
+        settings.priorities = (1..=founders).map(priority).collect();
     }
-    Cluster::new(size, settings)
+    settings
 }
 
-/// Probability of each kind of fault in this run, in thousandths per action.
-struct Weather {
-    lose: u64,
-    repeat: u64,
-    reorder: u64,
-    crash: u64,
-    breaks: u64,
-    cut: u64,
-    /// Percentage of actions that are timeouts. With many of them, elections collide.
-    timers: u64,
-    compact: u64,
-    /// True if members are added and removed.
-    change: u64,
-    transfer: u64,
-    /// True if one member's disk loses records.
-    damage: u64,
-}
-
-/// Runs random actions and faults. Panics if a guarantee is violated.
-pub fn drive<P: ReplicatedLog>(cluster: &mut Cluster<P>, seed: u64, total: &mut Totals) {
-    let mut rng = Rng::new(seed);
-    let weather = Weather {
-        lose: [0, 10, 100][rng.below(3) as usize],
-        repeat: [0, 50][rng.below(2) as usize],
-        reorder: [0, 0, 300][rng.below(3) as usize],
-        crash: [0, 2, 10][rng.below(3) as usize],
-        breaks: [0, 5][rng.below(2) as usize],
-        cut: [0, 3][rng.below(2) as usize],
-        timers: [0, 0, 20, 40][rng.below(4) as usize],
-        compact: [0, 20, 60][rng.below(3) as usize],
-        change: [0, 20, 60][rng.below(3) as usize],
-        transfer: [0, 5, 20][rng.below(3) as usize],
-        damage: [0, 0, 0, 100][rng.below(4) as usize],
-    };
-    let size = cluster.nodes.len();
-    // One damaged member is what a quorum without it can bear.
-    let damage = if weather.change == 0 && size > 2 { weather.damage } else { 0 };
-    let weather = Weather { damage, ..weather };
-
-    for id in cluster.network.ids() {
-        cluster.network.machine(id).is_slow = rng.chance(2, 3);
-    }
-    for action in 0..ACTIONS {
-        act(cluster, &mut rng, &weather, action, total);
-    }
-    heal(cluster);
-    let marker = Bytes::from_static(b"healed");
-    let done = |cluster: &Cluster<P>, marker: &Bytes| {
-        let Some(leader) = cluster.leader().and_then(|id| cluster.network.process(id)) else {
-            return false;
-        };
-        leader.members().iter().all(|member| {
-            let role = cluster.network.process(member.id).map(|process| process.status().role);
-            let has = |entry: &CommittedEntry| entry.payload == Payload::Command(marker.clone());
-            role == Some(Role::Abstaining) || cluster.node(member.id).delivered.iter().rev().any(has)
-        })
-    };
-    for round in 0.. {
-        assert!(round < 200, "NO PROGRESS: 10 s after the last fault nothing is committed everywhere");
-        if let Some(leader) = cluster.leader() {
-            cluster.propose(leader, vec![marker.clone()]);
-        }
-        cluster.pass(Duration::from_millis(50));
-        if done(cluster, &marker) {
-            break;
-        }
-    }
-    total.committed += cluster.oracle.committed().0;
-    total.reads +=
-        cluster.outcomes.values().filter(|outcome| matches!(outcome, Answer::Ready(..))).count() as u64;
-    let count = |what: fn(&Answer) -> bool| cluster.outcomes.values().filter(|answer| what(answer)).count();
-    total.leased += count(|answer| matches!(answer, Answer::Ready(_, Some(_)))) as u64;
-    total.done += count(|answer| *answer == Answer::Done) as u64;
-    total.fetched += cluster.fetched;
-    total.epochs += cluster.oracle.leaders();
-    // Whoever was let go has nobody to ask, and gives up.
-    cluster.pass(2 * Timing::default().election);
-    assert!(cluster.oracle.reads_open() == 0, "a read was never answered");
-}
-
+/// Acts once as a client, a host or the operator. `number` makes a command unique.
 fn act<P: ReplicatedLog>(
-    cluster: &mut Cluster<P>,
-    rng: &mut Rng,
-    weather: &Weather,
-    action: u64,
+    run: &mut Run<'_, Cluster<P>>,
+    workload: &Workload,
+    number: u64,
     total: &mut Totals,
 ) {
-    let size = cluster.nodes.len() as u64;
-    let id = NodeId(1 + rng.below(size));
-    let other = NodeId(1 + rng.below(size));
-    if rng.chance(weather.crash, 1_000) && cluster.network.is_up(id) {
-        let durable = rng.below(1 + cluster.network.unsynced(id) as u64) as usize;
-        cluster.crash(id, durable);
-        total.crashes += 1;
-        return;
+    answer_hosts(run);
+    let (id, other) = (run.any(), run.any());
+    let leader = run.world().leader().unwrap_or(id);
+    if run.rng.chance(workload.damage, 1_000) {
+        let choice = run.rng.next();
+        total.damaged += u64::from(damage(&mut run.world(), id, choice));
     }
-    if rng.chance(weather.breaks, 1_000) && id != other {
-        cluster.link_down(id, other);
-        return cluster.link_up(id, other);
+    if run.rng.chance(workload.timeout, 1_000) {
+        run.inject(Action::Timeout, id);
     }
-    if rng.chance(weather.cut, 1_000) && id != other {
-        let network = &mut cluster.network;
-        return if rng.chance(1, 3) { network.cut(id, other) } else { network.cuts.clear() };
+    if run.rng.chance(workload.compact, 1_000) {
+        run.at(id, |cluster, rng| match cluster.node(id).delivered.len() as u64 {
+            _ if rng.chance(1, 3) => cluster.begin_segment(id),
+            delivered => cluster.compact(id, Index(rng.between(delivered / 2, delivered))),
+        });
     }
-    if rng.chance(weather.compact, 1_000) && cluster.network.is_up(id) {
-        if rng.chance(1, 3) {
-            return cluster.begin_segment(id);
+    if run.rng.chance(workload.change, 1_000) {
+        run.at(leader, |cluster, rng| cluster.change(leader, change(cluster, leader, other, rng)));
+    }
+    if run.rng.chance(workload.transfer, 1_000) {
+        run.at(leader, |cluster, rng| cluster.transfer(leader, rng.chance(2, 3).then_some(other)));
+    }
+    match run.rng.below(10) {
+        0..5 => {
+            let to = if run.rng.chance(3, 4) { leader } else { id };
+            run.at(to, |cluster, rng| {
+                let length = rng.below(60) as usize;
+                let command = Bytes::from(format!("{number:-<length$}"));
+                cluster.propose(to, vec![command; 1 + rng.below(3) as usize])
+            });
         }
-        let delivered = cluster.node(id).delivered.len() as u64;
-        return cluster.compact(id, Index(rng.between(delivered / 2, delivered)));
-    }
-    if rng.chance(weather.change, 1_000) {
-        return change(cluster, rng);
-    }
-    if rng.chance(weather.transfer, 1_000) && cluster.network.is_up(id) {
-        let from = cluster.leader().unwrap_or(id);
-        cluster.transfer(from, rng.chance(2, 3).then_some(other));
-        return;
-    }
-    if rng.chance(weather.damage, 1_000)
-        && !cluster.network.is_up(id)
-        && cluster
-            .network
-            .ids()
-            .into_iter()
-            .all(|other| other == id || !cluster.node(other).segments.was_damaged())
-    {
-        let records = cluster.network.machine(id).host.disk.len() as u64;
-        let lost = rng.between(1, records + 1) as usize;
-        cluster.start_with(id, Start::Damaged(&[lost]));
-        total.damaged += 1;
-        return;
-    }
-    if rng.chance(weather.timers, 100) {
-        cluster.timeout(id);
-        return;
-    }
-    match rng.below(100) {
-        0..60 => traffic(cluster, rng, weather, other, id),
-        60..70 => {
-            let some = rng.below(4) as usize;
-            cluster.sync(id, some);
-        }
-        70..78 => {
-            // Timers fire in order, but for now and then.
-            let due = if rng.chance(1, 4) { Some(id) } else { cluster.next_deadline().map(|(_, id)| id) };
-            due.map(|id| cluster.timeout(id));
-        }
-        78..86 => {
-            let length = rng.below(60) as usize;
-            let command = Bytes::from(format!("{action:-<length$}"));
-            let to = if rng.chance(3, 4) { cluster.leader().unwrap_or(id) } else { id };
-            if cluster.network.is_up(to) {
-                cluster.propose(to, vec![command; 1 + rng.below(3) as usize]);
-            }
-        }
-        86..91 if cluster.network.is_up(id) => drop(cluster.read(id)),
-        91..94 if cluster.network.is_up(id) => cluster.apply(id),
-        94..97 if rng.chance(1, 20) => drop(cluster.answer_and_crash(id)),
-        94..97 => drop(cluster.answer(id, rng.chance(1, 5))),
-        97 => cluster.network.now = cluster.network.now + Duration::from_millis(rng.below(30)),
-        _ if !cluster.network.is_up(id) => cluster.start(id),
-        _ => {}
+        5..8 => _ = run.at(id, |cluster, _| cluster.read(id)),
+        _ => _ = run.at(id, |cluster, _| cluster.apply(id)),
     }
 }
 
-/// Requests a random membership change.
-fn change<P: ReplicatedLog>(cluster: &mut Cluster<P>, rng: &mut Rng) {
-    let size = cluster.nodes.len() as u64;
-    let some = NodeId(1 + rng.below(size));
-    let change = match rng.below(8) {
+/// Answers requests of the processes to their hosts. Some answers are late or empty, and some members crash
+/// before they learn of a fetched snapshot.
+fn answer_hosts<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>) {
+    for id in run.ids() {
+        if run.world().network.machine(id).host.asks.is_empty() || run.rng.chance(1, 3) {
+            continue;
+        }
+        if run.rng.chance(1, 20) && run.at(id, |cluster, _| cluster.fetch_unnoticed(id)) == Some(true) {
+            run.inject(Action::Crash, id);
+            run.inject(Action::Restart, id);
+        }
+        run.at(id, |cluster, rng| cluster.answer(id, rng.chance(1, 5)));
+    }
+}
+
+/// Loses a record of a member that is down, unless another member has lost one.
+fn damage<P: ReplicatedLog>(cluster: &mut Cluster<P>, id: NodeId, choice: u64) -> bool {
+    let is_intact = |other: NodeId| other == id || !cluster.node(other).segments.was_damaged();
+    let is_possible = !cluster.network.is_up(id) && cluster.network.ids().into_iter().all(is_intact);
+    if is_possible {
+        let places = cluster.network.machine(id).host.disk.len() + 1;
+        cluster.lose_records(id, &[choice as usize % places + 1]);
+    }
+    is_possible
+}
+
+/// Returns a random membership change.
+fn change<P: ReplicatedLog>(
+    cluster: &Cluster<P>,
+    leader: NodeId,
+    some: NodeId,
+    rng: &mut Rng,
+) -> MembershipChange {
+    let ids = cluster.network.ids();
+    match rng.below(8) {
         0..4 => {
-            let leader = cluster.leader().and_then(|id| cluster.network.process(id));
-            let members = leader.map(|leader| leader.members());
-            let waits = |id: &NodeId| {
-                members.as_ref().is_some_and(|members| members.iter().all(|member| member.id < *id))
-            };
-            let id = match cluster.network.ids().into_iter().find(waits) {
-                Some(id) => id,
-                None if size < cluster.founders + MACHINES_MAX => cluster.join(),
-                None => some,
-            };
+            let members = cluster.network.process(leader).map(P::members).unwrap_or_default();
+            let is_new = |id: &NodeId| members.iter().all(|member| member.id < *id);
+            let id = ids.into_iter().find(is_new).unwrap_or(some);
             MembershipChange::Add { id, context: Bytes::new(), promote: rng.chance(2, 3) }
         }
         4 => MembershipChange::Promote(some),
         5 | 6 => MembershipChange::Remove(some),
-        _ => MembershipChange::Replace((1..=size).map(NodeId).filter(|_| rng.chance(1, 2)).collect()),
+        _ => MembershipChange::Replace(ids.into_iter().filter(|_| rng.chance(1, 2)).collect()),
+    }
+}
+
+/// Checks that all members apply a new command, and that every read gets an answer.
+fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration) {
+    let marker = Bytes::from_static(b"healed");
+    let pass_election = |run: &mut Run<'_, Cluster<P>>| {
+        for _ in 0..10 {
+            run.ids()
+                .into_iter()
+                .for_each(|id| _ = run.at(id, |cluster, _| while cluster.answer(id, false) {}));
+            run.pass(election / 10);
+        }
     };
-    let asked = cluster.leader().unwrap_or(some);
-    if cluster.network.is_up(asked) {
-        cluster.change(asked, change);
-    }
+    let is_done = (0..PROGRESS_ELECTIONS).any(|_| {
+        let leader = run.world().leader();
+        leader.and_then(|id| run.at(id, |cluster, _| cluster.propose(id, vec![marker.clone()])));
+        pass_election(run);
+        is_applied_everywhere(&run.world(), &marker)
+    });
+    assert!(is_done, "NO PROGRESS: nothing is committed everywhere after the last fault");
+    // A removed member has nobody to ask, and gives up.
+    (0..3).for_each(|_| pass_election(run));
+    assert!(run.world().oracle.reads_open() == 0, "a read was never answered");
 }
 
-fn traffic<P: ReplicatedLog>(
-    cluster: &mut Cluster<P>,
-    rng: &mut Rng,
-    weather: &Weather,
-    from: NodeId,
-    to: NodeId,
-) {
-    let length = cluster.network.flight.count(from, to) as u64;
-    if length == 0 {
-        return;
-    }
-    // What a member sends itself is as reliable as its memory.
-    if from != to {
-        if rng.chance(weather.lose, 1_000) {
-            cluster.network.flight.take(from, to, 0);
-            return;
-        }
-        if rng.chance(weather.repeat, 1_000) {
-            cluster.network.flight.repeat(from, to);
-        }
-    }
-    let position = if from != to && rng.chance(weather.reorder, 1_000) { rng.below(length) } else { 0 };
-    // Some at once, else queues only grow.
-    for _ in 0..1 + rng.below(3) {
-        cluster.deliver(from, to, position as usize);
-    }
-}
-
-fn heal<P: ReplicatedLog>(cluster: &mut Cluster<P>) {
-    cluster.network.cuts.clear();
-    for id in cluster.network.ids() {
-        cluster.speed_up(id);
-        if !cluster.network.is_up(id) {
-            cluster.start(id);
-        }
-    }
+fn is_applied_everywhere<P: ReplicatedLog>(cluster: &Cluster<P>, command: &Bytes) -> bool {
+    let Some(leader) = cluster.leader().and_then(|id| cluster.network.process(id)) else { return false };
+    leader.members().iter().all(|member| {
+        let role = cluster.network.process(member.id).map(|process| process.status().role);
+        let has = |entry: &CommittedEntry| entry.payload == Payload::Command(command.clone());
+        role == Some(Role::Abstaining) || cluster.node(member.id).delivered.iter().rev().any(has)
+    })
 }

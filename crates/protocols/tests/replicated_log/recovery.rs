@@ -1,7 +1,7 @@
 //! Crashes of a member after each of its writes. With any part of them on disk, the member must restart,
 //! contradict no other member, and catch up.
 
-use super::cluster::{Cluster, Settings, Start};
+use super::cluster::{Cluster, Settings};
 use crate::driver::Driver;
 use bytes::Bytes;
 use std::time::Duration;
@@ -48,7 +48,8 @@ fn scenario<P: ReplicatedLog>(fetch_and_crash: bool, cut_log: bool, phases: usiz
     cluster.node_mut(VICTIM).hold_answers = true;
     for phase in 0..PHASES {
         cluster.pass(Duration::from_millis(50));
-        if fetch_and_crash && cluster.answer_and_crash(VICTIM) {
+        if fetch_and_crash && cluster.fetch_unnoticed(VICTIM) {
+            cluster.crash(VICTIM, 0);
             return cluster;
         }
         cluster.answer(VICTIM, false);
@@ -119,7 +120,8 @@ fn every_loss<P: ReplicatedLog>() -> (usize, usize) {
         full.crash(VICTIM, usize::MAX);
         for lost in 1..=full.network.machine(VICTIM).host.disk.len() + 1 {
             let mut cluster = full.clone();
-            cluster.start_with(VICTIM, Start::Damaged(&[lost]));
+            cluster.lose_records(VICTIM, &[lost]);
+            cluster.start(VICTIM);
             cluster.pass(Duration::from_millis(400));
             let role = cluster.network.process(VICTIM).map(|process| process.status().role);
             cluster.crash(VICTIM, usize::MAX);

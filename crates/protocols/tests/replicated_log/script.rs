@@ -226,7 +226,8 @@ impl<P: ReplicatedLog> Runner<P> {
                     lost.iter().map(|n| Ok(number(n)? as usize)).collect::<Result<Vec<_>, String>>()?;
                 let end = cluster.network.machine(id).host.disk.len() + 1;
                 let lost = if lost.is_empty() { vec![end] } else { lost };
-                cluster.start_with(id, Start::Damaged(&lost));
+                cluster.lose_records(id, &lost);
+                cluster.start(id);
             }
             ["restart", _, "stateless"] => cluster.start_with(id, Start::Stateless),
             ["restart", _, "joining"] => cluster.start_with(id, Start::Join),
@@ -245,7 +246,8 @@ impl<P: ReplicatedLog> Runner<P> {
             ["answer", _] => check(cluster.answer(id, false), || format!("{id} asks nothing"))?,
             ["answer", _, "nothing"] => check(cluster.answer(id, true), || format!("{id} asks nothing"))?,
             ["answer", _, "crash"] => {
-                check(cluster.answer_and_crash(id), || format!("{id} fetches no snapshot"))?;
+                check(cluster.fetch_unnoticed(id), || format!("{id} fetches no snapshot"))?;
+                cluster.crash(id, 0);
             }
             _ => return self.common(words),
         }

@@ -1,14 +1,13 @@
-//! Seeded random runs of random plans under loss, repetition, reordering and crashes: every saga ends all
-//! done or all compensated, and no money is gone.
+//! Random plans on the simulator's engine. Every saga must end with all steps done or all compensated, and no
+//! money may be lost.
 
-use super::subject::{Amount, Movement, Plan, Request, SagaId, SagaRecord, Step};
+use super::subject::{Amount, Movement, Outcome, Plan, Request, SagaId, SagaRecord, Step};
 use super::world::{ORCHESTRATOR, World, account};
-use crate::driver::Driver;
+use crate::driver::simulated::{Run, faults};
 use std::time::Duration;
+use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
 use synod_protocols::{Rng, Wire};
-
-const ACTIONS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub struct Totals {
@@ -19,31 +18,17 @@ pub struct Totals {
     pub anomalies: (u64, u64),
 }
 
+/// Runs one seed. Panics if a guarantee is violated.
 pub fn drive(seed: u64, total: &mut Totals) {
-    let mut rng = Rng::new(seed);
-    let (lose, repeat, crash) = (rng.below(3) * 60, rng.below(3) * 80, rng.below(3) * 8);
-    let is_reordered = rng.chance(1, 2);
-    let banks = 2 + rng.below(2);
-    let mut world = World::new(banks);
-    world.network.machine(ORCHESTRATOR).is_slow = rng.chance(1, 2);
-    for _ in 0..ACTIONS {
-        let id = if rng.chance(1, 2) { ORCHESTRATOR } else { NodeId(1 + rng.below(banks)) };
-        if !world.network.is_up(id) {
-            if rng.chance(1, 10) {
-                world.start(id);
-            }
-        } else if rng.chance(crash, 1_000) {
-            if rng.chance(1, 2) {
-                world.checkpoint();
-            }
-            let durable = rng.below(1 + world.network.unsynced(id) as u64) as usize;
-            world.crash(id, durable);
-            total.crashes += 1;
-        } else {
-            act(&mut world, &mut rng, banks, (lose, repeat, is_reordered));
-        }
+    let banks = 2 + seed % 2;
+    let script = faults(seed, banks + 1, None);
+    let mut run = Run::new(&script, World::new(banks));
+    while run.tick(Duration::from_millis(80)) {
+        run.at(ORCHESTRATOR, |world, rng| act(world, rng, banks));
     }
-    heal(&mut world);
+    intervene(&mut run);
+    total.crashes += run.counts().crashes;
+    let world = run.world();
     world.check_ended();
     world.check_money();
     total.anomalies.0 += world.anomalies.0;
@@ -51,34 +36,23 @@ pub fn drive(seed: u64, total: &mut Totals) {
     let began = world.asked.values().filter(|asked| asked.saga.is_some() && asked.plan.is_some());
     for asked in began {
         match asked.outcome {
-            Some(super::subject::Outcome::Done) => total.done += 1,
-            Some(super::subject::Outcome::Compensated { .. }) => total.compensated += 1,
+            Some(Outcome::Done) => total.done += 1,
+            Some(Outcome::Compensated { .. }) => total.compensated += 1,
             None => {}
         }
     }
 }
 
-fn act(world: &mut World, rng: &mut Rng, banks: u64, (lose, repeat, is_reordered): (u64, u64, bool)) {
-    match rng.below(100) {
-        0..60 if world.network.flight.len() > 0 => {
-            let length = world.network.flight.len() as u64;
-            let position = if is_reordered { rng.below(length) } else { 0 };
-            world.deliver_or_lose(position as usize, lose, repeat, rng);
+/// Begins a saga, cancels one, or writes a checkpoint.
+fn act(world: &mut World, rng: &mut Rng, banks: u64) {
+    let sagas: Vec<_> = world.asked.values().filter_map(|asked| asked.saga).collect();
+    match rng.below(10) {
+        0..6 => _ = world.ask(|ticket| Request::Begin { ticket, plan: plan(rng, banks) }),
+        6..9 if !sagas.is_empty() => {
+            let saga = sagas[rng.below(sagas.len() as u64) as usize];
+            world.ask(|ticket| Request::Cancel { ticket, saga });
         }
-        60..75 => world.sync(ORCHESTRATOR, rng.below(3) as usize),
-        75..90 => drop(world.timeout(ORCHESTRATOR)),
-        _ if !world.network.is_up(ORCHESTRATOR) => {}
-        90..97 => {
-            let plan = plan(rng, banks);
-            world.ask(|ticket| Request::Begin { ticket, plan });
-        }
-        _ => {
-            let sagas: Vec<_> = world.asked.values().filter_map(|asked| asked.saga).collect();
-            if !sagas.is_empty() {
-                let saga = sagas[rng.below(sagas.len() as u64) as usize];
-                world.ask(|ticket| Request::Cancel { ticket, saga });
-            }
-        }
+        _ => world.checkpoint(),
     }
 }
 
@@ -125,24 +99,25 @@ fn plan(rng: &mut Rng, banks: u64) -> Plan {
     Plan { steps }
 }
 
-fn heal(world: &mut World) {
-    world.speed_up(ORCHESTRATOR);
-    for id in world.network.ids() {
-        if !world.network.is_up(id) {
-            world.start(id);
-        }
-    }
-    // A person looks at what is paused. Where the money to undo a step was spent,
-    // it may be held by others that wait in the same way: that is what a lack of isolation can do.
+/// Makes a request after the faults, and waits until it has had its effect.
+fn ask(run: &mut Run<'_, World>, request: impl FnOnce(Ticket) -> Request) {
+    run.at(ORCHESTRATOR, |world, _| world.ask(request)).expect("the orchestrator runs");
+    run.pass(Duration::from_secs(10));
+}
+
+/// Resumes the steps that wait for manual intervention. The money to undo a step may have been spent, because
+/// sagas are not isolated.
+fn intervene(run: &mut Run<'_, World>) {
     for _ in 0..10 {
-        world.pass(Duration::from_secs(10));
-        let waits =
-            |(saga, _): &(SagaId, String)| !world.history.contains(&SagaRecord::Ended { saga: *saga });
-        let paused: Vec<_> = world.paused.iter().filter(|step| waits(step)).cloned().collect();
+        run.pass(Duration::from_secs(10));
+        let paused: Vec<_> = {
+            let world = run.world();
+            let has_ended = |saga: SagaId| world.history.contains(&SagaRecord::Ended { saga });
+            world.paused.iter().filter(|(saga, _)| !has_ended(*saga)).cloned().collect()
+        };
         for (saga, step) in paused {
-            bring_money(world, saga, &step);
-            world.ask(|ticket| Request::Resume { ticket, saga, step });
-            world.pass(Duration::from_secs(10));
+            bring_money(run, saga, &step);
+            ask(run, |ticket| Request::Resume { ticket, saga, step });
         }
     }
 }
@@ -151,8 +126,8 @@ fn heal(world: &mut World) {
 const LOAN: u64 = 1_000;
 
 /// Deposits money where this step must be undone, because its money was spent in the meantime.
-fn bring_money(world: &mut World, saga: SagaId, step: &str) {
-    let began = world.history.iter().find_map(|record| match record {
+fn bring_money(run: &mut Run<'_, World>, saga: SagaId, step: &str) {
+    let began = run.world().history.iter().find_map(|record| match record {
         SagaRecord::Began { saga: other, plan } if *other == saga => Some(plan.clone()),
         _ => None,
     });
@@ -163,7 +138,6 @@ fn bring_money(world: &mut World, saga: SagaId, step: &str) {
     let loan = Movement::Credit { account: account(to), amount: amount.clone() }.to_bytes();
     let back = Movement::Debit { account: account(to), amount }.to_bytes();
     let steps = vec![Step::new("loan", to, loan, back)];
-    world.ask(|ticket| Request::Begin { ticket, plan: Plan { steps } });
-    world.lent += LOAN;
-    world.pass(Duration::from_secs(10));
+    ask(run, |ticket| Request::Begin { ticket, plan: Plan { steps } });
+    run.world().lent += LOAN;
 }

@@ -1,12 +1,12 @@
-//! Seeded random runs under loss, repetition, reordering, cuts, crashes, clocks that jump, and changing
-//! members. What clients saw is judged by the checker at the level's model; at rest all members are the same
-//! and no tombstone is left.
+//! Random runs on the simulator's engine, with wall clocks that jump and members that change. The checker
+//! judges what clients saw, by the level's model. At rest all members must be equal, without tombstones.
 
 use super::subject::{
     Causal, Config, Content, Event, Kind, Name, ReplicaStatus, Request, WallTime, WeakReplica, Write,
 };
 use super::world::{TODAY, World};
 use crate::driver::Driver;
+use crate::driver::simulated::{Run, faults};
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::Value;
@@ -18,7 +18,6 @@ use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
 use synod_protocols::{Input, Rng};
 
-const ACTIONS: u64 = 700;
 const SESSIONS: u64 = 4;
 
 #[derive(Debug, Default)]
@@ -27,7 +26,6 @@ pub struct Totals {
     pub reads: u64,
     pub refused: u64,
     pub crashes: u64,
-    pub cuts: u64,
     pub deletes: u64,
     pub changes: u64,
 }
@@ -39,11 +37,11 @@ fn configure(config: &mut Config) {
     config.limits.batch_bytes_max = 300;
 }
 
-struct Run<P: WeakReplica> {
-    world: World<P>,
-    rng: Rng,
+/// The clients of a run.
+struct Clients {
     recorder: Recorder,
     sessions: LiteMap<u64, Session>,
+    /// Number of requests and pauses so far. It is the time in the history.
     moment: u64,
     values: u64,
     /// Sum of the acknowledged additions to the counter, and of those with an unknown outcome.
@@ -64,87 +62,51 @@ struct Asked {
     units: i64,
 }
 
+/// Runs one seed. Panics if a guarantee is violated.
 pub fn drive<P: WeakReplica>(seed: u64, total: &mut Totals) {
-    let mut rng = Rng::new(seed);
-    let members = 2 + rng.below(2);
-    let (lose, repeat, crash) = (rng.below(3) * 60, rng.below(3) * 80, rng.below(3) * 6);
-    let is_reordered = rng.chance(1, 2);
-    let jumps = rng.chance(1, 3);
-    let mut world = World::<P>::new(members, configure);
-    for (_, machine) in &mut world.network.machines {
-        machine.is_slow = rng.chance(1, 3);
+    let mut rng = Rng::new(seed ^ 0x5EED);
+    let founders = 2 + rng.below(2);
+    let (has_jumps, has_changes) = (rng.chance(1, 3), rng.chance(1, 2));
+    let mut world = World::<P>::new(founders, configure);
+    if has_changes {
+        world.add(NodeId(founders + 1), true);
+        world.start(NodeId(founders + 1));
     }
+    let script = faults(seed, founders + u64::from(has_changes), None);
+    let mut run = Run::new(&script, world);
     let sessions = (0..SESSIONS).map(|id| (id, Session { name: format!("s{id}"), ..Session::default() }));
-    let recorder = Recorder::new(Header::new("kv"));
-    let sessions = sessions.collect();
-    let mut run = Run { world, rng, recorder, sessions, moment: 0, values: 0, added: (0, 0) };
-    for _ in 0..ACTIONS {
-        let ids = run.world.network.ids();
-        let id = ids[run.rng.below(ids.len() as u64) as usize];
-        let other = ids[run.rng.below(ids.len() as u64) as usize];
-        run.moment += 1;
-        if run.world.network.process(id).is_none() {
-            if run.rng.chance(1, 8) {
-                run.world.start(id);
+    let (recorder, sessions) = (Recorder::new(Header::new("kv")), sessions.collect());
+    let mut clients = Clients { recorder, sessions, moment: 0, values: 0, added: (0, 0) };
+    let mut changes = 0;
+    while run.tick(Duration::from_millis(20)) {
+        clients.moment += 1;
+        clients.hear(&run.world(), total);
+        clients.moment += 1;
+        let id = run.any();
+        run.at(id, |world, rng| match rng.below(100) {
+            0 => world.step(id, Input::Request(Request::Compact)),
+            1 if has_jumps => {
+                world.set_clock(id, WallTime(TODAY.0 - 5_000_000_000 + rng.below(20_000_000_000)))
             }
-        } else if run.rng.chance(crash, 1_000) {
-            let durable = run.rng.below(1 + run.world.network.unsynced(id) as u64) as usize;
-            run.world.crash(id, durable);
-            total.crashes += 1;
-        } else {
-            match run.rng.below(200) {
-                0..80 if run.world.network.flight.len() > 0 => run.traffic(lose, repeat, is_reordered),
-                80..95 => run.world.sync(id, 1 + run.moment as usize % 3),
-                95..120 => drop(run.world.timeout(id)),
-                120..124 if id != other => {
-                    run.world.down(id, other);
-                    total.cuts += 1;
-                }
-                124..132 => run.world.up(id, other),
-                132 => run.world.step(id, Input::Request(Request::Compact)),
-                133 if jumps => {
-                    let wall = WallTime(TODAY.0 - 5_000_000_000 + run.rng.below(20_000_000_000));
-                    run.world.set_clock(id, wall);
-                }
-                134 if run.rng.chance(1, 3) => run.change_members(id, members, total),
-                _ => run.ask(id, total),
+            // The last founder requests no changes, so it has not introduced the new member.
+            2 if has_changes && id.0 < founders => {
+                changes += 1;
+                world.ask(id, |ticket| match changes {
+                    1 => Request::AddMember { ticket, member: NodeId(founders + 1) },
+                    _ => Request::RemoveMember { ticket, member: NodeId(founders) },
+                });
             }
-        }
-        run.hear(total);
+            _ => clients.ask(world, rng, id, total),
+        });
     }
-    run.rest(total);
+    total.changes += changes;
+    total.crashes += run.counts().crashes;
+    clients.rest(&mut run, changes > 0, total);
 }
 
-impl<P: WeakReplica> Run<P> {
-    fn traffic(&mut self, lose: u64, repeat: u64, is_reordered: bool) {
-        let length = self.world.network.flight.len() as u64;
-        let position = if is_reordered { self.rng.below(length) } else { 0 };
-        self.world.deliver_or_lose(position as usize, lose, repeat, &mut self.rng);
-    }
-
-    /// Adds a member or, if it exists already, removes the last founder. That founder does not request
-    /// changes, so it has not introduced the new member.
-    fn change_members(&mut self, id: NodeId, founders: u64, total: &mut Totals) {
-        if id == NodeId(founders) {
-            return;
-        }
-        total.changes += 1;
-        let member = NodeId(founders + 1);
-        match self.world.network.machines.contains_key(&member) {
-            false => {
-                self.world.add(member, true);
-                self.world.start(member);
-                self.world.ask(id, |ticket| Request::AddMember { ticket, member });
-            }
-            true => {
-                let member = NodeId(founders);
-                self.world.ask(id, |ticket| Request::RemoveMember { ticket, member });
-            }
-        }
-    }
-
-    fn ask(&mut self, id: NodeId, total: &mut Totals) {
-        let number = self.rng.below(SESSIONS);
+impl Clients {
+    fn ask<P: WeakReplica>(&mut self, world: &mut World<P>, rng: &mut Rng, id: NodeId, total: &mut Totals) {
+        let number = rng.below(SESSIONS);
         if self.sessions[&number].asked.is_some() {
             return;
         }
@@ -152,10 +114,10 @@ impl<P: WeakReplica> Run<P> {
         let text = self.values.to_string();
         let value = Bytes::from(text.clone());
         let key = |prefix: &str, of: u64, rng: &mut Rng| Bytes::from(format!("{prefix}{}", rng.below(of)));
-        let judged = key("k", 3, &mut self.rng);
+        let judged = key("k", 3, rng);
         let judged_text = String::from_utf8_lossy(&judged).into_owned();
         let (mut units, mut call, mut names) = (0, None, Vec::new());
-        let write = match self.rng.below(20) {
+        let write = match rng.below(20) {
             0..6 => {
                 call = Some(Call::put(&judged_text, text.as_str()));
                 Some(Write::Put { key: judged, value })
@@ -165,21 +127,20 @@ impl<P: WeakReplica> Run<P> {
                 names = vec![Name { kind: Kind::Register, key: judged }];
                 None
             }
-            12 | 13 => Some(Write::Put { key: key("d", 2, &mut self.rng), value }),
+            12 | 13 => Some(Write::Put { key: key("d", 2, rng), value }),
             14 | 15 => {
                 total.deletes += 1;
-                Some(Write::Delete { key: key("d", 2, &mut self.rng) })
+                Some(Write::Delete { key: key("d", 2, rng) })
             }
             16 => {
-                units = self.rng.below(10) as i64;
+                units = rng.below(10) as i64;
                 Some(Write::Add { key: "c".into(), units })
             }
-            17 => Some(Write::Insert { key: "s".into(), element: key("e", 5, &mut self.rng) }),
-            18 => Some(Write::Remove { key: "s".into(), element: key("e", 5, &mut self.rng) }),
+            17 => Some(Write::Insert { key: "s".into(), element: key("e", 5, rng) }),
+            18 => Some(Write::Remove { key: "s".into(), element: key("e", 5, rng) }),
             _ => {
                 let name = Name { kind: Kind::Siblings, key: "r".into() };
-                let content =
-                    self.world.network.process(id).map(|process| process.replica().store().read(&name));
+                let content = world.network.process(id).map(|process| process.replica().store().read(&name));
                 let Some(Content::Siblings(all)) = content else { return };
                 let siblings = all.iter().map(|(dot, _)| *dot).collect();
                 Some(Write::Replace { key: name.key, siblings, value: Some(value) })
@@ -190,20 +151,20 @@ impl<P: WeakReplica> Run<P> {
         let moment = Nanos(self.moment);
         let handle = call.map(|call| self.recorder.invoke(moment, &session.name, call));
         let ticket = match write {
-            Some(write) => self.world.ask(id, |ticket| Request::Write { ticket, token, writes: vec![write] }),
-            None => self.world.ask(id, |ticket| Request::Read { ticket, token, names }),
+            Some(write) => world.ask(id, |ticket| Request::Write { ticket, token, writes: vec![write] }),
+            None => world.ask(id, |ticket| Request::Read { ticket, token, names }),
         };
         let asked = Asked { ticket, handle, since: self.moment, units };
         self.sessions.get_mut(&number).expect("it is there").asked = Some(asked);
     }
 
-    fn hear(&mut self, total: &mut Totals) {
+    fn hear<P: WeakReplica>(&mut self, world: &World<P>, total: &mut Totals) {
         let moment = Nanos(self.moment);
         for (_, session) in &mut self.sessions {
             let Some(asked) = &mut session.asked else { continue };
-            let answer = self.world.answers.get(&asked.ticket);
+            let answer = world.answers.get(&asked.ticket);
             let outcome = match answer {
-                None if self.moment - asked.since < 60 => continue,
+                None if self.moment - asked.since < 120 => continue,
                 // Its client gives up, and goes on as somebody else who knows as much.
                 None => {
                     self.added.1 += asked.units;
@@ -236,40 +197,36 @@ impl<P: WeakReplica> Run<P> {
         }
     }
 
-    /// Ends all faults, and checks the guarantees that hold afterwards.
-    fn rest(mut self, total: &mut Totals) {
-        let world = &mut self.world;
-        let ids = world.network.ids();
+    /// Checks the guarantees that hold when all faults have ended.
+    fn rest<P: WeakReplica>(mut self, run: &mut Run<'_, World<P>>, has_changed: bool, total: &mut Totals) {
+        let ids = run.ids();
         for id in &ids {
-            world.speed_up(*id);
-            if !world.network.is_up(*id) {
-                world.start(*id);
-            }
-            // So that nothing is from the future any more.
-            world.set_clock(*id, WallTime(TODAY.0 + 60_000_000_000));
+            // All wall clocks agree again, and nothing is from the future any more.
+            run.at(*id, |world, _| {
+                world.set_clock(*id, WallTime(TODAY.0 + 600_000_000_000 - world.network.now.0));
+            });
         }
-        for (one, other) in world.network.cuts.clone() {
-            world.up(one, other);
-        }
-        world.pass(Duration::from_secs(20));
-        self.moment += 100;
-        self.hear(total);
+        run.pass(Duration::from_secs(20));
+        self.moment += 200;
+        self.hear(&run.world(), total);
         // What was read on the way is no last read: one more write comes after it.
         let status =
-            |id: &NodeId| self.world.network.process(*id).expect("it is up").replica().status().clone();
-        let members: Vec<NodeId> = ids.into_iter().filter(|id| status(id) == ReplicaStatus::Member).collect();
+            |world: &World<P>, id| world.network.process(id).expect("it is up").replica().status().clone();
+        let is_member = |id: &NodeId| status(&run.world(), *id) == ReplicaStatus::Member;
+        let members: Vec<NodeId> = ids.into_iter().filter(is_member).collect();
         let mut history = self.recorder;
         if let Some(id) = members.first() {
             let last = history.invoke(Nanos(self.moment), "the last", Call::put("k0", "last"));
             let writes = vec![Write::Put { key: "k0".into(), value: "last".into() }];
-            self.world.ask(*id, |ticket| Request::Write { ticket, token: None, writes });
-            self.world.pass(Duration::from_secs(5));
+            run.at(*id, |world, _| world.ask(*id, |ticket| Request::Write { ticket, token: None, writes }));
+            run.pass(Duration::from_secs(5));
             history.complete(Nanos(self.moment + 1), last, Outcome::Ok(Reply::none()));
         }
-        self.world.check_rest();
+        let world = run.world();
+        world.check_rest();
         self.moment += 2;
         for id in &members {
-            let replica = self.world.network.process(*id).expect("it is up").replica();
+            let replica = world.network.process(*id).expect("it is up").replica();
             assert_eq!(replica.store().tombstones(), 0, "{id} still has tombstones");
             for key in 0..3 {
                 let name = Name { kind: Kind::Register, key: Bytes::from(format!("k{key}")) };
@@ -279,12 +236,8 @@ impl<P: WeakReplica> Run<P> {
                 history.complete(Nanos(self.moment), handle, Outcome::Ok(reply));
             }
         }
-        if total.changes == 0
-            && let Some(id) = members.first()
-        {
-            let Some(Content::Sum(sum)) = self.world.content(*id, Kind::Counter, "c") else {
-                panic!("a sum")
-            };
+        if !has_changed && let Some(id) = members.first() {
+            let Some(Content::Sum(sum)) = world.content(*id, Kind::Counter, "c") else { panic!("a sum") };
             let (least, most) = (self.added.0, self.added.0 + self.added.1);
             assert!((least..=most).contains(&sum), "the counter is {sum}, and not from {least} to {most}");
         }

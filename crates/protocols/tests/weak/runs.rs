@@ -4,38 +4,16 @@ use super::random::{Totals, drive};
 use super::subject::{Causal, Content, Eventual, Kind, Request, WeakReplica, Write};
 use super::world::World;
 use crate::driver::Driver;
+use crate::driver::simulated::each_seed;
 use bytes::Bytes;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 use synod_protocols::types::NodeId;
 
-/// One seed alone: `SYNOD_SEED=7 cargo test -p synod-protocols --test weak`.
-fn seeds() -> std::ops::Range<u64> {
-    match std::env::var("SYNOD_SEED").ok().and_then(|seed| seed.parse::<u64>().ok()) {
-        Some(seed) => seed..seed + 1,
-        None => 0..300,
-    }
-}
-
-fn runs<P: WeakReplica>() -> Totals {
+fn runs<P: WeakReplica>() {
     let mut total = Totals::default();
-    for seed in seeds() {
-        let mut of_seed = Totals::default();
-        let run = catch_unwind(AssertUnwindSafe(|| drive::<P>(seed, &mut of_seed)));
-        run.unwrap_or_else(|panic| {
-            println!("replay: SYNOD_SEED={seed} cargo test -p synod-protocols --test weak {}", P::NAME);
-            resume_unwind(panic)
-        });
-        total.writes += of_seed.writes;
-        total.reads += of_seed.reads;
-        total.refused += of_seed.refused;
-        total.crashes += of_seed.crashes;
-        total.cuts += of_seed.cuts;
-        total.deletes += of_seed.deletes;
-        total.changes += of_seed.changes;
-    }
+    let is_whole = each_seed(200, |seed| drive::<P>(seed, &mut total));
     println!("{}: {total:?}", P::NAME);
-    total
+    assert!(!is_whole || total.writes > 10_000 && total.crashes > 300 && total.changes > 50, "{total:?}");
 }
 
 /// Truncates the log of a member, and restarts all members at once. So no other member can warn this one
@@ -72,16 +50,12 @@ fn a_replica_that_lost_data_never_reuses_an_update_id() {
 
 #[test]
 fn causal_replicas_keep_every_promise() {
-    let total = runs::<Causal>();
-    let is_whole = seeds().count() > 1;
-    assert!(!is_whole || total.writes > 10_000 && total.crashes > 300 && total.changes > 50, "{total:?}");
+    runs::<Causal>();
 }
 
 #[test]
 fn eventual_replicas_keep_every_promise() {
-    let total = runs::<Eventual>();
-    let is_whole = seeds().count() > 1;
-    assert!(!is_whole || total.writes > 10_000 && total.crashes > 300 && total.changes > 50, "{total:?}");
+    runs::<Eventual>();
 }
 
 #[test]

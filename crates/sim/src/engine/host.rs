@@ -11,13 +11,45 @@ const OWN_STEPS_MAX: u32 = 10_000;
 
 /// Active disk faults.
 #[derive(Clone, Copy, Debug, Default)]
-struct DiskFaults {
+pub(crate) struct DiskFaults {
     full: bool,
     /// The next crash loses every unsynced write. Otherwise the seed decides how many survive.
     lose_unsynced: bool,
     fail: bool,
     /// Syncs report success but the records are not kept.
     lie: bool,
+}
+
+impl DiskFaults {
+    /// Begins a fault, or ends all. Returns what the process must be told.
+    pub(crate) fn inject(&mut self, fault: DiskAction) -> Option<StorageFault> {
+        let was_full = self.full;
+        match fault {
+            DiskAction::Full => self.full = true,
+            DiskAction::Clear => *self = DiskFaults::default(),
+            DiskAction::LoseUnsynced => self.lose_unsynced = true,
+            DiskAction::Fail => self.fail = true,
+            DiskAction::Lie => self.lie = true,
+            _ => {}
+        }
+        (self.full != was_full).then_some(if self.full { StorageFault::Full } else { StorageFault::Cleared })
+    }
+
+    /// True if syncs must wait for space.
+    pub(crate) fn is_full(&self) -> bool {
+        self.full
+    }
+
+    /// True if the current sync fails. The next one does not.
+    pub(crate) fn fails_sync(&mut self) -> bool {
+        std::mem::take(&mut self.fail)
+    }
+
+    /// Returns how many of the unsynced writes survive a crash.
+    pub(crate) fn kept_by_crash(&mut self, unsynced: u64, rng: &mut Rng) -> u64 {
+        let lose = std::mem::take(&mut self.lose_unsynced) || self.lie;
+        if lose { 0 } else { rng.below(unsynced + 1) }
+    }
 }
 
 /// Returns the configuration for an incarnation. Incarnations count from 1.
@@ -84,18 +116,6 @@ impl<'a, P: Process<Base = ()>> Host<'a, P> {
             }
         }
     }
-
-    /// Fills the disk or frees space on it, and tells the process. Syncs wait while the disk is full. Returns
-    /// false if nothing changed.
-    fn fill(&mut self, is_full: bool, now: Time, out: &mut OutboxOf<Self>) -> bool {
-        if self.faults.full == is_full {
-            return false;
-        }
-        self.faults.full = is_full;
-        let fault = if is_full { StorageFault::Full } else { StorageFault::Cleared };
-        self.input(now, Input::StorageFault(fault), out);
-        true
-    }
 }
 
 impl<P: Process<Base = ()>> Machine for Host<'_, P> {
@@ -129,7 +149,7 @@ impl<P: Process<Base = ()>> Machine for Host<'_, P> {
     }
 
     fn synced(&mut self, write: u32, now: Time, out: &mut OutboxOf<Self>) -> bool {
-        if std::mem::take(&mut self.faults.fail) {
+        if self.faults.fails_sync() {
             return false;
         }
         while self.inner.synced() < u64::from(write) {
@@ -148,14 +168,13 @@ impl<P: Process<Base = ()>> Machine for Host<'_, P> {
     }
 
     fn waits_for_room(&self) -> bool {
-        self.faults.full
+        self.faults.is_full()
     }
 
     /// Keeps a prefix of the unsynced writes. The records of one step are kept or lost together.
     fn crash(&mut self, rng: &mut Rng) -> (u32, u32) {
         let count = self.inner.unsynced() as u64;
-        let lose = std::mem::take(&mut self.faults.lose_unsynced) || self.faults.lie;
-        let kept = if lose { 0 } else { rng.below(count + 1) };
+        let kept = self.faults.kept_by_crash(count, rng);
         for _ in 0..kept {
             self.inner.sync();
         }
@@ -174,15 +193,11 @@ impl<P: Process<Base = ()>> Machine for Host<'_, P> {
             // The engine handles stalls. A torn write needs no action: every crash already loses a random
             // part of the unsynced writes.
             DiskAction::Stall(_) | DiskAction::Tear => {}
-            DiskAction::Full => return self.fill(true, now, out),
-            DiskAction::Clear => {
-                let changed = self.fill(false, now, out);
-                self.faults = DiskFaults::default();
-                return changed;
+            DiskAction::Full | DiskAction::Clear => {
+                let told = self.faults.inject(fault);
+                return told.map(|told| self.input(now, Input::StorageFault(told), out)).is_some();
             }
-            DiskAction::LoseUnsynced => self.faults.lose_unsynced = true,
-            DiskAction::Fail => self.faults.fail = true,
-            DiskAction::Lie => self.faults.lie = true,
+            DiskAction::LoseUnsynced | DiskAction::Fail | DiskAction::Lie => _ = self.faults.inject(fault),
             DiskAction::Rot => {
                 // The remainder is taken in 64 bits, so that 32-bit machines damage the same record.
                 let place = rng.next().checked_rem(self.inner.disk.len() as u64);

@@ -83,6 +83,14 @@ impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
         self.ids().zip(self.nodes.iter().map(|node| &*node.machine))
     }
 
+    /// Returns a random machine that is up.
+    pub(crate) fn any_running(&self) -> Option<NodeId> {
+        let up: Vec<NodeId> =
+            self.machines().filter(|(_, machine)| machine.is_up()).map(|(id, _)| id).collect();
+        let mut rng = dice(self.run.script.seed, Purpose::Follower, 1, 0, self.run.now);
+        (!up.is_empty()).then(|| up[rng.below(up.len() as u64) as usize])
+    }
+
     /// True if the machine is up and not paused.
     pub(crate) fn is_awake(&self, id: NodeId) -> bool {
         let node = &self.nodes[usize::from(index(id))];
@@ -128,11 +136,7 @@ pub(crate) trait World<'a>: Sized {
     fn crashed(&mut self, _id: NodeId) {}
     /// Returns the machine that `leader` means in a script. The default is a random machine that is up.
     fn leads(&self) -> Option<NodeId> {
-        let up: Vec<NodeId> =
-            self.hosts().machines().filter(|(_, machine)| machine.is_up()).map(|(id, _)| id).collect();
-        let run = &self.hosts().run;
-        let mut rng = dice(run.script.seed, Purpose::Follower, 1, 0, run.now);
-        (!up.is_empty()).then(|| up[rng.below(up.len() as u64) as usize])
+        self.hosts().any_running()
     }
     /// Describes the state of a process for error messages.
     fn state_of(&self, _id: NodeId) -> String {

@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub mod flp;
 pub(crate) mod processes;
 pub(crate) mod replay;
+pub(crate) mod system;
 pub mod weak;
 
 use crate::report::event::Sink;
