@@ -1,4 +1,4 @@
-//! The language of the golden scripts. [`golden`] has the commands that it shares with others.
+//! The verbs that this world adds to the language of [`golden`] scripts.
 //!
 //! The coordinator is c. Banks are p1, p2 and p3. Their accounts a, b and c hold 100 each.
 //!
@@ -18,7 +18,7 @@
 use super::party::{ByPiece, Party, locks};
 use super::subject::{BankOp, Decision, Limits, TxnId};
 use super::world::{World, account, audit, balances, bank_of, transfer};
-use crate::driver::golden::{self, Language, Outcome, check, list, number, numbered, same};
+use crate::driver::golden::{self, Outcome, Verbs, check, list, number, numbered, same};
 use litemap::LiteMap;
 use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
@@ -26,7 +26,7 @@ use synod_protocols::types::NodeId;
 /// Runs a script. An error names the line, and says what was found.
 pub fn run<P: Party>(text: &str) -> Outcome {
     let runner: Runner<P> = Runner { world: None, limits: Limits::default(), names: LiteMap::new() };
-    golden::run(runner, text).map(drop)
+    golden::run(runner, text)
 }
 
 struct Runner<P: Party> {
@@ -35,7 +35,7 @@ struct Runner<P: Party> {
     names: LiteMap<String, Ticket>,
 }
 
-impl<P: Party> Language for Runner<P> {
+impl<P: Party> Verbs for Runner<P> {
     type World = World<P>;
 
     fn world(&mut self) -> Option<&mut World<P>> {
@@ -88,7 +88,7 @@ impl<P: Party> Language for Runner<P> {
             ["checkpoint", id] => self.started()?.checkpoint(node(id)?),
             ["takeover", from, to] => self.started()?.take_over(node(from)?, node(to)?),
             ["expect", rest @ ..] => return self.expect(rest),
-            _ => return self.common(words),
+            _ => return golden::unknown(),
         }
         Ok(())
     }
@@ -158,13 +158,10 @@ impl<P: Party> Runner<P> {
     /// | `expect p1 by hand t`, `expect p1 by hand nothing` | manual resolutions at p1 that were not confirmed |
     /// | `expect p1 damage t`, `expect p1 damage nothing` | the heuristic damage that p1 has reported, in order |
     fn expect(&mut self, words: &[&str]) -> Outcome {
-        let node = <Self as Language>::node;
+        let node = <Self as Verbs>::node;
         let world = self.world.as_ref().ok_or("a script begins with `start`")?;
         let process = |id: &str| world.network.process(node(id)?).ok_or_else(|| format!("{id} is down"));
         let names = |txns: Vec<TxnId>| list(txns.into_iter().map(|txn| self.name(txn)));
-        if let Some((found, wanted)) = golden::found::<Self>(&world.network, words)? {
-            return same(found, wanted);
-        }
         match words {
             ["split"] => check(world.oracle.is_split, || "found no split".into()),
             [id, "locks", wanted @ ..] => {

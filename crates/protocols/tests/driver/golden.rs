@@ -1,30 +1,47 @@
-//! Golden scripts: one command a line, `#` begins a comment. Each protocol has its own commands and
-//! expectations. All languages share these:
+//! Golden scripts: one command a line, `#` begins a comment.
 //!
-//! | command | effect |
+//! Faults are the actions of the simulator's scripts, without `at` and a time. The simulator's parser reads
+//! them. Nothing follows by itself, and no process is told of a cut.
+//!
+//! | fault | effect |
 //! |---|---|
-//! | `deliver a b [Kind]`, `drop a b [Kind]` | the oldest message from a to b, or the oldest one of that kind, arrives or is lost |
-//! | `repeat a b [Kind]` | that message arrives, and a copy stays in flight |
-//! | `run` | all messages arrive, and those that they cause |
+//! | `crash a`, `restart a` | a crash loses all unsynced writes |
+//! | `cut a b`, `cut a -> b`, `isolate a` | messages in flight and later ones are lost |
+//! | `heal a b`, `heal a -> b`, `heal` | |
 //! | `timeout a` | time advances to a's deadline, and its timer fires |
+//! | `disk a full`, `disk a clear` | the disk is full, or has space again |
+//!
+//! These commands decide what the simulator leaves to the seed:
+//!
+//! | step | effect |
+//! |---|---|
+//! | `deliver a b`, `lose a b` | all messages in flight from a to b arrive, or are lost |
+//! | … `2`, `last`, `Prepare` | at the end of these: only the two oldest, the newest, or the oldest of this kind |
+//! | `duplicate a b [Prepare]` | a copy follows the oldest message, or the oldest of this kind |
+//! | `run` | all messages arrive, and those that they cause |
 //! | `wait 50ms` | time advances, and nothing else happens |
 //! | `pass 300ms` | time advances, timers fire when they are due, and messages take no time |
+//! | `break a b`, `connect a b` | closes or opens a connection, and tells both processes |
 //! | `disk a slow`, `disk a quick` | the disk syncs only on request, or after every step |
 //! | `sync a [2]` | all writes become durable, or the first two |
-//! | `crash a [2]` | unsynced writes are lost, except for the first two |
-//! | `restart a` | |
-//! | `cut a b`, `heal` | messages in both directions are lost until the network heals; no process is told |
+//! | `crash a 2` | the first two unsynced writes survive the crash |
 //!
 //! | expectation | what must hold |
 //! |---|---|
 //! | `expect a to b Kind Kind`, `expect a to b nothing` | the messages in flight, oldest first |
-//! | `expect a disk Kind Kind`, `expect a disk nothing` | the records on a disk |
+//! | `expect next a b some words` | the description of the oldest message contains these words |
+//! | `expect a disk Kind lost Kind`, `expect a disk nothing` | the records on a disk |
+//! | `expect a unsynced 2` | the number of writes that wait for a sync |
+//!
+//! Each world adds verbs for its requests and for the state of its processes, see [`Verbs`].
 
-use super::network::{Driver, Network};
+use super::network::Driver;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::Duration;
-use synod_protocols::{Describe, NodeId};
+use synod_protocols::{Describe, Input, NodeId, StorageFault};
+use synod_sim::Span;
+use synod_sim::script::{Action, DiskAction, Member, OneWay, Target};
 
 /// Number of lines of the trace that an error shows.
 const TRACE_LINES: usize = 60;
@@ -32,8 +49,8 @@ const TRACE_LINES: usize = 60;
 /// Result of a command. An error says what was found.
 pub type Outcome = Result<(), String>;
 
-/// The language of one kind of world.
-pub trait Language {
+/// The commands that one kind of world adds to the language.
+pub trait Verbs {
     type World: Driver;
 
     /// The world, once the script has created it.
@@ -42,92 +59,146 @@ pub trait Language {
     /// Returns the machine that a word names.
     fn node(word: &str) -> Result<NodeId, String>;
 
-    /// Runs a command. The implementer passes those that it does not know to [`Language::common`].
+    /// Runs a command that is not a common one.
     fn command(&mut self, words: &[&str]) -> Outcome;
-
-    /// Runs a command that all languages share.
-    fn common(&mut self, words: &[&str]) -> Outcome {
-        let node = Self::node;
-        let world = self.world().ok_or("a script starts with `start`")?;
-        match words {
-            [what @ ("deliver" | "drop" | "repeat"), from, to, kind @ ..] => {
-                let (from, to) = (node(from)?, node(to)?);
-                let flight = &mut world.network_mut().flight;
-                let is_meant = |name: &str| kind.first().is_none_or(|kind| *kind == name);
-                let position = flight.between(from, to).position(|message| is_meant(message.name()));
-                let position = position.ok_or("there is no such message")?;
-                match *what {
-                    "deliver" => drop(world.deliver(from, to, position)),
-                    "drop" => drop(flight.take(from, to, position)),
-                    _ => {
-                        let message = flight.between(from, to).nth(position).cloned();
-                        world.arrive(from, to, message.expect("just found"));
-                    }
-                }
-            }
-            ["run"] => world.run(),
-            ["timeout", id] => {
-                let id = node(id)?;
-                check(world.timeout(id), || format!("{id} has no deadline"))?;
-            }
-            ["wait", span] => {
-                let network = world.network_mut();
-                network.now = network.now + duration(span)?;
-            }
-            ["pass", span] => world.pass(duration(span)?),
-            ["disk", id, "slow"] => world.network_mut().machine(node(id)?).is_slow = true,
-            ["disk", id, "quick"] => world.speed_up(node(id)?),
-            ["sync", id] => world.sync(node(id)?, usize::MAX),
-            ["sync", id, writes] => world.sync(node(id)?, number(writes)? as usize),
-            ["crash", id] => world.crash(node(id)?, 0),
-            ["crash", id, durable] => world.crash(node(id)?, number(durable)? as usize),
-            ["restart", id] => world.start(node(id)?),
-            ["cut", one, other] => world.network_mut().cut_both(node(one)?, node(other)?),
-            ["heal"] => world.network_mut().cuts.clear(),
-            _ => return Err("there is no such command".into()),
-        }
-        Ok(())
-    }
 }
 
-/// Returns what was found for an expectation that all languages share, and what was expected. Returns `None`
-/// for other expectations.
-pub fn found<L: Language>(
-    network: &Network<<L::World as Driver>::Process>,
-    words: &[&str],
-) -> Result<Option<(String, String)>, String> {
-    Ok(match words {
+/// The error for a command that does not exist.
+pub fn unknown() -> Outcome {
+    Err("there is no such command".into())
+}
+
+type Names = fn(&str) -> Result<NodeId, String>;
+
+fn command<V: Verbs>(verbs: &mut V, words: &[&str]) -> Outcome {
+    let is_done = verbs.world().map_or(Ok(false), |world| common(world, words, V::node))?;
+    if is_done { Ok(()) } else { verbs.command(words) }
+}
+
+/// Runs a command. Returns false if it is not a common one.
+fn common<D: Driver>(world: &mut D, words: &[&str], node: Names) -> Result<bool, String> {
+    match words {
+        [what @ ("deliver" | "lose" | "duplicate"), from, to, which @ ..] => {
+            traffic(world, what, (node(from)?, node(to)?), which)?;
+        }
+        ["run"] => world.run(),
+        ["wait", span] => {
+            let network = world.network_mut();
+            network.now = network.now + duration(span)?;
+        }
+        ["pass", span] => world.pass(duration(span)?),
+        ["break", one, other] => world.link_down(node(one)?, node(other)?),
+        ["connect", one, other] => world.link_up(node(one)?, node(other)?),
+        ["disk", id, "slow"] => world.network_mut().machine(node(id)?).is_slow = true,
+        ["disk", id, "quick"] => world.speed_up(node(id)?),
+        ["sync", id] => world.sync(node(id)?, usize::MAX),
+        ["sync", id, writes] => world.sync(node(id)?, number(writes)? as usize),
+        ["crash", id, durable] => world.crash(node(id)?, number(durable)? as usize),
+        ["crash" | "cut" | "isolate" | "heal" | "timeout" | "disk", ..] | ["restart", _] => {
+            let name = |word: &&str| node(word).map_or_else(|_| (*word).to_owned(), |id| id.to_string());
+            fault(world, words.iter().map(name).collect::<Vec<_>>().join(" ").parse()?)?;
+        }
+        ["expect", rest @ ..] => return expect(world, rest, node),
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+fn fault<D: Driver>(world: &mut D, action: Action) -> Outcome {
+    let id = |Member(number)| NodeId(number.into());
+    let directions = |from, to, one_way| {
+        [(id(from), id(to)), (id(to), id(from))].into_iter().take(if one_way == OneWay::Yes { 1 } else { 2 })
+    };
+    let network = world.network_mut();
+    match action {
+        Action::Cut(a, b, one_way) => directions(a, b, one_way).for_each(|(a, b)| network.cut(a, b)),
+        Action::Heal(a, b, one_way) => {
+            directions(a, b, one_way).for_each(|cut| _ = network.cuts.remove(&cut))
+        }
+        Action::HealAll => network.cuts.clear(),
+        Action::Isolate(Target::Node(a)) => network.isolate(id(a)),
+        Action::Crash(Target::Node(a)) => world.crash(id(a), 0),
+        Action::Restart(Target::Node(a)) => world.start(id(a)),
+        Action::Timeout(Target::Node(a)) => check(world.timeout(id(a)), || format!("{a} has no deadline"))?,
+        Action::Disk(Target::Node(a), DiskAction::Full) => {
+            world.step(id(a), Input::StorageFault(StorageFault::Full));
+        }
+        Action::Disk(Target::Node(a), DiskAction::Clear) => {
+            world.step(id(a), Input::StorageFault(StorageFault::Cleared));
+        }
+        _ => return Err("only the simulator supports this".into()),
+    }
+    Ok(())
+}
+
+fn traffic<D: Driver>(world: &mut D, what: &str, (from, to): (NodeId, NodeId), which: &[&str]) -> Outcome {
+    let flight = &world.network().flight;
+    let length = flight.count(from, to);
+    let (position, count) = match which {
+        [] => (Some(0), length),
+        ["last"] => (length.checked_sub(1), 1),
+        [word] => match number(word) {
+            Ok(count) => (Some(0), count as usize),
+            Err(_) => (flight.between(from, to).position(|message| message.name() == *word), 1),
+        },
+        _ => return unknown(),
+    };
+    let position = position.filter(|_| (1..=length).contains(&count));
+    let position =
+        position.ok_or_else(|| format!("there is no such message among the {length} in flight"))?;
+    match what {
+        "deliver" => (0..count).for_each(|_| _ = world.deliver(from, to, position)),
+        "lose" => (0..count).for_each(|_| _ = world.network_mut().flight.take(from, to, position)),
+        _ => world.network_mut().flight.duplicate(from, to, position),
+    }
+    Ok(())
+}
+
+/// Checks an expectation. Returns false if it is not a common one.
+fn expect<D: Driver>(world: &D, words: &[&str], node: Names) -> Result<bool, String> {
+    let network = world.network();
+    match words {
         [from, "to", to, wanted @ ..] => {
-            let messages = network.flight.between(L::node(from)?, L::node(to)?);
-            Some((list(messages.map(Describe::name)), wanted.join(" ")))
+            same(list(network.flight.between(node(from)?, node(to)?).map(Describe::name)), wanted.join(" "))?;
+        }
+        ["next", from, to, part @ ..] => {
+            let next = network.flight.between(node(from)?, node(to)?).next();
+            let next = next.map(Describe::detail).ok_or("there is no message in flight")?;
+            check(next.contains(&part.join(" ")), || format!("found `{next}`"))?;
         }
         [id, "disk", wanted @ ..] => {
-            Some((list(network.records(L::node(id)?).map(Describe::name)), wanted.join(" ")))
+            let records = network.machines[&node(id)?].host.disk.iter();
+            same(
+                list(records.map(|record| record.as_ref().map_or("lost", Describe::name))),
+                wanted.join(" "),
+            )?;
         }
-        _ => None,
-    })
+        [id, "unsynced", count] => same(network.unsynced(node(id)?).to_string(), count)?,
+        _ => return Ok(false),
+    }
+    Ok(true)
 }
 
 /// Runs a script. An error contains the end of the trace, the line, and what was found.
-pub fn run<L: Language>(mut language: L, text: &str) -> Result<L, String> {
+pub fn run(mut verbs: impl Verbs, text: &str) -> Outcome {
     for (number, line) in text.lines().enumerate() {
         let line = line.split('#').next().unwrap_or_default().trim();
         if line.is_empty() {
             continue;
         }
-        if let Some(world) = language.world() {
+        if let Some(world) = verbs.world() {
             world.network_mut().note(|| format!("> {line}"));
         }
         let words: Vec<&str> = line.split_whitespace().collect();
-        if let Err(error) = language.command(&words) {
-            let trace = language.world().and_then(|world| world.network_mut().trace.take());
+        if let Err(error) = command(&mut verbs, &words) {
+            let trace = verbs.world().and_then(|world| world.network_mut().trace.take());
             let trace = trace.unwrap_or_default();
             let skipped = trace.lines().count().saturating_sub(TRACE_LINES);
             let trace: Vec<&str> = trace.lines().skip(skipped).collect();
             return Err(format!("{}\nline {}: `{line}`: {error}", trace.join("\n"), number + 1));
         }
     }
-    Ok(language)
+    Ok(())
 }
 
 /// Runs all scripts of a folder below `tests`. `run` gets the name of a script and its text, and returns the
@@ -190,6 +261,6 @@ pub fn numbered(word: &str, letter: char) -> Option<NodeId> {
 }
 
 pub fn duration(word: &str) -> Result<Duration, String> {
-    let millis = word.strip_suffix("ms").ok_or_else(|| format!("`{word}` is not a time like 50ms"))?;
-    Ok(Duration::from_millis(number(millis)?))
+    let span = Span::parse(word).ok_or_else(|| format!("`{word}` is not a time like 50ms"))?;
+    Ok(Duration::from_nanos(span.0))
 }

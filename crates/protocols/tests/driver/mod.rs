@@ -5,7 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`network`] | machines and messages in flight; [`Driver`], which a world of a protocol implements |
-//! | [`golden`] | the golden scripts: the commands that all of their languages share |
+//! | [`golden`] | the language of the golden scripts, to which each world adds verbs |
 //! | [`explore`] | every interleaving of a small instance |
 //! | [`simulated`] | runs on the simulator's engine, with its virtual time and random faults |
 //! | [`either`] | worlds with two types of processes |

@@ -178,10 +178,10 @@ impl<M: Clone + Wire> Flight<M> {
         self.links.get_mut(&(from, to))?.remove(position).map(|(_, message)| message)
     }
 
-    /// Sends a copy of the oldest message between two machines.
-    pub fn repeat(&mut self, from: NodeId, to: NodeId) {
-        let oldest = self.between(from, to).next().cloned();
-        oldest.into_iter().for_each(|message| self.push(from, to, message));
+    /// Puts a copy directly behind the message at this position between two machines.
+    pub fn duplicate(&mut self, from: NodeId, to: NodeId, position: usize) {
+        let link = self.links.get_mut(&(from, to)).expect("the message is in flight");
+        link.insert(position, link[position].clone());
     }
 
     pub fn clear(&mut self, from: NodeId, to: NodeId) {

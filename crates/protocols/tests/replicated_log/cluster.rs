@@ -10,7 +10,7 @@ use synod_protocols::log::{
     CommittedEntry, Index, Lease, LogAsk, LogBase, LogConfig, LogEvent, LogLimits, LogRequest, Member,
     MembershipChange, Refusal, ReplicatedLog, Role, SnapshotPoint, Ticket, Timing,
 };
-use synod_protocols::{Fingerprint, Input, NodeId, StorageFault, Time, memory_host};
+use synod_protocols::{Fingerprint, Input, NodeId, Time, memory_host};
 
 /// Configuration of all members.
 #[derive(Clone, Default)]
@@ -327,10 +327,6 @@ impl<P: ReplicatedLog> Cluster<P> {
 
     pub fn transfer(&mut self, id: NodeId, to: Option<NodeId>) -> Ticket {
         self.ask(id, |ticket| LogRequest::TransferLeadership { ticket, to })
-    }
-
-    pub fn fault(&mut self, id: NodeId, fault: StorageFault) {
-        self.step(id, Input::StorageFault(fault));
     }
 
     /// A digest of everything that decides what can happen next, and of what the oracle remembers.

@@ -1,4 +1,4 @@
-//! The language of the golden scripts. [`golden`] has the commands that it shares with others.
+//! The verbs that this world adds to the language of [`golden`] scripts.
 //!
 //! Members are n1, n2 and so on.
 //!
@@ -10,14 +10,6 @@
 //! | `lease 1000`, `priority n2 5`, `drift n2 -500`, `alpha n2 5` | before `start`: leases with a drift bound in parts per million; a priority; a clock that runs faster by this rate; an α of its own |
 //! | `join n4` | starts a new machine with the next free id; it is no member before it was added |
 //! | `elect n1` | `timeout n1`, `run`, and n1 must lead |
-//! | `deliver n1 n2 [count]` | the oldest messages from n1 to n2 arrive; all of them without a count |
-//! | `drop n1 n2 [count]` | the oldest messages are lost |
-//! | `repeat n1 n2` | sends a copy of the oldest message |
-//! | `overtake n1 n2` | the newest message arrives before all others |
-//! | `cut n1 > n2` | cuts one direction |
-//! | `isolate n1`, `heal n1 n2`, `heal n1 > n2`, `heal all` | cuts n1 off from all others; heals cuts |
-//! | `break n1 n2`, `connect n1 n2` | closes or opens a connection, and tells both members |
-//! | `disk n1 full`, `disk n1 cleared` | the disk is full, or has space again |
 //! | `restart n1 damaged [2 5]` | restarts n1 without the second and fifth record; without numbers, the end of the log is lost |
 //! | `restart n1 stateless` | restarts n1 without its state machine's state |
 //! | `restart n1 joining` | restarts n1 as if it had never started |
@@ -35,7 +27,7 @@
 use super::cluster::{Answer, Cluster, Settings, Start};
 use super::subjects::show_epoch;
 use crate::driver::Driver;
-use crate::driver::golden::{self, Language, Outcome, check, list, number, numbered, same};
+use crate::driver::golden::{self, Outcome, Verbs, check, list, number, numbered, same};
 use bytes::Bytes;
 use litemap::LiteMap;
 use synod_protocols::log::{
@@ -43,7 +35,6 @@ use synod_protocols::log::{
     Payload, Refusal, ReplicatedLog, Role, Ticket,
 };
 use synod_protocols::types::NodeId;
-use synod_protocols::{Describe, StorageFault};
 
 /// Runs a script. An error names the line, and says what was found.
 pub fn run<P: ReplicatedLog>(text: &str) -> Outcome {
@@ -53,7 +44,7 @@ pub fn run<P: ReplicatedLog>(text: &str) -> Outcome {
         names: LiteMap::new(),
         count_epochs: false,
     };
-    golden::run(runner, text).map(drop)
+    golden::run(runner, text)
 }
 
 struct Runner<P: ReplicatedLog> {
@@ -63,7 +54,7 @@ struct Runner<P: ReplicatedLog> {
     count_epochs: bool,
 }
 
-impl<P: ReplicatedLog> Language for Runner<P> {
+impl<P: ReplicatedLog> Verbs for Runner<P> {
     type World = Cluster<P>;
 
     fn world(&mut self) -> Option<&mut Cluster<P>> {
@@ -101,10 +92,6 @@ impl<P: ReplicatedLog> Language for Runner<P> {
             ["expect", rest @ ..] => return self.expect(rest),
             ["propose" | "read" | "transfer" | "add" | "promote" | "remove" | "replace", ..] => {
                 return self.request(words);
-            }
-            ["deliver" | "drop" | "repeat" | "overtake", ..] => return self.traffic(words),
-            ["heal" | "isolate" | "break" | "connect", ..] | ["cut", _, ">", _] => {
-                return self.links(words);
             }
             _ => return self.member(words),
         }
@@ -163,55 +150,9 @@ impl<P: ReplicatedLog> Runner<P> {
         Ok(())
     }
 
-    fn traffic(&mut self, words: &[&str]) -> Outcome {
-        let (what, from, to) = match words {
-            [what, from, to] | [what, from, to, _] => (*what, node(from)?, node(to)?),
-            _ => return Err("from which member to which?".into()),
-        };
-        let cluster = self.cluster();
-        let length = cluster.network.flight.count(from, to);
-        let count = match words.get(3) {
-            Some(count) => number(count)? as usize,
-            None => length,
-        };
-        if length == 0 || count > length {
-            return Err(format!("there are {length} messages in flight"));
-        }
-        match what {
-            "deliver" => (0..count).for_each(|_| assert!(cluster.deliver(from, to, 0))),
-            "drop" => (0..count).for_each(|_| drop(cluster.network.flight.take(from, to, 0))),
-            "repeat" => cluster.network.flight.repeat(from, to),
-            _ => assert!(cluster.deliver(from, to, length - 1)),
-        }
-        Ok(())
-    }
-
-    fn links(&mut self, words: &[&str]) -> Outcome {
-        let cluster = self.cluster();
-        let cuts = &mut cluster.network.cuts;
-        match words {
-            ["cut", from, ">", to] => cluster.network.cut(node(from)?, node(to)?),
-            ["heal", from, ">", to] => drop(cuts.remove(&(node(from)?, node(to)?))),
-            ["heal", "all"] => cuts.clear(),
-            ["heal", a, b] => {
-                let (a, b) = (node(a)?, node(b)?);
-                cuts.retain(|cut| *cut != (a, b) && *cut != (b, a));
-            }
-            ["isolate", id] => cluster.network.isolate(node(id)?),
-            ["break", a, b] => cluster.link_down(node(a)?, node(b)?),
-            ["connect", a, b] => cluster.link_up(node(a)?, node(b)?),
-            _ => return Err("there is no such command".into()),
-        }
-        Ok(())
-    }
-
     fn member(&mut self, words: &[&str]) -> Outcome {
-        let id = match words {
-            ["hold", "answers", id] | [_, id, ..] => node(id),
-            _ => return self.common(words),
-        };
-        // Commands without a member are common ones.
-        let Ok(id) = id else { return self.common(words) };
+        let (["hold", "answers", id] | [_, id, ..]) = words else { return golden::unknown() };
+        let id = node(id)?;
         let cluster = self.cluster();
         match words {
             ["elect", _] => {
@@ -219,8 +160,6 @@ impl<P: ReplicatedLog> Runner<P> {
                 cluster.run();
                 check(cluster.leader() == Some(id), || format!("{id} does not lead"))?;
             }
-            ["disk", _, "full"] => cluster.fault(id, StorageFault::Full),
-            ["disk", _, "cleared"] => cluster.fault(id, StorageFault::Cleared),
             ["restart", _, "damaged", lost @ ..] => {
                 let lost =
                     lost.iter().map(|n| Ok(number(n)? as usize)).collect::<Result<Vec<_>, String>>()?;
@@ -249,7 +188,7 @@ impl<P: ReplicatedLog> Runner<P> {
                 check(cluster.fetch_unnoticed(id), || format!("{id} fetches no snapshot"))?;
                 cluster.crash(id, 0);
             }
-            _ => return self.common(words),
+            _ => return golden::unknown(),
         }
         Ok(())
     }
@@ -264,14 +203,10 @@ impl<P: ReplicatedLog> Runner<P> {
     /// | `n1 told n1 n2` | the configuration that its host was told last |
     /// | `n1 context n4 text` | what the configuration in effect says about n4 |
     /// | `n1 says some words` | its description of itself has a line with these words |
-    /// | `n1 records HardState, Entries` | the records on its disk |
     /// | `n1 applied -@1 a@1` | what it has delivered as committed |
     /// | `n1 asks 2..3`, `n1 asks snapshot 5 of n2`, `n1 asks nothing` | its oldest question to the host |
-    /// | `n1 unsynced 2` | so many steps' records wait for a sync |
     /// | `no leader`, `some leader` | nobody leads, somebody does |
     /// | `r1 ready 3`, `r1 ready 3 until 210ms`, `r1 waits`, `r1 done`, `r1 refused busy` | what became of a request (`refused not leader n2` with a hint); with the end of the lease by n1's clock if it rests on one |
-    /// | `wire n1 n2 AppendEntries, Vote` | the names of the messages on their way, `nothing` for none |
-    /// | `next n1 n2 commit 3` | the oldest message's description contains these words |
     fn expect(&mut self, words: &[&str]) -> Outcome {
         match words {
             ["no", "leader"] => {
@@ -279,18 +214,6 @@ impl<P: ReplicatedLog> Runner<P> {
                 same(leader.map_or("nobody".into(), |id| id.to_string()), "nobody")
             }
             ["some", "leader"] => check(self.cluster().leader().is_some(), || "nobody leads".into()),
-            ["wire", from, to, names @ ..] => {
-                let messages = self.cluster().network.flight.between(node(from)?, node(to)?);
-                let found: Vec<_> = messages.map(Describe::name).collect();
-                let found = if found.is_empty() { "nothing".into() } else { found.join(", ") };
-                same(found, names.join(" "))
-            }
-            ["next", from, to, part @ ..] => {
-                let part = part.join(" ");
-                let mut messages = self.cluster().network.flight.between(node(from)?, node(to)?);
-                let next = messages.next().map(Describe::detail).ok_or("there is no message in flight")?;
-                check(next.contains(&part), || format!("found `{next}`"))
-            }
             [name, rest @ ..] if self.names.contains_key(*name) => self.expect_answer(name, rest),
             [id, rest @ ..] => self.expect_member(node(id)?, rest),
             [] => Err("what?".into()),
@@ -323,12 +246,6 @@ impl<P: ReplicatedLog> Runner<P> {
             ["told", members @ ..] => {
                 return same(show_members(state.members.as_deref().unwrap_or_default()), members.join(" "));
             }
-            ["records", names @ ..] => {
-                let name = |record: &Option<_>| record.as_ref().map_or("lost", Describe::name);
-                let found: Vec<_> = host.disk.iter().map(name).collect();
-                return same(found.join(", "), names.join(" "));
-            }
-            ["unsynced", count] => return same(host.unsynced().to_string(), count),
             _ => {}
         }
         let process = host.process().ok_or_else(|| format!("{id} is down"))?;

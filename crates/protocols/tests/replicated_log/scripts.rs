@@ -54,7 +54,7 @@ fn a_wrong_expectation_fails() {
         ("start 3\nexpect n1 leader", "line 2: `expect n1 leader`: found `follower`"),
         ("start 3\nelect n1\nexpect n2 log -@2", "found `-@1`"),
         ("start 3\nfly n1", "there is no such command"),
-        ("start 3\ndeliver n1 n2", "there are 0 messages"),
+        ("start 3\ndeliver n1 n2", "no such message among the 0 in flight"),
     ] {
         let found = script::run::<Raft>(script).expect_err("it must fail");
         assert!(found.contains(error), "{found}");

@@ -1,4 +1,4 @@
-//! The language of the golden scripts. [`golden`] has the commands that it shares with others.
+//! The verbs that this world adds to the language of [`golden`] scripts.
 //!
 //! The orchestrator is o. Banks are b1, b2 and b3. Their accounts a, b and c hold 100 each.
 //!
@@ -11,14 +11,13 @@
 //! | `begin s` | begins a saga of these steps, called s |
 //! | `cancel s`, `resume s out` | cancels the saga; resumes a step after manual intervention |
 //! | `checkpoint o` | o replaces its records by a checkpoint |
-//! | `cut b1` | cuts b1 off from all others |
 //! | `expect …` | see [`Runner::expect`] |
 
 use super::subject::{
     Amount, Message, Movement, Outcome as SagaOutcome, Plan, Request, SagaId, Step, StepState,
 };
 use super::world::{ORCHESTRATOR, World};
-use crate::driver::golden::{self, Language, Outcome, check, list, number, numbered, same};
+use crate::driver::golden::{self, Outcome, Verbs, check, list, number, numbered, same};
 use litemap::LiteMap;
 use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
@@ -26,7 +25,7 @@ use synod_protocols::{Describe, Wire};
 
 /// Runs a script. An error names the line, and says what was found.
 pub fn run(text: &str) -> Outcome {
-    golden::run(Runner { world: None, names: LiteMap::new(), steps: Vec::new() }, text).map(drop)
+    golden::run(Runner { world: None, names: LiteMap::new(), steps: Vec::new() }, text)
 }
 
 struct Runner {
@@ -35,7 +34,7 @@ struct Runner {
     steps: Vec<Step>,
 }
 
-impl Language for Runner {
+impl Verbs for Runner {
     type World = World;
 
     fn world(&mut self) -> Option<&mut World> {
@@ -70,9 +69,8 @@ impl Language for Runner {
                 self.ask("resume", |ticket| Request::Resume { ticket, saga, step })?;
             }
             ["checkpoint", "o"] => self.started()?.checkpoint(),
-            ["cut", id] => self.started()?.network.isolate(Self::node(id)?),
             ["expect", rest @ ..] => return self.expect(rest),
-            _ => return self.common(words),
+            _ => return golden::unknown(),
         }
         Ok(())
     }
@@ -104,9 +102,6 @@ impl Runner {
     /// | `expect given b1 Compensate out=30` | the outputs in the latest such message in flight to the bank |
     fn expect(&mut self, words: &[&str]) -> Outcome {
         let world = self.started()?;
-        if let Some((found, wanted)) = golden::found::<Runner>(&world.network, words)? {
-            return same(found, wanted);
-        }
         match words {
             ["given", to, kind, wanted @ ..] => {
                 let messages = world.network.flight.between(ORCHESTRATOR, Self::node(to)?);

@@ -1,4 +1,4 @@
-//! The language of the golden scripts. [`golden`] has the commands that it shares with others.
+//! The verbs that this world adds to the language of [`golden`] scripts.
 //!
 //! Members are n1, n2 and so on.
 //!
@@ -9,8 +9,9 @@
 //! | `alice: read x at n1`, `alice: read counter c at n1` | a read in a session; also of a `set`, of `siblings`, or of several: `read x read y` |
 //! | `alice: tries x at n1` | a read without the session's token |
 //! | `token alice altered`, `… elsewhere`, `… another` | the token is altered, of another cluster, or of another keyspace |
-//! | `down n1 n2`, `up n1 n2` | the connection is lost, or opens again |
-//! | `damage n1 3`, `full n1`, `room n1`, `compact n1` | restarts n1 without record 3, counted from 0; its disk is full, or has space again; it compacts its log |
+//! | `down n1 n2`, `up n1 n2` | `cut` with `break`, or `heal` with `connect` |
+//! | `restart n1 damaged 3` | restarts n1 without its third record |
+//! | `compact n1` | n1 compacts its log |
 //! | `clock n1 -5000ms`, `clock n1 5000ms` | sets a wall clock, relative to the true time |
 //! | `join n4`, `add n4 at n1`, `remove n3 at n1` | membership changes |
 //! | `expect …` | see [`Runner::expect`] |
@@ -21,12 +22,12 @@ use super::subject::{
 };
 use super::world::{TODAY, World};
 use crate::driver::Driver;
-use crate::driver::golden::{self, Language, Outcome, check, duration, number, numbered, same};
+use crate::driver::golden::{self, Outcome, Verbs, check, duration, number, numbered, same};
 use bytes::Bytes;
 use litemap::LiteMap;
+use synod_protocols::Input;
 use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
-use synod_protocols::{Input, StorageFault};
 
 const CLUSTER: (ClusterId, KeyspaceId, Secret) = (ClusterId(0xc1), KeyspaceId(2), Secret([3, 4]));
 
@@ -47,7 +48,7 @@ pub fn run(text: &str) -> Outcome {
 
 fn run_on<P: WeakReplica>(text: &str) -> Outcome {
     let runner = Runner::<P> { world: World::new(0, configure), sessions: LiteMap::new() };
-    golden::run(runner, text).map(drop)
+    golden::run(runner, text)
 }
 
 struct Runner<P: WeakReplica> {
@@ -63,7 +64,7 @@ struct Session {
     siblings: Vec<super::subject::Dot>,
 }
 
-impl<P: WeakReplica> Language for Runner<P> {
+impl<P: WeakReplica> Verbs for Runner<P> {
     type World = World<P>;
 
     fn world(&mut self) -> Option<&mut World<P>> {
@@ -88,9 +89,9 @@ impl<P: WeakReplica> Language for Runner<P> {
             ["token", session, what] => return self.spoil(session, what),
             ["down", one, other] => world.down(node(one)?, node(other)?),
             ["up", one, other] => world.up(node(one)?, node(other)?),
-            ["damage", id, record] => world.start_damaged(node(id)?, number(record)? as usize),
-            ["full", id] => world.step(node(id)?, Input::StorageFault(StorageFault::Full)),
-            ["room", id] => world.step(node(id)?, Input::StorageFault(StorageFault::Cleared)),
+            ["restart", id, "damaged", record] => {
+                world.start_damaged(node(id)?, number(record)? as usize - 1)
+            }
             ["compact", id] => world.step(node(id)?, Input::Request(Request::Compact)),
             ["clock", id, ahead] => {
                 let wall = match ahead.strip_prefix('-') {
@@ -112,7 +113,7 @@ impl<P: WeakReplica> Language for Runner<P> {
                 self.sessions.entry("operator".into()).or_default().ticket = ticket;
             }
             ["expect", rest @ ..] => return self.expect(rest),
-            _ => return self.common(words),
+            _ => return golden::unknown(),
         }
         Ok(())
     }
@@ -123,7 +124,7 @@ impl<P: WeakReplica> Runner<P> {
         self.hear(name);
         let session = self.sessions.entry(name.into()).or_default();
         let [work @ .., "at", id] = words else { return Err("at whom?".into()) };
-        let id = <Self as Language>::node(id)?;
+        let id = <Self as Verbs>::node(id)?;
         let is_tried = work.first() == Some(&"tries");
         let token = session.token.clone().filter(|_| !is_tried);
         let ticket = match work {
@@ -195,10 +196,7 @@ impl<P: WeakReplica> Runner<P> {
                 format!("found `{found}`")
             });
         }
-        if let Some((found, wanted)) = golden::found::<Self>(&self.world.network, words)? {
-            return same(found, wanted);
-        }
-        let node = <Self as Language>::node;
+        let node = <Self as Verbs>::node;
         let replica = |id: &str| {
             let process = self.world.network.process(node(id)?).ok_or_else(|| format!("{id} is down"));
             process.map(|process| process.replica())
@@ -241,7 +239,7 @@ impl<P: WeakReplica> Runner<P> {
     }
 
     fn shown(&self, id: &str, kind: Kind, key: &str) -> Result<String, String> {
-        let content = self.world.content(<Self as Language>::node(id)?, kind, key);
+        let content = self.world.content(<Self as Verbs>::node(id)?, kind, key);
         Ok(text(&content.ok_or_else(|| format!("{id} is down"))?))
     }
 }

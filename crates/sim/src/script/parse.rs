@@ -93,6 +93,18 @@ impl FromStr for Script {
     }
 }
 
+/// Parses the part of an `at` line after the time, such as `crash n2`.
+impl FromStr for Action {
+    type Err = String;
+
+    fn from_str(text: &str) -> Parsed<Action> {
+        let words: Vec<&str> = std::iter::once("at").chain(text.split_whitespace()).collect();
+        let mut line = Line::after_keyword(&words, NODES_MAX);
+        let action = line.action()?;
+        line.end().map(|()| action)
+    }
+}
+
 const NEED_DATAGRAMS: &str =
     "within a connection, messages are neither duplicated nor reordered; add the line `transport datagrams`";
 
