@@ -34,6 +34,10 @@ use std::{env, fs};
 /// Protocols with a folder of bugs.
 const PROTOCOLS: [&str; 7] = ["commit", "multi_paxos", "raft", "saga", "viewstamped", "weak", "zab"];
 
+/// The simulator's example banks, by protocol. A copy of the protocol needs a bank with its own types.
+const BANKS: [(&str, &str); 2] =
+    [("commit", "../sim/src/worlds/bank/resource.rs"), ("saga", "../sim/src/worlds/bank/service.rs")];
+
 /// Protocol and bug of each lesson.
 const LESSONS: [(&str, &str); 4] = [
     ("raft", "acknowledged_before_sync"),
@@ -64,8 +68,14 @@ fn main() {
     println!("cargo::rerun-if-changed={}", protocols.display());
     let shared = files(&protocols);
     let (mut lessons, mut planted) = (String::new(), String::new());
-    for protocol in PROTOCOLS {
-        let own = files_below(&protocols.join(protocol));
+    // The published package has neither tests nor the simulator beside it.
+    let is_needed =
+        |protocol: &&str| here.join("tests").exists() || LESSONS.iter().any(|(name, _)| name == protocol);
+    for protocol in PROTOCOLS.into_iter().filter(is_needed) {
+        let mut own = files_below(&protocols.join(protocol));
+        if let Some((_, bank)) = BANKS.iter().find(|(name, _)| *name == protocol) {
+            add_bank(&mut own, protocol, &here.join(bank));
+        }
         let bugs = files(&patches.join(protocol));
         let bugs: Vec<Bug> = bugs.iter().map(|(file, text)| read_bug(file, text, &own, &shared)).collect();
 
@@ -85,6 +95,14 @@ fn main() {
     }
     fs::write(out.join("lessons.rs"), lessons).expect("the build folder can be written");
     fs::write(out.join("planted.rs"), planted).expect("the build folder can be written");
+}
+
+/// Adds a bank to a protocol's sources, as the module `bank`.
+fn add_bank(own: &mut Sources, protocol: &str, path: &Path) {
+    println!("cargo::rerun-if-changed={}", path.display());
+    own.insert("bank.rs".into(), read(path).replace(&format!("synod_protocols::{protocol}::"), "super::"));
+    let root = own.get_mut("mod.rs").expect("a protocol has a mod.rs");
+    *root = root.replacen("\nmod ", "\npub use bank::*;\nmod bank;\nmod ", 1);
 }
 
 /// Writes sources as another crate can hold them, without unit tests. Shared modules among them become the
@@ -248,8 +266,11 @@ fn files_below(folder: &Path) -> Sources {
 }
 
 fn files(folder: &Path) -> Sources {
-    let read = |path: &Path| fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     entries(folder).filter(|path| path.is_file()).map(|path| (name_of(&path), read(&path))).collect()
+}
+
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> {

@@ -67,7 +67,6 @@
 //! - A process with a damaged disk abstains and sends nothing, because its promises are unknown.
 //! - If a coordinator crashes before it has reported an outcome, its client gets no answer.
 
-mod bank;
 mod coordinator;
 mod keyspace;
 mod message;
@@ -76,7 +75,6 @@ mod resource;
 pub mod three_phase;
 mod three_phase_message;
 
-pub use bank::{Bank, BankOp};
 pub use coordinator::{
     AbortReason, ByParticipant, Config, Coordinator, Event, Limits, OpenTxn, Phase, RefusalReason, Request,
     Timing,
@@ -87,7 +85,7 @@ pub use participant::{
     CannotResolve, HeuristicDecision, InDoubt, Participant, ParticipantConfig, ParticipantEvent,
     ParticipantRequest,
 };
-pub use resource::{Refusal, Resource, one_line};
+pub use resource::{Locks, Refusal, Resource, one_line};
 
 use crate::types::NodeId;
 use core::fmt;

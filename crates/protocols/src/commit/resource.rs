@@ -162,7 +162,7 @@ impl Describe for Refusal {
 
 /// Locks by name, with one writer or any number of readers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
-pub(super) struct Locks(BTreeMap<String, Lock>);
+pub struct Locks(BTreeMap<String, Lock>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Lock {
@@ -172,7 +172,10 @@ enum Lock {
 
 impl Locks {
     /// Checks whether `txn` may lock `name` for reading or writing.
-    pub(super) fn check(&self, txn: TxnId, name: &str, writes: bool) -> Result<(), Refusal> {
+    ///
+    /// # Errors
+    /// [`Refusal::Locked`] if another transaction holds a lock that conflicts.
+    pub fn check(&self, txn: TxnId, name: &str, writes: bool) -> Result<(), Refusal> {
         let holder = match self.0.get(name) {
             Some(Lock::Exclusive(holder)) => Some(*holder).filter(|holder| *holder != txn),
             Some(Lock::Shared(holders)) if writes => holders.keys().copied().find(|holder| *holder != txn),
@@ -182,7 +185,10 @@ impl Locks {
     }
 
     /// Acquires a lock that [`Locks::check`] allows.
-    pub(super) fn take(&mut self, txn: TxnId, name: &str, writes: bool) {
+    ///
+    /// # Panics
+    /// If it does not allow the lock.
+    pub fn take(&mut self, txn: TxnId, name: &str, writes: bool) {
         assert!(self.check(txn, name, writes).is_ok(), "a lock is taken from its holder");
         match self.0.get_mut(name) {
             Some(Lock::Shared(holders)) if !writes => {
@@ -200,7 +206,8 @@ impl Locks {
         }
     }
 
-    pub(super) fn release(&mut self, txn: TxnId) {
+    /// Releases all locks of a transaction.
+    pub fn release(&mut self, txn: TxnId) {
         self.0.retain(|_, lock| match lock {
             Lock::Exclusive(holder) => *holder != txn,
             Lock::Shared(holders) => {
@@ -210,7 +217,8 @@ impl Locks {
         });
     }
 
-    pub(super) fn held(&self) -> Vec<(String, TxnId)> {
+    /// Returns each locked name with its holder, once for each holder.
+    pub fn held(&self) -> Vec<(String, TxnId)> {
         let mut held = Vec::new();
         for (name, lock) in &self.0 {
             match lock {

@@ -18,7 +18,7 @@
 //! 2. **A timeout is not a failure.** A request without an answer is repeated. A step that is given up
 //!    without an answer may have acted, so it is compensated. Only a refusal, which the service makes
 //!    durable, means that the step has not acted.
-//! 3. A service ([`BankService`]) remembers its answers by saga and step. This covers three cases. A
+//! 3. A service remembers its answers by saga and step. This covers three cases. A
 //!    *compensation without an action* does nothing, but leaves a record. An *action after its compensation*
 //!    finds that record and is refused. A *duplicate* gets the first answer. A service may forget a saga when
 //!    the orchestrator's floor has passed it: no saga begins below the floor.
@@ -42,14 +42,12 @@
 //!
 //! There are no nested sagas and no savepoints. A process with a damaged disk abstains.
 
-mod bank;
 mod interface;
 mod message;
 mod orchestrator;
 mod plan;
 mod progress;
 
-pub use bank::{Amount, BankService, Movement, ServiceConfig, ServiceEvent, ServiceRecord};
 pub use interface::{Config, Event, Limits, Outcome, PauseReason, Refusal, Request, Timing};
 pub use message::{Failure, Given, Message, SagaRecord};
 pub use orchestrator::Orchestrator;

@@ -6,6 +6,7 @@
 /// Modules under test. The planted bugs replace them by copies of their own.
 mod subject {
     pub use synod_protocols::commit::*;
+    pub use synod_sim::bank::{Bank, BankOp};
 }
 
 #[path = "../driver/mod.rs"]

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_protocols::commit::{
-    Bank, BankOp, Decision, Message, Participant, ParticipantConfig, Refusal, Stamp, TxnId, Vote,
+    Decision, KeyOp, Keyspace, Message, Participant, ParticipantConfig, Refusal, Stamp, TxnId, Vote,
 };
 use synod_protocols::contract::{Effects, Input, Process, Recovery};
 use synod_protocols::{NodeId, Time, Wire};
@@ -217,7 +217,7 @@ fn many_messages_are_split_and_too_large_ones_are_refused() {
 }
 
 /// A participant and its effects.
-type Other = (Participant<Bank>, Effects<Participant<Bank>>);
+type Other = (Participant<Keyspace>, Effects<Participant<Keyspace>>);
 
 /// Handles messages in the other cluster, with the protocol's own participant.
 fn handle(other: &mut Other, messages: Vec<Message>) -> Vec<Message> {
@@ -233,8 +233,8 @@ fn handle(other: &mut Other, messages: Vec<Message>) -> Vec<Message> {
 #[test]
 fn a_participant_in_another_cluster_handles_repeated_messages() {
     run(async {
-        let accounts = BTreeMap::from([("b".to_owned(), 0)]);
-        let config = ParticipantConfig::new(NodeId(3), Bank::new(accounts));
+        let accounts = BTreeMap::from([("b".to_owned(), "0".into())]);
+        let config = ParticipantConfig::new(NodeId(3), Keyspace::kept(accounts));
         let mut effects = Effects::new();
         let participant = Participant::recover(config, Recovery::First, (), Time::ZERO, &mut effects);
         let other = Arc::new(Mutex::new((participant, effects)));
@@ -248,8 +248,8 @@ fn a_participant_in_another_cluster_handles_repeated_messages() {
             })
         };
         let peer = peer(&[web.url()]);
-        let work = |account: &str, amount: u64| {
-            let work = Some(vec![BankOp::Credit { account: account.into(), amount }].to_bytes());
+        let work = |account: &str, by: i64| {
+            let work = Some(vec![KeyOp::Add { key: account.into(), by, at_least: None }].to_bytes());
             Message::Prepare {
                 stamp: STAMP,
                 txn: TXN,
@@ -266,6 +266,6 @@ fn a_participant_in_another_cluster_handles_repeated_messages() {
         assert_eq!(peer.send(vec![decide(), decide()]).await, Ok(vec![ack(), ack()]));
         let late = peer.send(vec![work("b", 100)]).await;
         assert_eq!(late, Ok(vec![Message::Vote { txn: TXN, vote: Vote::No { why: Refusal::Over } }]));
-        assert_eq!(other.lock().expect("no panic").0.resource().accounts().get("b"), Some(&100));
+        assert_eq!(other.lock().expect("no panic").0.resource().values()["b"], "100");
     });
 }

@@ -1,11 +1,12 @@
 //! The common interface of the machines in the bank world, for all protocols.
 
+use super::BankOp;
 use crate::engine::{Host, Machine, MachineInput, Outbox, OutboxOf};
 use crate::script::DiskAction;
 use bytes::Bytes;
 use litemap::LiteMap;
 use synod_node::spaces::SpaceId;
-use synod_protocols::commit::{BankOp, ByParticipant, Decision};
+use synod_protocols::commit::{ByParticipant, Decision};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaId;
 use synod_protocols::wire::{DecodeError, Reader};

@@ -2,14 +2,13 @@
 
 use super::actor::Branches;
 use super::world::Banks;
-use super::{BALANCE, Log, Protocol, Scenario, account};
+use super::{BALANCE, BankOp, Log, Protocol, Scenario, account};
 use crate::engine::hosts::index;
 use crate::engine::{Machines as _, World as _};
 use crate::report::event::{Event, NoTrace, Sink};
 use crate::report::percentile;
 use crate::script::swarm::Faults;
 use std::time::Duration;
-use synod_protocols::commit::BankOp;
 use synod_protocols::{NodeId, Rng, Time};
 
 /// Cost of one transaction with a branch at every bank, without faults.

@@ -5,7 +5,7 @@
 
 use super::actor::{Actor, Asked, Balances, Packet, Told};
 use super::parts::{ATTEMPTS_MAX, plan};
-use super::{BALANCE, account};
+use super::{BALANCE, BankOp, account};
 use crate::engine::machine::Write;
 use crate::engine::{Machine, MachineInput, OutboxOf};
 use crate::script::DiskAction;
@@ -23,7 +23,7 @@ use synod_node::{
     Bootstrap, ClusterId, Disk, DiskCommand, DiskFault, DiskReply, Input, Introduction, Node, NodeConfig,
     NodeLimits, Outbox, PeerMessage, Reply, Request, SegmentId,
 };
-use synod_protocols::commit::{self, BankOp, ByParticipant, Decision, KeyOp, ParticipantEvent};
+use synod_protocols::commit::{self, ByParticipant, Decision, KeyOp, ParticipantEvent};
 use synod_protocols::log::{LogLimits, ReplicatedLog, Role, Ticket, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{DecodeError, Describe, LinkSession, NodeId, Reader, Rng, Time, Wire};

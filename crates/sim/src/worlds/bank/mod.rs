@@ -22,6 +22,8 @@ mod naive;
 mod outcome;
 mod parts;
 mod recording;
+mod resource;
+mod service;
 mod world;
 
 pub use faults::{Expected, FAULTS, expected};
@@ -32,6 +34,8 @@ pub use recording::{
     ASKED_AT, FAULTS_MAX, FaultKind, LATENCY, RECORDING_TIME_MAX, Recording, RecordingEvent,
     RecordingScenario, RecordingState, SYNC, Target, TimedFault, record,
 };
+pub use resource::{Bank, BankOp};
+pub use service::{Amount, BankService, Movement, ServiceConfig, ServiceEvent, ServiceRecord};
 pub use world::run;
 
 use crate::script::swarm::Faults;

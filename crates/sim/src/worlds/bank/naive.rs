@@ -38,7 +38,7 @@ impl Naive {
         let Asked::Run(branches) = asked else { return };
         let Some(all) = movements(branches) else { return };
         let saga = SagaId(ticket.0);
-        let step = |(step, to, action, _): (String, NodeId, synod_protocols::saga::Movement, _)| {
+        let step = |(step, to, action, _): (String, NodeId, super::Movement, _)| {
             let (floor, work, given) = (SagaId(0), action.to_bytes(), Vec::new());
             (to, Message::Act { floor, saga, step, work, given, is_final: true })
         };

@@ -3,18 +3,17 @@
 use super::actor::{Actor, Asked, Balances, Branches, Lens, Player, Told};
 use super::member::{LogMember, Work};
 use super::naive::Naive;
+use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
 use crate::engine::Host;
 use synod_protocols::Wire;
 use synod_protocols::commit::three_phase::{self, Site};
 use synod_protocols::commit::{
-    Bank, BankOp, ByParticipant, Config, Coordinator, Decision, Event, Participant, ParticipantConfig,
-    ParticipantEvent, Request, Resource,
+    ByParticipant, Config, Coordinator, Decision, Event, Participant, ParticipantConfig, ParticipantEvent,
+    Request, Resource,
 };
 use synod_protocols::log::Ticket;
-use synod_protocols::saga::{
-    self, Amount, BankService, Movement, Orchestrator, Plan, ServiceConfig, ServiceEvent, Step,
-};
+use synod_protocols::saga::{self, Orchestrator, Plan, Step};
 use synod_protocols::types::NodeId;
 use synod_protocols::with_replicated_log;
 

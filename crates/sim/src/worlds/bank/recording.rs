@@ -1,7 +1,7 @@
 //! Records a timeline of one transfer under a script of faults, for visualization.
 
 use super::world::{Banks, Said, to_json};
-use super::{BALANCE, Protocol, Scenario, account};
+use super::{BALANCE, BankOp, Protocol, Scenario, account};
 use crate::engine::hosts::index;
 use crate::engine::{Machines as _, World as _};
 use crate::report::event::{Event, Sink};
@@ -10,7 +10,7 @@ use crate::script::{Action, DiskAction, Member};
 use litemap::LiteMap;
 use serde::Serialize;
 use std::time::Duration;
-use synod_protocols::commit::{BankOp, Decision};
+use synod_protocols::commit::Decision;
 use synod_protocols::{NodeId, Time};
 
 /// A fault or repair of a machine or its links.

@@ -1,16 +1,10 @@
 //! Example service for sagas: a bank. Movements are visible at once, and idempotent.
 
-use super::SagaId;
-use super::message::{Failure, Given, Message};
-use crate::contract::{Describe, Effects, Input, Process, Recovery};
-use crate::fingerprint::Fingerprint;
-use crate::types::{NodeId, Time};
-use crate::wire::Wire;
-use alloc::format;
-use alloc::string::String;
 use bytes::Bytes;
-use core::hash::Hash;
 use litemap::LiteMap;
+use std::hash::Hash;
+use synod_protocols::saga::{Failure, Given, Message, SagaId};
+use synod_protocols::{Describe, Effects, Fingerprint, Input, NodeId, Process, Recovery, Time, Wire};
 
 /// An amount of money.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -27,7 +21,7 @@ pub enum Amount {
     },
 }
 
-crate::wire_format!(enum Amount { 1 => Fixed { units }, 2 => Output { step } });
+synod_protocols::wire_format!(enum Amount { 1 => Fixed { units }, 2 => Output { step } });
 
 /// Action or compensation of a step at a bank. Its output is the amount moved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -53,7 +47,7 @@ pub enum Movement {
     },
 }
 
-crate::wire_format!(enum Movement {
+synod_protocols::wire_format!(enum Movement {
     1 => Debit { account, amount },
     2 => Credit { account, amount },
     3 => Sweep { account },
@@ -116,7 +110,7 @@ pub enum ServiceRecord {
     },
 }
 
-crate::wire_format!(enum ServiceRecord {
+synod_protocols::wire_format!(enum ServiceRecord {
     1 => Acted { saga, step, account, balance, output },
     2 => Refused { saga, step, why },
     3 => Compensated { saga, step, account, balance, had_acted },

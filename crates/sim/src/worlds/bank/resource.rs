@@ -1,12 +1,9 @@
 //! Example resource: a bank with accounts whose balances are never negative.
 
-use super::TxnId;
-use super::resource::{Locks, Refusal, Resource};
-use crate::wire::{DecodeError, Wire};
-use alloc::string::String;
-use alloc::vec::Vec;
 use bytes::Bytes;
 use litemap::LiteMap;
+use synod_protocols::commit::{Locks, Refusal, Resource, TxnId};
+use synod_protocols::wire::{DecodeError, Wire};
 
 /// An operation on an account.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,7 +29,7 @@ pub enum BankOp {
     },
 }
 
-crate::wire_format!(enum BankOp {
+synod_protocols::wire_format!(enum BankOp {
     1 => Debit { account, amount },
     2 => Credit { account, amount },
     3 => Balance { account },
