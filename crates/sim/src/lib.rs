@@ -11,6 +11,7 @@
 
 mod campaign;
 mod engine;
+mod judge;
 mod report;
 pub mod script;
 mod worlds;
@@ -19,6 +20,7 @@ pub use campaign::matrix::{Cell, Matrix};
 pub use campaign::{Campaign, CampaignReport, FAILURES_MAX, Failure, Progress, Shard, replay_command};
 pub use campaign::{costs, failover};
 pub use engine::MARKS_MAX;
+pub use judge::invariants::VIOLATIONS_MAX;
 pub use report::event::{Event, LOG_SHOWN, Lines, Mark, NoTrace, NodeState, Sink};
 pub use report::outcome::{Counts, Linearizable, Outcome, Verdict, Violation};
 pub use report::shrink::{Shrunk, broken, shrink};
@@ -28,7 +30,6 @@ pub use script::Script;
 pub use script::parse::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ScriptError, WORD_BYTES_MAX};
 pub use script::swarm::{Expected, Fault, Faults, Swarm, swarm};
 pub use script::units::{Factor, Share, Span};
-pub use worlds::cluster::checkers::VIOLATIONS_MAX;
 pub use worlds::cluster::disk::{SECTOR_BYTES, SimDisk};
 pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulation, Told};
 pub use worlds::replay::{ReplayError, Replayed, replay};

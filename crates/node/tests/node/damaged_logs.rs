@@ -15,7 +15,7 @@ const STARTS: u64 = 500;
 /// Space after the written part of the log, in bytes.
 const ROOM: usize = 4096;
 
-fn starts_or_refuses<P: ReplicatedLog>() {
+fn starts_or_refuses<P: ReplicatedLog + 'static>() {
     let (disk, machine) = left_behind::<P>(20, false);
     let segment = SegmentId(1);
     let bytes = disk.bytes(segment);

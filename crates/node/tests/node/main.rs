@@ -3,7 +3,6 @@
 mod any_node;
 mod changes;
 mod clients;
-mod cluster;
 mod compaction;
 mod crash_images;
 mod damaged_logs;

@@ -1,22 +1,26 @@
-//! Three members that a test drives step by step. The test decides which message arrives, which disk command
-//! completes and when time passes.
-//!
-//! The simulator has latencies and faults from a script, and steps a member once for each event. It depends
-//! on this crate, so a change here would rebuild it before these tests.
+//! Three members on the simulator's engine, for tests that need their disks or their configuration.
 
 use crate::disk::MemoryDisk;
 use crate::founder::founder;
 use crate::list::List;
-use std::collections::{BTreeSet, VecDeque};
+use bytes::Bytes;
+use std::cell::RefMut;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::Duration;
 use synod_node::*;
 use synod_protocols::log::{ReplicatedLog, Role, Ticket};
-use synod_protocols::{LinkSession, NodeId, Rng, Time, Wire};
+use synod_protocols::{NodeId, Time, Wire};
+use synod_sim::{Engine, Script, System, SystemInput};
 
 pub(crate) const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Virtual time after which [`Network::until`] fails.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+
+static SCRIPT: LazyLock<Script> =
+    LazyLock::new(|| "synod-script 1\nnodes 3\nlatency 1ms\ndisk 1ms".parse().expect("a script"));
 
 pub(crate) fn config(id: NodeId) -> NodeConfig {
     founder(id, &MEMBERS)
@@ -29,207 +33,178 @@ pub(crate) struct Member<P: ReplicatedLog> {
     pub(crate) disk: MemoryDisk,
     /// State with which the next incarnation starts.
     pub(crate) machine: List,
+    /// Versions of the release that starts next.
+    pub(crate) versions: Versions,
     /// Disk commands that have not been executed yet.
-    pub(crate) commands: VecDeque<DiskCommand>,
-    /// Requests to the state machine to make its state durable that are not complete yet.
-    pub(crate) persists: VecDeque<Ticket>,
-    /// Recorded inputs of this incarnation.
-    pub(crate) tape: Vec<u8>,
+    commands: VecDeque<DiskCommand>,
+    /// Number of executed disk commands in this incarnation.
+    executed: u64,
+    sent: Vec<(NodeId, Bytes)>,
+    /// Introductions of peers that have connected since the last input.
+    introductions: Vec<(NodeId, Introduction)>,
 }
 
-pub(crate) struct Network<P: ReplicatedLog> {
-    pub(crate) now: Time,
-    pub(crate) rng: Rng,
-    pub(crate) members: Vec<Member<P>>,
-    /// Replies and notices of all members that the test has not taken yet.
+pub(crate) struct Cluster<P: ReplicatedLog> {
+    members: Vec<Member<P>>,
+    /// Replies and notices of all members.
     pub(crate) replies: Vec<Reply<List>>,
     pub(crate) notices: Vec<Notice>,
-    /// Probability of a flush after an input, as numerator and denominator.
-    flushes: (u64, u64),
-    /// Existing connections, by lower and higher member.
-    links: BTreeSet<(usize, usize)>,
-    /// Messages in flight with sender and receiver, oldest first.
-    sent: VecDeque<(usize, usize, PeerMessage<P::Message>)>,
-    sessions: u64,
+    starts: u64,
 }
 
-fn link(i: usize, j: usize) -> (usize, usize) {
-    (i.min(j), i.max(j))
+impl<P: ReplicatedLog> Cluster<P> {
+    pub(crate) fn member(&mut self, id: NodeId) -> &mut Member<P> {
+        &mut self.members[id.0 as usize - 1]
+    }
+
+    /// Returns a member that runs.
+    pub(crate) fn node(&self, id: NodeId) -> &Node<P, List> {
+        self.members[id.0 as usize - 1].node.as_ref().expect("it runs")
+    }
+
+    /// Passes an input to a member, and flushes it.
+    fn feed(&mut self, id: NodeId, now: Time, input: Option<Input<P, List>>, mut out: Outbox<P, List>) {
+        let member = self.member(id);
+        let node = member.node.as_mut().expect("it runs");
+        let introduced = |(peer, introduction)| Input::Introduced { peer, introduction };
+        for input in member.introductions.drain(..).map(introduced).chain(input) {
+            node.step(now, input, &mut out);
+        }
+        node.flush(now, &mut out);
+        member.commands.extend(out.disk);
+        member.sent.extend(out.sends.into_iter().map(|sent| (sent.to, sent.message.to_bytes())));
+        self.replies.extend(out.replies);
+        self.notices.extend(out.notices);
+    }
 }
+
+impl<P: ReplicatedLog> System for Cluster<P> {
+    /// Syncs the start at once, because a member connects only after that.
+    fn start(&mut self, id: NodeId, now: Time) {
+        self.starts += 1;
+        let (nonce, member, mut out) = (self.starts, self.member(id), Outbox::default());
+        let limits = NodeLimits { versions: member.versions, ..NodeLimits::default() };
+        let config = NodeConfig { limits, nonce, ..config(id) };
+        let node = Node::start(config, &mut member.disk, member.machine.clone(), now, &mut out);
+        member.node = Some(node.unwrap_or_else(|error| panic!("{id} cannot start: {error}")));
+        self.feed(id, now, None, out);
+        while self.node(id).introduction().is_none() {
+            self.sync(id, now, 1);
+        }
+    }
+
+    fn step(&mut self, id: NodeId, now: Time, input: SystemInput) {
+        let input = match input {
+            SystemInput::Message { from, bytes } => {
+                Input::Peer { from, message: Wire::from_bytes(bytes).expect("a member has encoded it") }
+            }
+            SystemInput::LinkUp { peer, session } => {
+                let introduction = self.node(id).introduction().expect("its start is synced");
+                self.member(peer).introductions.push((id, introduction));
+                Input::LinkUp { peer, session }
+            }
+            SystemInput::LinkDown { peer } => Input::LinkDown { peer },
+            SystemInput::Timeout => Input::Timeout,
+            SystemInput::StorageFault(_) => unreachable!("no test fills a disk"),
+        };
+        self.feed(id, now, Some(input), Outbox::default());
+    }
+
+    fn take_sent(&mut self, id: NodeId) -> Vec<(NodeId, Bytes)> {
+        std::mem::take(&mut self.member(id).sent)
+    }
+
+    fn unsynced(&self, id: NodeId) -> Range<u64> {
+        let member = &self.members[id.0 as usize - 1];
+        member.executed..member.executed + member.commands.len() as u64
+    }
+
+    fn sync(&mut self, id: NodeId, now: Time, writes: u64) {
+        for _ in 0..writes {
+            let member = self.member(id);
+            member.executed += 1;
+            let reply = member.commands.pop_front().expect("it is pending").execute(&mut member.disk);
+            self.feed(id, now, Some(Input::Disk(reply)), Outbox::default());
+        }
+    }
+
+    /// Stops a member without damage: the disk executes its commands, and the state is kept.
+    fn crash(&mut self, id: NodeId, _: u64) {
+        let member = self.member(id);
+        member.commands.drain(..).for_each(|command| _ = command.execute(&mut member.disk));
+        member.machine = member.node.take().expect("it runs").into_machine();
+        member.executed = 0;
+        member.introductions.clear();
+    }
+
+    fn deadline(&self, id: NodeId) -> Option<Time> {
+        self.node(id).deadline()
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        let leads = |member: &Member<P>| {
+            member.node.as_ref().is_some_and(|node| node.status().log.role == Role::Leader)
+        };
+        self.members.iter().position(leads).map(|at| MEMBERS[at])
+    }
+}
+
+pub(crate) struct Network<P: ReplicatedLog + 'static>(Engine<'static, Cluster<P>>);
 
 impl<P: ReplicatedLog> Network<P> {
-    /// Creates members with blank disks, without starting them.
-    pub(crate) fn new(rng: Rng, flushes: (u64, u64)) -> Network<P> {
+    /// Starts three members of a release with these versions.
+    pub(crate) fn new(versions: Versions) -> Network<P> {
         let member = |_| Member {
             node: None,
             disk: MemoryDisk::default(),
             machine: List::default(),
+            versions,
             commands: VecDeque::new(),
-            persists: VecDeque::new(),
-            tape: Vec::new(),
+            executed: 0,
+            sent: Vec::new(),
+            introductions: Vec::new(),
         };
-        Network {
-            now: Time::from_millis(1),
-            rng,
-            members: MEMBERS.iter().map(member).collect(),
-            replies: Vec::new(),
-            notices: Vec::new(),
-            flushes,
-            links: BTreeSet::new(),
-            sent: VecDeque::new(),
-            sessions: 0,
-        }
+        let members = MEMBERS.iter().map(member).collect();
+        Network(Engine::new(
+            &SCRIPT,
+            Cluster { members, replies: Vec::new(), notices: Vec::new(), starts: 0 },
+        ))
     }
 
-    /// Starts three members that are not connected. Every input is flushed.
-    pub(crate) fn running() -> Network<P> {
-        let mut network = Network::new(Rng::new(0), (1, 1));
-        for (i, id) in MEMBERS.into_iter().enumerate() {
-            network.start(i, config(id));
-            network.flush(i);
-        }
-        network.settle();
-        network
+    pub(crate) fn cluster(&mut self) -> RefMut<'_, Cluster<P>> {
+        self.0.system()
     }
 
-    /// Returns a member that runs.
-    pub(crate) fn node(&self, i: usize) -> &Node<P, List> {
-        self.members[i].node.as_ref().expect("it runs")
+    /// Runs an action of the simulator's scripts, such as `isolate n3`.
+    pub(crate) fn act(&mut self, action: &str) {
+        self.0.act(&action.parse().expect("an action"));
     }
 
-    pub(crate) fn leader(&self) -> Option<usize> {
-        let leads = |node: &Node<P, List>| node.status().log.role == Role::Leader;
-        self.members.iter().position(|member| member.node.as_ref().is_some_and(leads))
+    pub(crate) fn ask(&mut self, id: NodeId, ticket: u64, request: Request<()>) {
+        let input = Input::Client { ticket: Ticket(ticket), request };
+        self.0
+            .call(id, |cluster, now| cluster.feed(id, now, Some(input), Outbox::default()))
+            .expect("it runs");
     }
 
-    /// True if a member runs and its start is synced.
-    pub(crate) fn has_begun(&self, i: usize) -> bool {
-        self.members[i].node.as_ref().is_some_and(|node| node.introduction().is_some())
-    }
-
-    /// Starts a member that is down, without a flush.
-    pub(crate) fn start(&mut self, i: usize, config: NodeConfig) {
-        let mut out = Outbox::default();
-        let member = &mut self.members[i];
-        let node = Node::start(config, &mut member.disk, member.machine.clone(), self.now, &mut out);
-        member.node = Some(node.unwrap_or_else(|error| panic!("{} cannot start: {error}", MEMBERS[i])));
-        member.tape.clear();
-        self.carry_out(i, out);
-    }
-
-    /// Connects two members, unless they are connected or one of them has not begun.
-    pub(crate) fn connect(&mut self, i: usize, j: usize) {
-        let introduction = |i: usize| self.members[i].node.as_ref().and_then(Node::introduction);
-        let (Some(one), Some(other)) = (introduction(i), introduction(j)) else { return };
-        if i == j || !self.links.insert(link(i, j)) {
-            return;
-        }
-        self.sessions += 1;
-        let session = LinkSession(self.sessions);
-        self.step(i, Input::Introduced { peer: MEMBERS[j], introduction: other });
-        self.step(j, Input::Introduced { peer: MEMBERS[i], introduction: one });
-        self.step(i, Input::LinkUp { peer: MEMBERS[j], session });
-        self.step(j, Input::LinkUp { peer: MEMBERS[i], session });
-    }
-
-    /// Closes a connection. Its messages in flight are lost.
-    pub(crate) fn cut(&mut self, i: usize, j: usize) {
-        if self.links.remove(&link(i, j)) {
-            self.sent.retain(|(from, to, _)| link(*from, *to) != link(i, j));
-            self.step(i, Input::LinkDown { peer: MEMBERS[j] });
-            self.step(j, Input::LinkDown { peer: MEMBERS[i] });
-        }
-    }
-
-    /// Passes an input to a member. A member that is down ignores it.
-    pub(crate) fn step(&mut self, i: usize, input: Input<P, List>) {
-        let Some(node) = &mut self.members[i].node else { return };
-        let mut out = Outbox::default();
-        node.step(self.now, input, &mut out);
-        if self.rng.chance(self.flushes.0, self.flushes.1) {
-            node.flush(self.now, &mut out);
-        }
-        self.carry_out(i, out);
-    }
-
-    pub(crate) fn flush(&mut self, i: usize) {
-        let Some(node) = &mut self.members[i].node else { return };
-        let mut out = Outbox::default();
-        node.flush(self.now, &mut out);
-        self.carry_out(i, out);
-    }
-
-    fn carry_out(&mut self, i: usize, out: Outbox<P, List>) {
-        let member = &mut self.members[i];
-        member.commands.extend(out.disk);
-        member.persists.extend(out.persists);
-        member.tape.extend(out.tape);
-        self.replies.extend(out.replies);
-        self.notices.extend(out.notices);
-        for PeerSend { to, message, .. } in out.sends {
-            let j = MEMBERS.iter().position(|member| *member == to).expect("a member");
-            if self.links.contains(&link(i, j)) {
-                // Encode and decode every message, as a network would.
-                let message = PeerMessage::from_bytes(message.to_bytes()).expect("it was just encoded");
-                self.sent.push_back((i, j, message));
-            }
-        }
-    }
-
-    /// True if no message is in flight and no disk command is pending.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.sent.is_empty() && self.members.iter().all(|member| member.commands.is_empty())
-    }
-
-    /// Delivers the oldest message from one member to another.
-    pub(crate) fn deliver(&mut self, i: usize, j: usize) {
-        let oldest = self.sent.iter().position(|(from, to, _)| (*from, *to) == (i, j));
-        if let Some((from, to, message)) = oldest.and_then(|at| self.sent.remove(at)) {
-            self.step(to, Input::Peer { from: MEMBERS[from], message });
-        }
-    }
-
-    /// Executes a member's oldest disk command. Returns false if there is none.
-    pub(crate) fn disk(&mut self, i: usize) -> bool {
-        let member = &mut self.members[i];
-        let Some(command) = member.commands.pop_front() else { return false };
-        let reply = command.execute(&mut member.disk);
-        self.step(i, Input::Disk(reply));
-        true
-    }
-
-    /// Fires the timers that are due.
-    pub(crate) fn fire_timers(&mut self) {
-        for i in 0..MEMBERS.len() {
-            let deadline = self.members[i].node.as_ref().and_then(Node::deadline);
-            if deadline.is_some_and(|deadline| deadline <= self.now) {
-                self.step(i, Input::Timeout);
-            }
-        }
-    }
-
-    /// Executes all disk commands and delivers all messages, including those that they cause.
-    pub(crate) fn settle(&mut self) {
+    /// Advances the time until `look` returns a value.
+    pub(crate) fn until<T>(&mut self, what: &str, look: impl Fn(&Cluster<P>) -> Option<T>) -> T {
+        let end = self.0.now() + WAIT_MAX;
         loop {
-            for i in 0..MEMBERS.len() {
-                while self.disk(i) {}
-            }
-            let Some((from, to, message)) = self.sent.pop_front() else { return };
-            self.step(to, Input::Peer { from: MEMBERS[from], message });
-        }
-    }
-
-    /// Advances the time until `look` returns a value. Messages and disks take no time.
-    pub(crate) fn until<T>(&mut self, what: &str, look: impl Fn(&Network<P>) -> Option<T>) -> T {
-        let end = self.now + WAIT_MAX;
-        loop {
-            self.settle();
-            if let Some(found) = look(self) {
+            if let Some(found) = look(&self.cluster()) {
                 return found;
             }
-            assert!(self.now < end, "{}: waited {WAIT_MAX:?}, but not so: {what}", P::NAME);
-            self.now = self.now + Duration::from_millis(1);
-            self.fire_timers();
+            assert!(self.0.now() < end, "{}: waited {WAIT_MAX:?}, but not so: {what}", P::NAME);
+            self.wait(Duration::from_millis(1));
         }
+    }
+
+    pub(crate) fn wait(&mut self, span: Duration) {
+        self.0.advance(self.0.now() + span).expect("no member loops");
+    }
+
+    /// Waits for a leader.
+    pub(crate) fn leader(&mut self) -> NodeId {
+        self.until("a leader", Cluster::leader)
     }
 }

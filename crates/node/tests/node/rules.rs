@@ -104,9 +104,9 @@ fn messages_to_itself_come_back_in_order_after_the_sync_and_a_crash_loses_them()
     host.say([Op::Note(1), Op::Held(ME, 1), Op::Early(ME, 2)]);
     host.say([Op::Held(ME, 3)]);
     host.flush();
-    assert_eq!(host.node.process().heard, []);
+    assert_eq!(host.node.process().heard, [0; 0]);
     let crashed = Host::start(host.disk.crash(|n| n - 1), List::default()).expect("it recovers");
-    assert_eq!(crashed.node.process().heard, []);
+    assert_eq!(crashed.node.process().heard, [0; 0]);
     host.disk();
     assert_eq!(host.node.process().heard, [1, 2, 3]);
 }
@@ -131,7 +131,7 @@ fn a_full_disk_refuses_clients_is_tried_again_and_recovers() {
     host.wait(Duration::from_millis(1));
     host.disk();
     assert_eq!(host.node.process().faults.len(), 1, "the same fault is told once");
-    assert_eq!(host.tags(A), []);
+    assert_eq!(host.tags(A), [0; 0]);
 
     host.disk.full = false;
     host.wait(Duration::from_millis(500));
@@ -193,7 +193,7 @@ fn entries_that_the_protocol_asks_for_are_the_ones_that_count() {
         let answers = &host.node.process().answers;
         assert_eq!(answers[0], [3, 4, 105, 106, 107]);
         assert_eq!(answers[1][0], 106);
-        assert_eq!(answers[2], [], "there is nothing there");
+        assert_eq!(answers[2], [0; 0], "there is nothing there");
     }
 }
 

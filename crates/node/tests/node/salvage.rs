@@ -13,25 +13,25 @@ fn command(number: u64) -> Request<()> {
 
 /// Returns the first member's log with all commands, and its state at the last commit, which can be much
 /// older.
-pub(crate) fn left_behind<P: ReplicatedLog>(commands: u64, state_is_lost: bool) -> (MemoryDisk, List) {
-    let mut network = Network::<P>::running();
-    for (i, j) in [(0, 1), (0, 2), (1, 2)] {
-        network.connect(i, j);
-    }
-    network.until("a leader", Network::leader);
+pub(crate) fn left_behind<P: ReplicatedLog + 'static>(
+    commands: u64,
+    state_is_lost: bool,
+) -> (MemoryDisk, List) {
+    let (mut network, id) = (Network::<P>::new(Versions::SUPPORTED), NodeId(1));
+    network.leader();
     for number in 0..commands {
-        network.step(0, Input::Client { ticket: Ticket(number), request: command(number) });
-        network.settle();
+        network.ask(id, number, command(number));
+        network.until("it is applied", |cluster| {
+            cluster.node(id).machine().commands.get(number as usize).cloned()
+        });
     }
-    network.until("all is applied", |network| {
-        (network.node(0).machine().commands.len() as u64 == commands).then_some(())
-    });
-    let first = network.members.swap_remove(0);
-    let machine = first.node.expect("it runs").into_machine();
-    (first.disk, if state_is_lost { List::default() } else { machine.crash(2) })
+    network.act("crash n1");
+    let mut cluster = network.cluster();
+    let first = cluster.member(id);
+    (first.disk.clone(), if state_is_lost { List::default() } else { first.machine.crash(2) })
 }
 
-fn goes_on_alone<P: ReplicatedLog>(state_is_lost: bool) {
+fn goes_on_alone<P: ReplicatedLog + 'static>(state_is_lost: bool) {
     let (mut disk, machine) = left_behind::<P>(20, state_is_lost);
     let id = NodeId(1);
     let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(id) };

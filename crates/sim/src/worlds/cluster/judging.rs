@@ -1,23 +1,11 @@
 //! Evaluation of a run at its end: linearizability, safety and progress.
 
 use super::asking::Progress;
-use super::clients::Clients;
-use super::{World, coordination};
-use crate::engine::{Machines, Run};
-use crate::report::outcome::{Linearizable, Outcome, Verdict, Violation};
-use std::hash::Hasher;
-use synod_check::history::History;
-use synod_check::linearizable::{self, Limits};
-use synod_check::model::KeyValue;
+use super::{World, coordination, watching};
+use crate::engine::Machines;
+use crate::judge::histories::{outcome, repeated_write};
+use crate::report::outcome::Outcome;
 use synod_protocols::log::{ReplicatedLog, Role};
-
-/// Limits of the linearizability check.
-const JUDGE: Limits = Limits {
-    configurations_max: 2_000_000,
-    bytes_max: 256 << 20,
-    minimise_configurations_max: 100_000,
-    threads_max: 1,
-};
 
 impl<P: ReplicatedLog> World<'_, P> {
     /// Evaluates the run and returns its outcome.
@@ -39,7 +27,18 @@ impl<P: ReplicatedLog> World<'_, P> {
         if let Some(why) = coordination::violation(&watched) {
             self.checkers.violation(self.run.now, "coordination", why);
         }
-        outcome(self.run, (self.clients, watched), self.checkers.violations, live)
+        let (names, history) = (self.clients.names().to_vec(), self.clients.finish());
+        // Only a fault or a new leader makes a member send a command again.
+        if self.run.counts.faults + self.run.counts.lost > 0 || self.run.counts.elections > 1 {
+            let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
+            let newest = nodes.max_by_key(|node| node.status().applied);
+            let changes =
+                newest.map(|node| watching::all_changes(node.machine_mut().store_mut())).unwrap_or_default();
+            if let Some(why) = repeated_write(&history, &changes) {
+                self.checkers.violation(self.run.now, "at most once", why);
+            }
+        }
+        outcome(self.run, names, (history, watched), self.checkers.violations, live)
     }
 
     fn judge_progress(&mut self) -> Option<bool> {
@@ -90,49 +89,5 @@ impl<P: ReplicatedLog> World<'_, P> {
             }
             None => Some(true),
         }
-    }
-}
-
-/// Checks the clients' history, and combines all results. It does not depend on the protocol, so it is
-/// compiled once and not for each.
-fn outcome(
-    mut run: Run<'_>,
-    (clients, coordination): (Clients, History),
-    violations: Vec<Violation>,
-    live: Option<bool>,
-) -> Outcome {
-    for word in [run.counts.steps, run.counts.commits, run.counts.messages, run.counts.events] {
-        run.digest.word(word);
-    }
-    let names = clients.names().to_vec();
-    let history = clients.finish();
-    let mut is_closed = || run.shows && run.sink.is_closed();
-    let report = linearizable::check(&KeyValue::of(&history), &history, &JUDGE, &mut is_closed);
-    let report = report.expect("the simulator's clients only use what the model knows");
-    let (linearizable, mut detail) = match &report.verdict {
-        linearizable::Verdict::Yes(_) => (Linearizable::Yes, report.verdict.to_string()),
-        linearizable::Verdict::No(no) => {
-            (Linearizable::No, format!("{}\n{}", report.verdict, no.explanation))
-        }
-        linearizable::Verdict::Unknown(_) => (Linearizable::Unknown, report.verdict.to_string()),
-    };
-    let broken = violations.iter().filter(|violation| violation.promise != "progress").count();
-    let safe = broken == 0 && linearizable != Linearizable::No;
-    let kept = match (broken, live) {
-        (0, None) => "all safety guarantees held",
-        (0, Some(true)) => "all guarantees of safety and progress held",
-        (0, Some(false)) => "all safety guarantees held, but the required progress was not made",
-        _ => "a safety guarantee was violated",
-    };
-    detail = format!("{kept}; the clients' history is {detail}");
-    Outcome {
-        script: run.script.clone(),
-        hash: run.digest.finish(),
-        clients: names,
-        counts: run.counts,
-        verdict: Verdict { safe, live, violations, linearizable, detail },
-        marks: run.marks,
-        history,
-        coordination,
     }
 }

@@ -77,6 +77,9 @@ pub(crate) struct Member<P: ReplicatedLog> {
     pub(crate) shown: NodeState,
     /// Deadline in the last trace event, and the virtual time at which it was set.
     pub(crate) deadline: (Option<Time>, u64),
+    /// Flight recording of this incarnation.
+    #[cfg(test)]
+    pub(crate) tape: Vec<u8>,
 }
 
 /// All durable data of a machine.
@@ -133,6 +136,8 @@ impl<P: ReplicatedLog> Member<P> {
             bytes_before: 0,
             shown: NodeState { role: "down", ..NodeState::default() },
             deadline: (None, 0),
+            #[cfg(test)]
+            tape: Vec::new(),
         }
     }
 
@@ -207,6 +212,8 @@ impl<P: ReplicatedLog> Member<P> {
     ) -> Result<(), StartError> {
         assert!(self.node.is_none(), "a member is started while it runs");
         self.state.incarnation += 1;
+        #[cfg(test)]
+        self.tape.clear();
         (self.seek_at, self.started_at, self.takes_part) = (NEVER, now, false);
         let identity = self.identity.as_ref().expect("a machine starts when it knows whose its files are");
         let millis = |span: crate::script::units::Span| Duration::from_nanos(span.0);
@@ -229,13 +236,16 @@ impl<P: ReplicatedLog> Member<P> {
             limits: NodeLimits {
                 request_timeout: election * REQUEST_ELECTIONS,
                 segment_bytes: script.segment,
+                // With small segments, a small run also splits its writes and its snapshots.
+                batch_bytes_max: script.segment as usize / 2,
+                snapshot_part_bytes: script.segment as usize,
                 ..NodeLimits::default()
             },
             seed: dice(script.seed, Purpose::Incarnation, index.into(), 0, self.state.incarnation.into())
                 .next(),
             nonce: dice(script.seed, Purpose::Incarnation, index.into(), 1, self.state.incarnation.into())
                 .next(),
-            record: false,
+            record: cfg!(test),
         };
         let machine =
             Machine::open(self.map.clone()).map_err(|error| StartError::Machine(error.to_string()))?;

@@ -5,7 +5,6 @@
 //! and checks all safety properties. The script alone determines the result.
 
 mod asking;
-pub(crate) mod checkers;
 mod clients;
 mod coordination;
 pub(crate) mod disk;
@@ -18,15 +17,17 @@ pub(crate) mod machine;
 pub(crate) mod member;
 mod operator;
 pub(crate) mod show;
+#[cfg(test)]
+mod tests;
 mod watching;
 
 use crate::engine::queue::Due;
 use crate::engine::{Flight, Machines, Run, member};
+use crate::judge::invariants::Checkers;
 use crate::report::event::{Event, Sink};
 use crate::report::outcome::Outcome;
 use crate::script::Script;
 use asking::Progress;
-use checkers::Checkers;
 use clients::{Clients, Ending, Machine, Who};
 use leases::Leases;
 use member::Member;
@@ -61,17 +62,7 @@ pub(crate) struct World<'a, P: ReplicatedLog> {
 
 /// Runs a script with the protocol `P`.
 pub(crate) fn run_world<P: ReplicatedLog>(script: &Script, sink: &mut dyn Sink) -> Outcome {
-    let mut world = World::<P>::new(script, sink);
-    world.begin();
-    while !world.run.is_over()
-        && let Some((at, due)) = world.run.queue.pop(script.until.0)
-    {
-        world.run.now = at;
-        world.run.counts.events += 1;
-        world.on_due(due);
-    }
-    world.run.now = script.until.0;
-    world.finish()
+    World::<P>::play(script, sink).finish()
 }
 
 impl<'a, P: ReplicatedLog> World<'a, P> {
@@ -92,6 +83,21 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
             outbox: Outbox::default(),
             progress: Progress::default(),
         }
+    }
+
+    /// Runs a script to its end.
+    fn play(script: &'a Script, sink: &'a mut dyn Sink) -> Self {
+        let mut world = World::new(script, sink);
+        world.begin();
+        while !world.run.is_over()
+            && let Some((at, due)) = world.run.queue.pop(script.until.0)
+        {
+            world.run.now = at;
+            world.run.counts.events += 1;
+            world.on_due(due);
+        }
+        world.run.now = script.until.0;
+        world
     }
 
     fn begin(&mut self) {
@@ -276,6 +282,8 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
     /// Applies the effects of a member's step, runs the checks, and sets the member's timer.
     fn after(&mut self, index: u8) {
         let at = usize::from(index);
+        #[cfg(test)]
+        self.members[at].tape.append(&mut self.outbox.tape);
         // This runs after every step, and most steps leave most of the outbox empty.
         if !self.outbox.disk.is_empty() {
             let mut disk = std::mem::take(&mut self.outbox.disk);

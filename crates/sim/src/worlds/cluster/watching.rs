@@ -2,12 +2,13 @@
 //! together. They reconnect to another member now and then, and when their member crashes. The checker judges
 //! what they received, see [`coordination`].
 
+use super::machine::SimMap;
 use super::{World, coordination};
 use bytes::Bytes;
 use synod_protocols::log::ReplicatedLog;
 use synod_store::proto::etcdserverpb::WatchCreateRequest;
 use synod_store::proto::mvccpb::Event;
-use synod_store::{Revision, Watched, WatcherId, Watchers};
+use synod_store::{Revision, Store, Watched, WatcherId, Watchers};
 
 /// Number of responses after which a client reconnects.
 const RESPONSES_MAX: u32 = 20;
@@ -67,13 +68,7 @@ impl<P: ReplicatedLog> World<'_, P> {
         for (number, client) in (0..).zip(clients) {
             let id = WatcherId { stream: number, watch: 0 };
             if client.member.is_none() {
-                let request = WatchCreateRequest {
-                    key: ALL,
-                    range_end: ALL,
-                    start_revision: client.next,
-                    ..WatchCreateRequest::default()
-                };
-                match watchers.add(id, &request, store) {
+                match watchers.add(id, &all_keys_from(client.next), store) {
                     Ok(()) => (client.member, client.responses) = (Some(index), 0),
                     // The client would read all keys, and continue from there.
                     Err(Revision(compacted)) => {
@@ -115,6 +110,23 @@ impl<P: ReplicatedLog> World<'_, P> {
             }
         }
     }
+}
+
+/// Returns all changes that a store has applied since its last compaction.
+pub(super) fn all_changes(store: &mut Store<SimMap>) -> Vec<Event> {
+    let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
+    if let Err(Revision(compacted)) = watchers.add(id, &all_keys_from(2), store) {
+        watchers.add(id, &all_keys_from(compacted), store).expect("that revision is kept");
+    }
+    let mut changes = Vec::new();
+    while let Ok(Watched::Events { events, .. }) = watchers.next(id, store) {
+        changes.extend(events);
+    }
+    changes
+}
+
+fn all_keys_from(start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest { key: ALL, range_end: ALL, start_revision, ..WatchCreateRequest::default() }
 }
 
 fn revision_of(event: &Event) -> i64 {

@@ -3,11 +3,11 @@
 use super::{MemberConfig, Moment, Simulation, Told};
 use crate::engine::hosts::id;
 use crate::engine::{Host, Hosts, Machine, MachineInput, Machines, World, member};
+use crate::judge::invariants::VIOLATIONS_MAX;
 use crate::report::event::{Event, NodeState, Sink};
 use crate::report::outcome::{Linearizable, Outcome, Verdict, Violation};
 use crate::script::dice::{Purpose, dice};
 use crate::script::{HandOperation, Member, Script};
-use crate::worlds::cluster::checkers::VIOLATIONS_MAX;
 use std::hash::Hasher;
 use synod_check::history::{Header, History};
 use synod_protocols::{NodeId, Process, Time};

@@ -1,0 +1,46 @@
+//! Tests that look inside the members of a run.
+
+use super::World;
+use crate::script::{Action, Member, Target, Timed};
+use crate::{NoTrace, Span, Swarm, swarm};
+use std::hash::Hasher;
+use synod_node::tape;
+use synod_protocols::log::ReplicatedLog;
+use synod_protocols::raft::Raft;
+use synod_protocols::{Fingerprint, Process, Rng, Time};
+
+/// Members pause often, so that they handle many batches of several inputs, as under load.
+#[test]
+fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
+    let mut replayed = 0;
+    for seed in 0..30 {
+        let mut script = swarm(seed, &Swarm { nodes: 3, until: Span::secs(4), ..Swarm::default() });
+        let mut rng = Rng::new(seed);
+        for _ in 0..200 {
+            let (at, target) = (rng.below(Span::secs(1).0), Target::Node(Member(rng.between(1, 3) as u8)));
+            script.actions.push(Timed { at: Span(at), action: Action::Pause(target) });
+            let at = Span(at + rng.below(Span::millis(10).0));
+            script.actions.push(Timed { at, action: Action::Resume(target) });
+        }
+        script.actions.sort_by_key(|timed| timed.at);
+        let mut sink = NoTrace;
+        let world = World::<Raft>::play(&script, &mut sink);
+        let state = |process: &Raft| {
+            let mut digest = Fingerprint::new();
+            process.fingerprint(Time::ZERO, &mut digest);
+            (process.status(), digest.finish())
+        };
+        for member in &world.members {
+            let Some(node) = &member.node else { continue };
+            let mut last = None;
+            let recording = member.tape.clone().into();
+            let inputs = tape::replay::<Raft>(recording, |_, _, _, process| last = Some(state(process)));
+            assert_eq!(inputs, Ok(node.status().steps), "{script}");
+            assert_eq!(last, Some(state(node.process())), "{script}");
+            replayed += 1;
+        }
+        let outcome = world.finish();
+        assert!(outcome.passed(), "{outcome}\n{script}");
+    }
+    assert!(replayed > 60, "only {replayed} members ran at the end");
+}
