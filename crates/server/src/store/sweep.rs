@@ -11,6 +11,9 @@ use tokio::time::sleep;
 
 /// Pause between two steps. An idle member then checks about 20,000 old versions a second.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
+/// Pause between two steps while clients write. A step delays their requests, and their commits advance the
+/// sweep too.
+const STEP_PAUSE_BUSY: Duration = Duration::from_millis(50);
 /// Interval at which the task looks for a new compaction.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of revisions in an interval at which the member counts as idle.
@@ -35,7 +38,7 @@ pub(crate) async fn run(member: Rc<Member>) {
 }
 
 struct Seen {
-    /// Revision of the store an interval ago.
+    /// Revision of the store before the last pause.
     revision: i64,
     /// Last compaction whose removals are on their way to the disk.
     flushed: i64,
@@ -50,12 +53,14 @@ fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
     }
     let mut core = member.core.borrow_mut();
     let store = core.node.machine_mut().store_mut();
+    let (revision, compacted) = (store.revision().0, store.compacted_revision().0);
+    let written = revision - std::mem::replace(&mut seen.revision, revision);
     if store.is_sweeping() {
         store.sweep_if_idle().map_err(|error| error.to_string())?;
-        return Ok(STEP_PAUSE);
+        // A few writes a second must not slow the sweep down.
+        return Ok(if written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE });
     }
-    let (revision, compacted) = (store.revision().0, store.compacted_revision().0);
-    let is_idle = revision - std::mem::replace(&mut seen.revision, revision) <= IDLE_REVISIONS_MAX;
+    let is_idle = written <= IDLE_REVISIONS_MAX;
     if is_idle && compacted > seen.flushed && store.map_mut().flush().map_err(|error| error.to_string())? {
         seen.flushed = compacted;
     }
