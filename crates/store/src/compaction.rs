@@ -108,28 +108,30 @@ impl<M: OrderedMap> Store<M> {
         let mut from = BytesMut::from(&sweep.cursor[..]);
         // The first entry after the cursor, or the first of the table if the cursor is empty.
         from.put_u8(if sweep.cursor.is_empty() { VERSIONS } else { 0 });
-        let entries = self.next_entries(&from, &[VERSIONS + 1], entries_max.max(2))?;
         let mut removals = Vec::new();
         // Tombstone of the current key that waits for the removal of the older versions.
         let mut tombstone = self.waiting_tombstone(&sweep)?;
-        for (entry, record) in &entries {
-            if judge.is_of_another_key(entry)? {
-                removals.extend(tombstone.take());
-            }
-            // A removed entry can be the cursor too: all older versions of its key are unreadable.
-            let Some(record) = record else { continue };
-            match judge.judge(self, entry, record)? {
-                Verdict::Needed => {}
-                Verdict::Superseded => {
-                    removals.push(entry.clone());
-                    removals
-                        .extend(with_large_value(record)?.map(|version| large_value_key(version.modified)));
+        let last =
+            self.visit_entries((&from, &[VERSIONS + 1]), entries_max.max(2), &mut |entry, record| {
+                if tombstone.is_some() && judge.is_of_another_key(entry)? {
+                    removals.extend(tombstone.take());
                 }
-                Verdict::DeadTombstone => tombstone = Some(entry.clone()),
-            }
-        }
-        self.meta.sweep = match entries.get(entries_max.max(2) - 1) {
-            Some((last, _)) => Some(Sweep { target: sweep.target, cursor: last.clone() }),
+                // A removed entry can be the cursor too: all older versions of its key are unreadable.
+                let Some(record) = record else { return Ok(()) };
+                match judge.judge(self, entry, record)? {
+                    Verdict::Needed => {}
+                    Verdict::Superseded => {
+                        removals.push(entry.clone());
+                        removals.extend(
+                            with_large_value(record)?.map(|version| large_value_key(version.modified)),
+                        );
+                    }
+                    Verdict::DeadTombstone => tombstone = Some(entry.clone()),
+                }
+                Ok(())
+            })?;
+        self.meta.sweep = match last {
+            Some(cursor) => Some(Sweep { target: sweep.target, cursor }),
             None => {
                 removals.extend(tombstone);
                 let target = self.meta.compacted;
@@ -151,24 +153,37 @@ impl<M: OrderedMap> Store<M> {
         let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
         let from = version_key(&key, Stamp { main: (sweep.target - 1).max(0), sub: u32::MAX });
         // It was the first of these entries. Since then, the key's current value may have moved before it.
-        let entries = self.next_entries(&from, &[&sweep.cursor[..], &[0]].concat(), 2)?;
-        Ok(entries.into_iter().find_map(|(entry, record)| Record::is_tombstone(&record?).then_some(entry)))
+        let mut found = None;
+        self.visit_entries((&from, &[&sweep.cursor[..], &[0]].concat()), 2, &mut |entry, record| {
+            if found.is_none() && record.is_some_and(Record::is_tombstone) {
+                found = Some(entry.clone());
+            }
+            Ok(())
+        })?;
+        Ok(found)
     }
 
-    /// Returns the first `count` entries of a range, at least one. Removed entries count too.
-    fn next_entries(&self, from: &[u8], to: &[u8], count: usize) -> Result<Entries, Error<M::Error>> {
-        let mut entries = Vec::new();
-        let mut visit = |entry: &Bytes, record: Option<&Bytes>| {
-            entries.push((entry.clone(), record.cloned()));
-            if entries.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    /// Visits the first `count` entries of a range, at least one. Removed entries count too. Returns the last
+    /// one if there were that many.
+    fn visit_entries(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        mut count: usize,
+        visit: VisitEntry<'_, M::Error>,
+    ) -> Result<Option<Bytes>, Error<M::Error>> {
+        let mut last = Ok(None);
+        let mut counted = |entry: &Bytes, record: Option<&Bytes>| {
+            count -= 1;
+            last = visit(entry, record).map(|()| (count == 0).then(|| entry.clone()));
+            if matches!(last, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        self.map.scan_with_removed(from, Some(to), &mut visit).map_err(Error::Map)?;
-        Ok(entries)
+        self.map.scan_with_removed(from, Some(to), &mut counted).map_err(Error::Map)?;
+        last
     }
 }
 
-/// Map keys with their records. A removed entry has none.
-type Entries = Vec<(Bytes, Option<Bytes>)>;
+/// Callback for a map key with its record. A removed entry has none.
+type VisitEntry<'a, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<(), Error<E>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {

@@ -25,7 +25,8 @@ pub trait OrderedMap {
     /// order of the keys, until it breaks.
     ///
     /// Pairs are passed as `Bytes`, so that the caller can keep them without copying; an engine should pass
-    /// its own buffers if possible. If `to` is not greater than `from`, there are no pairs.
+    /// its own buffers if possible. If `to` is not greater than `from`, there are no pairs. `visit` may read
+    /// the map.
     fn scan(
         &self,
         from: &[u8],
