@@ -12,6 +12,7 @@
 //! them. Large values are not in the tables, but in [files of their own](values).
 
 mod error;
+mod layer;
 mod pieces;
 mod progress;
 mod snapshot;
@@ -23,8 +24,9 @@ mod values;
 
 use super::directory::sync_directory;
 use crate::base::Config;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use fjall::Database;
+use layer::Layer;
 use pieces::Pieces;
 use progress::{Progress, Stored, ended};
 use snapshot::Staging;
@@ -48,10 +50,6 @@ use tables::{Published, TableList, Tree};
 pub(crate) use error::StateError;
 pub(crate) use turns::Turn;
 
-/// Approximate memory overhead of a pair, in bytes, beyond its key and value.
-const PAIR_OVERHEAD_BYTES: usize = 144;
-/// Size of the memory chunks that hold keys and values, in bytes.
-const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of unmerged runs in the tree. At this limit the next layer waits in memory.
 const RUNS_MAX: usize = 16;
 /// Number of unmerged runs at which they are merged. Each merge also writes the tree's first level again, so
@@ -65,28 +63,16 @@ const TABLE_BYTES: u64 = 8 << 20;
 /// memtables.
 const WORKERS: usize = 1;
 
-type Layer = WriteBatch;
-
-/// A layer that is being stored.
-struct Sealed {
-    layer: Arc<Layer>,
-    /// Size in bytes.
-    bytes: usize,
-}
-
 /// An ordered map in memory and files.
 pub(crate) struct FileMap {
     path: PathBuf,
     layer: Layer,
-    layer_bytes: usize,
     /// Maximum size of all layers, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
     /// True if the next commit stores the newest layer, whatever its size.
     must_store: Cell<bool>,
-    /// Memory chunk for the layer's keys and values. They are many, small, and freed together.
-    chunk: BytesMut,
     /// Layers that are being stored, oldest first. There is more than one only after a view was opened.
-    sealed: VecDeque<Sealed>,
+    sealed: VecDeque<Arc<Layer>>,
     tree: Tree,
     /// The tree's tables. Reading them does not wait for the tree's lock.
     tables: Published,
@@ -170,10 +156,8 @@ impl FileMap {
         Ok(FileMap {
             path: path.to_owned(),
             layer: Layer::default(),
-            layer_bytes: 0,
             buffer_bytes: usize::try_from(config.state_buffer).unwrap_or(usize::MAX),
             must_store: Cell::new(false),
-            chunk: BytesMut::new(),
             sealed: VecDeque::new(),
             tree,
             tables,
@@ -201,14 +185,14 @@ impl FileMap {
 
     /// Size of the newest pairs, which are only in memory, in bytes.
     pub(crate) fn unstored_bytes(&self) -> u64 {
-        self.layer_bytes as u64
+        self.layer.bytes() as u64
     }
 
     /// Returns the size of the layers in memory, including the one that is being stored, and its limit, in
     /// bytes.
     pub(crate) fn memory_bytes(&self) -> (usize, usize) {
-        let sealed: usize = self.sealed.iter().map(|sealed| sealed.bytes).sum();
-        (self.layer_bytes + sealed, self.buffer_bytes)
+        let sealed: usize = self.sealed.iter().map(|sealed| sealed.bytes()).sum();
+        (self.layer.bytes() + sealed, self.buffer_bytes)
     }
 
     /// Approximate size of all pairs, in memory and on disk, in bytes.
@@ -274,7 +258,7 @@ impl FileMap {
     /// True if the newest layer should be stored. With the default settings, one log segment does not fill
     /// it. So layers are usually stored when the log removes a segment, and not a second time in between.
     fn is_layer_full(&self) -> bool {
-        self.layer_bytes >= self.buffer_bytes / 4
+        self.layer.bytes() >= self.buffer_bytes / 4
     }
 
     /// Maximum size of the newest layer, in bytes. At this size a commit waits until the previous one is
@@ -302,7 +286,7 @@ impl FileMap {
             };
             // The thread reports the cause before it closes the channel of stored layers.
             result.map_err(|error| self.check().err().unwrap_or(error))?;
-            if let Some(Sealed { layer, .. }) = self.sealed.pop_front() {
+            if let Some(layer) = self.sealed.pop_front() {
                 self.free(layer);
             }
         }
@@ -336,27 +320,17 @@ impl FileMap {
         let _ = self.work.send(work);
     }
 
-    /// Copies `bytes` into the current chunk, usually without an allocation.
-    fn keep(&mut self, bytes: &[u8]) -> Bytes {
-        if self.chunk.capacity() < bytes.len() {
-            self.chunk = BytesMut::with_capacity(bytes.len().max(CHUNK_BYTES));
-        }
-        self.chunk.extend_from_slice(bytes);
-        self.chunk.split().freeze()
-    }
-
     /// Seals the layer and sends it to the storing thread, which reports its completion under `ticket`.
     fn seal(&mut self, ticket: Option<Ticket>) {
         let layer = Arc::new(std::mem::take(&mut self.layer));
-        let bytes = std::mem::take(&mut self.layer_bytes);
         let (tree, turn) = (self.tree.clone(), self.turn.get());
         self.give(Work::Store { tree, layer: Arc::clone(&layer), ticket, turn });
-        self.sealed.push_back(Sealed { layer, bytes });
+        self.sealed.push_back(layer);
     }
 
     /// Returns the layers in memory, newest first.
     fn layers(&self) -> impl Iterator<Item = &Layer> {
-        std::iter::once(&self.layer).chain(self.sealed.iter().rev().map(|sealed| &*sealed.layer))
+        std::iter::once(&self.layer).chain(self.sealed.iter().rev().map(|sealed| &**sealed))
     }
 
     fn store_all(&mut self) -> Result<(), StateError> {
@@ -409,28 +383,34 @@ fn merged(
     let mut pairs = tables.range(from, to);
     let mut stored = pairs.next().transpose()?;
     loop {
-        let heads = layers.iter_mut().filter_map(|layer| layer.peek().copied());
-        let heads = heads.chain(stored.as_ref().map(|(key, value)| (key, value.as_ref())));
         // Returns the first of equal keys.
-        let Some((key, value)) = heads.min_by_key(|(key, _)| *key) else { return Ok(()) };
-        if visit(key, value).is_break() {
+        let newest =
+            layers.iter_mut().filter_map(|layer| layer.peek().copied()).min_by_key(|record| record.key);
+        let newest = newest.filter(|record| stored.as_ref().is_none_or(|(key, _)| *record.key <= **key));
+        let shared = newest.map(|record| record.shared());
+        let Some((key, value)) = shared.as_ref().or(stored.as_ref()) else { return Ok(()) };
+        if visit(key, value.as_ref()).is_break() {
             return Ok(());
         }
-        for layer in &mut layers {
-            layer.next_if(|(next, _)| *next == key);
+        if let Some(newest) = newest {
+            layers.iter_mut().for_each(|layer| _ = layer.next_if(|next| next.key == newest.key));
         }
-        if stored.as_ref().is_some_and(|(next, _)| next == key) {
+        if newest.is_none() || stored.as_ref().is_some_and(|(next, _)| next == key) {
             stored = pairs.next().transpose()?;
         }
     }
+}
+
+fn borrowed(writes: &WriteBatch) -> impl Iterator<Item = layer::Write<'_>> {
+    writes.iter().map(|(key, value)| (&key[..], value.map(|value| &value[..])))
 }
 
 impl OrderedMap for FileMap {
     type Error = StateError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if let Some(value) = self.layers().find_map(|layer| layer.lookup(key)) {
-            return Ok(value.clone());
+        if let Some(record) = self.layers().find_map(|layer| layer.get(key)) {
+            return Ok(record.shared_value());
         }
         self.noted(self.tables.get(key))
     }
@@ -455,17 +435,12 @@ impl OrderedMap for FileMap {
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         self.settle(false)?;
-        for (key, value) in writes.into_writes() {
-            // Overwritten values stay in their chunk, so they still count.
-            self.layer_bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + PAIR_OVERHEAD_BYTES;
-            let (key, value) = (self.keep(&key), value.map(|value| self.keep(&value)));
-            self.layer.set(key, value);
-        }
+        self.layer.write(&mut borrowed(&writes));
         if !self.sealed.is_empty() && self.is_layer_full() {
             self.hurry.store(true, Ordering::Relaxed);
         }
         let (bytes, bytes_max) = self.memory_bytes();
-        if self.layer_bytes >= self.layer_bytes_max() || bytes >= bytes_max {
+        if self.layer.bytes() >= self.layer_bytes_max() || bytes >= bytes_max {
             self.settle(true)?;
         }
         if self.sealed.is_empty() && (self.is_layer_full() || self.must_store.get()) {
@@ -593,20 +568,10 @@ mod tests {
             let mut batch = WriteBatch::default();
             batch.put(format!("k{i:03}").into(), value.clone());
             map.commit(batch).expect("commits");
-            assert!(map.layer_bytes < map.layer_bytes_max() + (2 << 20));
+            assert!(map.layer.bytes() < map.layer_bytes_max() + (2 << 20));
         }
-        assert!(map.layer.len() < 200, "a part is elsewhere");
+        assert!(map.layer.range(&[], None).count() < 200, "a part is elsewhere");
         assert_eq!(keys(&map, "k", None, 999).len(), 200);
-    }
-
-    #[test]
-    fn overwritten_values_count_towards_the_memory_limit() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let mut map = map(&directory);
-        map.commit(batch(&[("key", Some("12345"))])).expect("commits");
-        map.commit(batch(&[("key", None)])).expect("commits");
-        assert_eq!(map.layer_bytes, 2 * (PAIR_OVERHEAD_BYTES + 3) + 5);
-        assert!(map.get(b"key").expect("reads").is_none());
     }
 
     #[test]

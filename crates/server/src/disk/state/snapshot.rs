@@ -7,7 +7,7 @@ use super::StateError;
 use super::progress::{Progress, Stored, ended};
 use super::storer::Work;
 use super::tables::{TableList, Tree};
-use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, merged};
+use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, borrowed, merged};
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
@@ -62,7 +62,6 @@ pub(super) struct Staging {
     name: String,
     tree: Tree,
     layer: Layer,
-    bytes: usize,
     /// The run that is being stored.
     storing: Option<mpsc::Receiver<Stored>>,
 }
@@ -106,7 +105,7 @@ pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree,
             remove_tree(database, &other)?;
         }
     }
-    Tree::open(database.keyspace(&name, options)?)
+    Tree::open(database, database.keyspace(&name, options)?)
 }
 
 fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), StateError> {
@@ -128,10 +127,10 @@ impl StateMap for FileMap {
 
     fn view(&mut self) -> Result<FileView, StateError> {
         self.settle(false)?;
-        if self.layer_bytes > VIEW_COPY_BYTES_MAX {
+        if self.layer.bytes() > VIEW_COPY_BYTES_MAX {
             self.seal(None);
         }
-        let sealed = self.sealed.iter().rev().map(|sealed| Arc::clone(&sealed.layer));
+        let sealed = self.sealed.iter().rev().cloned();
         // The tables may already contain the sealed layers. That does no harm: layers take precedence.
         let layers = std::iter::once(Arc::new(self.layer.clone())).chain(sealed).collect();
         let pairs = Frozen { layers, tables: self.tables.list() };
@@ -155,7 +154,7 @@ impl StateMap for FileMap {
             return usize::MAX;
         }
         let (bytes, bytes_max) = self.memory_bytes();
-        self.layer_bytes_max().saturating_sub(self.layer_bytes).min(bytes_max.saturating_sub(bytes))
+        self.layer_bytes_max().saturating_sub(self.layer.bytes()).min(bytes_max.saturating_sub(bytes))
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), StateError> {
@@ -174,21 +173,17 @@ impl StateMap for FileMap {
             };
             let number = (1..).find(unused).unwrap_or_default();
             let name = format!("{FIRST_TREE}-{number}");
-            let tree = Tree::open(self.database.keyspace(&name, options)?)?;
-            self.staging = Some(Staging { name, tree, layer: Layer::default(), bytes: 0, storing: None });
+            let tree = Tree::open(&self.database, self.database.keyspace(&name, options)?)?;
+            self.staging = Some(Staging { name, tree, layer: Layer::default(), storing: None });
             self.hurry.store(true, Ordering::Relaxed);
         }
         let Some(staging) = &mut self.staging else { return Ok(()) };
-        for (key, value) in pairs {
-            staging.bytes += key.len() + value.len();
-            staging.layer.put(key, value);
-        }
-        if staging.bytes < STAGE_BYTES {
+        staging.layer.write(&mut pairs.iter().map(|(key, value)| (&key[..], Some(&value[..]))));
+        if staging.layer.bytes() < STAGE_BYTES {
             return Ok(());
         }
         // Store one run while gathering the next. Wait here if storing is slower.
         let layer = std::mem::take(&mut staging.layer);
-        staging.bytes = 0;
         staging.store(layer, &self.progress, &self.work)
     }
 
@@ -208,7 +203,9 @@ impl StateMap for FileMap {
         };
         let layer = std::mem::take(&mut staging.layer);
         staging.store(layer, &self.progress, &self.work)?;
-        staging.store(writes, &self.progress, &self.work)?;
+        let mut layer = Layer::default();
+        layer.write(&mut borrowed(&writes));
+        staging.store(layer, &self.progress, &self.work)?;
         staging.settle(&self.progress)?;
         self.database.persist(PersistMode::SyncAll)?;
         // No write to the old state may still be in progress.
@@ -216,7 +213,6 @@ impl StateMap for FileMap {
         self.settle(true)?;
         point_at(&self.path, &staging.name)?;
         self.layer = Layer::default();
-        self.layer_bytes = 0;
         let old = std::mem::replace(&mut self.tree, staging.tree);
         let old_tables = self.tables.replace(&self.tree);
         self.database.delete_keyspace(old.keyspace.clone())?;
@@ -284,9 +280,8 @@ mod tests {
         assert_eq!(map.room_bytes(), usize::MAX);
         map.seal(None);
         assert_eq!(map.room_bytes(), map.layer_bytes_max());
-        map.layer_bytes = map.layer_bytes_max() - 5;
-        assert_eq!(map.room_bytes(), 5);
-        map.layer_bytes = 0;
+        map.layer.write(&mut borrowed(&batch(0, 10, "new")));
+        assert_eq!(map.room_bytes(), map.layer_bytes_max() - map.layer.bytes());
         map.settle(true).expect("stores");
         assert_eq!(map.room_bytes(), usize::MAX);
     }

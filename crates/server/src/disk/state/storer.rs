@@ -53,8 +53,8 @@ pub(super) enum Work {
     Nothing(Ticket),
     /// Stores a part of a state received from another member.
     Stage(Tree, Layer, mpsc::Sender<Stored>),
-    /// Drops something. A layer consists of about a hundred thousand small allocations, and a list of tables
-    /// may be the last user of many files. Both would delay the member.
+    /// Drops something. A layer consists of thousands of allocations, and a list of tables may be the last
+    /// user of many files. Both would delay the member.
     Free(Box<dyn Any + Send>),
     /// Ends the thread.
     End,
@@ -222,7 +222,7 @@ impl Storer {
 
 /// Waits until the tree has room for another run, and merges its tables if nobody else does. Calls `wake` at
 /// every check.
-fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -> Stored {
+pub(super) fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -> Stored {
     let mut runs_min = usize::MAX;
     let mut attempts = 0;
     loop {
@@ -290,7 +290,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().expect("opens");
         let tree = database.keyspace("pairs", KeyspaceCreateOptions::default).expect("created");
-        let published = Published::new(&Tree::open(tree.clone()).expect("opens"));
+        let published = Published::new(&Tree::open(&database, tree.clone()).expect("opens"));
         let key = |i| format!("k{i:06}").into_bytes();
         let mut run = tree.start_ingestion().expect("begins");
         (0..=DELETED_PAIRS_MIN).for_each(|i| run.write(key(i), "v").expect("written"));

@@ -6,13 +6,13 @@
 //! because a layer stays in memory until the list with its tables is published.
 
 use super::StateError;
-use super::values::{DESCRIPTORS, ValueFiles, is_large};
+use super::values::{LARGE_KEYS, RESERVED, ValueFiles, is_large};
 use bytes::Bytes;
-use fjall::{Keyspace, Slice};
+use fjall::{Database, Keyspace, Slice};
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree, InternalValue, SeqNo, Table};
+use lsm_tree::{AbstractTree, SeqNo, Table};
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,8 +28,8 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub(super) fn open(keyspace: Keyspace) -> Result<Tree, StateError> {
-        Ok(Tree { values: Arc::new(Mutex::new(ValueFiles::open(&keyspace)?)), keyspace })
+    pub(super) fn open(database: &Database, keyspace: Keyspace) -> Result<Tree, StateError> {
+        Ok(Tree { values: Arc::new(Mutex::new(ValueFiles::open(database, &keyspace)?)), keyspace })
     }
 
     /// Locks the value files. No run is added to the tree meanwhile.
@@ -43,8 +43,7 @@ pub(super) struct TableList {
     pub(super) tree: Tree,
     /// Size of the tables and of the values that they refer to, in bytes.
     pub(super) bytes: u64,
-    /// Newer runs come first. The tables of a run are in the order of their keys, and do not overlap.
-    runs: Vec<Vec<Table>>,
+    runs: Runs,
     values: ValueFiles,
 }
 
@@ -52,92 +51,81 @@ impl TableList {
     /// Lists the current tables of a tree. May wait for its lock.
     fn of(tree: &Tree) -> TableList {
         let values = tree.values();
-        let list = tree.keyspace.tree.current_version();
-        let bytes = list.iter_levels().map(|level| level.size()).sum::<u64>() + values.live_bytes();
-        let runs = list.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
+        let runs = Runs::of(&tree.keyspace);
+        let bytes = runs.tables().map(|table| table.metadata.file_size).sum::<u64>() + values.live_bytes();
         TableList { tree: tree.clone(), bytes, runs, values: values.clone() }
     }
 
     /// Returns the paths of all tables and value files.
     pub(super) fn files(&self) -> HashSet<&Path> {
-        self.runs.iter().flatten().map(|table| table.path.as_path()).chain(self.values.paths()).collect()
+        self.runs.tables().map(|table| table.path.as_path()).chain(self.values.paths()).collect()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        let hash = Bloom::get_hash(key);
-        for run in &self.runs {
-            let Some(pair) = get_in(run, key, hash)? else { continue };
-            return Ok(match pair.is_tombstone() {
-                true => None,
-                false if is_large(key) => Some(self.values.read(key, pair.value.into())?),
-                // Copied, because a slice would keep its whole block in memory.
-                false => Some(Bytes::copy_from_slice(&pair.value)),
-            });
+        if is_large(key) {
+            return self.values.get(&self.runs, key);
         }
-        Ok(None)
+        // Copied, because a slice would keep its whole block in memory.
+        Ok(self.runs.get(key)?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Returns the pairs from `from` (inclusive) to `to` (exclusive; `None` means the end).
     pub(super) fn range(&self, from: &[u8], to: Option<&[u8]>) -> Pairs<'_> {
-        let end = &[DESCRIPTORS][..];
+        let ((first_large, after_large), end) = (LARGE_KEYS, &[RESERVED][..]);
         let to = to.map_or(end, |to| to.min(end));
+        if to <= first_large {
+            return self.runs.range(from, to);
+        }
+        let large =
+            self.values.range(&self.runs, from, to).map(|pair| pair.map(|(key, value)| (key, Some(value))));
+        Box::new(
+            self.runs.range(from, first_large).chain(large).chain(self.runs.range(from.max(after_large), to)),
+        )
+    }
+}
+
+/// The tables of a tree. Newer runs come first. The tables of a run are in the order of their keys, and do
+/// not overlap.
+pub(super) struct Runs(Vec<Vec<Table>>);
+
+impl Runs {
+    /// Lists the current tables of a tree. May wait for its lock.
+    pub(super) fn of(tree: &Keyspace) -> Runs {
+        let list = tree.tree.current_version();
+        Runs(list.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect())
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.0.iter().flatten()
+    }
+
+    /// Returns the value of a key. It shares the memory of a block.
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        let hash = Bloom::get_hash(key);
+        for table in self.0.iter().flat_map(|run| overlapping(run, key, key)) {
+            if let Some(pair) = table.get(key, SeqNo::MAX, hash)? {
+                return Ok((!pair.is_tombstone()).then(|| pair.value.into()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the pairs from `from` (inclusive) to `to` (exclusive).
+    fn range(&self, from: &[u8], to: &[u8]) -> Pairs<'_> {
         if to <= from {
             return Box::new(std::iter::empty());
         }
         let bounds = Slice::from(from)..Slice::from(to);
-        let runs = self.runs.iter().map(|run| {
+        let runs = self.0.iter().map(|run| {
             let bounds = bounds.clone();
             overlapping(run, from, to).iter().flat_map(move |table| Box::new(table.range(bounds.clone())))
         });
         Box::new(MvccStream::new(Merger::new(runs.collect())).map(|pair| {
             let pair = pair?;
-            let value = match pair.is_tombstone() {
-                true => None,
-                false if is_large(&pair.key.user_key) => {
-                    Some(self.values.read(&pair.key.user_key, pair.value.into())?)
-                }
-                false => Some(pair.value.into()),
-            };
+            let value = if pair.is_tombstone() { None } else { Some(pair.value.into()) };
             Ok((pair.key.user_key.into(), value))
         }))
     }
-}
-
-/// Returns the values that the tree's current tables have for `keys`, which must be in order. Calls `advance`
-/// from time to time.
-///
-/// Searches one run for all keys before the next one, so that its filter stays in the processor's cache.
-pub(super) fn get_sorted(
-    tree: &Keyspace,
-    keys: &[&[u8]],
-    advance: &dyn Fn(),
-) -> Result<Vec<Option<Bytes>>, StateError> {
-    let mut values = vec![None; keys.len()];
-    let mut missing: Vec<(usize, u64)> = keys.iter().map(|key| Bloom::get_hash(key)).enumerate().collect();
-    let list = tree.tree.current_version();
-    for run in list.iter_levels().flat_map(|level| level.iter()) {
-        for (count, (at, hash)) in std::mem::take(&mut missing).into_iter().enumerate() {
-            match get_in(run, keys[at], hash)? {
-                // Copied, because a slice would keep its whole block in memory.
-                Some(pair) => {
-                    values[at] = (!pair.is_tombstone()).then(|| Bytes::copy_from_slice(&pair.value))
-                }
-                None => missing.push((at, hash)),
-            }
-            if count % 1024 == 0 {
-                advance();
-            }
-        }
-    }
-    Ok(values)
-}
-
-/// Returns the newest pair or tombstone that a run has for a key with this hash.
-fn get_in(run: &[Table], key: &[u8], hash: u64) -> lsm_tree::Result<Option<InternalValue>> {
-    overlapping(run, key, key)
-        .iter()
-        .find_map(|table| table.get(key, SeqNo::MAX, hash).transpose())
-        .transpose()
 }
 
 /// Returns the tables of a run that may have keys from `first` to `last`, both inclusive.

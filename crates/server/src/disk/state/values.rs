@@ -1,125 +1,188 @@
 //! Files for large values, beside the tree.
 //!
-//! A tree writes each pair again in every merge. So it holds only a *pointer* for each large value, as in
-//! WiscKey (Lu et al., FAST 2016, section 3). The values of a layer follow each other in a new file, which
-//! never changes. The tree also has a *descriptor* of each file, with the number of bytes that pointers refer
-//! to.
+//! A tree writes each pair again in every merge. So large values are kept apart, as in WiscKey (Lu et al.,
+//! FAST 2016, section 3). The values of a layer follow each other in a new file, which never changes. Their
+//! keys ascend, so the tree needs no pointer for each value. It has an [index] of each file instead, with one
+//! pair for hundreds of values.
 //!
 //! # Crashes
-//! A file is synced before the run that refers to it. Pointers and descriptors change atomically, in one run.
-//! A file is removed after the run that removes its descriptor, once nobody reads it. So a crash can only
-//! leave files without a descriptor, and the next start removes them.
+//! A file is synced before the run that refers to it. Indexes change atomically with all other pairs of a
+//! layer, in one run. A file is removed after the run that removes its index, once nobody reads it. So a
+//! crash can only leave files without an index, and the next start removes them.
 //!
 //! # Garbage collection
-//! The remaining values of sparse or small files are stored again, like a layer. That leaves those files
-//! without pointers. Unlike in WiscKey, files contain no keys: the keys of large values ascend, so the
-//! pointers to a file are neighbours in the tree.
+//! The remaining values of sparse or small files are stored again, like a layer. That removes them from those
+//! files.
 
 mod file;
 mod garbage;
+mod index;
+mod pointers;
 
-use super::Layer;
-use super::StateError;
-use super::tables::get_sorted;
+use super::storer::make_room;
+use super::tables::Runs;
+use super::{Layer, StateError};
 use crate::disk::sync_directory;
 use bytes::Bytes;
-use file::{Pointer, ValueFile, Writer, damaged};
-use fjall::Keyspace;
-use litemap::LiteMap;
+use file::{ValueFile, Writer, damaged};
+use fjall::{Database, Keyspace};
+use index::{Cursor, DESCRIPTORS, Descriptor, descriptor_key, page_key};
 use std::fs;
 use std::io;
-use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use synod_protocols::wire::{put_bytes, put_varint};
-use synod_protocols::{DecodeError, Reader};
 use synod_store::LARGE_VALUES;
 
-/// First byte of the keys of descriptors. The file's number follows. The map has no such keys.
-pub(super) const DESCRIPTORS: u8 = 0xff;
+/// First byte of the tree's keys for the indexes. The map has no such keys.
+pub(super) const RESERVED: u8 = 0xff;
+/// First key of the large values, and the first key after them.
+pub(super) const LARGE_KEYS: (&[u8], &[u8]) = (&[LARGE_VALUES], &[LARGE_VALUES + 1]);
 /// Name of the folder with the files. It is in the tree's folder, so fjall removes it with the tree.
 const FOLDER: &str = "large-values";
 /// Size at which a file is complete, in bytes. Further values of the same layer begin another one.
 const FILE_BYTES: u64 = 32 << 20;
 
-/// True if the tree has a pointer for this key, instead of the value.
+/// True if the value of this key is in a file, and not in the tree.
 pub(super) fn is_large(key: &[u8]) -> bool {
     key.first() == Some(&LARGE_VALUES)
 }
 
 /// The value files of a tree after one run. The files exist at least as long as this list.
+///
+/// A key has a value in at most one file. In others, it is marked as removed.
 #[derive(Clone)]
 pub(super) struct ValueFiles {
     folder: PathBuf,
-    files: LiteMap<u64, (Descriptor, Arc<ValueFile>)>,
+    /// In order of their first keys. Their ranges overlap only if keys were not written in ascending order.
+    files: Vec<Indexed>,
     next_number: u64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Descriptor {
-    bytes: u64,
-    /// Number and total size of the values that have pointers.
-    live: u64,
-    live_bytes: u64,
-    /// Keys of the first and the last value.
-    first: Bytes,
-    last: Bytes,
-    /// `live_bytes` before the latest layer. It is not stored.
-    earlier_bytes: u64,
+/// A file with its descriptor.
+#[derive(Clone)]
+struct Indexed {
+    number: u64,
+    descriptor: Descriptor,
+    file: Arc<ValueFile>,
+    /// Greatest key of this file and of those before it.
+    reach: Bytes,
+}
+
+impl Indexed {
+    fn new(number: u64, descriptor: Descriptor, file: ValueFile) -> Indexed {
+        Indexed { number, descriptor, file: Arc::new(file), reach: Bytes::new() }
+    }
 }
 
 impl ValueFiles {
-    /// Reads the descriptors of a tree, and removes files without one.
+    /// Reads the descriptors of a tree, and removes files without one. Converts files of the first format.
     ///
     /// # Errors
     /// Errors of the disk, and files that are missing or have the wrong length. Nothing is removed then.
-    pub(super) fn open(tree: &Keyspace) -> Result<ValueFiles, StateError> {
+    pub(super) fn open(database: &Database, tree: &Keyspace) -> Result<ValueFiles, StateError> {
         let folder = tree.path().join(FOLDER);
-        let mut files = LiteMap::new();
-        for pair in tree.prefix([DESCRIPTORS]) {
+        let mut files = Vec::new();
+        for pair in tree.prefix(DESCRIPTORS) {
             let (key, value) = pair.into_inner()?;
-            let (Ok(number), Ok(descriptor)) = (
-                key[1..].try_into().map(u64::from_be_bytes),
-                Descriptor::decode(Bytes::copy_from_slice(&value)),
-            ) else {
+            let number = key[DESCRIPTORS.len()..].try_into().map(u64::from_be_bytes);
+            let (Ok(number), Some(descriptor)) = (number, Descriptor::decode(&value)) else {
                 return Err(damaged(&folder, "the descriptor of a file is invalid").into());
             };
             let file = ValueFile::existing(&folder, number, descriptor.bytes)?;
-            files.insert(number, (descriptor, Arc::new(file)));
+            files.push(Indexed::new(number, descriptor, file));
         }
+        let old_files = pointers::old_files(tree, &folder)?;
+        let numbers = files.iter().map(|file| file.number).chain(old_files.iter().map(|old| old.number));
+        let numbers: Vec<u64> = numbers.collect();
         if folder.exists() {
             for entry in fs::read_dir(&folder)? {
                 let entry = entry?;
                 let number: Option<u64> = entry.file_name().to_str().and_then(|name| name.parse().ok());
-                if number.is_some_and(|number| !files.contains_key(&number)) {
+                if number.is_some_and(|number| !numbers.contains(&number)) {
                     // After a killed process, the run that removed the descriptor may not be durable yet.
                     sync_directory(tree.path())?;
                     fs::remove_file(entry.path())?;
                 }
             }
         }
-        let next_number = files.last().map_or(1, |(number, _)| number + 1);
-        Ok(ValueFiles { folder, files, next_number })
+        let next_number = numbers.iter().max().map_or(1, |number| number + 1);
+        let mut opened = ValueFiles { folder, files, next_number };
+        opened.sort();
+        for old in old_files {
+            make_room(database, tree, || {})?;
+            pointers::convert(old, tree, &mut opened)?;
+        }
+        Ok(opened)
     }
 
-    /// Total size of the values that have pointers, in bytes.
+    fn sort(&mut self) {
+        self.files.sort_unstable_by(|one, other| one.descriptor.first().cmp(other.descriptor.first()));
+        let mut reach = Bytes::new();
+        for file in &mut self.files {
+            reach = reach.max(file.descriptor.last.clone());
+            file.reach = reach.clone();
+        }
+    }
+
+    /// Total size of the values that are not removed, in bytes.
     pub(super) fn live_bytes(&self) -> u64 {
-        self.files.values().map(|(descriptor, _)| descriptor.live_bytes).sum()
+        self.files.iter().map(|file| file.descriptor.live_bytes).sum()
     }
 
     pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
-        self.files.values().map(|(_, file)| file.path.as_path())
+        self.files.iter().map(|file| file.file.path.as_path())
     }
 
-    /// Reads and verifies the value of `key`, for which the tree has `pointer`.
-    pub(super) fn read(&self, key: &[u8], pointer: Bytes) -> io::Result<Bytes> {
-        let pointer = self.decode(pointer)?;
-        self.files[&pointer.file].1.read(key, pointer)
+    /// Returns the files that may have `key` or later ones, in order of their first keys.
+    fn from(&self, key: &[u8]) -> &[Indexed] {
+        &self.files[self.files.partition_point(|file| *file.reach < *key)..]
+    }
+
+    /// Reads and verifies the value of a key. `runs` are those of the tree when it had these files.
+    pub(super) fn get(&self, runs: &Runs, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        let files = self.from(key).iter().take_while(|file| **file.descriptor.first() <= *key);
+        for file in files.filter(|file| *key <= *file.descriptor.last) {
+            let mut cursor = Cursor::new(runs, file);
+            if cursor.find(key)? {
+                return cursor.value().map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the keys and values from `from` (inclusive) to `to` (exclusive), in order.
+    pub(super) fn range<'a>(
+        &'a self,
+        runs: &'a Runs,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError>> + use<'a> {
+        let (mut files, from, to) = (self.from(from).iter().peekable(), from.to_vec(), to.to_vec());
+        let mut cursors: Vec<Cursor<'a>> = Vec::new();
+        let mut next = move || {
+            let may_be_next = |first: &[u8], cursors: &[Cursor<'_>]| {
+                *first < *to && cursors.iter().all(|cursor| *first <= *cursor.key)
+            };
+            while let Some(file) = files.next_if(|file| may_be_next(file.descriptor.first(), &cursors)) {
+                let mut cursor = Cursor::new(runs, file);
+                if cursor.first_from(&from)? {
+                    cursors.push(cursor);
+                }
+            }
+            let least = (0..cursors.len()).min_by_key(|at| &cursors[*at].key);
+            let Some(at) = least.filter(|at| cursors[*at].key < to) else { return Ok(None) };
+            let pair = (Bytes::copy_from_slice(&cursors[at].key), cursors[at].value()?);
+            if !cursors[at].next()? {
+                cursors.swap_remove(at);
+            }
+            Ok(Some(pair))
+        };
+        std::iter::from_fn(move || next().transpose())
     }
 
     /// Forgets which files lost values. Call it before each layer of the member.
     pub(super) fn begin_layer(&mut self) {
-        for (_, (descriptor, _)) in self.files.iter_mut() {
+        for Indexed { descriptor, .. } in &mut self.files {
             descriptor.earlier_bytes = descriptor.live_bytes;
         }
     }
@@ -135,26 +198,22 @@ impl ValueFiles {
         layer: &Layer,
         advance: &dyn Fn(),
     ) -> Result<u64, StateError> {
-        let mut changed = LiteMap::new();
-        let mut existed = self.release(tree, layer, &mut changed, advance)?.into_iter();
+        let mut changed = self.release(&Runs::of(tree), layer, advance)?;
         let mut writers: Vec<Writer> = Vec::new();
         let mut bytes = 0;
         let mut run = tree.start_ingestion()?;
-        for (count, (key, value)) in layer.iter().enumerate() {
-            if key.first() == Some(&DESCRIPTORS) {
+        for (count, record) in layer.range(&[], None).enumerate() {
+            if record.key.first() == Some(&RESERVED) {
                 return Err(io::Error::other("a key of the state begins with the reserved byte 0xff").into());
             }
-            let is_large = is_large(key);
-            let may_exist = !is_large || existed.next() == Some(true);
-            bytes += value.map_or(0, |value| value.len() as u64);
-            match value {
-                Some(value) if is_large => {
-                    let writer = self.writer(&mut writers, advance)?;
-                    run.write(key.clone(), writer.append(key, value)?.encode())?;
-                }
-                Some(value) => run.write(key.clone(), value.clone())?,
-                None if may_exist => run.write_tombstone(key.clone())?,
-                None => {}
+            bytes += record.value.map_or(0, |value| value.len() as u64);
+            match (is_large(record.key), record.value) {
+                (true, Some(value)) => self.writer(&mut writers, advance)?.append(record.key, value)?,
+                (true, None) => {}
+                (false, _) => match record.shared() {
+                    (key, Some(value)) => run.write(key, value)?,
+                    (key, None) => run.write_tombstone(key)?,
+                },
             }
             if count % 64 == 0 {
                 advance();
@@ -164,82 +223,70 @@ impl ValueFiles {
             last.sync()?;
             sync_directory(&self.folder)?;
         }
-        for (number, descriptor, file) in writers.into_iter().map(Writer::into_file) {
-            changed.insert(number, (descriptor, Arc::new(file)));
-        }
-        for (number, (descriptor, file)) in &changed {
-            let key = [&[DESCRIPTORS][..], &number.to_be_bytes()].concat();
+        changed.extend(writers.into_iter().map(Writer::finish));
+        changed.sort_unstable_by_key(|(file, _)| file.number);
+        for (Indexed { number, descriptor, file, .. }, _) in &changed {
             match descriptor.live {
-                0 => run.write_tombstone(key)?,
-                _ => run.write(key, descriptor.encode())?,
+                0 => run.write_tombstone(descriptor_key(*number))?,
+                _ => run.write(descriptor_key(*number), descriptor.encode())?,
             }
             // The run may become durable even if it reports an error.
             file.set_needed(true);
         }
-        run.finish()?;
-        for (number, (descriptor, file)) in changed {
-            file.set_needed(descriptor.live > 0);
-            match descriptor.live {
-                0 => self.files.remove(&number),
-                _ => self.files.insert(number, (descriptor, file)),
-            };
+        for (Indexed { number, descriptor, .. }, pages) in &mut changed {
+            let removed = if descriptor.live == 0 { descriptor.pages.len() } else { 0 };
+            (0..removed).try_for_each(|page| run.write_tombstone(page_key(*number, page)))?;
+            (0..)
+                .zip(pages.drain(..))
+                .try_for_each(|(page, bytes)| run.write(page_key(*number, page), bytes))?;
         }
+        run.finish()?;
+        self.files
+            .retain(|file| changed.binary_search_by_key(&file.number, |(file, _)| file.number).is_err());
+        for (file, _) in changed {
+            file.file.set_needed(file.descriptor.live > 0);
+            self.files.extend((file.descriptor.live > 0).then_some(file));
+        }
+        self.sort();
         Ok(bytes)
     }
 
     /// Selects files for garbage collection. Returns their remaining values as a layer, and the number of
     /// bytes that storing it frees. `None` if no file is worth it. The values have at most `room` bytes.
     pub(super) fn survivors(&self, tree: &Keyspace, room: u64) -> Result<Option<(Layer, u64)>, StateError> {
-        let files = self.files.iter().map(|(number, (descriptor, _))| (*number, descriptor)).collect();
-        let (mut layer, mut freed) = (Layer::default(), 0);
-        for (number, descriptor) in garbage::select(files, room) {
-            freed += descriptor.bytes - descriptor.live_bytes;
-            let keys = (Bound::Included(&descriptor.first[..]), Bound::Included(&descriptor.last[..]));
-            for pair in tree.range::<&[u8], _>(keys) {
-                let (key, pointer) = pair.into_inner()?;
-                let pointer = self.decode(pointer.into())?;
-                if pointer.file == number {
-                    let value = self.files[&number].1.read(&key, pointer)?;
-                    layer.put(Bytes::copy_from_slice(&key), value);
-                }
+        let descriptors: Vec<&Descriptor> = self.files.iter().map(|file| &file.descriptor).collect();
+        let files = &self.files[garbage::select(&descriptors, room)];
+        if files.is_empty() {
+            return Ok(None);
+        }
+        let (runs, mut layer, mut freed) = (Runs::of(tree), Layer::default(), 0);
+        for file in files {
+            freed += file.descriptor.bytes - file.descriptor.live_bytes;
+            let mut cursor = Cursor::new(&runs, file);
+            while cursor.next()? {
+                layer.write(&mut [(&cursor.key[..], Some(&cursor.value()?[..]))].into_iter());
             }
         }
         Ok((!layer.is_empty()).then_some((layer, freed)))
     }
 
-    /// Decodes a pointer, and checks that it refers to a part of a file in this list.
-    fn decode(&self, pointer: Bytes) -> io::Result<Pointer> {
-        let is_within = |pointer: &Pointer| {
-            let end = pointer.offset.saturating_add(pointer.len);
-            self.files.get(&pointer.file).is_some_and(|(descriptor, _)| end <= descriptor.bytes)
-        };
-        let pointer = Pointer::decode(pointer).ok().filter(is_within);
-        pointer.ok_or_else(|| damaged(&self.folder, "a pointer refers to no file"))
-    }
-
-    /// Subtracts the values that a layer replaces or removes from their files' descriptors in `changed`.
-    ///
-    /// Returns for each large key of the layer if it had a value. New keys at the end are left out.
-    fn release(
-        &self,
-        tree: &Keyspace,
-        layer: &Layer,
-        changed: &mut LiteMap<u64, (Descriptor, Arc<ValueFile>)>,
-        advance: &dyn Fn(),
-    ) -> Result<Vec<bool>, StateError> {
-        let greatest = self.files.values().map(|(descriptor, _)| &descriptor.last).max();
-        let keys = layer.range(&[LARGE_VALUES], None).map(|(key, _)| key);
-        let keys: Vec<&[u8]> = keys.take_while(|key| Some(*key) <= greatest).map(|key| &key[..]).collect();
-        let pointers = get_sorted(tree, &keys, advance)?;
-        for pointer in pointers.iter().flatten() {
-            let pointer = self.decode(pointer.clone())?;
-            let (descriptor, _) =
-                changed.entry(pointer.file).or_insert_with(|| self.files[&pointer.file].clone());
-            let rest = descriptor.live.checked_sub(1).zip(descriptor.live_bytes.checked_sub(pointer.len));
-            (descriptor.live, descriptor.live_bytes) =
-                rest.ok_or_else(|| damaged(&self.folder, "a file has more pointers than values"))?;
+    /// Returns the files that have values which a layer replaces or removes, with those values removed.
+    fn release(&self, runs: &Runs, layer: &Layer, advance: &dyn Fn()) -> Result<Changed, StateError> {
+        let mut changed = Vec::new();
+        for file in &self.files {
+            let (mut cursor, mut after) = (Cursor::new(runs, file), None);
+            let records = layer.range(file.descriptor.first(), None);
+            for record in records.take_while(|record| *record.key <= *file.descriptor.last) {
+                if cursor.find(record.key)? {
+                    let descriptor = &mut after.get_or_insert_with(|| file.clone()).descriptor;
+                    let removed = descriptor.remove(cursor.number(), cursor.pointer.len);
+                    removed.ok_or_else(|| damaged(&file.file.path, "its index has too many values"))?;
+                }
+            }
+            changed.extend(after.map(|file| (file, Vec::new())));
+            advance();
         }
-        Ok(pointers.iter().map(Option::is_some).collect())
+        Ok(changed)
     }
 
     /// Returns the last writer. Adds one first if there is none, or if its file is complete.
@@ -258,23 +305,8 @@ impl ValueFiles {
     }
 }
 
-impl Descriptor {
-    fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        [self.bytes, self.live, self.live_bytes].into_iter().for_each(|number| put_varint(&mut out, number));
-        put_bytes(&mut out, &self.first);
-        put_bytes(&mut out, &self.last);
-        out
-    }
-
-    fn decode(bytes: Bytes) -> Result<Descriptor, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        let (bytes, live) = (reader.varint("a length")?, reader.varint("a count")?);
-        let live_bytes = reader.varint("a size")?.min(bytes);
-        let (first, last) = (reader.bytes("a key")?, reader.bytes("a key")?);
-        Ok(Descriptor { bytes, live, live_bytes, first, last, earlier_bytes: live_bytes })
-    }
-}
+/// Files that a layer adds or changes. A new one comes with the pages of its index.
+type Changed = Vec<(Indexed, Vec<Vec<u8>>)>;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
-//! One file of large values. It contains only their bytes; lengths and checksums are in the pointers.
+//! One file of large values. It contains only their bytes; lengths and checksums are in its index.
 
-use super::Descriptor;
+use super::Indexed;
+use super::index::Builder;
 use bytes::Bytes;
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -9,8 +10,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use synod_protocols::wire::put_varint;
-use synod_protocols::{DecodeError, Reader};
 
 /// Number of bytes between two syncs. A sync of the log waits behind one such piece at most.
 const PIECE_BYTES: usize = 1 << 20;
@@ -20,32 +19,12 @@ const OPEN_FILES_MAX: u64 = 1024;
 static OPEN_FILES: AtomicU64 = AtomicU64::new(0);
 
 /// Position of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pointer {
-    pub(super) file: u64,
     pub(super) offset: u64,
     pub(super) len: u64,
     /// CRC-32 of the key and the value.
     pub(super) checksum: u32,
-}
-
-impl Pointer {
-    pub(super) fn encode(self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(16);
-        [self.file, self.offset, self.len].into_iter().for_each(|number| put_varint(&mut out, number));
-        out.extend_from_slice(&self.checksum.to_le_bytes());
-        out
-    }
-
-    pub(super) fn decode(bytes: Bytes) -> Result<Pointer, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        Ok(Pointer {
-            file: reader.varint("a file")?,
-            offset: reader.varint("an offset")?,
-            len: reader.varint("a length")?,
-            checksum: u32::from_le_bytes(reader.array("a checksum")?),
-        })
-    }
 }
 
 /// A file of values. Dropping it removes the file, unless the tree needs it.
@@ -126,29 +105,23 @@ pub(super) struct Writer {
     file: ValueFile,
     out: File,
     piece: Vec<u8>,
-    descriptor: Descriptor,
+    index: Builder,
 }
 
 impl Writer {
     pub(super) fn create(folder: &Path, number: u64) -> io::Result<Writer> {
         let out = File::create_new(folder.join(number.to_string()))?;
         let file = ValueFile::new(folder, number, false);
-        Ok(Writer { number, file, out, piece: Vec::new(), descriptor: Descriptor::default() })
+        Ok(Writer { number, file, out, piece: Vec::new(), index: Builder::default() })
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.descriptor.bytes
+        self.index.bytes()
     }
 
     /// Adds the value of a key. Keys must ascend.
-    pub(super) fn append(&mut self, key: &Bytes, value: &[u8]) -> io::Result<Pointer> {
-        let (offset, len) = (self.descriptor.bytes, value.len() as u64);
-        if self.descriptor.live == 0 {
-            self.descriptor.first = key.clone();
-        }
-        self.descriptor.last = key.clone();
-        self.descriptor.live += 1;
-        self.descriptor.bytes += len;
+    pub(super) fn append(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.index.add(key, value.len() as u64, checksum(key, value));
         // Pieces end at the boundaries of blocks, so that no block is written twice.
         let mut rest = value;
         while let Some((part, after)) = rest.split_at_checked(PIECE_BYTES - self.piece.len()) {
@@ -157,7 +130,7 @@ impl Writer {
             rest = after;
         }
         self.piece.extend_from_slice(rest);
-        Ok(Pointer { file: self.number, offset, len, checksum: checksum(key, value) })
+        Ok(())
     }
 
     /// Writes and syncs all values so far.
@@ -167,20 +140,14 @@ impl Writer {
         self.out.sync_data()
     }
 
-    /// Returns the file with its number and its descriptor.
+    /// Returns the file with the pages of its index.
     ///
     /// # Panics
     /// If it is not synced.
-    pub(super) fn into_file(self) -> (u64, Descriptor, ValueFile) {
+    pub(super) fn finish(self) -> (Indexed, Vec<Vec<u8>>) {
         assert!(self.piece.is_empty(), "a file is synced before the tree refers to it");
-        let Descriptor { bytes, live, first, last, .. } = self.descriptor;
-        // Copied, because the keys would keep the memory of their layer.
-        let (first, last) = (Bytes::copy_from_slice(&first), Bytes::copy_from_slice(&last));
-        (
-            self.number,
-            Descriptor { bytes, live, live_bytes: bytes, first, last, earlier_bytes: bytes },
-            self.file,
-        )
+        let (descriptor, pages) = self.index.finish();
+        (Indexed::new(self.number, descriptor, self.file), pages)
     }
 }
 

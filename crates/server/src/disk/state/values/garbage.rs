@@ -4,6 +4,7 @@
 //! do, the files have less than twice the size of their remaining values.
 
 use super::Descriptor;
+use std::ops::Range;
 
 /// Maximum size of the values that one collection copies, in bytes, unless they are all in one file.
 const COPIED_BYTES_MAX: u64 = 16 << 20;
@@ -12,30 +13,27 @@ const SMALL_BYTES: u64 = 1 << 20;
 /// Number of small neighbours that are joined even without garbage.
 const SMALL_FILES_MIN: usize = 16;
 
-/// A file's number and descriptor.
-type Numbered<'a> = (u64, &'a Descriptor);
-
-/// Returns the files to collect next; none if nothing is worth it. They are neighbours in the order of the
-/// keys, so the keys of the new file overlap with those of no other one. It has at most `room` bytes.
-pub(super) fn select(mut files: Vec<Numbered<'_>>, room: u64) -> Vec<Numbered<'_>> {
-    files.sort_unstable_by_key(|(_, file)| &file.first);
-    let mut best: Option<(u64, &[Numbered<'_>])> = None;
+/// Returns the files to collect next; none if nothing is worth it. `files` are in the order of their keys.
+/// The selected ones are neighbours, so the keys of the new file overlap with those of no other one. It has
+/// at most `room` bytes.
+pub(super) fn select(files: &[&Descriptor], room: u64) -> Range<usize> {
+    let (mut most, mut best) = (0, 0..0);
     for start in 0..files.len() {
         let (mut copied, mut freed) = (0, 0);
-        for (end, (_, file)) in files.iter().enumerate().skip(start) {
+        for (end, file) in files.iter().enumerate().skip(start) {
             copied += file.live_bytes;
             freed += file.bytes - file.live_bytes;
             if !is_candidate(file) || copied > room || (copied > COPIED_BYTES_MAX && end > start) {
                 break;
             }
-            let group = &files[start..=end];
+            let group = start..end + 1;
             let is_worth = freed >= copied.max(1) || group.len() >= SMALL_FILES_MIN;
-            if is_worth && best.is_none_or(|(most, other)| (freed, group.len()) > (most, other.len())) {
-                best = Some((freed, group));
+            if is_worth && (freed, group.len()) > (most, best.len()) {
+                (most, best) = (freed, group);
             }
         }
     }
-    best.map(|(_, group)| group.to_vec()).unwrap_or_default()
+    best
 }
 
 fn is_candidate(file: &Descriptor) -> bool {
@@ -50,19 +48,13 @@ mod tests {
     use super::*;
 
     /// Selects among files with these sizes in KiB: in all, before the latest layer, and now.
-    fn selected(sizes: &[[u64; 3]]) -> Vec<u64> {
-        let describe = |(place, sizes): (u8, &[u64; 3])| {
+    fn selected(sizes: &[[u64; 3]]) -> Vec<usize> {
+        let describe = |sizes: &[u64; 3]| {
             let [bytes, earlier_bytes, live_bytes] = sizes.map(|size| size << 10);
-            Descriptor {
-                bytes,
-                earlier_bytes,
-                live_bytes,
-                first: vec![place].into(),
-                ..Descriptor::default()
-            }
+            Descriptor { bytes, earlier_bytes, live_bytes, ..Descriptor::default() }
         };
-        let files: Vec<Descriptor> = (0..).zip(sizes).map(describe).collect();
-        select((0..).zip(&files).collect(), 25 << 20).into_iter().map(|(number, _)| number).collect()
+        let files: Vec<Descriptor> = sizes.iter().map(describe).collect();
+        select(&files.iter().collect::<Vec<_>>(), 25 << 20).collect()
     }
 
     #[test]

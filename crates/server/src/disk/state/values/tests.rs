@@ -63,7 +63,7 @@ fn merges_do_not_copy_large_values() {
     store(&mut map, 0..2000, 0..0);
     store(&mut map, 2000..4000, 0..0);
     map.tree.keyspace.major_compact().expect("merges");
-    assert!(map.tree.keyspace.disk_space() < 4000 * 32);
+    assert!(map.tree.keyspace.disk_space() < 4000 * 12);
     assert!(map.used_bytes() > 4000 * VALUE_BYTES);
     wait_for_bytes(&folder(&map), 4000 * VALUE_BYTES);
     assert_eq!(map.get(&key(3999)).expect("reads"), Some(value(3999)));
@@ -191,11 +191,142 @@ fn an_installed_state_replaces_the_value_files() {
 }
 
 #[test]
+fn files_with_many_pages_have_the_values_that_were_not_removed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut map = open(directory.path()).expect("opens");
+    let (mut model, mut rng) = (BTreeMap::new(), Rng::new(6));
+    // Some files end with a full page. Odd numbers are never keys.
+    let mut end = 0;
+    for (round, count) in [256, 1, 700, 512, 255, 257, 0, 0, 0].into_iter().enumerate() {
+        let mut writes = WriteBatch::default();
+        for _ in 0..end / 8 {
+            let key = key(rng.below(end));
+            model.remove(&key);
+            writes.remove(key);
+        }
+        for number in (end..end + 2 * count).step_by(2) {
+            model.insert(key(number), value(number).slice(..number as usize % 200));
+            writes.put(key(number), model[&key(number)].clone());
+        }
+        end += 2 * count;
+        map.commit(writes).expect("commits");
+        drop(map);
+        map = open(directory.path()).expect("opens");
+        for key in (0..end + 2).map(key) {
+            assert_eq!(map.get(&key).expect("reads").as_ref(), model.get(&key), "round {round}");
+        }
+        for _ in 0..20 {
+            let (from, to) = (key(rng.below(end)), key(rng.below(end + 9)));
+            let mut found = Vec::new();
+            let mut visit = |key: &Bytes, value: &Bytes| {
+                found.push((key.clone(), value.clone()));
+                ControlFlow::Continue(())
+            };
+            map.scan(&from, Some(&to), &mut visit).expect("scans");
+            let expected = model.range(from..).take_while(|(key, _)| **key < to);
+            assert!(found.iter().map(|(key, value)| (key, value)).eq(expected), "round {round}");
+        }
+    }
+}
+
+#[test]
+fn a_scan_has_the_large_values_between_the_other_pairs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut map = open(directory.path()).expect("opens");
+    let mut writes = WriteBatch::default();
+    ["v", "w", "wz", "x"].into_iter().for_each(|key| writes.put(key.into(), key.into()));
+    map.commit(writes).expect("commits");
+    map.store_all().expect("stores");
+    for (from, to, expected) in
+        [("", "y", "vwwzx"), ("", "w", "v"), ("wa", "x", "wz"), ("x", "z", "x"), ("x", "wz", "")]
+    {
+        let mut found = Vec::new();
+        let mut visit = |_: &Bytes, value: &Bytes| {
+            found.extend_from_slice(value);
+            ControlFlow::Continue(())
+        };
+        map.scan(from.as_bytes(), Some(to.as_bytes()), &mut visit).expect("scans");
+        assert_eq!(found, expected.as_bytes());
+    }
+}
+
+#[test]
+fn the_index_of_a_file_is_removed_with_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut map = open(directory.path()).expect("opens");
+    store(&mut map, 0..600, 0..0);
+    assert_eq!(map.tree.keyspace.prefix([RESERVED]).count(), 4);
+    store(&mut map, 0..0, 0..600);
+    assert_eq!(map.tree.keyspace.prefix([RESERVED]).count(), 0);
+}
+
+#[test]
+fn a_missing_or_invalid_page_is_damage() {
+    for page in [None, Some(&b"\x00\x00\x01w\xff\xff\x7f1234"[..]), Some(b"\x00\x00\x01w\x011234")] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path()).expect("opens");
+        store(&mut map, 0..10, 0..0);
+        let mut run = map.tree.keyspace.start_ingestion().expect("begins");
+        match page {
+            None => run.write_tombstone(page_key(1, 0)).expect("written"),
+            Some(page) => run.write(page_key(1, 0), page).expect("written"),
+        }
+        run.finish().expect("stored");
+        map.tables.renew();
+        let error = map.get(&key(5)).expect_err("damaged");
+        assert!(error.is_damage() && error.to_string().contains("a page of its index"), "{error}");
+    }
+}
+
+#[test]
+fn files_with_a_pointer_for_each_value_are_converted() {
+    const FILES: u8 = 20;
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut map = open(directory.path()).expect("opens");
+    let key = |file: u8, last: u8| Bytes::from(vec![b'w', file, last]);
+    // An earlier conversion has crashed between its two runs.
+    let mut writes = WriteBatch::default();
+    writes.put(key(2, 0), "one".into());
+    writes.put(key(2, 2), "two".into());
+    map.commit(writes).expect("commits");
+    map.store_all().expect("stores");
+    let (folder, mut expected) = (folder(&map), BTreeMap::new());
+    let mut run = map.tree.keyspace.start_ingestion().expect("begins");
+    for file in 2..2 + FILES {
+        fs::write(folder.join(file.to_string()), "onegonetwo").expect("written");
+        for (key, offset, value) in [(key(file, 0), 0, "one"), (key(file, 2), 7, "two")] {
+            let checksum = crc32fast::hash(&[&key, value.as_bytes()].concat()).to_le_bytes();
+            run.write(key.clone(), [&[file, offset, 3][..], &checksum].concat()).expect("written");
+            expected.insert(key, Bytes::from(value));
+        }
+    }
+    for file in 2..2 + FILES {
+        let descriptor = [10, 2, 6, 3, b'w', file, 0, 3, b'w', file, 2];
+        run.write([RESERVED, 0, 0, 0, 0, 0, 0, 0, file], descriptor).expect("written");
+    }
+    run.finish().expect("stored");
+    drop(map);
+    for _ in 0..2 {
+        let mut map = open(directory.path()).expect("opens");
+        let view = map.view().expect("a view");
+        assert_eq!(pairs(&map, &view), expected);
+        drop(view);
+        assert_eq!(map.tree.keyspace.range(&b"w"[..]..&DESCRIPTORS[..]).count(), 0);
+        wait_for_bytes(&folder, 6 * u64::from(FILES));
+    }
+}
+
+#[test]
 fn the_format_is_pinned() {
-    let pointer = Pointer { file: 3, offset: 300, len: 128, checksum: 0x0102_0304 };
-    assert_eq!(pointer.encode(), b"\x03\xac\x02\x80\x01\x04\x03\x02\x01");
-    let (first, last) = ("wa".into(), "wb".into());
-    let descriptor = Descriptor { bytes: 300, live: 2, live_bytes: 100, first, last, earlier_bytes: 100 };
-    assert_eq!(descriptor.encode(), b"\xac\x02\x02\x64\x02wa\x02wb");
-    assert_eq!(Descriptor::decode(descriptor.encode().into()), Ok(descriptor));
+    let mut index = index::Builder::default();
+    index.add(b"wa", 200, 0x0102_0304);
+    index.add(b"wbc", 100, 5);
+    let (mut descriptor, pages) = index.finish();
+    assert_eq!(pages, [b"\x00\x00\x02wa\xc8\x01\x04\x03\x02\x01\x01\x02bc\x64\x05\0\0\0"]);
+    descriptor.remove(1, 100).expect("it has the value");
+    descriptor.earlier_bytes = 200;
+    assert_eq!(descriptor.encode(), b"\xac\x02\x01\xc8\x01\x01\x02wa\x03wbc\x01\x02");
+    assert_eq!(Descriptor::decode(&descriptor.encode()), Some(descriptor));
+    assert_eq!(descriptor_key(3), b"\xff\x01\0\0\0\0\0\0\0\x03");
+    assert_eq!(page_key(3, 4), b"\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\x04");
 }

@@ -1,0 +1,337 @@
+//! Recent writes in memory, in order of their keys.
+//!
+//! A layer only grows, and is freed as a whole. So its writes follow each other in large chunks, and a B+
+//! tree has 16 bytes for each key. A `BTreeMap` of shared slices needs 144, and reference counts for each
+//! write.
+//!
+//! All keys of a node have the prefix that its two bounds share. An entry contains the eight bytes after that
+//! prefix, so that few comparisons read a chunk (Graefe, "Modern B-tree techniques", 2011, section 3.7).
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+/// Size of a chunk, in bytes. A larger write gets a chunk of its own size.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Number of entries at which a node is split.
+const ENTRIES_MAX: usize = 32;
+/// Size of a record's header, in bytes: the lengths of its key and its value.
+const HEADER_BYTES: usize = 8;
+/// Length of the value in the header of a removal.
+const REMOVED: u32 = u32::MAX;
+/// Memory of a key in the tree, in bytes, if its node is only half full.
+const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
+
+/// A key with its value. A removed key has none.
+pub(super) type Write<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// Writes in order of their keys, with the last one for each key.
+#[derive(Clone, Default)]
+pub(super) struct Layer {
+    records: Records,
+    /// Unused rest of the last chunk.
+    spare: BytesMut,
+    root: Node,
+    bytes: usize,
+}
+
+/// All writes in order of time, in parts of chunks.
+#[derive(Clone, Default)]
+struct Records(Vec<Bytes>);
+
+/// Position of a record.
+#[derive(Clone, Copy)]
+struct Place {
+    part: u32,
+    offset: u32,
+}
+
+#[derive(Clone, Copy)]
+struct Entry {
+    /// The bytes of the key after its node's prefix, padded with zeros.
+    head: u64,
+    place: Place,
+}
+
+#[derive(Clone, Default)]
+struct Node {
+    /// Length of the prefix that all keys in this node's range share, in bytes.
+    shared: usize,
+    /// In a leaf: the writes. In other nodes: the first key of each child but the first.
+    entries: Vec<Entry>,
+    children: Vec<Node>,
+}
+
+/// The first key that a node may have, and the first one after its range. `None` means no bound.
+type Bounds = (Option<Place>, Option<Place>);
+
+/// A write in a layer.
+#[derive(Clone, Copy)]
+pub(super) struct Record<'a> {
+    part: &'a Bytes,
+    pub(super) key: &'a [u8],
+    pub(super) value: Option<&'a [u8]>,
+}
+
+impl Record<'_> {
+    /// Returns the key and the value. They share the memory of the layer.
+    pub(super) fn shared(self) -> (Bytes, Option<Bytes>) {
+        (self.part.slice_ref(self.key), self.shared_value())
+    }
+
+    pub(super) fn shared_value(self) -> Option<Bytes> {
+        self.value.map(|value| self.part.slice_ref(value))
+    }
+
+    fn len(self) -> usize {
+        record_bytes((self.key, self.value))
+    }
+}
+
+fn record_bytes((key, value): Write<'_>) -> usize {
+    HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)
+}
+
+impl Records {
+    fn at(&self, place: Place) -> Record<'_> {
+        let part = &self.0[place.part as usize];
+        let (header, rest) = part[place.offset as usize..].split_first_chunk().expect("a record begins here");
+        let lengths = u64::from_le_bytes(*header);
+        let (key, rest) = rest.split_at(lengths as u32 as usize);
+        let value = Some((lengths >> 32) as u32).filter(|len| *len != REMOVED);
+        Record { part, key, value: value.map(|len| &rest[..len as usize]) }
+    }
+}
+
+impl Layer {
+    pub(super) fn is_empty(&self) -> bool {
+        self.root.entries.is_empty()
+    }
+
+    /// Size in memory, in bytes. Overwritten values stay in their chunks, so they count.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds writes. They replace earlier ones of the same keys.
+    ///
+    /// # Panics
+    /// If a write has 4 GiB or more.
+    pub(super) fn write(&mut self, writes: &mut dyn Iterator<Item = Write<'_>>) {
+        for (key, value) in writes {
+            let bytes = record_bytes((key, value));
+            assert!(bytes < REMOVED as usize, "the limit of requests is far lower");
+            if self.spare.capacity() - self.spare.len() < bytes {
+                self.insert_written();
+                self.spare = BytesMut::with_capacity(bytes.max(CHUNK_BYTES));
+            }
+            self.spare.put_u32_le(key.len() as u32);
+            self.spare.put_u32_le(value.map_or(REMOVED, |value| value.len() as u32));
+            self.spare.put_slice(key);
+            self.spare.put_slice(value.unwrap_or_default());
+        }
+        self.insert_written();
+    }
+
+    /// Adds the records in `spare` to the tree.
+    fn insert_written(&mut self) {
+        let len = self.spare.len();
+        if len == 0 {
+            return;
+        }
+        let mut place = Place { part: self.records.0.len() as u32, offset: 0 };
+        self.records.0.push(self.spare.split().freeze());
+        self.bytes += len + size_of::<Bytes>();
+        while (place.offset as usize) < len {
+            let record = self.records.at(place);
+            let (is_new, split) = self.root.insert(&self.records, record.key, place, (None, None));
+            self.bytes += if is_new { ENTRY_BYTES } else { 0 };
+            if let Some((first, right)) = split {
+                let entries = vec![Entry { head: head(self.records.at(first).key, 0), place: first }];
+                self.root =
+                    Node { shared: 0, entries, children: vec![std::mem::take(&mut self.root), right] };
+            }
+            place.offset += record.len() as u32;
+        }
+    }
+
+    /// Returns the last write of a key.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Record<'_>> {
+        let mut node = &self.root;
+        while !node.children.is_empty() {
+            node = &node.children[node.child_for(&self.records, key)];
+        }
+        let at = node.search(&self.records, key).ok()?;
+        Some(self.records.at(node.entries[at].place))
+    }
+
+    /// Returns the writes from `from` (inclusive) to `to` (exclusive; `None` means the end).
+    pub(super) fn range<'a>(&'a self, from: &[u8], to: Option<&'a [u8]>) -> Writes<'a> {
+        let (mut node, mut above) = (&self.root, Vec::new());
+        while !node.children.is_empty() {
+            let at = node.child_for(&self.records, from);
+            above.push(node.children[at + 1..].iter());
+            node = &node.children[at];
+        }
+        let first = node.search(&self.records, from).unwrap_or_else(|at| at);
+        Writes { records: &self.records, leaf: node.entries[first..].iter(), above, to }
+    }
+}
+
+/// Returns the eight bytes of a key after its first `shared` ones, padded with zeros.
+fn head(key: &[u8], shared: usize) -> u64 {
+    let rest = &key[shared..];
+    match rest.first_chunk() {
+        Some(bytes) => u64::from_be_bytes(*bytes),
+        None => rest.iter().zip((0..8).rev()).fold(0, |head, (byte, at)| head | u64::from(*byte) << (8 * at)),
+    }
+}
+
+impl Node {
+    /// Finds a key of this node's range, as `binary_search` does.
+    fn search(&self, records: &Records, key: &[u8]) -> Result<usize, usize> {
+        let head = head(key, self.shared);
+        // A linear search loads all cache lines at once, and a binary one each after the other.
+        let start = self.entries.iter().filter(|entry| entry.head < head).count();
+        let end = start + self.entries[start..].iter().take_while(|entry| entry.head == head).count();
+        let found = self.entries[start..end].binary_search_by(|entry| records.at(entry.place).key.cmp(key));
+        found.map(|at| start + at).map_err(|at| start + at)
+    }
+
+    fn child_for(&self, records: &Records, key: &[u8]) -> usize {
+        self.search(records, key).map_or_else(|at| at, |at| at + 1)
+    }
+
+    /// Inserts or replaces a write. Returns true if its key is new. If this node was split, also returns the
+    /// new node after it, with the first key of that node's range.
+    fn insert(
+        &mut self,
+        records: &Records,
+        key: &[u8],
+        place: Place,
+        bounds: Bounds,
+    ) -> (bool, Option<(Place, Node)>) {
+        if self.children.is_empty() {
+            match self.search(records, key) {
+                Ok(at) => {
+                    self.entries[at].place = place;
+                    return (false, None);
+                }
+                Err(at) => self.entries.insert(at, Entry { head: head(key, self.shared), place }),
+            }
+        } else {
+            let at = self.child_for(records, key);
+            let bound = |at: usize| self.entries.get(at).map(|entry| entry.place);
+            let inner = (at.checked_sub(1).and_then(bound).or(bounds.0), bound(at).or(bounds.1));
+            let (is_new, split) = self.children[at].insert(records, key, place, inner);
+            let Some((first, right)) = split else { return (is_new, None) };
+            self.entries.insert(at, Entry { head: head(records.at(first).key, self.shared), place: first });
+            self.children.insert(at + 1, right);
+        }
+        (true, (self.entries.len() == ENTRIES_MAX).then(|| self.split(records, bounds)))
+    }
+
+    /// Moves the upper half to a new node. Returns it with the first key of its range.
+    fn split(&mut self, records: &Records, (low, high): Bounds) -> (Place, Node) {
+        let middle = ENTRIES_MAX / 2;
+        let first = self.entries[middle].place;
+        let mut right =
+            Node { shared: self.shared, entries: Vec::with_capacity(ENTRIES_MAX), children: Vec::new() };
+        right.entries.extend(self.entries.drain(middle..));
+        if !self.children.is_empty() {
+            right.entries.remove(0);
+            right.children = self.children.split_off(middle + 1);
+        }
+        self.narrow(records, (low, Some(first)));
+        right.narrow(records, (Some(first), high));
+        (first, right)
+    }
+
+    /// Extends the prefix to the one that the node's new bounds share.
+    fn narrow(&mut self, records: &Records, bounds: Bounds) {
+        let (Some(low), Some(high)) = bounds else { return };
+        let (low, high) = (records.at(low).key, records.at(high).key);
+        let shared = low.iter().zip(high).take_while(|(low, high)| low == high).count();
+        if shared > self.shared {
+            self.shared = shared;
+            self.entries.iter_mut().for_each(|entry| entry.head = head(records.at(entry.place).key, shared));
+        }
+    }
+}
+
+/// Writes of a [`Layer`] in order of their keys.
+pub(super) struct Writes<'a> {
+    records: &'a Records,
+    leaf: std::slice::Iter<'a, Entry>,
+    /// For each level above the leaf, the nodes that are left.
+    above: Vec<std::slice::Iter<'a, Node>>,
+    to: Option<&'a [u8]>,
+}
+
+impl<'a> Iterator for Writes<'a> {
+    type Item = Record<'a>;
+
+    fn next(&mut self) -> Option<Record<'a>> {
+        loop {
+            if let Some(entry) = self.leaf.next() {
+                let record = self.records.at(entry.place);
+                return self.to.is_none_or(|to| record.key < to).then_some(record);
+            }
+            match self.above.last_mut()?.next() {
+                None => _ = self.above.pop(),
+                Some(node) if node.children.is_empty() => self.leaf = node.entries.iter(),
+                Some(node) => self.above.push(node.children.iter()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+    use synod_protocols::Rng;
+
+    /// Returns a key. Many have long common prefixes, end in zeros, or are prefixes of others.
+    fn key(rng: &mut Rng, ascending: u64) -> Vec<u8> {
+        let prefix = [&b""[..], b"k", b"/registry/pods/kube-system/", b"w"][rng.below(4) as usize];
+        let rest: Vec<u8> = match prefix {
+            b"w" => ascending.to_be_bytes().into(),
+            _ => (0..rng.below(12)).map(|_| [0, 1, 255][rng.below(3) as usize]).collect(),
+        };
+        [prefix, &rest].concat()
+    }
+
+    #[test]
+    fn a_layer_behaves_like_an_ordered_map() {
+        let (mut layer, mut model, mut rng) = (Layer::default(), BTreeMap::new(), Rng::new(1));
+        let owned = |record: Record<'_>| (record.key.to_vec(), record.value.map(<[u8]>::to_vec));
+        for round in 0..1000 {
+            let mut write = |number| {
+                let len = if rng.chance(1, 5000) { CHUNK_BYTES } else { rng.below(40) as usize };
+                (key(&mut rng, round * 100 + number), rng.chance(3, 4).then(|| vec![round as u8; len]))
+            };
+            let writes: Vec<_> = (0..round % 100).map(&mut write).collect();
+            layer.write(&mut writes.iter().map(|(key, value)| (&key[..], value.as_deref())));
+            model.extend(writes);
+            for _ in 0..10 {
+                let (from, to) = (key(&mut rng, round * 50), key(&mut rng, round * 60));
+                assert_eq!(layer.get(&from).map(|record| owned(record).1).as_ref(), model.get(&from));
+                let expected = model.range(from.clone()..).take_while(|(key, _)| **key < to).take(100);
+                let expected: Vec<_> = expected.map(|(key, value)| (key.clone(), value.clone())).collect();
+                assert_eq!(layer.range(&from, Some(&to)).take(100).map(owned).collect::<Vec<_>>(), expected);
+            }
+        }
+        assert!(!layer.root.children[0].children.is_empty(), "inner nodes were split too");
+        assert!(
+            model.iter().all(|(key, value)| layer.get(key).is_some_and(|found| owned(found).1 == *value))
+        );
+        assert!(layer.range(&[], None).map(owned).eq(model));
+    }
+
+    #[test]
+    fn overwritten_values_count_towards_the_size() {
+        let mut layer = Layer::default();
+        layer.write(&mut [(&b"key"[..], Some(&b"12345"[..])), (b"key", None)].into_iter());
+        assert_eq!(layer.bytes(), 2 * (HEADER_BYTES + 3) + 5 + ENTRY_BYTES + size_of::<Bytes>());
+        assert_eq!(layer.get(b"key").map(|record| record.value), Some(None));
+    }
+}
