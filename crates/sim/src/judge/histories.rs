@@ -17,34 +17,44 @@ const JUDGE: Limits = Limits {
     threads_max: 1,
 };
 
-/// Checks that the store has applied each write at most once, and none that was reported as failed.
-/// `changes` are the store's revisions. Linearizability misses a second write if nobody reads its value.
-pub(crate) fn repeated_write(history: &History, changes: &[Event]) -> Option<String> {
-    fn written(operation: &Operation) -> Option<((&[u8], &[u8]), u32)> {
+/// Checks that the store has applied each put at most once, and none that was reported as not done.
+/// Linearizability misses these faults if nobody reads the value. `changes` are the store's revisions. If it
+/// has applied all committed entries, it must also have every acknowledged put.
+pub(crate) fn miscounted_put(history: &History, changes: &[Event], is_complete: bool) -> Option<String> {
+    /// A key and a value, with the least and the greatest number of times that it may be applied.
+    type Allowed<'a> = ((&'a [u8], &'a [u8]), [usize; 2]);
+    fn allowed(operation: &Operation) -> Option<Allowed<'_>> {
         let (key, value) = (operation.call.key.as_deref()?, operation.call.value.as_ref()?.as_str()?);
-        Some((
-            (key.as_bytes(), value.as_bytes()),
-            u32::from(!matches!(operation.outcome, Answered::Fail { .. })),
-        ))
+        let times = match &operation.outcome {
+            Answered::Fail { .. } => [0, 0],
+            // A compare-and-set has found another value.
+            Answered::Ok(reply) if reply.value.as_ref().is_some_and(|value| *value == false) => [0, 0],
+            Answered::Ok(_) => [1, 1],
+            _ => [0, 1],
+        };
+        Some(((key.as_bytes(), value.as_bytes()), times))
     }
-    // A script may write the same value several times.
-    let mut allowed: Vec<_> = history.operations.iter().filter_map(written).collect();
-    allowed.sort_unstable();
+    let mut allowed: Vec<Allowed<'_>> = history.operations.iter().filter_map(allowed).collect();
     let puts = changes.iter().filter(|change| change.r#type() == EventType::Put);
-    for put in puts.filter_map(|change| change.kv.as_ref()) {
-        let pair = (&put.key[..], &put.value[..]);
-        let first = allowed.partition_point(|(other, _)| *other < pair);
-        // Clients with leases have a history of their own.
-        let mut writes = allowed[first..].iter_mut().take_while(|(other, _)| *other == pair).peekable();
-        if writes.peek().is_some() && !writes.any(|(_, left)| std::mem::take(left) > 0) {
-            let (key, value) = (String::from_utf8_lossy(&put.key), String::from_utf8_lossy(&put.value));
-            return Some(format!(
-                "revision {} sets {key} to {value}, but that write was applied before or reported as failed",
-                put.mod_revision
-            ));
-        }
-    }
-    None
+    let mut applied: Vec<_> =
+        puts.filter_map(|put| put.kv.as_ref()).map(|kv| (&*kv.key, &*kv.value)).collect();
+    allowed.sort_unstable();
+    applied.sort_unstable();
+    let mut applied = applied.into_iter().peekable();
+    // A script may put the same value several times.
+    allowed.chunk_by(|one, other| one.0 == other.0).find_map(|puts| {
+        let pair = puts[0].0;
+        let [least, most] = [0, 1].map(|at| puts.iter().map(|(_, times)| times[at]).sum::<usize>());
+        // Clients with leases have a history of their own, so their pairs are skipped.
+        let times = std::iter::from_fn(|| applied.next_if(|other| *other <= pair));
+        let times = times.filter(|other| *other == pair).count();
+        let wrong =
+            if times > most { most } else { Some(least).filter(|least| is_complete && times < *least)? };
+        let (key, value) = (String::from_utf8_lossy(pair.0), String::from_utf8_lossy(pair.1));
+        Some(format!(
+            "the number of revisions that set {key} to {value} is {times}, but its clients expect {wrong}"
+        ))
+    })
 }
 
 /// Checks the clients' history, and combines all results. It does not depend on the protocol, so it is
@@ -97,7 +107,7 @@ mod tests {
     use synod_store::proto::mvccpb;
 
     #[test]
-    fn a_write_may_be_applied_once_unless_it_has_failed() {
+    fn an_acknowledged_put_is_applied_once_and_a_failed_one_never() {
         let mut recorder = Recorder::new(Header::new("kv"));
         let (ok, unknown) = (Answered::Ok(Reply::none()), Answered::unknown("timeout"));
         let writes = [("1", &ok), ("2", &unknown), ("3", &Answered::fail("busy")), ("4", &ok), ("4", &ok)];
@@ -106,18 +116,19 @@ mod tests {
             recorder.complete(Nanos(0), handle, outcome.clone());
         }
         let history = recorder.finish();
-        let is_refused = |values: &[&'static str]| {
+        let is_refused = |values: &[&'static str], is_complete| {
             let pair = |value: &&'static str| mvccpb::KeyValue {
                 key: "x".into(),
                 value: (*value).into(),
                 ..Default::default()
             };
             let put = |value| Event { kv: Some(pair(value)), ..Event::default() };
-            repeated_write(&history, &values.iter().map(put).collect::<Vec<_>>()).is_some()
+            miscounted_put(&history, &values.iter().map(put).collect::<Vec<_>>(), is_complete).is_some()
         };
-        assert!(!is_refused(&["1", "4", "2", "4", "other", "other"]));
+        assert!(!is_refused(&["1", "4", "2", "4", "other", "other"], true));
+        assert!(is_refused(&["1", "4"], true) && !is_refused(&["1", "4"], false));
         for wrong in [&["1", "2", "1"][..], &["2", "2"], &["3"], &["4", "4", "4"]] {
-            assert!(is_refused(wrong), "{wrong:?}");
+            assert!(is_refused(wrong, false), "{wrong:?}");
         }
     }
 }

@@ -129,12 +129,20 @@ pub struct Limits {
     /// α of Multi-Paxos: the maximum number of positions proposed beyond the last chosen one. A membership
     /// change takes effect after the same number of positions.
     pub alpha: u32,
+    /// Maximum size of one write to the log, and of one part of a snapshot, in bytes.
+    pub part_bytes: u32,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         // α is small, so that a membership change takes effect within a short run.
-        Limits { message_bytes: 512 << 10, window: 64, tail_bytes: 16 << 20, alpha: 16 }
+        Limits {
+            message_bytes: 512 << 10,
+            window: 64,
+            tail_bytes: 16 << 20,
+            alpha: 16,
+            part_bytes: 256 << 10,
+        }
     }
 }
 
@@ -588,7 +596,7 @@ impl fmt::Display for Script {
         if self.segment != default.segment {
             writeln!(f, "segment {}", self.segment)?;
         }
-        let Limits { message_bytes, window, tail_bytes, alpha } = self.limits;
+        let Limits { message_bytes, window, tail_bytes, alpha, part_bytes } = self.limits;
         if message_bytes != default.limits.message_bytes {
             writeln!(f, "message-bytes {message_bytes}")?;
         }
@@ -600,6 +608,9 @@ impl fmt::Display for Script {
         }
         if alpha != default.limits.alpha {
             writeln!(f, "alpha {alpha}")?;
+        }
+        if part_bytes != default.limits.part_bytes {
+            writeln!(f, "part-bytes {part_bytes}")?;
         }
         if let Some(clients) = self.clients {
             writeln!(f, "{clients}")?;

@@ -201,6 +201,7 @@ segment 65536
 message-bytes 1
 window 4
 tail-bytes 1000
+part-bytes 2048
 clients 3 every 400ms keys 4 mix put:5,get:4,cas:1
 expect progress within 10 elections
 at 1s put colour blue on n2

@@ -75,6 +75,10 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
         progress: Some(Progress { elections: PROGRESS_ELECTIONS }),
         ..Script::default()
     };
+    // The state grows with a run. In a long one, so many parts would take longer than progress may.
+    if script.segment == 4 << 10 && swarm.until <= Span::secs(10) {
+        script.limits.part_bytes = 2 << 10;
+    }
     if let Some(fault) = only.filter(|fault| fault.has_leases()) {
         set_leases(&mut script, &mut rng, fault);
     }

@@ -60,6 +60,10 @@ impl Line<'_> {
                 script.limits.tail_bytes =
                     self.number("a number of bytes", 0, 1 << 30, "tail-bytes 1000")? as u32;
             }
+            "part-bytes" => {
+                script.limits.part_bytes =
+                    self.number("a number of bytes", 1024, 1 << 20, "part-bytes 2048")? as u32;
+            }
             "alpha" => {
                 script.limits.alpha = self.number("a number of positions", 1, 1 << 20, "alpha 16")? as u32;
             }
@@ -89,7 +93,7 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `identity`, `lease`, `clients`, `leases`, `watchers`, `expect` or `at`",
+                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `leases`, `watchers`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }

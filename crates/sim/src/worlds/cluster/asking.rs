@@ -85,6 +85,10 @@ impl<P: ReplicatedLog> World<'_, P> {
         if let synod_node::Outcome::Applied { index: entry, .. } = &reply.outcome {
             self.checkers.on_acknowledged(self.run.now, index, entry.0);
         }
+        if self.clients.count_reply(number) > 1 {
+            let why = format!("n{} answered a request twice", index + 1);
+            self.checkers.violation(self.run.now, "exactly once", why);
+        }
         if !self.clients.is_open(number) {
             return;
         }

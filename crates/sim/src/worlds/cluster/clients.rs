@@ -87,6 +87,8 @@ pub(crate) struct Clients {
     /// Value of each key at its last read or write; used by compare-and-set.
     seen: Vec<Option<Arc<str>>>,
     pub(crate) operations: Vec<Operation>,
+    /// Number of replies to each operation.
+    replies: Vec<u32>,
     recorder: Recorder,
 }
 
@@ -104,6 +106,7 @@ impl Clients {
             begun: vec![0; count.into()],
             seen: vec![None; keys as usize],
             operations: Vec::new(),
+            replies: Vec::new(),
             recorder: Recorder::new(header),
         }
     }
@@ -217,6 +220,7 @@ impl Clients {
         operation.handle =
             Some(self.recorder.invoke_on(Nanos(now), name, MEMBERS[usize::from(operation.member)], call));
         self.operations.push(operation);
+        self.replies.push(0);
         (self.operations.len() - 1) as u32
     }
 
@@ -242,6 +246,12 @@ impl Clients {
     /// Returns the start time of an operation.
     pub(crate) fn began(&self, number: u32) -> u64 {
         self.operations[number as usize].began
+    }
+
+    /// Counts a reply to an operation. Returns the number of its replies.
+    pub(crate) fn count_reply(&mut self, number: u32) -> u32 {
+        self.replies[number as usize] += 1;
+        self.replies[number as usize]
     }
 
     /// True if the client is still waiting for a response.

@@ -3,7 +3,7 @@
 use super::asking::Progress;
 use super::{World, coordination, watching};
 use crate::engine::Machines;
-use crate::judge::histories::{outcome, repeated_write};
+use crate::judge::histories::{miscounted_put, outcome};
 use crate::report::outcome::Outcome;
 use synod_protocols::log::{ReplicatedLog, Role};
 
@@ -28,14 +28,12 @@ impl<P: ReplicatedLog> World<'_, P> {
             self.checkers.violation(self.run.now, "coordination", why);
         }
         let (names, history) = (self.clients.names().to_vec(), self.clients.finish());
-        // Only a fault or a new leader makes a member send a command again.
-        if self.run.counts.faults + self.run.counts.lost > 0 || self.run.counts.elections > 1 {
-            let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
-            let newest = nodes.max_by_key(|node| node.status().applied);
-            let changes =
-                newest.map(|node| watching::all_changes(node.machine_mut().store_mut())).unwrap_or_default();
-            if let Some(why) = repeated_write(&history, &changes) {
-                self.checkers.violation(self.run.now, "at most once", why);
+        let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
+        if let Some(newest) = nodes.max_by_key(|node| node.status().applied) {
+            let is_complete = newest.status().applied.0 >= self.checkers.committed();
+            let changes = watching::all_changes(newest.machine_mut().store_mut());
+            if let Some(why) = miscounted_put(&history, &changes, is_complete) {
+                self.checkers.violation(self.run.now, "exactly once", why);
             }
         }
         outcome(self.run, names, (history, watched), self.checkers.violations, live)

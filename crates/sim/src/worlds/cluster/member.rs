@@ -236,9 +236,8 @@ impl<P: ReplicatedLog> Member<P> {
             limits: NodeLimits {
                 request_timeout: election * REQUEST_ELECTIONS,
                 segment_bytes: script.segment,
-                // With small segments, a small run also splits its writes and its snapshots.
-                batch_bytes_max: script.segment as usize / 2,
-                snapshot_part_bytes: script.segment as usize,
+                batch_bytes_max: script.limits.part_bytes as usize,
+                snapshot_part_bytes: script.limits.part_bytes as usize,
                 ..NodeLimits::default()
             },
             seed: dice(script.seed, Purpose::Incarnation, index.into(), 0, self.state.incarnation.into())

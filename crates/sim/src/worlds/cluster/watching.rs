@@ -112,14 +112,14 @@ impl<P: ReplicatedLog> World<'_, P> {
     }
 }
 
-/// Returns all changes that a store has applied since its last compaction.
+/// Returns all changes that a store has applied.
 pub(super) fn all_changes(store: &mut Store<SimMap>) -> Vec<Event> {
     let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
-    if let Err(Revision(compacted)) = watchers.add(id, &all_keys_from(2), store) {
-        watchers.add(id, &all_keys_from(compacted), store).expect("that revision is kept");
-    }
+    watchers.add(id, &all_keys_from(2), store).expect("no simulated client compacts the history");
     let mut changes = Vec::new();
-    while let Ok(Watched::Events { events, .. }) = watchers.next(id, store) {
+    while let Watched::Events { events, .. } =
+        watchers.next(id, store).expect("the simulated map can be read")
+    {
         changes.extend(events);
     }
     changes
