@@ -99,7 +99,8 @@ fn next_piece<P: Party>(
             by_piece(world, ByPiece::Work(txn, bank_of(from), work));
         }
         1 | 2 => {
-            // The second piece may be refused because the first is in flight. Half a transfer must not commit.
+            // The second piece may be refused because the first is in flight. Half a transfer must not
+            // commit.
             let pieces = transfer(from, to, amount).into_iter();
             let asked: Vec<Ticket> =
                 pieces.filter_map(|(id, work)| by_piece(world, ByPiece::Work(txn, id, work))).collect();

@@ -1,7 +1,8 @@
 //! Runs a world on the simulator's engine. The engine decides when messages arrive, disks sync and machines
 //! crash. The test acts as the clients.
 //!
-//! `SYNOD_SEED=7` runs one seed and prints the end of its trace if it fails. `SYNOD_SEEDS=1000` runs that many.
+//! `SYNOD_SEED=7` runs one seed, and prints the end of its trace if it fails. `SYNOD_SEEDS=1000` runs that
+//! many, from `SYNOD_SEED` or from 0.
 
 use super::network::{Driver, Flying};
 use bytes::Bytes;
@@ -23,9 +24,10 @@ fn setting(name: &str) -> Option<u64> {
 /// Runs a test for the seeds below `usual`. A failure prints the command that replays it. Returns false if
 /// the environment has selected fewer seeds.
 pub fn each_seed(usual: u64, mut test: impl FnMut(u64)) -> bool {
-    let seeds =
-        setting("SYNOD_SEED").map_or(0..setting("SYNOD_SEEDS").unwrap_or(usual), |seed| seed..seed + 1);
-    for seed in seeds.clone() {
+    let (first, count) = (setting("SYNOD_SEED"), setting("SYNOD_SEEDS"));
+    let count = count.unwrap_or(if first.is_some() { 1 } else { usual });
+    let seeds = first.unwrap_or(0)..first.unwrap_or(0) + count;
+    for seed in seeds {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| test(seed))) {
             let (program, thread) = (env!("CARGO_CRATE_NAME"), std::thread::current());
             let name = thread.name().unwrap_or_default();
@@ -33,12 +35,12 @@ pub fn each_seed(usual: u64, mut test: impl FnMut(u64)) -> bool {
             resume_unwind(panic);
         }
     }
-    seeds.end - seeds.start >= usual
+    count >= usual
 }
 
 /// Returns a script of the simulator's swarm, with more faults. They all end at its last action.
 ///
-/// A bare protocol has no liveness bound to meet during faults, so the network is often bad throughout.
+/// A bare protocol has no liveness bound to meet during faults, so the network is often bad from the start.
 pub fn faults(seed: u64, machines: u64, only: Option<Fault>) -> Script {
     let common = Swarm { nodes: machines as u8, only, until: Span::secs(8), ..Swarm::default() };
     let mut script = swarm(seed, &common);
@@ -46,8 +48,10 @@ pub fn faults(seed: u64, machines: u64, only: Option<Fault>) -> Script {
     let end = script.actions.pop().expect("a swarm's script ends with `recover`");
     for _ in 0..rng.below(4) {
         let more = swarm(rng.next(), &common).actions.into_iter();
-        let is_network = |timed: &Timed| matches!(timed.action, Action::Network(_) | Action::Recover);
-        script.actions.extend(more.filter(|timed| timed.at < end.at && !is_network(timed)));
+        // Another script has another transport, and its leases allow other rates of clocks.
+        let fits =
+            |action: &Action| !matches!(action, Action::Network(_) | Action::Clock(..) | Action::Recover);
+        script.actions.extend(more.filter(|timed| timed.at < end.at && fits(&timed.action)));
     }
     if rng.chance(2, 3) {
         let election = script.election.0;
@@ -78,7 +82,7 @@ impl<'a, D: Driver + 'a> Run<'a, D> {
         let ids = network.ids();
         assert_eq!(ids.len(), usize::from(script.nodes));
         ids.iter().for_each(|id| network.machine(*id).is_slow = true);
-        if setting("SYNOD_SEED").is_some() {
+        if setting("SYNOD_SEED").is_some() && setting("SYNOD_SEEDS").is_none() {
             network.trace = Some(String::new());
         }
         let engine = Engine::new(script, Machines { world, ids: ids.clone() });
@@ -126,6 +130,10 @@ impl<'a, D: Driver + 'a> Run<'a, D> {
         let span = self.rng.below(2 * mean.as_nanos() as u64 + 1);
         self.pass(Duration::from_nanos(span));
         self.script.actions.last().is_some_and(|last| self.engine.now().0 < last.at.0)
+    }
+
+    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.engine.is_cut(outer(&self.ids, from), outer(&self.ids, to))
     }
 
     pub fn counts(&self) -> Counts {

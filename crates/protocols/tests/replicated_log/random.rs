@@ -1,6 +1,6 @@
-//! Random runs of a cluster on the simulator's engine. Clients propose and read, hosts compact their logs, and
-//! an operator changes the members. Safety is checked at every step. When the faults have ended, the cluster
-//! must make progress.
+//! Random runs of a cluster on the simulator's engine. Clients propose and read, hosts compact their logs,
+//! and an operator changes the members. Safety is checked at every step. When the faults have ended, the
+//! cluster must make progress.
 
 use super::cluster::{Answer, Cluster, Settings};
 use crate::driver::Driver;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::Rng;
 use synod_protocols::log::{
-    CommittedEntry, Index, Lease, LogLimits, MembershipChange, Payload, ReplicatedLog, Role, Timing,
+    CommittedEntry, Index, Lease, LogAsk, LogLimits, MembershipChange, Payload, ReplicatedLog, Role, Timing,
 };
 use synod_protocols::types::NodeId;
 use synod_sim::script::Action;
@@ -163,7 +163,10 @@ fn act<P: ReplicatedLog>(
 /// before they learn of a fetched snapshot.
 fn answer_hosts<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>) {
     for id in run.ids() {
-        if run.world().network.machine(id).host.asks.is_empty() || run.rng.chance(1, 3) {
+        let ask = run.world().network.machine(id).host.asks.front().copied();
+        let Some(ask) = ask.filter(|_| run.rng.chance(2, 3)) else { continue };
+        if matches!(ask, LogAsk::Snapshot { from, .. } if from != id && run.is_cut(from, id)) {
+            run.at(id, |cluster, _| cluster.answer(id, true));
             continue;
         }
         if run.rng.chance(1, 20) && run.at(id, |cluster, _| cluster.fetch_unnoticed(id)) == Some(true) {

@@ -50,6 +50,7 @@ pub enum SystemInput {
 ///
 /// The system has the processes and the contents of their disks. The engine decides when something happens.
 /// `now` is always the reading of that machine's own clock. A call may only have effects on that machine.
+/// Only [`System::start`] is called for a machine that is down.
 pub trait System {
     /// Starts a machine with the data on its disk.
     fn start(&mut self, id: NodeId, now: Time);
@@ -80,8 +81,10 @@ pub trait System {
 
 /// A run of a [`System`] under the faults of a script.
 ///
-/// The caller advances virtual time, and acts as the clients in between. The script's workload and membership
-/// changes are ignored. So are faults that change synced data, because the system has that data.
+/// The caller advances virtual time, and acts as the clients in between. The script's workload is ignored.
+/// The system has the synced data, so no fault changes it: `wipe`, `restore` and `cut` of a disk only crash
+/// its machine. Syncs and storage faults also reach a paused machine. A machine that starts on a full disk is
+/// not told so.
 ///
 /// ```
 /// use synod_protocols::{NodeId, Time};
@@ -110,7 +113,14 @@ impl<S> std::fmt::Debug for Engine<'_, S> {
 
 impl<'a, S: System + 'a> Engine<'a, S> {
     /// Starts all machines at time 0.
+    ///
+    /// # Panics
+    /// If the script adds members.
     pub fn new(script: &'a Script, system: S) -> Engine<'a, S> {
+        assert!(
+            script.joining().next().is_none(),
+            "remove `add` from the script: a system has fixed machines"
+        );
         let system = Rc::new(RefCell::new(system));
         Engine { world: Scheduler::begin(script, system.clone()), system }
     }
@@ -147,6 +157,11 @@ impl<'a, S: System + 'a> Engine<'a, S> {
     /// If it names a machine that does not exist.
     pub fn act(&mut self, action: &Action) {
         self.world.act(action);
+    }
+
+    /// True if messages from one machine to another are lost, because their link is cut.
+    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.world.hosts.run.network.is_cut(index(from), index(to))
     }
 
     /// Current virtual time.
@@ -322,7 +337,7 @@ impl Machine for Proxy<'_> {
     }
 
     fn unsynced(&self) -> Option<u32> {
-        self.unsynced_writes().last().map(|last| last as u32 + 1).filter(|_| self.is_up)
+        self.is_up.then(|| self.unsynced_writes())?.last().map(|last| last as u32 + 1)
     }
 
     fn waits_for_room(&self) -> bool {
@@ -356,5 +371,80 @@ impl Machine for Proxy<'_> {
 
     fn steps(&self) -> u64 {
         0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Machines that write each message that they receive. They record what happens to them.
+    #[derive(Default)]
+    struct Writers {
+        /// Unsynced writes of each machine that runs.
+        writes: [Option<Range<u64>>; 2],
+        sent: Vec<(NodeId, Bytes)>,
+        heard: Vec<String>,
+    }
+
+    impl Writers {
+        fn writes(&mut self, id: NodeId) -> &mut Range<u64> {
+            self.writes[usize::from(index(id))].as_mut().expect("it runs")
+        }
+    }
+
+    impl System for Writers {
+        fn start(&mut self, id: NodeId, _: Time) {
+            self.writes[usize::from(index(id))] = Some(0..0);
+        }
+
+        fn step(&mut self, id: NodeId, now: Time, input: SystemInput) {
+            if let SystemInput::Message { .. } = input {
+                self.writes(id).end += 1;
+                self.heard.push(format!("{id} receives at {}", now.0 / 1_000_000));
+            }
+        }
+
+        fn take_sent(&mut self, _: NodeId) -> Vec<(NodeId, Bytes)> {
+            std::mem::take(&mut self.sent)
+        }
+
+        fn unsynced(&self, id: NodeId) -> Range<u64> {
+            self.writes[usize::from(index(id))].clone().expect("it runs")
+        }
+
+        fn sync(&mut self, id: NodeId, now: Time, writes: u64) {
+            self.writes(id).start += writes;
+            self.heard.push(format!("{id} syncs at {}", now.0 / 1_000_000));
+        }
+
+        fn crash(&mut self, id: NodeId, kept: u64) {
+            self.writes[usize::from(index(id))] = None;
+            self.heard.push(format!("{id} keeps {kept}"));
+        }
+
+        fn deadline(&self, _: NodeId) -> Option<Time> {
+            None
+        }
+    }
+
+    #[test]
+    fn messages_and_syncs_take_their_time_and_faults_lose_them() {
+        let settings = "synod-script 1\nnodes 2\ntransport datagrams\nlatency 10ms\ndisk 5ms";
+        let faults = "at 150ms cut n1 n2\nat 250ms heal\nat 312ms disk n2 lose-unsynced\nat 312ms crash n2";
+        let script: Script = format!("{settings}\n{faults}\nat 450ms recover").parse().expect("a script");
+        let mut engine = Engine::new(&script, Writers::default());
+        let send = |to| move |writers: &mut Writers, _| writers.sent.push((NodeId(to), Bytes::new()));
+        for millis in [100, 200, 300, 400, 500, 600] {
+            engine.advance(Time::from_millis(millis)).expect("no machine loops");
+            assert_eq!(engine.is_cut(NodeId(1), NodeId(2)), millis == 200);
+            assert_eq!(engine.call(NodeId(2), |_, _| ()).is_none(), millis == 400);
+            engine.call(NodeId(1), send(2));
+        }
+        let lost = ["n2 receives at 310", "n2 keeps 0"];
+        let kept = ["n2 receives at 110", "n2 syncs at 115", "n2 receives at 510", "n2 syncs at 515"];
+        assert_eq!(engine.system().heard, [&kept[..2], &lost, &kept[2..]].concat());
+        engine.call(NodeId(1), send(3));
+        assert_eq!(engine.advance(engine.now()).map_err(|violation| violation.promise), Err("members"));
     }
 }
