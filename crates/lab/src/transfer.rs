@@ -3,10 +3,11 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_sim::Span;
 use synod_sim::bank::{
-    ASKED_AT, FAULTS_MAX, FaultKind, LATENCY, Protocol, RECORDING_TIME_MAX, RecordingScenario, SYNC, Target,
-    TimedFault, cost, record,
+    ASKED_AT, FAULTS_MAX, LATENCY, Protocol, RECORDING_TIME_MAX, RecordingScenario, SYNC, cost, record,
 };
+use synod_sim::script::{Action, Member, Target, Timed};
 
 /// Parameters of the bank transfer that the page repeats with each protocol. Times are in nanoseconds since
 /// the start.
@@ -32,21 +33,21 @@ struct AskedFault {
 }
 
 impl AskedFault {
-    fn parse(&self) -> Result<TimedFault, String> {
-        let kind = match self.kind.as_str() {
-            "crash" => FaultKind::Crash,
-            "start" => FaultKind::Start,
-            "cut" => FaultKind::Cut,
-            "heal" => FaultKind::Heal,
+    fn parse(&self) -> Result<Timed, String> {
+        let action: fn(Target) -> Action = match self.kind.as_str() {
+            "crash" => Action::Crash,
+            "start" => Action::Restart,
+            "cut" => Action::Isolate,
+            "heal" => |_| Action::HealAll,
             other => return Err(format!("unknown fault `{other}`: use crash, start, cut or heal")),
         };
         let target = match self.whom.as_str() {
-            "c" => Target::Coordinator,
-            "b1" => Target::Bank(1),
-            "b2" => Target::Bank(2),
+            "c" => Target::Leader,
+            "b1" => Target::Node(Member(1)),
+            "b2" => Target::Node(Member(2)),
             other => return Err(format!("unknown machine `{other}`: use c, b1 or b2")),
         };
-        Ok(TimedFault { at: Duration::from_nanos(self.at), kind, target })
+        Ok(Timed { at: Span(self.at), action: action(target) })
     }
 }
 
@@ -73,7 +74,7 @@ pub(crate) fn recordings(asked: &Asked) -> Result<Value, String> {
     if until > RECORDING_TIME_MAX {
         return Err(format!("the simulation is too long: use at most {} s", RECORDING_TIME_MAX.as_secs()));
     }
-    let faults: Vec<TimedFault> = asked.faults.iter().map(AskedFault::parse).collect::<Result<_, _>>()?;
+    let faults: Vec<Timed> = asked.faults.iter().map(AskedFault::parse).collect::<Result<_, _>>()?;
     let recordings = COMPARED.map(|protocol| {
         let faults = faults.clone();
         let recording = record(&RecordingScenario { protocol, is_refused: asked.refused, faults, until });

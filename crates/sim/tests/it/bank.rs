@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 use synod_sim::bank::{
-    Blocking, Cost, Expected, FAULTS, FaultKind, Log, Matrix, Outcome, Protocol, Recording,
-    RecordingScenario, Scenario, Target, TimedFault, banks, blocking, cost, expected, record, run,
+    Blocking, Cost, Expected, FAULTS, Log, Matrix, Outcome, Protocol, Recording, RecordingScenario, Scenario,
+    banks, blocking, cost, expected, record, run,
 };
+use synod_sim::script::Timed;
 use synod_sim::{Fault, Faults, Lines, NoTrace};
 
 /// Returns the seeds to run. `SYNOD_SEEDS=200 cargo test -p synod-sim --test it bank` runs more of them.
@@ -189,8 +190,11 @@ fn only_the_plain_coordinator_of_two_phase_commit_holds_locks_until_it_is_back()
 
 /// Simulates a transfer while bank 2 is cut off for three seconds, beginning in the third phase.
 fn cut_off(protocol: Protocol) -> Recording {
-    let fault = |at, kind| TimedFault { at: Duration::from_millis(at), kind, target: Target::Bank(2) };
-    let faults = vec![fault(110, FaultKind::Cut), fault(3_000, FaultKind::Heal)];
+    let fault = |at, action: &str| Timed {
+        at: synod_sim::Span::millis(at),
+        action: action.parse().expect("an action"),
+    };
+    let faults = vec![fault(110, "isolate n2"), fault(3_000, "heal")];
     record(&RecordingScenario { protocol, is_refused: false, faults, until: Duration::from_secs(4) })
 }
 

@@ -31,8 +31,8 @@ pub use figures::{Blocking, Cost, blocking, cost};
 pub use matrix::{Cell, Matrix, banks};
 pub use outcome::Outcome;
 pub use recording::{
-    ASKED_AT, FAULTS_MAX, FaultKind, LATENCY, RECORDING_TIME_MAX, Recording, RecordingEvent,
-    RecordingScenario, RecordingState, SYNC, Target, TimedFault, record,
+    ASKED_AT, FAULTS_MAX, LATENCY, RECORDING_TIME_MAX, Recording, RecordingEvent, RecordingScenario,
+    RecordingState, SYNC, record,
 };
 pub use resource::{Bank, BankOp};
 pub use service::{Amount, BankService, Movement, ServiceConfig, ServiceEvent, ServiceRecord};

@@ -6,45 +6,12 @@ use crate::engine::hosts::index;
 use crate::engine::{Machines as _, World as _};
 use crate::report::event::{Event, Sink};
 use crate::script::swarm::Faults;
-use crate::script::{Action, DiskAction, Member};
+use crate::script::{Action, DiskAction, Member, Target, Timed};
 use litemap::LiteMap;
 use serde::Serialize;
 use std::time::Duration;
 use synod_protocols::commit::Decision;
 use synod_protocols::{NodeId, Time};
-
-/// A fault or repair of a machine or its links.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FaultKind {
-    /// The machine crashes and loses what was not synced.
-    Crash,
-    /// The machine restarts with its synced data.
-    Start,
-    /// The machine is isolated from all others.
-    Cut,
-    /// The links between all machines heal. The machine that the fault names does not matter.
-    Heal,
-}
-
-/// A fault with its time and target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimedFault {
-    /// Time since the start of the recording.
-    pub at: Duration,
-    /// Kind of fault.
-    pub kind: FaultKind,
-    /// Target of the fault.
-    pub target: Target,
-}
-
-/// Target of a fault, by role, so that the same script works for every protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// Coordinator that received the transfer.
-    Coordinator,
-    /// A bank, 1 or 2.
-    Bank(u8),
-}
 
 /// Settings of a recording: one transfer of the whole balance of account `a` to account `b`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +20,10 @@ pub struct RecordingScenario {
     pub protocol: Protocol,
     /// True if the target account does not exist, so that bank 2 refuses.
     pub is_refused: bool,
-    /// Faults, in any order.
-    pub faults: Vec<TimedFault>,
+    /// Faults, in any order: `crash`, `restart` and `isolate` of one machine, and `heal`. Others are ignored.
+    /// The banks are `n1` and `n2`, and `leader` is the coordinator that received the transfer. So the same
+    /// faults fit every protocol. Times count from the start of the recording.
+    pub faults: Vec<Timed>,
     /// Length of the recording.
     pub until: Duration,
 }
@@ -136,11 +105,13 @@ pub fn record(what: &RecordingScenario) -> Recording {
     world.advance(PRELUDE);
     let mut states = StateRecorder { states: Vec::new() };
     states.observe(&world);
-    let mut faults = what.faults.clone();
-    faults.sort_by_key(|fault| fault.at);
     // `None` is the request for the transfer.
-    let mut due: Vec<(Duration, Option<TimedFault>)> = vec![(ASKED_AT, None)];
-    due.extend(faults.into_iter().map(|fault| (fault.at.min(what.until), Some(fault))));
+    let mut due: Vec<(Duration, Option<&Action>)> = vec![(ASKED_AT, None)];
+    due.extend(
+        what.faults
+            .iter()
+            .map(|fault| (Duration::from_nanos(fault.at.0).min(what.until), Some(&fault.action))),
+    );
     due.sort_by_key(|(at, _)| *at);
     let (mut asked, mut injected) = (None, Vec::new());
     for (at, fault) in due {
@@ -184,35 +155,33 @@ pub fn record(what: &RecordingScenario) -> Recording {
 
 /// Injects a fault or repair. `asked` is the coordinator that received the transfer. Returns the event, or
 /// `None` if nothing has changed.
-fn inject(
-    world: &mut Banks<'_>,
-    asked: Option<NodeId>,
-    fault: TimedFault,
-    now: Time,
-) -> Option<RecordingEvent> {
+fn inject(world: &mut Banks<'_>, asked: Option<NodeId>, fault: &Action, now: Time) -> Option<RecordingEvent> {
     let scenario = world.scenario;
-    let id = match fault.target {
-        Target::Coordinator => asked.unwrap_or(scenario.coordinator()),
-        Target::Bank(number) => NodeId(number.into()),
+    let target = match fault {
+        Action::Crash(target) | Action::Restart(target) | Action::Isolate(target) => *target,
+        Action::HealAll => {
+            world.as_machines().act(fault);
+            return Some(RecordingEvent::plain(since(now), "heal", "network".to_owned()));
+        }
+        _ => return None,
     };
-    if fault.target != Target::Coordinator && id >= scenario.coordinator() {
+    let id = match target {
+        Target::Leader => asked.unwrap_or(scenario.coordinator()),
         // With all accounts in one partition, the second bank does not exist.
-        return None;
-    }
-    let (kind, has_changed) = match fault.kind {
-        FaultKind::Crash => {
+        Target::Node(Member(number)) => {
+            Some(NodeId(number.into())).filter(|id| *id < scenario.coordinator())?
+        }
+        Target::Follower | Target::All => return None,
+    };
+    let (kind, has_changed) = match fault {
+        Action::Crash(_) => {
             world.inject_disk_fault(index(id), DiskAction::LoseUnsynced);
             ("crash", world.as_machines().crash_if_up(index(id)))
         }
-        FaultKind::Start => ("start", world.as_machines().restart(index(id))),
-        FaultKind::Cut => ("cut", world.as_machines().isolate(index(id))),
-        FaultKind::Heal => {
-            world.as_machines().act(&Action::HealAll);
-            ("heal", true)
-        }
+        Action::Restart(_) => ("start", world.as_machines().restart(index(id))),
+        _ => ("cut", world.as_machines().isolate(index(id))),
     };
-    let who = if fault.kind == FaultKind::Heal { "network".to_owned() } else { name(&scenario, id) };
-    has_changed.then(|| RecordingEvent::plain(since(now), kind, who))
+    has_changed.then(|| RecordingEvent::plain(since(now), kind, name(&scenario, id)))
 }
 
 /// Records the messages.
