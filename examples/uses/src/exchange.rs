@@ -1,11 +1,13 @@
-//! One HTTP request to a member and its answer, without an HTTP library.
+//! One HTTP request to a member and its answer.
 
 use serde_json::Value;
 use std::fmt;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::Duration;
+use synod_http_client::{Connection, Request};
 
+/// Maximum size of an answer, in bytes.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Timeout of an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -75,24 +77,20 @@ fn exchange_once(
     session: Option<&str>,
     body: Option<&Value>,
 ) -> Result<Answer, Error> {
-    let mut stream = TcpStream::connect(member)?;
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    let content = body.map(Value::to_string).unwrap_or_default();
-    let mut head = format!("{method} {path} HTTP/1.1\r\nhost: {member}\r\nconnection: close\r\n");
-    head += &format!("content-length: {}\r\n", content.len());
-    head += &session.map(|token| format!("synod-session: {token}\r\n")).unwrap_or_default();
-    stream.write_all(format!("{head}\r\n{content}").as_bytes())?;
-
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let no_answer = || Error::Broken(format!("{member} gave no answer of HTTP: {answer:?}"));
-    let (head, content) = answer.split_once("\r\n\r\n").ok_or_else(no_answer)?;
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(no_answer)?;
-    let mut headers = head.lines().filter_map(|line| line.split_once(": "));
-    let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
-    Ok(Answer {
-        status,
-        location: location.map(|(_, address)| address.to_owned()).filter(|_| status == 307),
-        body: serde_json::from_str(content).unwrap_or(Value::Null),
-    })
+    let broken = |why: &dyn fmt::Display| Error::Broken(format!("{member}: {why}"));
+    let method = method.parse().map_err(|why| broken(&why))?;
+    let headers: Vec<_> = session.map(|token| ("synod-session", token)).into_iter().collect();
+    let body = body.map(Value::to_string).unwrap_or_default().into();
+    let request = Request { method: &method, path, headers: &headers, body: &body };
+    let ask = async {
+        let stream = tokio::net::TcpStream::connect(member).await?;
+        let connection = Connection::new(stream, &member.to_string()).await.map_err(|why| broken(&why))?;
+        connection.ask(&request, ANSWER_BYTES_MAX).await.map_err(|why| broken(&why))
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let asked = runtime.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, ask).await });
+    let (answer, _) = asked.map_err(|why| broken(&why))??;
+    let status = answer.status.as_u16();
+    let location = answer.header("location").filter(|_| status == 307).map(str::to_owned);
+    Ok(Answer { status, location, body: answer.json() })
 }
