@@ -244,13 +244,13 @@ fn exists(txns: &[Txn], wanted: Wanted) -> bool {
 }
 
 #[derive(Default)]
-struct Tally {
+struct Counts {
     models: BTreeMap<&'static str, [u64; 2]>,
     open: u64,
     minimal: u64,
 }
 
-impl Tally {
+impl Counts {
     fn compare(&mut self, history: &History, model: Consistency, expected: bool) {
         let object = Object::of(history);
         let judgement = judge(history, Some(object), Some(model), &Limits::default(), &mut || false)
@@ -354,27 +354,27 @@ fn contradictions_of_transactions_are_minimal() {
 }
 
 fn campaign(seeds: std::ops::Range<u64>, append: bool) {
-    let mut tally = Tally::default();
+    let mut counts = Counts::default();
     for seed in seeds {
         let random = &mut Random(seed);
         let count = 2 + random.below(4) as usize;
         let (history, txns) = transactions(random, count, append, false);
         let wanted = |sessions, real_time, snapshots| Wanted { sessions, real_time, snapshots, append };
-        tally.compare(&history, Consistency::StrictSerializable, exists(&txns, wanted(true, true, false)));
-        tally.compare(
+        counts.compare(&history, Consistency::StrictSerializable, exists(&txns, wanted(true, true, false)));
+        counts.compare(
             &history,
             Consistency::StrongSessionSerializable,
             exists(&txns, wanted(true, false, false)),
         );
-        tally.compare(&history, Consistency::Serializable, exists(&txns, wanted(false, false, false)));
-        tally.compare(
+        counts.compare(&history, Consistency::Serializable, exists(&txns, wanted(false, false, false)));
+        counts.compare(
             &history,
             Consistency::StrongSessionSnapshotIsolation,
             exists(&txns, wanted(true, false, true)),
         );
-        tally.compare(&history, Consistency::SnapshotIsolation, exists(&txns, wanted(false, false, true)));
+        counts.compare(&history, Consistency::SnapshotIsolation, exists(&txns, wanted(false, false, true)));
     }
-    tally.check(100);
+    counts.check(100);
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn scramble(random: &mut Random, history: &mut History, txns: &mut [Txn], append
 #[test]
 fn transactions_that_read_anything_are_judged_as_brute_force_does() {
     for append in [true, false] {
-        let mut tally = Tally::default();
+        let mut counts = Counts::default();
         for seed in 200_000..208_000 {
             let random = &mut Random(seed);
             let count = 1 + random.below(4) as usize;
@@ -435,10 +435,10 @@ fn transactions_that_read_anything_are_judged_as_brute_force_does() {
                 (Consistency::SnapshotIsolation, false, false, true),
             ] {
                 let wanted = Wanted { sessions, real_time, snapshots, append };
-                tally.compare(&history, model, exists(&txns, wanted));
+                counts.compare(&history, model, exists(&txns, wanted));
             }
         }
-        tally.check(100);
+        counts.check(100);
     }
 }
 
@@ -536,7 +536,7 @@ fn converges(txns: &[Txn], past: &[Bits], order: &mut Vec<usize>) -> bool {
 
 #[test]
 fn sequential_and_causal_models_are_those_of_brute_force() {
-    let mut tally = Tally::default();
+    let mut counts = Counts::default();
     for seed in 0..4_000 {
         let random = &mut Random(seed + 30_000);
         let count = 4 + random.below(4) as usize;
@@ -551,7 +551,7 @@ fn sequential_and_causal_models_are_those_of_brute_force() {
         let kept: Vec<Txn> =
             txns.iter().filter(|txn| txn.known || txn.ops[0].0 == 'w' && read(txn)).cloned().collect();
         let wanted = Wanted { sessions: true, real_time: false, snapshots: false, append: false };
-        tally.compare(&history, Consistency::Sequential, exists(&txns, wanted));
+        counts.compare(&history, Consistency::Sequential, exists(&txns, wanted));
         let past = causal_pasts(&kept);
         let all = |each: &dyn Fn(usize, &[Bits]) -> bool| {
             past.as_ref().is_some_and(|past| (0..kept.len()).all(|t| each(t, past)))
@@ -564,11 +564,11 @@ fn sequential_and_causal_models_are_those_of_brute_force() {
             explains(&kept, past, past[t] | 1 << t, own, 0, &Store::new())
         });
         let convergent = past.as_ref().is_some_and(|past| converges(&kept, past, &mut Vec::new()));
-        tally.compare(&history, Consistency::Causal, consistent);
-        tally.compare(&history, Consistency::CausalMemory, memory);
-        tally.compare(&history, Consistency::CausalConvergence, convergent);
+        counts.compare(&history, Consistency::Causal, consistent);
+        counts.compare(&history, Consistency::CausalMemory, memory);
+        counts.compare(&history, Consistency::CausalConvergence, convergent);
     }
-    tally.check(50);
+    counts.check(50);
 }
 
 /// Returns all ways to assign a writer to each read; `None` stands for the initial value.
@@ -592,14 +592,14 @@ fn all_sources(txns: &[Txn]) -> Vec<Vec<Option<usize>>> {
 
 #[test]
 fn models_where_values_repeat_are_those_of_brute_force() {
-    let mut tally = Tally::default();
+    let mut counts = Counts::default();
     for seed in 0..4_000 {
         let random = &mut Random(seed + 90_000);
         let count = 4 + random.below(4) as usize;
         let (mut history, txns) = repeating(random, count, false, true, 3);
         history.header.object = "kv".into();
         let wanted = Wanted { sessions: true, real_time: false, snapshots: false, append: false };
-        tally.compare(&history, Consistency::Sequential, exists(&txns, wanted));
+        counts.compare(&history, Consistency::Sequential, exists(&txns, wanted));
         let mut found = [false; 3];
         for sources in all_sources(&txns) {
             let kept: Vec<usize> =
@@ -620,23 +620,23 @@ fn models_where_values_repeat_are_those_of_brute_force() {
             });
             found[2] |= converges(&kept, &past, &mut Vec::new());
         }
-        tally.compare(&history, Consistency::Causal, found[0]);
-        tally.compare(&history, Consistency::CausalMemory, found[1]);
-        tally.compare(&history, Consistency::CausalConvergence, found[2]);
+        counts.compare(&history, Consistency::Causal, found[0]);
+        counts.compare(&history, Consistency::CausalMemory, found[1]);
+        counts.compare(&history, Consistency::CausalConvergence, found[2]);
     }
-    tally.check(50);
-    let mut tally = Tally::default();
+    counts.check(50);
+    let mut counts = Counts::default();
     for seed in 0..2_000 {
         let random = &mut Random(seed + 120_000);
         let count = 2 + random.below(4) as usize;
         let (history, txns) = repeating(random, count, false, false, 3);
         let wanted =
             |sessions, real_time, snapshots| Wanted { sessions, real_time, snapshots, append: false };
-        tally.compare(&history, Consistency::StrictSerializable, exists(&txns, wanted(true, true, false)));
-        tally.compare(&history, Consistency::Serializable, exists(&txns, wanted(false, false, false)));
-        tally.compare(&history, Consistency::SnapshotIsolation, exists(&txns, wanted(false, false, true)));
+        counts.compare(&history, Consistency::StrictSerializable, exists(&txns, wanted(true, true, false)));
+        counts.compare(&history, Consistency::Serializable, exists(&txns, wanted(false, false, false)));
+        counts.compare(&history, Consistency::SnapshotIsolation, exists(&txns, wanted(false, false, true)));
     }
-    tally.check(100);
+    counts.check(100);
 }
 
 #[test]

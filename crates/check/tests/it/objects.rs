@@ -16,7 +16,7 @@ fn call(op: &str, value: impl Into<Value>) -> Call {
 
 /// Numbers of verdicts by kind.
 #[derive(Default)]
-struct Tally {
+struct Counts {
     yes: u64,
     no: u64,
     shortcuts: u64,
@@ -24,24 +24,24 @@ struct Tally {
 }
 
 /// Judges a history. Compares the verdict with brute force, and replays the evidence.
-fn agree<M: Model>(model: &M, history: &History, tally: &mut Tally) {
+fn agree<M: Model>(model: &M, history: &History, counts: &mut Counts) {
     let report = check(model, history, &Limits::default(), &mut || false)
         .unwrap_or_else(|error| panic!("{error}\n{}", shown(history)));
     let all = entries(model, history);
     let rest: Vec<&Entry<M>> = all.iter().map(|(_, entry)| entry).collect();
     let expected = brute_force(model, &rest, &model.init());
-    tally.shortcuts += u64::from(report.shortcuts > 0);
+    counts.shortcuts += u64::from(report.shortcuts > 0);
     match &report.verdict {
         Verdict::Yes(witness) => {
             assert!(expected, "the checker says yes, brute force no\n{}", shown(history));
             verify(model, history, witness).unwrap_or_else(|problem| panic!("{problem}\n{}", shown(history)));
-            tally.yes += 1;
+            counts.yes += 1;
         }
         Verdict::No(no) => {
             assert!(!expected, "the checker says no, brute force yes\n{}{}", shown(history), no.explanation);
             assert!(no.operations.contains(&no.blocked) || !no.minimal, "{}", shown(history));
-            tally.no += 1;
-            tally.minimal += u64::from(no.minimal);
+            counts.no += 1;
+            counts.minimal += u64::from(no.minimal);
         }
         Verdict::Unknown(unknown) => panic!("{unknown:?}\n{}", shown(history)),
     }
@@ -110,7 +110,7 @@ struct Campaign<'a, M: Model> {
 
 impl<M: Model> Campaign<'_, M> {
     fn run(&self) {
-        let mut tally = Tally::default();
+        let mut counts = Counts::default();
         for seed in self.seeds.clone() {
             let random = &mut Random(seed);
             let (clients, operations) = (2 + random.below(3) as usize, 3 + random.below(5) as usize);
@@ -127,9 +127,9 @@ impl<M: Model> Campaign<'_, M> {
             for _ in 0..random.below(3) {
                 corrupt(random, &mut history, self.made_up);
             }
-            agree(&self.model, &history, &mut tally);
+            agree(&self.model, &history, &mut counts);
         }
-        let Tally { yes, no, shortcuts, minimal } = tally;
+        let Counts { yes, no, shortcuts, minimal } = counts;
         println!("{}: {yes} yes, {no} no, {shortcuts} without search, {minimal} minimal", self.header.object);
         assert!(yes > 200 && no > 200, "both verdicts must come up");
         assert!(!self.shortcuts || shortcuts > (yes + no) / 3, "the shortcut must apply");

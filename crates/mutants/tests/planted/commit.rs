@@ -26,7 +26,7 @@ planted! { commit {
     commit_with_a_vote_missing: seeds(200),
     decision_before_sync: script("2pc-decision-before-anybody-hears-it"),
     decision_not_logged: script("2pc-decision-survives-the-coordinator"),
-    epoch_used_again: script("2pc-new-life-names-its-own"),
+    epoch_used_again: script("2pc-restart-begins-a-new-epoch"),
     fence_forgotten: script("2pc-fence-survives-a-restart"),
     impatient_participant: script("2pc-blocks-when-the-coordinator-dies"),
     late_prepare_begins_again: seeds(200),
