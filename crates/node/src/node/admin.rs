@@ -133,8 +133,11 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             let members = self.process.members().into_iter().map(|member| member.id).max();
             *id = NodeId(founders.max(members).map_or(1, |highest| highest.0.saturating_add(1)));
         }
+        let timeout = self.config.limits.request_timeout;
+        // A member that has forwarded the change waits as long, but since an earlier time. It would report a
+        // later refusal as an unknown outcome.
         let (deadline, retry_until) =
-            (now + self.config.limits.request_timeout, now + self.clients.changes.retry_for);
+            (now + timeout, now + self.clients.changes.retry_for.min(timeout / 4 * 3));
         self.put_change(now, Asked { asker, change, deadline, put: now, retry_until, chosen }, out);
     }
 
@@ -181,7 +184,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         // the leader accepted no proposals meanwhile.
         let is_at_once = asked.put == now;
         let next = now + self.config.timing.heartbeat;
-        if may_pass(why) && is_at_once && next < asked.retry_until.min(asked.deadline) {
+        if may_pass(why) && is_at_once && next < asked.retry_until {
             self.clients.changes.refused.push((next, asked));
             return true;
         }

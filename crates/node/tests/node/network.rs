@@ -33,8 +33,8 @@ pub(crate) struct Member<P: ReplicatedLog> {
     pub(crate) disk: MemoryDisk,
     /// State with which the next incarnation starts.
     pub(crate) machine: List,
-    /// Versions of the release that starts next.
-    pub(crate) versions: Versions,
+    /// Limits and versions of the next incarnation.
+    pub(crate) limits: NodeLimits,
     /// Disk commands that have not been executed yet.
     commands: VecDeque<DiskCommand>,
     /// Number of executed disk commands in this incarnation.
@@ -83,8 +83,7 @@ impl<P: ReplicatedLog> System for Cluster<P> {
     fn start(&mut self, id: NodeId, now: Time) {
         self.starts += 1;
         let (nonce, member, mut out) = (self.starts, self.member(id), Outbox::default());
-        let limits = NodeLimits { versions: member.versions, ..NodeLimits::default() };
-        let config = NodeConfig { limits, nonce, ..config(id) };
+        let config = NodeConfig { limits: member.limits, nonce, ..config(id) };
         let node = Node::start(config, &mut member.disk, member.machine.clone(), now, &mut out);
         member.node = Some(node.unwrap_or_else(|error| panic!("{id} cannot start: {error}")));
         self.feed(id, now, None, out);
@@ -152,13 +151,13 @@ impl<P: ReplicatedLog> System for Cluster<P> {
 pub(crate) struct Network<P: ReplicatedLog + 'static>(Engine<'static, Cluster<P>>);
 
 impl<P: ReplicatedLog> Network<P> {
-    /// Starts three members of a release with these versions.
-    pub(crate) fn new(versions: Versions) -> Network<P> {
+    /// Starts three members.
+    pub(crate) fn new(limits: NodeLimits) -> Network<P> {
         let member = |_| Member {
             node: None,
             disk: MemoryDisk::default(),
             machine: List::default(),
-            versions,
+            limits,
             commands: VecDeque::new(),
             executed: 0,
             sent: Vec::new(),

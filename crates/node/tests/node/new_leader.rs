@@ -1,6 +1,7 @@
 //! Requests to a leader that has not heard from all of its peers yet, on every protocol.
 
 use crate::network::{Cluster, Network};
+use std::time::Duration;
 use synod_node::node::Outcome;
 use synod_node::*;
 use synod_protocols::log::{ChangeRefusal, MembershipChange, ReplicatedLog};
@@ -12,7 +13,11 @@ const LATE: NodeId = NodeId(3);
 
 /// Creates three members, of which two are connected. Returns the newly elected leader and its follower.
 fn elected<P: ReplicatedLog + 'static>() -> (Network<P>, NodeId, NodeId) {
-    let mut network = Network::new(Versions::SUPPORTED);
+    elected_with(NodeLimits::default())
+}
+
+fn elected_with<P: ReplicatedLog + 'static>(limits: NodeLimits) -> (Network<P>, NodeId, NodeId) {
+    let mut network = Network::new(limits);
     network.act("isolate n3");
     let leader = network.leader();
     (network, leader, NodeId(3 - leader.0))
@@ -71,4 +76,17 @@ fn a_change_that_would_lose_the_quorum_is_refused_within_the_time_for_requests()
         assert_eq!(network.cluster().node(leader).status().requests, 0, "{}", P::NAME);
     }
     on_every_protocol!(test);
+}
+
+#[test]
+fn a_refusal_reaches_the_member_that_forwarded_the_change_before_its_timeout() {
+    // The leader could retry for longer. With one of these timeouts, its last attempt would be too late.
+    for request_timeout in (740..800).map(Duration::from_millis) {
+        let limits = NodeLimits { request_timeout, ..NodeLimits::default() };
+        let (mut network, _, other) = elected_with::<synod_protocols::raft::Raft>(limits);
+        network.wait(Duration::from_millis(100));
+        ask(&mut network, other, Change::TransferLeadership(Some(LATE)));
+        let refusal = ClientError::Change(ChangeRefusal::CannotLead(LATE));
+        assert_eq!(network.until("an answer", answer), Err(refusal), "{request_timeout:?}");
+    }
 }

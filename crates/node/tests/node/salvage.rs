@@ -17,7 +17,7 @@ pub(crate) fn left_behind<P: ReplicatedLog + 'static>(
     commands: u64,
     state_is_lost: bool,
 ) -> (MemoryDisk, List) {
-    let (mut network, id) = (Network::<P>::new(Versions::SUPPORTED), NodeId(1));
+    let (mut network, id) = (Network::<P>::new(NodeLimits::default()), NodeId(1));
     network.leader();
     for number in 0..commands {
         network.ask(id, number, command(number));

@@ -14,9 +14,13 @@ use synod_protocols::{NodeId, Time};
 const OLD: Versions = Versions { oldest: 3, newest: 3 };
 const NEW: Versions = Versions { oldest: 3, newest: 4 };
 
+fn release(versions: Versions) -> NodeLimits {
+    NodeLimits { versions, ..NodeLimits::default() }
+}
+
 /// Starts a member that is down, as a release with these versions.
 fn restart<P: ReplicatedLog>(network: &mut Network<P>, id: NodeId, versions: Versions) {
-    network.cluster().member(id).versions = versions;
+    network.cluster().member(id).limits = release(versions);
     network.act(&format!("restart {id}"));
 }
 
@@ -34,7 +38,7 @@ fn put<P: ReplicatedLog>(network: &mut Network<P>, number: u64) {
 }
 
 fn upgrade_one_after_the_other<P: ReplicatedLog + 'static>() {
-    let mut network = Network::<P>::new(OLD);
+    let mut network = Network::<P>::new(release(OLD));
     put(&mut network, 9);
     for id in MEMBERS {
         assert_eq!(all_use(&network.cluster(), &MEMBERS, 3), Some(()), "{}: {id} is old", P::NAME);
@@ -49,8 +53,7 @@ fn upgrade_one_after_the_other<P: ReplicatedLog + 'static>() {
     network.act("crash n1");
     let mut cluster = network.cluster();
     let (member, mut out) = (cluster.member(MEMBERS[0]), Outbox::default());
-    let old =
-        NodeConfig { limits: NodeLimits { versions: OLD, ..NodeLimits::default() }, ..config(MEMBERS[0]) };
+    let old = NodeConfig { limits: release(OLD), ..config(MEMBERS[0]) };
     let (machine, now) = (member.machine.clone(), Time::from_millis(1));
     let refused = Node::<P, _>::start(old, &mut member.disk, machine, now, &mut out);
     let why = refused.err().expect("the state is newer").to_string();
@@ -67,7 +70,7 @@ fn members_upgraded_one_after_the_other_change_their_version_together() {
 
 #[test]
 fn an_older_release_stops_at_the_entry_that_raises_the_version() {
-    let mut network = Network::<Raft>::new(NEW);
+    let mut network = Network::<Raft>::new(release(NEW));
     // The third member tells the others what it supports, and is downgraded before it has the entry.
     network.wait(Duration::from_millis(10));
     network.act("crash n3");
