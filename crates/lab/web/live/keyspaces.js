@@ -169,7 +169,7 @@ export class Keyspaces {
         hidden: true,
         onsubmit: (/** @type {Event} */ e) => {
           e.preventDefault();
-          this.create(name.value, model.value);
+          this.create(name.value, model.value, this.make);
         },
       },
       h(
@@ -398,12 +398,15 @@ export class Keyspaces {
       if (name !== this.member) this.does.act({ do: 'cut', node: this.member, peer: name });
   }
 
-  /** @param {string} name @param {string} model */
-  async create(name, model) {
+  /**
+   * Creates a keyspace. Closes only the form that asked for it, because the user may have opened one since.
+   * @param {string} name @param {string} model @param {HTMLElement} [form]
+   */
+  async create(name, model, form) {
     try {
       await demandOfMember({ method: 'PUT', path: `/v1/keyspaces/${part(name)}`, body: { model } });
       await this.load();
-      this.make.hidden = true;
+      if (form) form.hidden = true;
       this.choose(name);
       this.does.say(`The keyspace ${name} was created. It is ${model}.`);
     } catch (error) {
