@@ -155,7 +155,7 @@ impl<P: Party> Runner<P> {
     /// | `expect a 70` | the committed balance of account a |
     /// | `expect p1 locks a`, `expect p1 locks nothing` | the locked accounts of p1 |
     /// | `expect p1 in doubt about t`, `expect p1 in doubt about nothing` | the transactions in doubt at p1 |
-    /// | `expect p1 resolved t`, `expect p1 resolved nothing` | manual resolutions at p1 that were not confirmed |
+    /// | `expect p1 resolved t`, `expect p1 resolved nothing` | unconfirmed manual resolutions at p1 |
     /// | `expect p1 damage t`, `expect p1 damage nothing` | the heuristic damage that p1 has reported, in order |
     fn expect(&mut self, words: &[&str]) -> Outcome {
         let node = <Self as Verbs>::node;

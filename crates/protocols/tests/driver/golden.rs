@@ -16,7 +16,7 @@
 //! | step | effect |
 //! |---|---|
 //! | `deliver a b`, `lose a b` | all messages in flight from a to b arrive, or are lost |
-//! | … `2`, `last`, `Prepare` | at the end of these: only the two oldest, the newest, or the oldest of this kind |
+//! | … `2`, `last`, `Prepare` | only the two oldest, the newest, or the oldest of this kind |
 //! | `duplicate a b [Prepare]` | a copy follows the oldest message, or the oldest of this kind |
 //! | `run` | all messages arrive, and those that they cause |
 //! | `wait 50ms` | time advances, and nothing else happens |
