@@ -149,17 +149,18 @@ fn unanswered_requests_to_a_paused_etcd_are_unknown_and_the_fault_is_recorded() 
     let (out, page) = (folder.file("history"), folder.file("page.html"));
     let pid = etcd.process.id();
     let nemesis = format!("echo pause; kill -STOP {pid}; sleep 1; kill -CONT {pid}; echo resume");
-    // Long enough for the nemesis on a busy machine, too.
+    // The pause catches one request of each client, and an unanswered read counts as failed. About half of
+    // the requests are reads, so it takes many clients to be sure of an unanswered write.
     let (code, judgement) = probe(
         &etcd.endpoint,
-        &["--workload", "kv", "--exclusive", "--for", "5s", "--timeout", "400ms", "--clients", "8"]
+        &["--workload", "kv", "--exclusive", "--for", "5s", "--timeout", "400ms", "--clients", "40"]
             .into_iter()
             .chain(["--nemesis", &nemesis, "--history", &out, "--html", &page])
             .collect::<Vec<&str>>(),
     );
     assert_eq!(code, 0, "{judgement}");
     let lines = lines(&out);
-    assert!(count(&lines, "event", "unknown") >= 3, "nobody waited in vain");
+    assert!(count(&lines, "event", "unknown") > 0, "no write has an unknown outcome");
     let notes: Vec<&str> = lines.iter().filter_map(|line| line["text"].as_str()).collect();
     assert!(notes[0].starts_with("nemesis begins: echo pause"), "{notes:?}");
     assert_eq!(notes[1..], ["pause", "resume", "nemesis ends"]);
