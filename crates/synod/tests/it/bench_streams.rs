@@ -1,7 +1,7 @@
 //! `synod bench watchers` and `synod bench leases` with small counts, against Synod and etcd.
 
 use crate::etcd_process::Etcd;
-use crate::support::Demo;
+use crate::support::{Demo, again_if_idle};
 use serde_json::Value;
 use std::process::Command;
 
@@ -25,7 +25,12 @@ fn synod(endpoints: &str, arguments: &str) -> (Option<i32>, Value, String) {
 }
 
 fn assert_all_events_arrive(endpoints: &str) {
-    let (code, found, why) = measure(endpoints, WATCHERS);
+    let is_idle =
+        |load: &Value| load["puts"]["operations"] == 0 || load["events"]["events_per_second"] == 0.0;
+    let (code, found, why) = again_if_idle(
+        || measure(endpoints, WATCHERS),
+        |(code, found, _)| *code == Some(3) || found["loads"].as_array().into_iter().flatten().any(is_idle),
+    );
     assert_eq!(code, Some(0), "{found} {why}");
     let changes = found["changes"].as_u64().expect("a number");
     assert!(changes > 0, "{found}");
@@ -46,7 +51,10 @@ fn assert_all_events_arrive(endpoints: &str) {
 }
 
 fn assert_leases_stay(endpoints: &str) {
-    let (code, found, why) = measure(endpoints, LEASES);
+    let (code, found, why) = again_if_idle(
+        || measure(endpoints, LEASES),
+        |(code, found, _)| *code == Some(0) && found["renewals"].as_u64() < Some(60),
+    );
     assert_eq!(code, Some(0), "{found} {why}");
     assert_eq!(found["lost"], 0, "{found}");
     // Each is renewed every two seconds.

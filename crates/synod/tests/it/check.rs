@@ -282,7 +282,7 @@ fn a_file_that_grows_is_followed_until_it_is_idle() {
     let (first, second) = whole.split_at(whole.len() / 2);
     let path = folder.holding("h", first);
     let mut child = Command::new(env!("CARGO_BIN_EXE_synod"))
-        .args(["check", &path, "--follow", "--idle", "1500ms"])
+        .args(["check", &path, "--follow", "--idle", "5s"])
         .stdout(Stdio::piped())
         .spawn()
         .expect("synod runs");

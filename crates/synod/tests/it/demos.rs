@@ -40,9 +40,7 @@ fn a_benchmark_deletes_its_keys_and_no_others() {
     for key in ["00000001", "sb-00001", "sb/00001"] {
         demo.surely(&["put", key, "mine"]);
     }
-    let (code, out) =
-        demo.synod(&["bench", "--clients", "4", "--for", "300ms", "--warmup", "100ms", "--json"]);
-    assert_eq!(code, 0, "{out}");
+    let out = demo.surely(&["bench", "--clients", "4", "--for", "300ms", "--warmup", "100ms", "--json"]);
     let report: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert!(report["operations"].as_u64().is_some_and(|operations| operations > 0), "{report}");
     let kept = "00000001 = mine\nsb-00001 = mine\nsb/00001 = mine\n";
@@ -53,8 +51,11 @@ fn a_benchmark_deletes_its_keys_and_no_others() {
 fn a_benchmark_can_leave_its_keys() {
     let demo = Demo::start("bench-keep");
     let load = ["bench", "--keys", "1", "--keep", "--clients", "4", "--for", "300ms", "--warmup", "0s"];
-    let (code, out) = demo.synod(&load);
-    assert_eq!(code, 0, "{out}");
+    demo.eventually("a measurement", || {
+        // A run without an answer in its time fails, and may leave a key too.
+        demo.surely(&["del", "--prefix", "sb-"]);
+        (demo.synod(&load).0 == 0).then_some(())
+    });
     let (code, out) = demo.synod(&["get", "--prefix", "sb-", "--json"]);
     let found: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!((code, found["count"].as_u64()), (0, Some(1)), "{found}");
@@ -64,8 +65,7 @@ fn a_benchmark_can_leave_its_keys() {
 fn reads_of_a_benchmark_find_values() {
     let demo = Demo::start("bench-reads");
     let load = ["bench", "--reads", "100", "--clients", "2", "--for", "200ms", "--warmup", "0s"];
-    let (code, out) = demo.synod(&load);
-    assert_eq!(code, 0, "{out}");
+    demo.surely(&load);
     let keys_at = |revision: i64| -> serde_json::Value {
         let (_, out) = demo.synod(&[
             "get",

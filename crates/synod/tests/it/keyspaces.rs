@@ -57,10 +57,8 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     {
         says(&["keyspace", "create", name, "--model", model], &format!("keyspace {name}, {model}"));
         says(&["put", "k", "a b/c", "--keyspace", name], &format!("{name}/k is written"));
-        says(
-            &["get", "k", "--keyspace", name, "--consistency", "eventual", "--endpoints", endpoints[0]],
-            "a b/c",
-        );
+        let get = ["get", "k", "--keyspace", name, "--consistency", "eventual", "--endpoints", endpoints[0]];
+        demo.eventually("the key at the first member", || (all(&get).1 == "a b/c").then_some(()));
     }
     let (_, list, _) = all(&["keyspace", "list", "--json"]);
     let list: Value = serde_json::from_str(&list).expect("JSON");
@@ -140,12 +138,13 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
         let key = format!("list/{i}");
         assert_eq!(all(&["put", &key, "x", "--keyspace", "config"]).0, 0);
     }
-    let (_, listed, _) = all(&["get", "--prefix", "list/", "--keyspace", "config", "--limit", "3", "--json"]);
-    let keys: Vec<Value> = listed
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).expect("JSON")["key"].clone())
-        .collect();
-    assert_eq!(keys, [json!("list/0"), json!("list/1"), json!("list/2")]);
+    // Without a session, a sequential read may miss the last puts.
+    demo.eventually("the first three keys", || {
+        let list = ["get", "--prefix", "list/", "--keyspace", "config", "--limit", "3", "--json"];
+        let key = |line: &str| serde_json::from_str::<Value>(line).expect("JSON")["key"].clone();
+        let keys: Vec<Value> = all(&list).1.lines().map(key).collect();
+        (keys == [json!("list/0"), json!("list/1"), json!("list/2")]).then_some(())
+    });
 
     // Requests that must fail.
     refused(&["get", "nothing", "--keyspace", "names"], 1, "There is no key `nothing` in names");

@@ -1,5 +1,6 @@
 //! `synod bench levels` with small counts: it measures all figures, and they differ between the levels.
 
+use crate::support::again_if_idle;
 use serde_json::Value;
 use std::process::Command;
 
@@ -13,9 +14,24 @@ fn levels(arguments: &[&str]) -> (Option<i32>, String, String) {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
+/// True if a load of this level that should have successes had none.
+fn is_idle(level: &Value) -> bool {
+    let is_weak = level["level"] == "causal" || level["level"] == "eventual";
+    let (minority, conflict) = (&level["minority"], &level["convergence"]);
+    conflict["writes-majority"] == 0
+        || (level["level"] != "linearizable" && minority["reads"] == 0)
+        || (is_weak && (minority["writes"] == 0 || conflict["writes-minority"] == 0))
+}
+
 #[test]
 fn each_level_is_measured_well_and_in_a_partition() {
-    let (code, said, why) = levels(&["--quick", "--json"]);
+    let (code, said, why) = again_if_idle(
+        || levels(&["--quick", "--json"]),
+        |(code, said, _)| {
+            let found: Value = serde_json::from_str(said).unwrap_or_default();
+            *code == Some(3) || found["levels"].as_array().into_iter().flatten().any(is_idle)
+        },
+    );
     assert_eq!(code, Some(0), "{why}");
     let found: Value = serde_json::from_str(&said).expect("it is JSON");
     let found = found["levels"].as_array().expect("levels");

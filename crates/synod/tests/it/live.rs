@@ -33,7 +33,8 @@ fn etcdctl_works_through_the_death_of_a_minority_and_is_refused_by_one() {
 
     let second = demo.leader();
     demo.act("kill", &second);
-    let refused = etcdctl.fails(&["put", "greeting", "nobody hears this"]);
+    // The outcome is unknown, so this put may still be applied later. It has a key of its own.
+    let refused = etcdctl.fails(&["put", "unheard", "nobody hears this"]);
     assert!(!refused.is_empty());
 
     demo.act("start", &leader);

@@ -323,17 +323,25 @@ fn a_dead_member_is_replaced_and_all_are_restarted_one_by_one_while_clients_writ
     cluster.signal("n3", "-KILL");
     cluster.eventually("a leader of the others", |cluster| cluster.leader());
     // Invalid changes are refused, and so are those that would leave too few reachable voters.
-    let (code, _, err) = cluster.synod(&["member", "remove", "n2"]);
-    assert!(code == 1 && err.contains("too few of the resulting voters"), "{code} {err}");
-    let (code, _, err) = cluster.synod(&["member", "remove", "n9"]);
-    assert!(code == 1 && err.contains("member not found"), "{code} {err}");
-    let (code, _, err) = cluster.synod(&["member", "promote", "n1"]);
-    assert!(code == 1 && err.contains("n1 already has this voting status"), "{code} {err}");
-    let (code, _, err) = cluster.synod(&["move-leader", "--to", "n3"]);
-    assert!(code == 1 && err.contains("cannot be reached"), "{code} {err}");
+    for (change, why) in [
+        (["member", "remove", "n2"], "too few of the resulting voters"),
+        (["member", "remove", "n9"], "member not found"),
+        (["member", "promote", "n1"], "n1 already has this voting status"),
+        (["move-leader", "--to", "n3"], "cannot be reached"),
+    ] {
+        // An election makes the outcome unknown, which has the code 3.
+        let answer = |cluster: &Cluster| Some(cluster.synod(&change)).filter(|(code, ..)| *code != 3);
+        let (code, _, err) = cluster.eventually("an answer", answer);
+        assert!(code == 1 && err.contains(why), "{code} {err}");
+    }
 
     assert_eq!(cluster.grow(), "n4");
-    cluster.ok(&["member", "remove", "n3", "--json"]);
+    cluster.eventually("the removal of n3", |cluster| {
+        // The list of members shows a promotion before it is committed.
+        let (code, _, err) = cluster.synod(&["member", "remove", "n3", "--json"]);
+        assert!(code == 0 || err.contains("in progress"), "{code} {err}");
+        (code == 0).then_some(())
+    });
     cluster.clients.lock().expect("no panic").remove(2);
     for name in ["n1", "n2", "n4"] {
         // The leader transfers its leadership before it stops, which avoids an election. On a slow disk the

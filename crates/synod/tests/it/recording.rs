@@ -8,6 +8,9 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use synod_browser::Browser;
 
+/// Log entries of the recorded member: one that begins the term, and three puts.
+const ENTRIES: u64 = 4;
+
 fn synod(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_synod")).args(arguments).output().expect("synod runs")
 }
@@ -45,7 +48,24 @@ fn recording(folder: &Path) -> PathBuf {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
+    // Another thread writes the recording, so a killed member's last moments can be missing from it.
+    while committed(&replayed(&tape)) < Some(ENTRIES) {
+        assert!(begun.elapsed() < TIMEOUT, "the recording lacks a put");
+        std::thread::sleep(Duration::from_millis(50));
+    }
     tape
+}
+
+/// Returns the header and the events of a recording.
+fn replayed(tape: &Path) -> Vec<Value> {
+    let output = synod(&["replay", "--text", &tape.display().to_string()]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+}
+
+/// Returns the commit index in the last state of the member.
+fn committed(events: &[Value]) -> Option<u64> {
+    events.iter().rfind(|event| event["k"] == "state")?["s"]["committed"].as_u64()
 }
 
 fn folder(name: &str) -> PathBuf {
@@ -58,16 +78,11 @@ fn folder(name: &str) -> PathBuf {
 fn the_recording_of_a_killed_member_has_what_it_acknowledged() {
     let folder = folder("killed");
     let tape = recording(&folder);
-    let output = synod(&["replay", "--text", &tape.display().to_string()]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8_lossy(&output.stdout);
-    let mut lines = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    let header = lines.next().expect("a header");
+    let events = replayed(&tape);
+    let header = events.first().expect("a header");
     assert_eq!((&header["protocol"], &header["recorded"]), (&"raft".into(), &"n1".into()));
     assert_eq!(header["marks"][0]["kind"], "leader", "{header}");
-    let last = lines.rfind(|event| event["k"] == "state").expect("a state");
-    let committed = last["s"]["committed"].as_u64().expect("a number");
-    assert!(committed >= 4, "an entry that begins the term and three puts: {last}");
+    assert!(committed(&events) >= Some(ENTRIES), "{events:?}");
     std::fs::remove_dir_all(&folder).expect("removed");
 }
 

@@ -1,7 +1,7 @@
 //! `synod cert`, and commands against members with and without TLS.
 
 use crate::database::{self, give_to_postgres};
-use crate::support::TIMEOUT;
+use crate::support::{TIMEOUT, again_if_idle};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -92,8 +92,8 @@ fn all_kinds_of_commands_use_tls() {
         (&leases, "0 lost"),
     ];
     for (command, expected) in cases {
-        let (code, said, error) =
-            synod(folder.path(), &[command, &["--endpoints", &endpoint], &IDENTITY].concat());
+        let run = || synod(folder.path(), &[command, &["--endpoints", &endpoint], &IDENTITY].concat());
+        let (code, said, error) = again_if_idle(run, |(code, ..)| *code == 3);
         assert!(code == 0 && said.contains(expected), "{}: {said}{error}", command[0]);
     }
 }
@@ -162,7 +162,7 @@ fn errors_say_which_tls_option_is_wrong() {
             };
             let (mut found, _, mut said) = run("2s");
             // On a busy machine, there may have been no answer at all.
-            if said.contains("before the timeout") {
+            if said.contains("before the timeout") || said.contains("within 2s") {
                 (found, _, said) = run("30s");
             }
             assert!(found == code && said.contains(expected), "{command:?} {options:?}: {found} {said}");

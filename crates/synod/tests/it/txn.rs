@@ -127,8 +127,11 @@ fn a_transfer_happens_at_both_banks_or_at_none() {
     assert_eq!(code, 1, "what is over is not in doubt");
     assert_eq!(balances(), ["399", "100"]);
 
-    let (code, out) = demo.synod(&["txn", "list", "--open", "--json"]);
-    assert_eq!((code, parsed(&out)["transactions"].as_array().map(Vec::len)), (0, Some(0)), "{out}");
+    // A client gets its answer at the decision, and the transaction is open until all participants know it.
+    demo.eventually("no open transaction", || {
+        let out = demo.surely(&["txn", "list", "--open", "--json"]);
+        parsed(&out)["transactions"].as_array()?.is_empty().then_some(())
+    });
 
     // After a coordinator crash, all balances are unchanged, and transfers continue.
     demo.act("kill", &demo.leader());

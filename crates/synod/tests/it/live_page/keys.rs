@@ -99,7 +99,7 @@ impl Hands {
 #[test]
 fn a_keyspace_of_each_level_is_made_and_a_session_goes_from_member_to_member_and_over_a_reload() {
     let Some(browser) = Browser::start() else { return };
-    let demo = Demo::start("levels");
+    let demo = Demo::steady("levels");
     let mut hands = Hands::new(opened(&browser, &demo, "keys"));
     hands.page.wait_for("what to do first", "!document.querySelector('.first-spaces').hidden");
     seen_by_everybody(&mut hands.page, "#panel-keys", "keys-empty");
@@ -202,7 +202,7 @@ fn writes_on_both_sides_of_a_partition_converge_by_data_type() {
     seen_by_everybody(&mut hands.page, "#panel-keys", "keys-siblings");
     assert_eq!(hands.page.evaluate(replace), false);
     hands.does("n1", "MERGE", "ours");
-    hands.sees("n3", |said| said.contains("ours"));
+    hands.sees("n3", |said| said.contains("ours") && !said.contains("yours"));
     assert_eq!(hands.values(), ["ours"]);
     hands.page.assert_clean();
 }

@@ -48,38 +48,42 @@ fn outcome(page: &mut Page, button: &str) -> String {
     page.text(".moves li:first-child .said")
 }
 
-/// Repeats a transfer until it commits. A transfer that met a lock or no leader had no effect.
-fn commits(page: &mut Page) -> String {
+/// Like [`outcome`], but repeats the transfer while there is no leader.
+fn decided(page: &mut Page, button: &str) -> String {
     loop {
-        let said = outcome(page, "transact");
-        if said.contains("committed") {
+        let said = outcome(page, button);
+        if !said.contains("so nothing was") {
             return said;
         }
-        assert!(said.contains("no money moved") || said.contains("so nothing was"), "{said}");
     }
 }
 
-/// Begins a saga. Repeats it while there is no leader.
-fn begins_saga(page: &mut Page) {
+/// Repeats a transfer until it commits. A transfer that met a lock had no effect.
+fn commits(page: &mut Page) -> String {
     loop {
-        let said = outcome(page, "begin-saga");
-        if said.contains("started as s") {
-            return;
+        let said = decided(page, "transact");
+        if said.contains("committed") {
+            return said;
         }
-        assert!(said.contains("so nothing was"), "{said}");
+        assert!(said.contains("no money moved"), "{said}");
     }
+}
+
+fn begins_saga(page: &mut Page) {
+    let said = decided(page, "begin-saga");
+    assert!(said.contains("started as s"), "{said}");
 }
 
 #[test]
 fn money_moves_all_or_nothing_and_by_sagas_that_wait_for_a_person_or_are_undone() {
     let Some(browser) = Browser::start() else { return };
-    let demo = Demo::start("banks");
+    let demo = Demo::steady("banks");
     let mut page = with_banks(&browser, &demo);
     let said = commits(&mut page);
     assert!(said.contains("two-phase commit"), "{said}");
     sums(&mut page, "70", "30");
     write(&mut page, "move-amount", "1000");
-    let refused = outcome(&mut page, "transact");
+    let refused = decided(&mut page, "transact");
     assert!(refused.contains("aborted, no money moved") && refused.contains("alice"), "{refused}");
     sums(&mut page, "70", "30");
     write(&mut page, "move-amount", "a lot");
@@ -105,7 +109,7 @@ fn money_moves_all_or_nothing_and_by_sagas_that_wait_for_a_person_or_are_undone(
     // Both accounts are in one keyspace, so no commit protocol is needed.
     page.evaluate("(() => { const s = document.getElementById('move-to'); s.value = 'bank1'; s.dispatchEvent(new Event('change')) })()");
     write(&mut page, "move-to-key", "carol");
-    let unknown = outcome(&mut page, "transact");
+    let unknown = decided(&mut page, "transact");
     assert!(unknown.contains("carol"), "{unknown}");
     seen_by_everybody(&mut page, "#panel-transactions", "transfers");
     page.assert_clean();
@@ -176,7 +180,7 @@ fn leave_in_doubt(demo: &Demo) -> TxnId {
 #[test]
 fn a_transaction_in_doubt_holds_its_locks_in_sight_until_a_person_ends_it_behind_the_warning() {
     let Some(browser) = Browser::start() else { return };
-    let demo = Demo::start("doubt");
+    let demo = Demo::steady("doubt");
     let mut page = with_banks(&browser, &demo);
     let txn = leave_in_doubt(&demo).to_string();
     let row = format!("[data-txn=\"{txn}\"]");
@@ -187,7 +191,7 @@ fn a_transaction_in_doubt_holds_its_locks_in_sight_until_a_person_ends_it_behind
     }
     let age = page.text(&format!("{row} .age"));
     page.wait_for("an older lock", &format!("document.querySelector('{row} .age').textContent !== '{age}'"));
-    let locked = outcome(&mut page, "transact");
+    let locked = decided(&mut page, "transact");
     assert!(locked.contains("aborted") && locked.contains("locked"), "{locked}");
     seen_by_everybody(&mut page, "#panel-transactions", "doubt");
     // With the keyboard: open the dialog, close it with Escape, and open it again.

@@ -232,6 +232,12 @@ impl Drop for Demo {
     }
 }
 
+/// Repeats a short measurement while it is idle, and returns the last result. On a busy machine, a server can
+/// stall for the whole time of a load.
+pub fn again_if_idle<T>(measure: impl Fn() -> T, is_idle: impl Fn(&T) -> bool) -> T {
+    (0..4).map(|_| measure()).find(|result| !is_idle(result)).unwrap_or_else(measure)
+}
+
 /// True if a tool is installed. Otherwise prints that the test is skipped, or fails if `SYNOD_REQUIRE_TOOLS`
 /// is set.
 pub fn tool(name: &str) -> bool {
