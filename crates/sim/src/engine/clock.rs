@@ -37,6 +37,11 @@ impl Clock {
         self.since.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
+    /// Returns a lower bound for how far the clock has advanced between two virtual times, in nanoseconds.
+    pub(crate) fn passed(&self, from: u64, now: u64) -> u64 {
+        self.at(now).0 - self.at(from.max(self.since)).0
+    }
+
     pub(crate) fn set_rate(&mut self, now: u64, rate: Factor) {
         self.shown = self.at(now).0;
         self.since = now;

@@ -1,7 +1,7 @@
 //! Client requests, and the liveness probe.
 
 use super::clients::{Ending, Machine, Who};
-use super::member::{Member, Membership};
+use super::member::{Member, Membership, REQUEST_ELECTIONS};
 use super::{World, identity, leases, operator};
 use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
@@ -42,6 +42,24 @@ impl<P: ReplicatedLog> World<'_, P> {
         let timeout = self.run.now + CLIENT_ELECTIONS * self.run.script.election.0;
         self.run.queue.push_in_line(timeout, Due::ClientTimeout { client, operation });
         self.ask(operation, asked.is_some());
+    }
+
+    /// Ends an operation that is still open. Its member must answer within the request timeout, if only with
+    /// an error, unless it is paused or its clock is slow.
+    pub(super) fn on_client_timeout(&mut self, client: u16, operation: u32) {
+        if !self.clients.is_open(operation) {
+            return;
+        }
+        let index = self.clients.operations[operation as usize].member;
+        let Member { state, resumed_at, .. } = &self.members[usize::from(index)];
+        let waited = state.clock.passed(self.clients.began(operation).max(*resumed_at), self.run.now);
+        if !state.paused && waited > u64::from(REQUEST_ELECTIONS) * self.run.script.election.0 {
+            let why = format!("n{} did not answer a request within its timeout", index + 1);
+            self.checkers.violation(self.run.now, "request timeout", why);
+            self.report_violations();
+        }
+        self.end_operation(operation, Ending::Unknown("no answer"));
+        self.client_is_free(client, operation);
     }
 
     /// Returns the first suitable member from `wanted` on. Clients try the next member if a connection is

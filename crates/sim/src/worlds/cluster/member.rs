@@ -23,7 +23,7 @@ use synod_protocols::log::{Lease, LogLimits, ReplicatedLog, Timing};
 use synod_protocols::{Reader, Time, Wire};
 
 /// Maximum time that a client's request waits inside a member, in election timeouts.
-const REQUEST_ELECTIONS: u32 = 10;
+pub(super) const REQUEST_ELECTIONS: u32 = 10;
 
 /// Relation of a machine to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,8 @@ pub(crate) struct Member<P: ReplicatedLog> {
     pub(crate) seek_at: u64,
     /// Virtual time of the last start with an identity.
     pub(crate) started_at: u64,
+    /// Virtual time at which the last pause ended.
+    pub(crate) resumed_at: u64,
     /// True if the start is synced and no reachable peer has rejected the member.
     pub(crate) takes_part: bool,
     /// Number of steps in earlier incarnations.
@@ -130,6 +132,7 @@ impl<P: ReplicatedLog> Member<P> {
             copy: None,
             seek_at: NEVER,
             started_at: 0,
+            resumed_at: 0,
             takes_part: false,
             steps_before: 0,
             leased_before: 0,

@@ -153,12 +153,7 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
             }
             Due::Client { client } => self.on_client(client),
             Due::Lease { client } => self.on_lease(client),
-            Due::ClientTimeout { client, operation } => {
-                if self.clients.is_open(operation) {
-                    self.end_operation(operation, Ending::Unknown("no answer"));
-                    self.client_is_free(client, operation);
-                }
-            }
+            Due::ClientTimeout { client, operation } => self.on_client_timeout(client, operation),
             Due::Script { line } => {
                 let script = self.run.script;
                 self.run.note_digest(3, line.into(), 0);
@@ -269,7 +264,7 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
     /// Resumes a paused member, and passes it all queued inputs as one batch.
     fn resume_member(&mut self, index: u8) {
         let member = &mut self.members[usize::from(index)];
-        member.state.paused = false;
+        (member.state.paused, member.resumed_at) = (false, self.run.now);
         let Some(node) = &mut member.node else { return };
         let now = member.state.clock.at(self.run.now);
         while let Some(input) = member.inbox.pop_front() {
