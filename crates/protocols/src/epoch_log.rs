@@ -27,16 +27,6 @@ pub trait LogEntry: Clone + Hash {
     fn cost(&self) -> usize;
 }
 
-/// Returns the first entries whose total size is at most `bytes_max`, but at least one.
-pub fn first_message<E: LogEntry>(entries: &[E], bytes_max: usize) -> &[E] {
-    let mut bytes = 0;
-    let fits = |entry: &&E| {
-        bytes += entry.cost();
-        bytes <= bytes_max
-    };
-    &entries[..entries.iter().take_while(fits).count().max(1)]
-}
-
 /// A log whose epochs never decrease.
 #[derive(Clone, Debug)]
 pub struct EpochLog<E: LogEntry> {

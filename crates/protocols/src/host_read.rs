@@ -85,3 +85,23 @@ impl HostRead {
         }
     }
 }
+
+/// Splits entries that begin at `from` into messages, and returns each with its first position. A message
+/// has at most `bytes_max` bytes, but at least one entry.
+pub fn messages<E>(
+    mut from: Index,
+    mut entries: &[E],
+    bytes_max: usize,
+    cost: impl Fn(&E) -> usize,
+) -> impl Iterator<Item = (Index, &[E])> {
+    core::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fits = |entry: &&E| {
+            bytes += cost(entry);
+            bytes <= bytes_max
+        };
+        let message = entries.split_off(..entries.iter().take_while(fits).count().max(1))?;
+        let next = Index(from.0 + message.len() as u64);
+        Some((core::mem::replace(&mut from, next), message))
+    })
+}

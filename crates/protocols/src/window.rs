@@ -56,6 +56,16 @@ impl Window {
     pub fn takes_a_message(&self, limits: &LogLimits) -> bool {
         self.room(limits) >= limits.message_bytes_max.max(1)
     }
+
+    /// Number of bytes worth reading back from disk: those that fill the window, but at least one message.
+    ///
+    /// Each read waits for a write of the log. With one message for each read, a peer that lags would get
+    /// less than the log grows.
+    pub fn read_ahead(&self, limits: &LogLimits) -> usize {
+        let messages = limits.window_messages_max.saturating_sub(self.in_flight.len());
+        let bytes = limits.window_bytes_max.saturating_sub(self.bytes);
+        bytes.min(messages.saturating_mul(limits.message_bytes_max)).max(limits.message_bytes_max)
+    }
 }
 
 #[cfg(test)]
@@ -75,13 +85,13 @@ mod tests {
         window.sent(Index(1), 10);
         assert!(window.takes(10, window.room(&limits)) && !window.takes(11, window.room(&limits)));
         window.sent(Index(2), 10);
-        assert_eq!(window.room(&limits), 5);
+        assert_eq!((window.room(&limits), window.read_ahead(&limits)), (5, 10));
         assert!(!window.takes_a_message(&limits));
         window.acknowledge(Index(1));
         assert!(window.takes_a_message(&limits));
         (3..5).for_each(|last| window.sent(Index(last), 1));
         assert_eq!(window.room(&limits), 0);
         window.clear();
-        assert_eq!(window.room(&limits), 10);
+        assert_eq!((window.room(&limits), window.read_ahead(&limits)), (10, 25));
     }
 }

@@ -6,6 +6,7 @@ use super::message::Message;
 use super::record::{Pvalue, Record};
 use super::state::State;
 use crate::contract::Effects;
+use crate::host_read::messages;
 use crate::log::{CommittedEntry, Index, LogAnswer, LogEvent, SnapshotPoint};
 use alloc::vec::Vec;
 
@@ -52,7 +53,7 @@ impl MultiPaxos {
             tell_committed(from, pvalues[..count].iter(), out);
         }
         if to_send && found {
-            self.send_from_host(from, pvalues, out);
+            self.send_from_host(from, &pvalues, out);
         }
         self.ignored += u64::from(!to_deliver && !to_send);
     }
@@ -81,13 +82,13 @@ impl MultiPaxos {
     pub(super) fn ask_for_catch_up(&mut self, out: &mut Effects<Self>) {
         let limits = self.config.limits;
         let first_in_memory = self.log.first_in_memory();
-        let from = match (&mut self.state, self.promise_wanted) {
+        let read = match (&mut self.state, self.promise_wanted) {
             (State::Leader(leader), _) if leader.catch_up_wanted => {
                 let waiting =
                     leader.progress.iter().filter(|peer| peer.waits_for_host(&limits, first_in_memory));
-                let from = waiting.map(|peer| peer.next).min();
-                leader.catch_up_wanted = from.is_some();
-                from
+                let read = waiting.map(|peer| (peer.next, peer.window.read_ahead(&limits))).min();
+                leader.catch_up_wanted = read.is_some();
+                read
             }
             (State::Follower, Some((to, first))) if first <= self.log.base() => {
                 // The log was truncated in the meantime. Only the host's state covers these slots.
@@ -95,36 +96,30 @@ impl MultiPaxos {
                 self.send_promise(to, first, Vec::new(), out);
                 None
             }
-            (State::Follower, Some((_, first))) => Some(first),
+            (State::Follower, Some((_, first))) => Some((first, limits.message_bytes_max)),
             _ => None,
         };
-        if let Some(from) = from {
-            self.catch_up.ask(from, first_in_memory.previous(), limits.message_bytes_max, out);
+        if let Some((from, bytes)) = read {
+            self.catch_up.ask(from, first_in_memory.previous(), bytes, out);
         }
     }
 
     /// Sends values to the members that wait for them. The host has read these values from its disk.
-    fn send_from_host(&mut self, from: Index, mut pvalues: Vec<Pvalue>, out: &mut Effects<Self>) {
+    fn send_from_host(&mut self, from: Index, pvalues: &[Pvalue], out: &mut Effects<Self>) {
         let limits = self.config.limits;
-        let mut bytes = 0;
-        let fits = |pvalue: &&Pvalue| {
-            bytes += pvalue.value.cost();
-            bytes <= limits.message_bytes_max
-        };
-        let count = pvalues.iter().take_while(fits).count().max(1);
-        pvalues.truncate(count);
-        if let Some((to, first)) = self.promise_wanted
-            && first == from
-        {
-            self.promise_wanted = None;
-            return self.send_promise(to, first, pvalues, out);
-        }
-        let cost = pvalues.iter().map(|pvalue| pvalue.value.cost()).sum();
-        for i in 0..self.progress().len() {
-            let peer = &self.progress()[i];
-            if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
-                self.send_pipelined(i, pvalues.clone(), cost, out);
-                self.replicate(i, out);
+        let size = |pvalue: &Pvalue| pvalue.value.cost();
+        let wanted = self.promise_wanted.take_if(|(_, first)| *first == from);
+        for (from, pvalues) in messages(from, pvalues, limits.message_bytes_max, size) {
+            if let Some((to, first)) = wanted {
+                return self.send_promise(to, first, pvalues.to_vec(), out);
+            }
+            let cost = pvalues.iter().map(size).sum();
+            for i in 0..self.progress().len() {
+                let peer = &self.progress()[i];
+                if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
+                    self.send_pipelined(i, pvalues.to_vec(), cost, out);
+                    self.replicate(i, out);
+                }
             }
         }
     }

@@ -5,7 +5,8 @@ use super::progress::{Progress, Sending};
 use super::record::{Entry, Term};
 use super::{Raft, State};
 use crate::contract::Effects;
-use crate::epoch_log::{LogEntry, first_message};
+use crate::epoch_log::LogEntry;
+use crate::host_read::messages;
 use crate::log::{Index, Payload};
 use crate::membership::Configuration;
 use crate::types::NodeId;
@@ -161,10 +162,10 @@ impl Raft {
         let limits = self.config.limits;
         let first_in_memory = self.log.first_in_memory();
         let waiting = leader.progress.iter().filter(|peer| peer.waits_for_host(&limits, first_in_memory));
-        match waiting.map(|peer| peer.next).min() {
+        match waiting.map(|peer| (peer.next, peer.window.read_ahead(&limits))).min() {
             None => leader.catch_up_wanted = false,
-            Some(from) => {
-                self.catch_up.ask(from, first_in_memory.previous(), limits.message_bytes_max, out);
+            Some((from, bytes)) => {
+                self.catch_up.ask(from, first_in_memory.previous(), bytes, out);
             }
         }
     }
@@ -172,16 +173,17 @@ impl Raft {
     /// Sends entries to the peers that wait for them. The host has read these entries from its disk.
     pub(super) fn send_from_host(&mut self, from: Index, entries: &[Entry], out: &mut Effects<Self>) {
         let limits = self.config.limits;
-        let entries = first_message(entries, limits.message_bytes_max);
-        if !self.is_leader() {
-            return self.send_fetched_from_host(from, entries, out);
-        }
-        let cost = entries.iter().map(Entry::cost).sum();
-        for i in 0..self.progress().len() {
-            let peer = &self.progress()[i];
-            if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
-                self.send_pipelined(i, entries.to_vec(), cost, out);
-                self.replicate(i, out);
+        for (from, entries) in messages(from, entries, limits.message_bytes_max, Entry::cost) {
+            if !self.is_leader() {
+                return self.send_fetched_from_host(from, entries, out);
+            }
+            let cost = entries.iter().map(Entry::cost).sum();
+            for i in 0..self.progress().len() {
+                let peer = &self.progress()[i];
+                if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
+                    self.send_pipelined(i, entries.to_vec(), cost, out);
+                    self.replicate(i, out);
+                }
             }
         }
     }

@@ -7,7 +7,8 @@ use super::record::{Entry, ViewNumber};
 use super::state_transfer::Taken;
 use super::{OpNumber, Participation, Primary, Status, Viewstamped};
 use crate::contract::Effects;
-use crate::epoch_log::{LogEntry, first_message};
+use crate::epoch_log::LogEntry;
+use crate::host_read::messages;
 use crate::log::{Index, Payload};
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
@@ -145,18 +146,19 @@ impl Viewstamped {
     /// Sends entries to the peers that wait for them. The host has read these entries from its disk.
     pub(super) fn send_from_host(&mut self, from: OpNumber, entries: &[Entry], out: &mut Effects<Self>) {
         let limits = self.config.limits;
-        let entries = first_message(entries, limits.message_bytes_max);
-        let cost = entries.iter().map(Entry::cost).sum();
-        for i in 0..self.progress.len() {
-            let peer = &self.progress[i];
-            if peer.next != from || !peer.waits_for_host(&limits, self.log.first_in_memory()) {
-                continue;
-            }
-            if peer.sending == Sending::State {
-                self.send_state(i, entries.to_vec(), out);
-            } else if self.is_primary() {
-                self.send_prepare(i, entries.to_vec(), cost, out);
-                self.replicate(i, out);
+        for (from, entries) in messages(from, entries, limits.message_bytes_max, Entry::cost) {
+            let cost = entries.iter().map(Entry::cost).sum();
+            for i in 0..self.progress.len() {
+                let peer = &self.progress[i];
+                if peer.next != from || !peer.waits_for_host(&limits, self.log.first_in_memory()) {
+                    continue;
+                }
+                if peer.sending == Sending::State {
+                    self.send_state(i, entries.to_vec(), out);
+                } else if self.is_primary() {
+                    self.send_prepare(i, entries.to_vec(), cost, out);
+                    self.replicate(i, out);
+                }
             }
         }
     }

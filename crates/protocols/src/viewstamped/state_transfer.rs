@@ -319,8 +319,9 @@ impl Viewstamped {
             self.maybe_offer_checkpoint(i, out);
         }
         let waiting = self.progress.iter().filter(|peer| peer.waits_for_host(&limits, first_in_memory));
-        let Some(from) = waiting.map(|peer| peer.next).min() else { return };
-        self.catch_up.ask(from, first_in_memory.previous(), limits.message_bytes_max, out);
+        if let Some((from, bytes)) = waiting.map(|peer| (peer.next, peer.window.read_ahead(&limits))).min() {
+            self.catch_up.ask(from, first_in_memory.previous(), bytes, out);
+        }
     }
 
     /// Offers a checkpoint if the log no longer has the next entry for the peer.

@@ -12,6 +12,7 @@ use super::record::{Entry, Zxid};
 use super::state::{Leader, Phase, ServerState};
 use crate::contract::Effects;
 use crate::epoch_log::LogEntry;
+use crate::host_read::messages;
 use crate::log::{Epoch, Index, Payload};
 use crate::types::NodeId;
 use alloc::vec;
@@ -198,10 +199,10 @@ impl Zab {
         let first_in_memory = self.history.first_in_memory();
         let waiting =
             leader.learners.iter().filter(|learner| learner.waits_for_host(&limits, first_in_memory));
-        match waiting.map(|learner| learner.next).min() {
+        match waiting.map(|learner| (learner.next, learner.window.read_ahead(&limits))).min() {
             None => leader.catch_up_wanted = false,
-            Some(from) => {
-                self.catch_up.ask(from, first_in_memory.previous(), limits.message_bytes_max, out);
+            Some((from, bytes)) => {
+                self.catch_up.ask(from, first_in_memory.previous(), bytes, out);
             }
         }
     }
@@ -210,21 +211,19 @@ impl Zab {
     pub(super) fn send_from_host(&mut self, from: Index, entries: &[Entry], out: &mut Effects<Self>) {
         let ServerState::Leading(Leader { start, .. }) = self.state else { return };
         let limits = self.config.limits;
-        let mut bytes = 0;
-        let fits = |(index, entry): &(Index, &Entry)| {
-            bytes += entry.cost();
-            bytes <= limits.message_bytes_max && (from >= start || *index < start)
-        };
-        let count = (from.0..).map(Index).zip(entries).take_while(fits).count().max(1);
-        let entries = &entries[..if from == start { 1 } else { count }];
-        let cost = entries.iter().map(Entry::cost).sum();
-        for i in 0..self.learners().len() {
-            let learner = &self.learners()[i];
-            // The history may have been truncated while the entries were read.
-            let there = from > self.history.base() && learner.next == from;
-            if there && learner.waits_for_host(&limits, self.history.first_in_memory()) {
-                self.send_entries(i, entries.to_vec(), cost, out);
-                self.replicate(i, out);
+        // The first entry of the epoch is sent alone, and after the history before it.
+        let count = if from <= start { (start.0 - from.0).max(1) } else { u64::MAX };
+        let entries = &entries[..count.min(entries.len() as u64) as usize];
+        for (from, entries) in messages(from, entries, limits.message_bytes_max, Entry::cost) {
+            let cost = entries.iter().map(Entry::cost).sum();
+            for i in 0..self.learners().len() {
+                let learner = &self.learners()[i];
+                // The history may have been truncated while the entries were read.
+                let there = from > self.history.base() && learner.next == from;
+                if there && learner.waits_for_host(&limits, self.history.first_in_memory()) {
+                    self.send_entries(i, entries.to_vec(), cost, out);
+                    self.replicate(i, out);
+                }
             }
         }
     }
