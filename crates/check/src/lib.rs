@@ -32,7 +32,7 @@ mod transactions;
 
 use std::fmt;
 
-pub use history::format::{Asked, BYTES_MAX, HistoryWriter, ReadLimits};
+pub use history::format::{BYTES_MAX, HistoryWriter, InvocationMetadata, ReadLimits};
 pub use report::picture;
 pub use search::linearizable;
 

@@ -26,14 +26,14 @@ const SLICE: Duration = Duration::from_millis(125);
 /// Parameters of the CAP experiment: one partition, repeated at each consistency level.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Asked {
+pub(crate) struct CapParameters {
     members: u64,
     seed: u64,
     cut_ms: u64,
     delay_ms: u64,
 }
 
-impl Asked {
+impl CapParameters {
     fn scenario(&self) -> Result<CapScenario, String> {
         if !MEMBERS.contains(&self.members) {
             return Err(format!("{} members are not supported: choose 3, 5 or 7", self.members));
@@ -64,7 +64,7 @@ impl Asked {
 ///
 /// # Errors
 /// A message for the user if a parameter is out of range.
-pub(crate) fn recordings(asked: &Asked) -> Result<Value, String> {
+pub(crate) fn recordings(asked: &CapParameters) -> Result<Value, String> {
     let what = asked.scenario()?;
     let record = |level| record_cap(level, &what, SLICE);
     // The levels are independent, so they run in parallel. WebAssembly has no threads.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     fn asked(members: u64, cut_ms: u64, delay_ms: u64) -> Result<Value, String> {
-        recordings(&Asked { members, seed: 1, cut_ms, delay_ms })
+        recordings(&CapParameters { members, seed: 1, cut_ms, delay_ms })
     }
 
     #[test]

@@ -13,7 +13,7 @@ use synod_sim::script::{Action, Member, Target, Timed};
 /// the start.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Asked {
+pub(crate) struct TransferParameters {
     /// Injected faults: `crash`, `start`, `cut` or `heal`, on `c` (the coordinator), `b1` or `b2`.
     faults: Vec<AskedFault>,
     /// True if the account does not exist at bank 2.
@@ -66,7 +66,7 @@ const COMPARED: [Protocol; 6] = [
 ///
 /// # Errors
 /// A message for the user if a fault is invalid, if there are too many, or if the recording is too long.
-pub(crate) fn recordings(asked: &Asked) -> Result<Value, String> {
+pub(crate) fn recordings(asked: &TransferParameters) -> Result<Value, String> {
     if asked.faults.len() > FAULTS_MAX {
         return Err(format!("too many faults: use at most {FAULTS_MAX}"));
     }

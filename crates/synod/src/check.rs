@@ -140,7 +140,7 @@ fn check(options: &Check) -> Result<u8, String> {
         Err(error) => return Err(format!("{shown}: {error}")),
     };
     let format = Some(format!("{format:?}").to_lowercase());
-    let judged = judge_and_tell(&history, &Asked { shown, format, object, model }, &options.judging);
+    let judged = judge_and_tell(&history, &Subject { shown, format, object, model }, &options.judging);
     // The program ends now. Freeing a long history piece by piece would only delay that.
     std::mem::forget(history);
     judged
@@ -167,7 +167,7 @@ fn required(judging: &Judging) -> Result<Option<Consistency>, String> {
 
 /// Description of a history, and what to decide about it.
 #[derive(Default)]
-pub struct Asked {
+pub struct Subject {
     /// Name of the history in reports.
     pub shown: String,
     /// Format of the file, if the history was read from one.
@@ -179,8 +179,8 @@ pub struct Asked {
 }
 
 /// Judges a history, prints and writes the judgement, and returns the exit code.
-pub fn judge_and_tell(history: &History, asked: &Asked, judging: &Judging) -> Result<u8, String> {
-    let Asked { shown, format, object, model } = asked;
+pub fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> Result<u8, String> {
+    let Subject { shown, format, object, model } = asked;
     let required = required(judging)?;
     if history.operations.is_empty() {
         return Err(nothing(shown, history.events() as u64));

@@ -26,20 +26,20 @@ fn show(directory: &Path) -> Result<(), Box<dyn Error>> {
     let mut bank = Processes::start(directory)?;
     println!("three members run, and {} leads", name(bank.leader()?));
 
-    let mut book = Book::default();
-    bank.pay_in(DEPOSITS / 2, &mut book)?;
+    let mut made = Deposits::default();
+    bank.pay_in(DEPOSITS / 2, &mut made)?;
     let victim = bank.leader()?;
     bank.kill(victim)?;
-    println!("{} deposits were answered; killed {} with SIGKILL", book.answered, name(victim));
-    bank.pay_in(DEPOSITS / 2, &mut book)?;
-    println!("{} deposits were answered; {} leads now", book.answered, name(bank.leader()?));
+    println!("{} deposits were answered; killed {} with SIGKILL", made.answered, name(victim));
+    bank.pay_in(DEPOSITS / 2, &mut made)?;
+    println!("{} deposits were answered; {} leads now", made.answered, name(bank.leader()?));
 
     bank.up(victim)?;
     println!("started {} again, with its directory", name(victim));
     for member in 0..3 {
         let total = bank.surely(member, "total")?;
         println!("{} says: {total}", name(member));
-        book.check(&total)?;
+        made.check(&total)?;
     }
     println!("nothing that was answered is lost, and nothing was done twice");
     Ok(())
@@ -47,13 +47,13 @@ fn show(directory: &Path) -> Result<(), Box<dyn Error>> {
 
 /// Deposits, as the client knows them.
 #[derive(Default)]
-struct Book {
+struct Deposits {
     answered: u64,
     /// Deposits whose outcome the client does not know.
     unknown: u64,
 }
 
-impl Book {
+impl Deposits {
     /// Compares with a member's answer, such as `300 from 300 deposits`. Every deposit has the amount 1.
     fn check(&self, said: &str) -> Result<(), Box<dyn Error>> {
         let mut numbers = said.split_whitespace().filter_map(|word| word.parse::<u64>().ok());
@@ -160,15 +160,15 @@ impl Processes {
     }
 
     /// Makes this number of deposits of 1, through the running members in turn.
-    fn pay_in(&mut self, deposits: u64, book: &mut Book) -> Result<(), Box<dyn Error>> {
-        let (begun, before) = (Instant::now(), book.answered);
+    fn pay_in(&mut self, deposits: u64, made: &mut Deposits) -> Result<(), Box<dyn Error>> {
+        let (begun, before) = (Instant::now(), made.answered);
         let mut turns = (0..3).cycle();
-        while book.answered < before + deposits {
+        while made.answered < before + deposits {
             let i = turns.find(|i| self.running[*i].is_some()).ok_or("nobody runs")?;
             match self.ask(i, "deposit savings 1")? {
-                said if said.starts_with("ok ") => book.answered += 1,
+                said if said.starts_with("ok ") => made.answered += 1,
                 // The deposit may have been made. Repeating it could make it twice.
-                said if said.starts_with("unknown ") => book.unknown += 1,
+                said if said.starts_with("unknown ") => made.unknown += 1,
                 said if begun.elapsed() > TIMEOUT => return Err(said.into()),
                 _ => sleep(Duration::from_millis(20)),
             }

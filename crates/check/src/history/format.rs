@@ -191,7 +191,7 @@ impl History {
             match event {
                 Event::Invoke(index) => {
                     let operation = &self.operations[index];
-                    let asked = Asked {
+                    let asked = InvocationMetadata {
                         id: operation.id,
                         client: &operation.client,
                         node: operation.node.as_deref(),
@@ -218,7 +218,7 @@ impl History {
 
 /// Metadata of an invocation: all fields of an `invoke` line except the call.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a> {
+pub struct InvocationMetadata<'a> {
     /// Operation id, unique in the history.
     pub id: u64,
     /// Client that invokes the operation.
@@ -234,9 +234,9 @@ pub struct Asked<'a> {
 /// Writes a history line by line while it is being recorded. Write the lines in the order of the events.
 ///
 /// ```
-/// # use synod_check::{history::*, Asked, HistoryWriter};
+/// # use synod_check::{history::*, InvocationMetadata, HistoryWriter};
 /// let mut writer = HistoryWriter::new(Vec::new(), &Header::new("kv"))?;
-/// let asked = Asked { id: 0, client: "a", node: None, session: None, time: Some(Nanos(3)) };
+/// let asked = InvocationMetadata { id: 0, client: "a", node: None, session: None, time: Some(Nanos(3)) };
 /// writer.invoke(&asked, &Call::get("x"))?;
 /// writer.complete(0, Some(Nanos(5)), &Outcome::unknown("timeout"))?;
 /// assert_eq!(writer.finish()?.split(|byte| *byte == b'\n').count(), 4); // three lines and their ends
@@ -261,7 +261,7 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     /// Writes the invocation of an operation.
-    pub fn invoke(&mut self, asked: &Asked<'_>, call: &Call) -> Result<(), Error> {
+    pub fn invoke(&mut self, asked: &InvocationMetadata<'_>, call: &Call) -> Result<(), Error> {
         let mut line = Line::new("event", "invoke".into());
         line.add("id", Some(asked.id.into()));
         line.add("client", Some(asked.client.into()));

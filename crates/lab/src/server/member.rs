@@ -31,7 +31,7 @@ const HOPS_MAX: usize = 3;
 /// A request from the page.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Asked {
+pub(crate) struct PageRequest {
     /// Target member. If missing, any member may answer.
     #[serde(default)]
     at: Option<String>,
@@ -58,7 +58,7 @@ type Failed = (StatusCode, String);
 ///
 /// # Errors
 /// Status and message if the request is invalid, if the member does not exist, or if none answered.
-pub(crate) async fn ask(cluster: &Arc<dyn LiveCluster>, asked: Asked) -> Result<Value, Failed> {
+pub(crate) async fn ask(cluster: &Arc<dyn LiveCluster>, asked: PageRequest) -> Result<Value, Failed> {
     asked.check()?;
     let nodes = cluster.describe().nodes;
     let (candidates, timeout): (Vec<&LiveNode>, _) = match &asked.at {
@@ -104,7 +104,11 @@ pub(crate) async fn ask(cluster: &Arc<dyn LiveCluster>, asked: Asked) -> Result<
 }
 
 /// Sends a request to a member and follows redirects.
-async fn follow(nodes: &[LiveNode], node: &LiveNode, asked: &Asked) -> Result<(String, Answer), Failed> {
+async fn follow(
+    nodes: &[LiveNode],
+    node: &LiveNode,
+    asked: &PageRequest,
+) -> Result<(String, Answer), Failed> {
     let (mut at, mut path) = (node, asked.path.clone());
     for _ in 0..HOPS_MAX {
         let said = exchange(at, &path, asked).await?;
@@ -128,7 +132,7 @@ async fn follow(nodes: &[LiveNode], node: &LiveNode, asked: &Asked) -> Result<(S
 }
 
 /// Sends one request on a new connection.
-async fn exchange(node: &LiveNode, path: &str, asked: &Asked) -> Result<Answer, Failed> {
+async fn exchange(node: &LiveNode, path: &str, asked: &PageRequest) -> Result<Answer, Failed> {
     let method = Method::from_bytes(asked.method.as_bytes());
     let method = &method.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     let session = asked.session.as_deref().map(|token| ("synod-session", token));
@@ -162,7 +166,7 @@ fn address(node: &LiveNode) -> &str {
     node.client.trim_start_matches("http://").trim_end_matches('/')
 }
 
-impl Asked {
+impl PageRequest {
     /// True if the request is a read, so that it can be repeated.
     fn only_looks(&self) -> bool {
         self.method == "GET"
@@ -224,8 +228,8 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    fn asked(method: &str, path: &str, session: Option<&str>) -> Asked {
-        Asked {
+    fn asked(method: &str, path: &str, session: Option<&str>) -> PageRequest {
+        PageRequest {
             at: None,
             first: None,
             method: method.into(),

@@ -398,7 +398,7 @@ async fn act(State(shared): App, body: Bytes) -> Response {
 /// Forwards a request to a member of the live cluster.
 async fn ask_member(State(shared): App, body: Bytes) -> Response {
     let Some((cluster, _)) = &shared.live else { return no_live() };
-    let asked: member::Asked = match serde_json::from_slice(&body) {
+    let asked: member::PageRequest = match serde_json::from_slice(&body) {
         Ok(asked) => asked,
         Err(error) => {
             return refuse(StatusCode::BAD_REQUEST, format!("invalid request to a member: {error}"));

@@ -29,7 +29,7 @@ enum Asker {
 
 /// A change that was passed to the protocol.
 #[derive(Debug)]
-struct Asked {
+struct PendingChange {
     asker: Asker,
     change: Change,
     deadline: Time,
@@ -45,9 +45,9 @@ struct Asked {
 #[derive(Debug)]
 pub(super) struct Changes {
     /// Changes passed to this member's protocol.
-    asked: LiteMap<Ticket, Asked>,
+    asked: LiteMap<Ticket, PendingChange>,
     /// Changes to retry, in ascending order of the next attempt.
-    refused: Vec<(Time, Asked)>,
+    refused: Vec<(Time, PendingChange)>,
     /// Changes forwarded to the leader, by the client's ticket.
     passed_on: LiteMap<Ticket, (NodeId, Time)>,
     retry_for: Duration,
@@ -138,10 +138,10 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         // later refusal as an unknown outcome.
         let (deadline, retry_until) =
             (now + timeout, now + self.clients.changes.retry_for.min(timeout / 4 * 3));
-        self.put_change(now, Asked { asker, change, deadline, put: now, retry_until, chosen }, out);
+        self.put_change(now, PendingChange { asker, change, deadline, put: now, retry_until, chosen }, out);
     }
 
-    fn put_change(&mut self, now: Time, mut asked: Asked, out: &mut Outbox<P, S>) {
+    fn put_change(&mut self, now: Time, mut asked: PendingChange, out: &mut Outbox<P, S>) {
         asked.put = now;
         let ticket = self.ticket();
         let request = match asked.change.clone() {

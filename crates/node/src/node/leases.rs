@@ -32,7 +32,7 @@ type Answers = Vec<(u64, Option<LeaseTime>)>;
 
 /// A client's request without an answer.
 #[derive(Debug)]
-struct Asked {
+struct LeaseWaiter {
     ticket: Ticket,
     ask: LeaseAsk,
     deadline: Time,
@@ -50,7 +50,7 @@ struct Received {
 #[derive(Debug)]
 pub(super) struct LeaseState {
     /// Requests of this member's clients, in ascending order of their numbers and of their deadlines.
-    asked: VecDeque<Asked>,
+    asked: VecDeque<LeaseWaiter>,
     last: u64,
     /// First request that was not sent to the current leader.
     unsent: u64,
@@ -119,7 +119,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         leases.last += 1;
         let ask = LeaseAsk { number: leases.last, lease, renews };
         let deadline = now + self.config.limits.request_timeout;
-        leases.asked.push_back(Asked { ticket, ask, deadline });
+        leases.asked.push_back(LeaseWaiter { ticket, ask, deadline });
     }
 
     /// Handles the requests of another member's clients.
@@ -151,7 +151,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         for (number, time) in answers {
             let asked = &mut self.leases.asked;
             if let Ok(place) = asked.binary_search_by_key(&number, |asked| asked.ask.number)
-                && let Some(Asked { ticket, .. }) = asked.remove(place)
+                && let Some(LeaseWaiter { ticket, .. }) = asked.remove(place)
             {
                 out.replies.push(Reply { ticket, outcome: Outcome::Lease(time) });
             }

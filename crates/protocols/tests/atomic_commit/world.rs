@@ -21,7 +21,7 @@ pub struct World<P: Party> {
     pub network: Network<P>,
     parts: LiteMap<NodeId, Part>,
     /// All requests of clients.
-    pub asked: LiteMap<Ticket, Asked>,
+    pub asked: LiteMap<Ticket, RequestRecord>,
     pub oracle: Oracle,
     /// Reports of heuristic damage, in order.
     pub damage: Vec<(NodeId, TxnId)>,
@@ -29,7 +29,7 @@ pub struct World<P: Party> {
 
 /// One request, and what its client knows.
 #[derive(Clone, Debug, Default)]
-pub struct Asked {
+pub struct RequestRecord {
     pub txn: Option<TxnId>,
     pub decision: Option<Decision>,
     pub answers: LiteMap<NodeId, Bytes>,
@@ -156,7 +156,7 @@ impl<P: Party> World<P> {
         self.network.process(id)?.bank()
     }
 
-    fn asked_mut(&mut self, ticket: Ticket) -> &mut Asked {
+    fn asked_mut(&mut self, ticket: Ticket) -> &mut RequestRecord {
         self.asked.entry(ticket).or_default()
     }
 
@@ -164,7 +164,7 @@ impl<P: Party> World<P> {
     pub fn ask(&mut self, id: NodeId, request: impl FnOnce(Ticket) -> Option<P::Request>) -> Option<Ticket> {
         let ticket = Ticket(self.asked.len() as u64 + 1);
         let request = request(ticket)?;
-        self.asked.insert(ticket, Asked::default());
+        self.asked.insert(ticket, RequestRecord::default());
         self.step(id, Input::Request(request));
         Some(ticket)
     }

@@ -26,7 +26,7 @@ pub struct World {
     pub network: Network<Machine>,
     /// All records that were ever durable at the orchestrator. Checkpoints repeat some.
     pub history: Vec<SagaRecord>,
-    pub asked: LiteMap<Ticket, Asked>,
+    pub asked: LiteMap<Ticket, RequestRecord>,
     /// Steps that wait or have waited for manual intervention, also of sagas whose client does not know their
     /// id.
     pub paused: BTreeSet<(SagaId, String)>,
@@ -38,7 +38,7 @@ pub struct World {
 
 /// One request, and what its client knows.
 #[derive(Clone, Debug, Default)]
-pub struct Asked {
+pub struct RequestRecord {
     pub plan: Option<Plan>,
     pub saga: Option<SagaId>,
     pub outcome: Option<Outcome>,
@@ -71,7 +71,9 @@ impl Driver for World {
 
     fn hear(&mut self, _: NodeId, event: <Machine as synod_protocols::Process>::Event) {
         let Either::Left(event) = event else { return };
-        let of = |asked: &mut LiteMap<Ticket, Asked>, saga: SagaId, tell: &dyn Fn(&mut Asked)| {
+        let of = |asked: &mut LiteMap<Ticket, RequestRecord>,
+                  saga: SagaId,
+                  tell: &dyn Fn(&mut RequestRecord)| {
             asked.iter_mut().map(|(_, asked)| asked).filter(|asked| asked.saga == Some(saga)).for_each(tell);
         };
         match event {
@@ -170,7 +172,7 @@ impl World {
             Request::Begin { plan, .. } => Some(plan.clone()),
             _ => None,
         };
-        self.asked.insert(ticket, Asked { plan, ..Asked::default() });
+        self.asked.insert(ticket, RequestRecord { plan, ..RequestRecord::default() });
         self.step(ORCHESTRATOR, Input::Request(Either::Left(request)));
         ticket
     }

@@ -52,10 +52,10 @@ struct Clients {
 struct Session {
     name: String,
     token: Option<Bytes>,
-    asked: Option<Asked>,
+    asked: Option<RequestRecord>,
 }
 
-struct Asked {
+struct RequestRecord {
     ticket: Ticket,
     handle: Option<Handle>,
     since: u64,
@@ -154,7 +154,7 @@ impl Clients {
             Some(write) => world.ask(id, |ticket| Request::Write { ticket, token, writes: vec![write] }),
             None => world.ask(id, |ticket| Request::Read { ticket, token, names }),
         };
-        let asked = Asked { ticket, handle, since: self.moment, units };
+        let asked = RequestRecord { ticket, handle, since: self.moment, units };
         self.sessions.get_mut(&number).expect("it is there").asked = Some(asked);
     }
 

@@ -7,8 +7,8 @@ use super::openapi::{
 };
 use super::{Call, leader, no_such_path};
 use crate::transactions::{
-    Asked, Branch, BranchState, Ended, Picture, Seen, SeenBranch, Transactions, Work, read_ops, shown_values,
-    takes_keys,
+    Branch, BranchState, Ended, Listing, RouteChoice, Seen, SeenBranch, Transactions, Work, read_ops,
+    shown_values, takes_keys,
 };
 #[cfg(test)]
 use crate::transactions::{STATES, TIMEOUT_MAX};
@@ -86,7 +86,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         }
         (&Method::GET, []) => {
             let is_wanted = wanted(call)?;
-            let Picture { transactions: seen, not_asked } = transactions.look().await?;
+            let Listing { transactions: seen, not_asked } = transactions.look().await?;
             let transactions: Vec<Value> =
                 seen.iter().filter(|seen| is_wanted(seen)).map(inspected).collect();
             let mut list = json!({"transactions": transactions});
@@ -98,7 +98,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         }
         (&Method::GET, [id]) => {
             let txn = named(id)?;
-            let Picture { transactions: seen, not_asked } = transactions.look().await?;
+            let Listing { transactions: seen, not_asked } = transactions.look().await?;
             let found = seen.iter().find(|seen| seen.txn == txn);
             let found = found.ok_or_else(|| unknown(txn, &not_asked))?;
             Ok(json_response(StatusCode::OK, &inspected(found)))
@@ -144,9 +144,9 @@ async fn run(transactions: &Transactions, form: Run) -> Result<Ended, ApiError> 
         branches.push(Branch { participant, work });
     }
     let route = match form.route {
-        RouteForm::Auto => Asked::Auto,
-        RouteForm::OneEntry => Asked::OneEntry,
-        RouteForm::TwoPhase => Asked::TwoPhase,
+        RouteForm::Auto => RouteChoice::Auto,
+        RouteForm::OneEntry => RouteChoice::OneEntry,
+        RouteForm::TwoPhase => RouteChoice::TwoPhase,
     };
     let timeout = form.timeout_ms.map_or(TIMEOUT, Duration::from_millis);
     Ok(transactions.run(branches, route, timeout).await?)

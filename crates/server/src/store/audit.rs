@@ -2,7 +2,7 @@
 
 use super::Member;
 use super::auth::{self, ChangeCall, Credentials};
-use super::calls::Asked;
+use super::calls::ResponseKind;
 use crate::base::Audit;
 use crate::transport::grpc::Responder;
 use bytes::Bytes;
@@ -46,20 +46,20 @@ pub(super) fn report(
 }
 
 /// Describes a call that changes the members. Omits the digests of tokens.
-pub(super) fn of_members(asked: Asked, message: &Bytes) -> Option<Described> {
+pub(super) fn of_members(asked: ResponseKind, message: &Bytes) -> Option<Described> {
     let (action, target) = match asked {
-        Asked::Data | Asked::MemberList => return None,
-        Asked::MemberAdd => {
+        ResponseKind::Data | ResponseKind::MemberList => return None,
+        ResponseKind::MemberAdd => {
             let MemberAddRequest { name, peer_urls, .. } = read(message);
             ("MemberAdd", format!("{name} at {}", peer_urls.join(", ")))
         }
-        Asked::MemberRemove => ("MemberRemove", id(read::<MemberRemoveRequest>(message).id)),
-        Asked::MemberPromote => ("MemberPromote", id(read::<MemberPromoteRequest>(message).id)),
-        Asked::MemberUpdate => {
+        ResponseKind::MemberRemove => ("MemberRemove", id(read::<MemberRemoveRequest>(message).id)),
+        ResponseKind::MemberPromote => ("MemberPromote", id(read::<MemberPromoteRequest>(message).id)),
+        ResponseKind::MemberUpdate => {
             let MemberUpdateRequest { id, peer_urls, .. } = read(message);
             ("MemberUpdate", format!("member {id} at {}", peer_urls.join(", ")))
         }
-        Asked::MoveLeader => ("MoveLeader", id(read::<MoveLeaderRequest>(message).target_id)),
+        ResponseKind::MoveLeader => ("MoveLeader", id(read::<MoveLeaderRequest>(message).target_id)),
     };
     Some((action, one_line(&target)))
 }
@@ -129,15 +129,15 @@ mod tests {
             token_digest: vec![7; 32].into(),
             ..Default::default()
         };
-        let described_add = of_members(Asked::MemberAdd, &request.encode_to_vec().into());
+        let described_add = of_members(ResponseKind::MemberAdd, &request.encode_to_vec().into());
         assert_eq!(described_add, Some(("MemberAdd", "n4 forged line at http://a:1".to_owned())));
         let remove = MemberRemoveRequest { id: 3 }.encode_to_vec();
         assert_eq!(
-            of_members(Asked::MemberRemove, &remove.into()),
+            of_members(ResponseKind::MemberRemove, &remove.into()),
             Some(("MemberRemove", "member 3".to_owned()))
         );
-        assert_eq!(of_members(Asked::MemberList, &Bytes::new()), None);
-        assert!(of_members(Asked::MemberUpdate, &Bytes::from_static(b"\xFF")).is_some());
+        assert_eq!(of_members(ResponseKind::MemberList, &Bytes::new()), None);
+        assert!(of_members(ResponseKind::MemberUpdate, &Bytes::from_static(b"\xFF")).is_some());
     }
 
     #[test]

@@ -90,7 +90,7 @@ pub(crate) struct Figures {
 
 /// Type of the response, for results that do not determine it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum ResponseKind {
     Data,
     MemberList,
     MemberAdd,
@@ -103,7 +103,7 @@ pub(crate) enum Asked {
 /// Receiver of an answer.
 enum Call {
     /// A client of the etcd API.
-    Etcd { asked: Asked, responder: Responder, deadline: Option<Time>, session: Option<Session> },
+    Etcd { asked: ResponseKind, responder: Responder, deadline: Option<Time>, session: Option<Session> },
     /// A task in this process.
     Task(oneshot::Sender<Outcome<Machine>>),
     /// A process on the log.
@@ -142,7 +142,7 @@ impl Calls {
     pub(crate) fn wait(
         &mut self,
         now: Time,
-        asked: Asked,
+        asked: ResponseKind,
         responder: Responder,
         deadline: Option<Time>,
         session: Option<Session>,
@@ -336,22 +336,24 @@ impl Calls {
 }
 
 fn answer_changed(
-    (asked, responder): (Asked, Responder),
+    (asked, responder): (ResponseKind, Responder),
     header: Option<ResponseHeader>,
     added: NodeId,
     members: Vec<EtcdMember>,
 ) {
     match asked {
-        Asked::Data | Asked::MemberList => responder.answer(&MemberListResponse { header, members }),
-        Asked::MemberAdd => {
+        ResponseKind::Data | ResponseKind::MemberList => {
+            responder.answer(&MemberListResponse { header, members })
+        }
+        ResponseKind::MemberAdd => {
             let member = members.iter().find(|member| member.id == added.0).cloned();
             responder.answer_change(&MemberAddResponse { header, member, members });
         }
-        Asked::MemberRemove => responder.answer_change(&MemberRemoveResponse { header, members }),
-        Asked::MemberPromote => responder.answer_change(&MemberPromoteResponse { header, members }),
-        Asked::MemberUpdate => responder.answer_change(&MemberUpdateResponse { header, members }),
+        ResponseKind::MemberRemove => responder.answer_change(&MemberRemoveResponse { header, members }),
+        ResponseKind::MemberPromote => responder.answer_change(&MemberPromoteResponse { header, members }),
+        ResponseKind::MemberUpdate => responder.answer_change(&MemberUpdateResponse { header, members }),
         // etcd sends no header.
-        Asked::MoveLeader => responder.answer_change(&MoveLeaderResponse { header: None }),
+        ResponseKind::MoveLeader => responder.answer_change(&MoveLeaderResponse { header: None }),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The etcd v3 API. `docs/etcd-api.md` lists what is supported and where Synod differs.
 
 use super::auth::{self, AuthCall, Credentials, stamped};
-use super::calls::{AskError, Asked, STOPPED, failure};
+use super::calls::{AskError, ResponseKind, STOPPED, failure};
 use super::changes::{addition, is_learner, relocation};
 use super::disk_alarm::may_put;
 use super::long_reads::{self, LongRead};
@@ -42,7 +42,7 @@ pub(crate) const VERSION: &str = "3.4.31";
 enum Method {
     Range,
     Write(CommandKind),
-    Members(Asked),
+    Members(ResponseKind),
     Status,
     Alarm,
     Defragment,
@@ -63,12 +63,12 @@ impl Method {
             "/etcdserverpb.KV/DeleteRange" => Method::Write(CommandKind::DeleteRange),
             "/etcdserverpb.KV/Txn" => Method::Write(CommandKind::Txn),
             "/etcdserverpb.KV/Compact" => Method::Write(CommandKind::Compact),
-            "/etcdserverpb.Cluster/MemberList" => Method::Members(Asked::MemberList),
-            "/etcdserverpb.Cluster/MemberAdd" => Method::Members(Asked::MemberAdd),
-            "/etcdserverpb.Cluster/MemberRemove" => Method::Members(Asked::MemberRemove),
-            "/etcdserverpb.Cluster/MemberPromote" => Method::Members(Asked::MemberPromote),
-            "/etcdserverpb.Cluster/MemberUpdate" => Method::Members(Asked::MemberUpdate),
-            "/etcdserverpb.Maintenance/MoveLeader" => Method::Members(Asked::MoveLeader),
+            "/etcdserverpb.Cluster/MemberList" => Method::Members(ResponseKind::MemberList),
+            "/etcdserverpb.Cluster/MemberAdd" => Method::Members(ResponseKind::MemberAdd),
+            "/etcdserverpb.Cluster/MemberRemove" => Method::Members(ResponseKind::MemberRemove),
+            "/etcdserverpb.Cluster/MemberPromote" => Method::Members(ResponseKind::MemberPromote),
+            "/etcdserverpb.Cluster/MemberUpdate" => Method::Members(ResponseKind::MemberUpdate),
+            "/etcdserverpb.Maintenance/MoveLeader" => Method::Members(ResponseKind::MoveLeader),
             "/etcdserverpb.Maintenance/Status" => Method::Status,
             "/etcdserverpb.Maintenance/Alarm" => Method::Alarm,
             "/etcdserverpb.Maintenance/Defragment" => Method::Defragment,
@@ -238,7 +238,7 @@ fn permit(
     if let Method::Status
     | Method::Leases
     | Method::Auth(AuthCall::Authenticate)
-    | Method::Members(Asked::MemberList | Asked::MoveLeader) = method
+    | Method::Members(ResponseKind::MemberList | ResponseKind::MoveLeader) = method
     {
         return Ok(());
     }
@@ -291,7 +291,7 @@ fn permit(
 fn is_checked_later(method: Method) -> bool {
     match method {
         Method::Snapshot => false,
-        Method::Members(asked) => matches!(asked, Asked::MemberList | Asked::MoveLeader),
+        Method::Members(asked) => matches!(asked, ResponseKind::MemberList | ResponseKind::MoveLeader),
         _ => true,
     }
 }
@@ -379,7 +379,7 @@ fn execute(
     deadline: Option<Time>,
     session: Option<Session>,
 ) {
-    let mut kind = Asked::Data;
+    let mut kind = ResponseKind::Data;
     let request = match method {
         Method::Range => range(member, message),
         Method::Write(kind) => write(member, kind, message),
@@ -513,31 +513,31 @@ pub(super) fn header(member: &Member) -> ResponseHeader {
 }
 
 /// Converts a membership call to a request for the node.
-fn members(member: &Member, asked: Asked, message: Bytes) -> Result<Request<Query>, Refusal> {
+fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Request<Query>, Refusal> {
     let change = |change| Ok(Request::Change(Change::Members(change)));
     // Without a leader the membership may be stale: this member may have been removed.
     if member.status().log.leader.is_none() {
         return Err(Refusal::new(Code::Unavailable, "etcdserver: no leader"));
     }
     match asked {
-        Asked::Data | Asked::MemberList => Ok(Request::Members),
-        Asked::MemberAdd => {
+        ResponseKind::Data | ResponseKind::MemberList => Ok(Request::Members),
+        ResponseKind::MemberAdd => {
             let core = member.core.borrow();
             let present = member.member_infos(&core, &core.node.members());
             Ok(Request::Change(addition(&decode(message)?, &present)?))
         }
-        Asked::MemberRemove => {
+        ResponseKind::MemberRemove => {
             change(MembershipChange::Remove(NodeId(decode::<MemberRemoveRequest>(message)?.id)))
         }
-        Asked::MemberPromote => {
+        ResponseKind::MemberPromote => {
             change(MembershipChange::Promote(NodeId(decode::<MemberPromoteRequest>(message)?.id)))
         }
-        Asked::MemberUpdate => {
+        ResponseKind::MemberUpdate => {
             let members = member.core.borrow().node.members();
             let moved = relocation(&decode(message)?, &member.config.identity().charter, &members);
             Ok(Request::Change(moved?))
         }
-        Asked::MoveLeader => {
+        ResponseKind::MoveLeader => {
             let MoveLeaderRequest { target_id, pass_on } = decode(message)?;
             let leader = member.status().log.leader;
             if !pass_on && leader != Some(member.id) {

@@ -3,7 +3,7 @@
 use super::adapters::Adapters;
 use super::clients::{Client, Clients, Request};
 use super::connections::Connections;
-use super::inspector::Looker;
+use super::inspector::ListingSender;
 use super::plan::Planned;
 use super::resolution::{ManualResolution, ManualResolutions};
 use super::sagas::{self, SagaAsk, SagaError, SagaSeen, Sagas};
@@ -39,7 +39,7 @@ pub(crate) enum Happened {
     /// A client's request to run a transaction.
     Run(Request),
     /// A request to list transactions.
-    Look(Looker),
+    Look(ListingSender),
     /// A manual resolution of a transaction in doubt.
     Resolve(ManualResolution),
     /// Heuristic damage was found: a database has ended a transaction differently than its coordinator
@@ -50,7 +50,7 @@ pub(crate) enum Happened {
     /// A request to list sagas.
     LookAtSagas(oneshot::Sender<Vec<SagaSeen>>),
     /// A service has answered a saga's step. `None` if the outcome is unknown.
-    Served { from: NodeId, asked: sagas::Asked, answer: Option<saga::Message> },
+    Served { from: NodeId, asked: sagas::StepCall, answer: Option<saga::Message> },
     /// A message from an external participant or another cluster.
     Message(ProcessMessage),
     /// Messages from another cluster, whose request waits for the answers.

@@ -18,11 +18,11 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Channel to the client that requested the list.
-pub(crate) type Looker = oneshot::Sender<Picture>;
+pub(crate) type ListingSender = oneshot::Sender<Listing>;
 
 /// The list of transactions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Picture {
+pub(crate) struct Listing {
     pub(crate) transactions: Vec<Seen>,
     /// Databases that could not be queried, with the reason.
     pub(crate) not_asked: Vec<(String, String)>,
@@ -104,7 +104,7 @@ pub(super) fn state(phase: Phase) -> &'static str {
 
 impl Host {
     /// Sends the list when all databases have answered or timed out.
-    pub(super) fn look(&mut self, now: Time, answer: Looker) {
+    pub(super) fn look(&mut self, now: Time, answer: ListingSender) {
         let sketch = self.sketch(now);
         let mut asked = {
             let core = self.member.core.borrow();
@@ -164,7 +164,7 @@ impl Host {
     }
 }
 
-/// An incomplete [`Picture`].
+/// An incomplete [`Listing`].
 struct Sketch {
     names: LiteMap<NodeId, String>,
     /// Id of this cluster's coordinator.
@@ -261,7 +261,7 @@ impl Sketch {
         }
     }
 
-    fn finish(mut self) -> Picture {
+    fn finish(mut self) -> Listing {
         let mut transactions: Vec<Seen> = std::mem::take(&mut self.seen).into_values().collect();
         for seen in transactions.iter_mut().filter(|seen| seen.state == PREPARED) {
             let is_prepared = |branch: &SeenBranch| matches!(branch.state, BranchState::Prepared { .. });
@@ -272,6 +272,6 @@ impl Sketch {
                 seen.state = if seen.is_damaged() { DAMAGED } else { HEURISTIC };
             }
         }
-        Picture { transactions, not_asked: self.not_asked }
+        Listing { transactions, not_asked: self.not_asked }
     }
 }

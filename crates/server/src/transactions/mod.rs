@@ -39,9 +39,9 @@ mod service;
 pub(crate) use elsewhere::endpoints;
 #[cfg(test)]
 pub(crate) use inspector::STATES;
-pub(crate) use inspector::{BranchState, Picture, Seen, SeenBranch};
+pub(crate) use inspector::{BranchState, Listing, Seen, SeenBranch};
 pub(crate) use ops::{read as read_ops, shown as shown_values};
-pub(crate) use plan::{Asked, Branch, Route, Work, check_key, takes_keys};
+pub(crate) use plan::{Branch, Route, RouteChoice, Work, check_key, takes_keys};
 
 use crate::store::{AskError, Member};
 use bytes::Bytes;
@@ -135,7 +135,7 @@ impl Transactions {
     pub(crate) async fn run(
         &self,
         branches: Vec<Branch>,
-        route: Asked,
+        route: RouteChoice,
         timeout: Duration,
     ) -> Result<Ended, HostedError> {
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
@@ -181,7 +181,7 @@ impl Transactions {
 
     /// Lists transactions that are open or were resolved manually, as this member knows them. This includes
     /// those that it coordinates, and those prepared by local keyspaces and databases.
-    pub(crate) async fn look(&self) -> Result<Picture, HostedError> {
+    pub(crate) async fn look(&self) -> Result<Listing, HostedError> {
         catch_up(&self.member).await?;
         let (answer, seen) = oneshot::channel();
         self.mailbox.tell(Happened::Look(answer));

@@ -32,7 +32,7 @@ pub(crate) enum Work {
 
 /// The requested way to run a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum RouteChoice {
     /// The cheapest possible way.
     Auto,
     /// A single log entry. Refused if that is not possible.
@@ -67,7 +67,11 @@ pub(super) struct Planned {
 }
 
 /// Validates the branches and chooses the route.
-pub(super) fn plan(member: &Member, branches: Vec<Branch>, asked: Asked) -> Result<Planned, HostedError> {
+pub(super) fn plan(
+    member: &Member,
+    branches: Vec<Branch>,
+    asked: RouteChoice,
+) -> Result<Planned, HostedError> {
     let mut keys: LiteMap<(NodeId, String), Vec<KeyOp>> = LiteMap::new();
     let mut others: LiteMap<(NodeId, String), Bytes> = LiteMap::new();
     let mut leaves_cluster = false;
@@ -110,7 +114,7 @@ pub(super) fn plan(member: &Member, branches: Vec<Branch>, asked: Asked) -> Resu
     let route = match (names.as_slice(), asked) {
         // A single keyspace decides by itself, even with two-phase commit.
         ([_], _) if others.is_empty() && !leaves_cluster => Route::OneEntry,
-        ([one, rest @ ..], Asked::OneEntry) => {
+        ([one, rest @ ..], RouteChoice::OneEntry) => {
             let apart = match rest {
                 [] => format!("`{}` is not on this cluster's log", one.1),
                 [other, ..] => format!("`{}` and `{}` cannot share a log entry", one.1, other.1),

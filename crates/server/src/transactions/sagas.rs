@@ -97,14 +97,14 @@ impl Transactions {
 }
 
 /// A request to a service: saga, step, and true for a compensation.
-pub(crate) type Asked = (SagaId, String, bool);
+pub(crate) type StepCall = (SagaId, String, bool);
 
 /// Requests to services, and clients that wait for the list of sagas.
 #[derive(Default)]
 pub(super) struct Sagas {
-    lookers: Vec<oneshot::Sender<Vec<SagaSeen>>>,
+    list_requests: Vec<oneshot::Sender<Vec<SagaSeen>>>,
     /// Requests in progress. The orchestrator's repetitions of them are not sent.
-    serving: HashSet<Asked>,
+    serving: HashSet<StepCall>,
     /// Adapters for HTTP services, with the description that each was created from.
     services: LiteMap<NodeId, (Bytes, Rc<HttpService>)>,
 }
@@ -143,7 +143,7 @@ impl Host {
         });
     }
 
-    pub(super) fn on_served(&mut self, now: Time, from: NodeId, asked: &Asked, answer: Option<Message>) {
+    pub(super) fn on_served(&mut self, now: Time, from: NodeId, asked: &StepCall, answer: Option<Message>) {
         self.sagas.serving.remove(asked);
         if let Some(message) = answer {
             self.step(now, Input::Served { from, message });
@@ -181,7 +181,7 @@ impl Host {
     pub(super) fn look_at_sagas(&mut self, answer: oneshot::Sender<Vec<SagaSeen>>) {
         // Other members drop the sender, so that the client tries the leader.
         if self.processes.leads() {
-            self.sagas.lookers.push(answer);
+            self.sagas.list_requests.push(answer);
             self.answer_lookers();
         }
     }
@@ -189,10 +189,10 @@ impl Host {
     /// Answers the clients that wait for the list of sagas, if the orchestrator is running or was never used.
     pub(super) fn answer_lookers(&mut self) {
         let is_known = || self.processes.orchestrator().is_some() || !self.was_used(ProcessId::Orchestrator);
-        if !self.sagas.lookers.is_empty() && is_known() {
-            for looker in std::mem::take(&mut self.sagas.lookers) {
+        if !self.sagas.list_requests.is_empty() && is_known() {
+            for client in std::mem::take(&mut self.sagas.list_requests) {
                 // Ignore send errors: the client has timed out.
-                let _ = looker.send(self.seen_sagas());
+                let _ = client.send(self.seen_sagas());
             }
         }
     }
@@ -239,7 +239,7 @@ enum Service {
     None,
 }
 
-fn asked(message: &Message) -> Option<Asked> {
+fn asked(message: &Message) -> Option<StepCall> {
     match message {
         Message::Act { saga, step, .. } => Some((*saga, step.clone(), false)),
         Message::Compensate { saga, step, .. } => Some((*saga, step.clone(), true)),

@@ -1,7 +1,7 @@
 //! Messages between clusters: envelopes, endpoints that are down or not the leader, and a participant in the
 //! other cluster.
 
-use crate::outside::web::{Answered, Asked, Web};
+use crate::outside::web::{Answered, Web, WebRequest};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -123,7 +123,7 @@ fn dead_endpoints_are_skipped_and_redirects_to_the_leader_are_followed() {
         let asked = Arc::new(Mutex::new(Vec::new()));
         let leader = {
             let asked = Arc::clone(&asked);
-            Web::start(move |request: Asked| {
+            Web::start(move |request: WebRequest| {
                 let envelope = Envelope::decode(&request.body).expect("an envelope");
                 asked.lock().expect("no panic").push((request.path, envelope));
                 async { answer(vec![ack()]) }
@@ -134,7 +134,7 @@ fn dead_endpoints_are_skipped_and_redirects_to_the_leader_are_followed() {
         let silent = Web::start(|_| async { std::future::pending().await });
         let follower = {
             let asked = Arc::clone(&asked);
-            Web::start(move |request: Asked| {
+            Web::start(move |request: WebRequest| {
                 let envelope = Envelope::decode(&request.body).expect("an envelope");
                 asked.lock().expect("no panic").push(("follower".into(), envelope));
                 let location = location.clone();
@@ -194,7 +194,7 @@ fn many_messages_are_split_and_too_large_ones_are_refused() {
         let sizes = Arc::new(Mutex::new(Vec::new()));
         let web = {
             let sizes = Arc::clone(&sizes);
-            Web::start(move |request: Asked| {
+            Web::start(move |request: WebRequest| {
                 let messages = Envelope::decode(&request.body).expect("an envelope").messages;
                 sizes.lock().expect("no panic").push(messages.len());
                 async { answer(vec![ack()]) }
@@ -240,7 +240,7 @@ fn a_participant_in_another_cluster_handles_repeated_messages() {
         let other = Arc::new(Mutex::new((participant, effects)));
         let web = {
             let other = Arc::clone(&other);
-            Web::start(move |request: Asked| {
+            Web::start(move |request: WebRequest| {
                 let envelope = Envelope::decode(&request.body).expect("an envelope");
                 assert_eq!(envelope.to, To::Keyspace(there()));
                 let answers = handle(&mut other.lock().expect("no panic"), envelope.messages);

@@ -5,7 +5,7 @@ use std::io::LineWriter;
 use std::path::Path;
 use std::time::Instant;
 use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome, Recorder};
-use synod_check::{Asked, HistoryWriter};
+use synod_check::{HistoryWriter, InvocationMetadata};
 
 pub struct Log {
     recorder: Recorder,
@@ -50,7 +50,7 @@ impl Log {
     pub fn invoke(&mut self, client: &str, node: &str, call: Call) -> Ticket {
         let (id, time) = (self.recorder.history().operations.len() as u64, self.now());
         if let Some(file) = &mut self.file {
-            let asked = Asked { id, client, node: Some(node), session: None, time: Some(time) };
+            let asked = InvocationMetadata { id, client, node: Some(node), session: None, time: Some(time) };
             let written = file.invoke(&asked, &call);
             self.keep_problem(written);
         }

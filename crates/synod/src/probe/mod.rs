@@ -123,7 +123,11 @@ pub fn run(options: &Probe) -> ExitCode {
             Some(path) => path.display().to_string(),
             None => format!("{} on {}", options.workload.name(), options.at.endpoints.join(",")),
         };
-        check::judge_and_tell(&history, &check::Asked { shown, ..check::Asked::default() }, &options.judging)
+        check::judge_and_tell(
+            &history,
+            &check::Subject { shown, ..check::Subject::default() },
+            &options.judging,
+        )
     });
     ExitCode::from(judged.unwrap_or_else(|problem| {
         eprintln!("synod: {problem}");

@@ -9,7 +9,7 @@ use crate::base::text;
 use crate::store::AskError;
 use crate::store::Member;
 use crate::store::session::WAIT;
-use crate::transactions::{Asked, Branch, HostedError, TIMEOUT_MAX, Transactions, Work};
+use crate::transactions::{Branch, HostedError, RouteChoice, TIMEOUT_MAX, Transactions, Work};
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -112,7 +112,7 @@ pub(super) async fn write(
     leader::redirect(member, call)?;
     let branch = Branch { participant: space.name.clone(), work: Work::Keys(work) };
     let timeout = member.config.request_timeout.min(TIMEOUT_MAX);
-    let ended = transactions.run(vec![branch], Asked::OneEntry, timeout).await;
+    let ended = transactions.run(vec![branch], RouteChoice::OneEntry, timeout).await;
     let ended = match ended {
         // The leader has changed since the check above.
         Err(HostedError::NotLeader) => {

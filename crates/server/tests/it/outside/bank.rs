@@ -3,7 +3,7 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
 
-use super::web::{Answered, Asked};
+use super::web::{Answered, WebRequest};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -89,7 +89,7 @@ impl Bank {
         *self.disk.lock().expect("no panic") = serde_json::from_slice(&text).expect("as it was written");
     }
 
-    pub async fn serve(self: Arc<Bank>, asked: Asked) -> Answered {
+    pub async fn serve(self: Arc<Bank>, asked: WebRequest) -> Answered {
         let key = asked.headers["idempotency-key"].to_str().expect("text").to_owned();
         let is_final = asked.headers["synod-refusal"] == "final";
         let body: Value = serde_json::from_slice(&asked.body).expect("JSON");

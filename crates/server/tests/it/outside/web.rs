@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// A request.
-pub struct Asked {
+pub struct WebRequest {
     pub path: String,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -23,7 +23,7 @@ pub struct Asked {
 /// An answer: status, redirect location and body. `None` closes the connection without an answer.
 pub type Answered = Option<(u16, Option<String>, String)>;
 
-type Handler = dyn Fn(Asked) -> Pin<Box<dyn Future<Output = Answered> + Send>> + Send + Sync;
+type Handler = dyn Fn(WebRequest) -> Pin<Box<dyn Future<Output = Answered> + Send>> + Send + Sync;
 
 pub struct Web {
     port: u16,
@@ -37,7 +37,7 @@ impl Drop for Web {
 }
 
 impl Web {
-    pub fn start<F>(handler: impl Fn(Asked) -> F + Send + Sync + 'static) -> Web
+    pub fn start<F>(handler: impl Fn(WebRequest) -> F + Send + Sync + 'static) -> Web
     where
         F: Future<Output = Answered> + Send + 'static,
     {
@@ -70,7 +70,7 @@ async fn answer(
 ) -> Result<Response<Full<Bytes>>, std::io::Error> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(std::io::Error::other)?.to_bytes();
-    let asked = Asked { path: head.uri.path().to_owned(), headers: head.headers, body };
+    let asked = WebRequest { path: head.uri.path().to_owned(), headers: head.headers, body };
     let (status, location, body) =
         handler(asked).await.ok_or_else(|| std::io::Error::other("no answer is wanted"))?;
     let mut response = Response::builder().status(status);

@@ -5,7 +5,7 @@
 //! also replaces the reply addresses in the envelopes by its own.
 
 use crate::client::{Answer, exchange};
-use crate::outside::web::{Answered, Asked, Web};
+use crate::outside::web::{Answered, Web, WebRequest};
 use std::net::TcpStream;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -22,7 +22,7 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    pub(crate) fn open(answer: impl Fn(&Asked) -> Answered + Send + Sync + 'static) -> Door {
+    pub(crate) fn open(answer: impl Fn(&WebRequest) -> Answered + Send + Sync + 'static) -> Door {
         let (over, is_over) = tokio::sync::oneshot::channel();
         let (url, known) = channel();
         let answer = Arc::new(answer);
@@ -187,7 +187,7 @@ impl Link {
     }
 
     /// Forwards a request to this cluster.
-    fn carry(&self, to: Side, asked: &Asked) -> Answered {
+    fn carry(&self, to: Side, asked: &WebRequest) -> Answered {
         let Ok(mut envelope) = Envelope::decode(&asked.body) else {
             return self.ask(to, "GET", &asked.path, "").map(shown);
         };

@@ -2,7 +2,7 @@
 
 use super::between::Door;
 use super::*;
-use crate::outside::web::{Answered, Asked};
+use crate::outside::web::{Answered, WebRequest};
 use std::time::Duration;
 use synod_protocols::commit::{KeyOp, Message, Stamp, TxnId, Vote};
 use synod_protocols::{NodeId, Wire};
@@ -275,7 +275,7 @@ fn gate(to: String, lost: Lost) -> Door {
     Door::open(move |asked| pass(&to, asked, lost))
 }
 
-fn pass(to: &str, asked: &Asked, lost: Lost) -> Answered {
+fn pass(to: &str, asked: &WebRequest, lost: Lost) -> Answered {
     let silence = Some((503, None, String::new()));
     let text = String::from_utf8(asked.body.to_vec()).expect("text");
     let Ok(envelope) = Envelope::decode(&asked.body) else {

@@ -34,7 +34,7 @@ pub(super) enum Told {
 
 /// A request, in a form common to all protocols.
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
+pub(super) enum BankRequest {
     /// Runs a transaction.
     Run(Branches),
     /// Resumes a saga step after manual intervention.
@@ -85,9 +85,11 @@ impl Describe for Packet {
 }
 
 /// A machine of the bank world, for any protocol.
-pub(super) trait Actor: Machine<Message = Packet, Request = (Ticket, Asked), Event = Told> {
+pub(super) trait Actor:
+    Machine<Message = Packet, Request = (Ticket, BankRequest), Event = Told>
+{
     /// True if the machine can accept this request now.
-    fn takes(&self, asked: &Asked) -> bool;
+    fn takes(&self, asked: &BankRequest) -> bool;
     /// True if its disk has lost a record.
     fn is_damaged(&self) -> bool;
     /// Returns the names of all locks.
@@ -100,7 +102,7 @@ pub(super) trait Actor: Machine<Message = Packet, Request = (Ticket, Asked), Eve
 
 /// Functions that adapt a process type to the common interface.
 pub(super) struct Lens<P: Process> {
-    pub(super) request: fn(&P, Ticket, &Asked) -> Option<P::Request>,
+    pub(super) request: fn(&P, Ticket, &BankRequest) -> Option<P::Request>,
     pub(super) told: fn(P::Event) -> Told,
     pub(super) locks: fn(&P) -> Vec<String>,
     pub(super) open_sagas: fn(&P) -> Vec<String>,
@@ -130,7 +132,7 @@ impl<P: Process<Base = ()>> Player<P> {
 
 impl<P: Process<Base = ()>> Machine for Player<P> {
     type Message = Packet;
-    type Request = (Ticket, Asked);
+    type Request = (Ticket, BankRequest);
     type Event = Told;
 
     fn start(&mut self, incarnation: u32, now: Time, out: &mut OutboxOf<Self>) {
@@ -145,7 +147,12 @@ impl<P: Process<Base = ()>> Machine for Player<P> {
         self.host.deadline()
     }
 
-    fn step(&mut self, now: Time, input: MachineInput<Packet, (Ticket, Asked)>, out: &mut OutboxOf<Self>) {
+    fn step(
+        &mut self,
+        now: Time,
+        input: MachineInput<Packet, (Ticket, BankRequest)>,
+        out: &mut OutboxOf<Self>,
+    ) {
         let input = match input {
             MachineInput::Message { from, message } => {
                 let Some(message) = message.open() else { return };
@@ -196,7 +203,7 @@ impl<P: Process<Base = ()>> Machine for Player<P> {
 }
 
 impl<P: Process<Base = ()>> Actor for Player<P> {
-    fn takes(&self, asked: &Asked) -> bool {
+    fn takes(&self, asked: &BankRequest) -> bool {
         let process = self.host.process();
         process.is_some_and(|process| (self.lens.request)(process, Ticket(0), asked).is_some())
     }

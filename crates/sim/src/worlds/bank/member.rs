@@ -3,7 +3,7 @@
 //! The node, the state machine and the host of the processes are the server's own code. Only the disk, the
 //! clock and the network are simulated.
 
-use super::actor::{Actor, Asked, Balances, Packet, Told};
+use super::actor::{Actor, Balances, BankRequest, Packet, Told};
 use super::parts::{ATTEMPTS_MAX, plan};
 use super::{BALANCE, BankOp, account};
 use crate::engine::machine::Write;
@@ -325,34 +325,34 @@ impl<L: ReplicatedLog> LogMember<L> {
     }
 
     /// Converts a client's request. Returns `None` if the processes on this log do not support it.
-    fn request(&self, ticket: Ticket, asked: &Asked) -> Option<processes::Input> {
+    fn request(&self, ticket: Ticket, asked: &BankRequest) -> Option<processes::Input> {
         request(self.work, self.leader()?.node.machine(), ticket, asked)
     }
 }
 
 // The functions below do not depend on the log's protocol, so they are compiled once and not for each.
 
-fn request(work: Work, state: &State, ticket: Ticket, asked: &Asked) -> Option<processes::Input> {
+fn request(work: Work, state: &State, ticket: Ticket, asked: &BankRequest) -> Option<processes::Input> {
     let run = |branches| processes::Input::Run { ticket, branches, timeout: CLIENT_TIMEOUT };
     Some(match (work, asked) {
-        (Work::Transactions, Asked::Run(branches)) => {
+        (Work::Transactions, BankRequest::Run(branches)) => {
             run(branches.iter().map(|(id, work)| (*id, work.to_bytes())).collect())
         }
-        (Work::Keyspaces(_), Asked::Run(branches)) => {
+        (Work::Keyspaces(_), BankRequest::Run(branches)) => {
             let branch = |(id, ops): (&NodeId, &Vec<BankOp>)| {
                 let space = state.registry().space(&account(*id))?;
                 Some((NodeId(space.id.0), ops.iter().map(key_op).collect::<Vec<KeyOp>>().to_bytes()))
             };
             run(branches.iter().filter_map(branch).collect())
         }
-        (Work::Sagas, Asked::Run(branches)) => {
+        (Work::Sagas, BankRequest::Run(branches)) => {
             processes::Input::Saga(saga::Request::Begin { ticket, plan: plan(branches)? })
         }
-        (Work::Sagas, Asked::Resume(saga, step)) => {
+        (Work::Sagas, BankRequest::Resume(saga, step)) => {
             let (saga, step) = (*saga, step.clone());
             processes::Input::Saga(saga::Request::Resume { ticket: OWN, saga, step })
         }
-        (Work::Transactions | Work::Keyspaces(_), Asked::Resume(..)) => return None,
+        (Work::Transactions | Work::Keyspaces(_), BankRequest::Resume(..)) => return None,
     })
 }
 
@@ -436,7 +436,7 @@ fn described(record: impl Describe) -> (&'static str, String) {
 
 impl<L: ReplicatedLog> Machine for LogMember<L> {
     type Message = Packet;
-    type Request = (Ticket, Asked);
+    type Request = (Ticket, BankRequest);
     type Event = Told;
 
     fn start(&mut self, incarnation: u32, now: Time, out: &mut OutboxOf<Self>) {
@@ -471,7 +471,12 @@ impl<L: ReplicatedLog> Machine for LogMember<L> {
         running.node.deadline().into_iter().chain(running.processes.deadline()).min()
     }
 
-    fn step(&mut self, now: Time, input: MachineInput<Packet, (Ticket, Asked)>, out: &mut OutboxOf<Self>) {
+    fn step(
+        &mut self,
+        now: Time,
+        input: MachineInput<Packet, (Ticket, BankRequest)>,
+        out: &mut OutboxOf<Self>,
+    ) {
         let mut waiting = Waiting::default();
         let request = match &input {
             MachineInput::Request((ticket, asked)) => self.request(*ticket, asked),
@@ -563,7 +568,7 @@ impl<L: ReplicatedLog> Machine for LogMember<L> {
 }
 
 impl<L: ReplicatedLog> Actor for LogMember<L> {
-    fn takes(&self, asked: &Asked) -> bool {
+    fn takes(&self, asked: &BankRequest) -> bool {
         let is_ready = |running: &Running<L>| is_prepared(self.work, running.node.machine());
         self.leader().is_some_and(is_ready) && self.request(OWN, asked).is_some()
     }

@@ -1,6 +1,6 @@
 //! Transfers without a protocol: a client debits one account and then credits the other.
 
-use super::actor::{Actor, Asked, Balances, Packet, Told};
+use super::actor::{Actor, Balances, BankRequest, Packet, Told};
 use super::parts::{movements, ticket_name};
 use crate::engine::{Machine, MachineInput, OutboxOf};
 use crate::script::DiskAction;
@@ -34,8 +34,8 @@ impl Naive {
         }
     }
 
-    fn run(&mut self, ticket: Ticket, asked: &Asked, out: &mut OutboxOf<Self>) {
-        let Asked::Run(branches) = asked else { return };
+    fn run(&mut self, ticket: Ticket, asked: &BankRequest, out: &mut OutboxOf<Self>) {
+        let BankRequest::Run(branches) = asked else { return };
         let Some(all) = movements(branches) else { return };
         let saga = SagaId(ticket.0);
         let step = |(step, to, action, _): (String, NodeId, super::Movement, _)| {
@@ -50,7 +50,7 @@ impl Naive {
 
 impl Machine for Naive {
     type Message = Packet;
-    type Request = (Ticket, Asked);
+    type Request = (Ticket, BankRequest);
     type Event = Told;
 
     fn start(&mut self, _: u32, _: Time, _: &mut OutboxOf<Self>) {
@@ -65,7 +65,12 @@ impl Machine for Naive {
         None
     }
 
-    fn step(&mut self, _: Time, input: MachineInput<Packet, (Ticket, Asked)>, out: &mut OutboxOf<Self>) {
+    fn step(
+        &mut self,
+        _: Time,
+        input: MachineInput<Packet, (Ticket, BankRequest)>,
+        out: &mut OutboxOf<Self>,
+    ) {
         if !self.is_up {
             return;
         }
@@ -116,8 +121,8 @@ impl Machine for Naive {
 }
 
 impl Actor for Naive {
-    fn takes(&self, asked: &Asked) -> bool {
-        self.is_up && matches!(asked, Asked::Run(branches) if movements(branches).is_some())
+    fn takes(&self, asked: &BankRequest) -> bool {
+        self.is_up && matches!(asked, BankRequest::Run(branches) if movements(branches).is_some())
     }
 
     fn is_damaged(&self) -> bool {

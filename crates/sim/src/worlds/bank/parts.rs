@@ -1,6 +1,6 @@
 //! Creates the machines of each protocol, and the functions that adapt each process type to the world.
 
-use super::actor::{Actor, Asked, Balances, Branches, Lens, Player, Told};
+use super::actor::{Actor, Balances, BankRequest, Branches, Lens, Player, Told};
 use super::member::{LogMember, Work};
 use super::naive::Naive;
 use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
@@ -71,10 +71,12 @@ fn names(resource: &Bank) -> Vec<String> {
     Resource::locks(resource).into_iter().map(|(name, _)| name).collect()
 }
 
-fn encoded(asked: &Asked) -> Option<ByParticipant> {
+fn encoded(asked: &BankRequest) -> Option<ByParticipant> {
     match asked {
-        Asked::Run(branches) => Some(branches.iter().map(|(id, work)| (*id, work.to_bytes())).collect()),
-        Asked::Resume(..) => None,
+        BankRequest::Run(branches) => {
+            Some(branches.iter().map(|(id, work)| (*id, work.to_bytes())).collect())
+        }
+        BankRequest::Resume(..) => None,
     }
 }
 
@@ -164,8 +166,8 @@ fn service(id: NodeId) -> Player<BankService> {
 fn orchestrator(id: NodeId) -> Player<Orchestrator> {
     let lens = Lens {
         request: |_, ticket, asked| match asked {
-            Asked::Run(branches) => Some(saga::Request::Begin { ticket, plan: plan(branches)? }),
-            Asked::Resume(saga, step) => {
+            BankRequest::Run(branches) => Some(saga::Request::Begin { ticket, plan: plan(branches)? }),
+            BankRequest::Resume(saga, step) => {
                 Some(saga::Request::Resume { ticket, saga: *saga, step: step.clone() })
             }
         },

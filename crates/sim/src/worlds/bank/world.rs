@@ -1,6 +1,6 @@
 //! The bank world: clients that transfer and read, a simulated operator, and the checks.
 
-use super::actor::{Actor, Asked, Balances, Branches, Told};
+use super::actor::{Actor, Balances, BankRequest, Branches, Told};
 use super::faults::{Point, point};
 use super::outcome::{Outcome, verdicts};
 use super::parts::{deposit_step, machines};
@@ -258,7 +258,7 @@ impl Banks<'_> {
     fn ask_for(&mut self, branches: Branches, is_read: bool, handle: Option<Handle>) -> Option<NodeId> {
         let ticket = self.ticket();
         self.clients.insert(ticket, Client { is_read, handle, decision: None });
-        let asked = Asked::Run(branches);
+        let asked = BankRequest::Run(branches);
         let takes = |id: &NodeId| self.hosts.is_awake(*id) && self.hosts.machine(*id).takes(&asked);
         let found = self.hosts.ids().filter(|id| *id >= self.scenario.coordinator()).find(takes);
         self.coordinator = found.or(self.coordinator);
@@ -370,7 +370,7 @@ impl Banks<'_> {
             return self.hosts.alarm(now + LOOKED_AT, Alarm::Looked { at, saga, step });
         }
         let ticket = self.ticket();
-        self.feed(at, MachineInput::Request((ticket, Asked::Resume(saga, step))));
+        self.feed(at, MachineInput::Request((ticket, BankRequest::Resume(saga, step))));
     }
 
     /// Returns a transfer from the richest account, after which the step can be compensated whatever its

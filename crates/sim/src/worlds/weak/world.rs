@@ -65,11 +65,11 @@ struct Session {
     name: String,
     home: NodeId,
     token: Option<Bytes>,
-    asked: Option<Asked>,
+    asked: Option<OpenRequest>,
 }
 
 /// The open request of a session.
-struct Asked {
+struct OpenRequest {
     ticket: Ticket,
     handle: Handle,
     call: Call,
@@ -310,7 +310,7 @@ impl<P: Hosted> Replicas<'_, P> {
         };
         let handle = self.recorder.invoke_on(Nanos(now.0), &session.name, &at.to_string(), call.clone());
         show(&mut self.hosts.run, &session.name, ticket, &call, at, None);
-        session.asked = Some(Asked { ticket, handle, call, key, at, write });
+        session.asked = Some(OpenRequest { ticket, handle, call, key, at, write });
         match self.hosts.machine(at).is_up() {
             true => {
                 self.hosts.alarm(now + self.scenario.give_up, Alarm::GiveUp(number, ticket));
@@ -363,7 +363,7 @@ impl<P: Hosted> Replicas<'_, P> {
         if uses_tokens && token.is_some() {
             session.token = token;
         }
-        let Some(Asked { ticket, handle, call, at, write, .. }) = session.asked.take() else { return };
+        let Some(OpenRequest { ticket, handle, call, at, write, .. }) = session.asked.take() else { return };
         write.into_iter().for_each(|write| self.ledger.ended(write, now, fate));
         show(&mut self.hosts.run, &session.name, ticket, &call, at, Some(&outcome));
         self.recorder.complete(Nanos(now.0), handle, outcome);

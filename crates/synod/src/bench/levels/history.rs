@@ -22,7 +22,7 @@ struct Answered {
 }
 
 impl WriteHistory {
-    /// Creates a book for this number of keys, without writes.
+    /// Creates a history for this number of keys, without writes.
     pub fn new(keys: usize) -> WriteHistory {
         WriteHistory { ended: Vec::new(), keys: vec![Vec::new(); keys] }
     }
@@ -63,7 +63,7 @@ impl WriteHistory {
 mod tests {
     use super::*;
 
-    /// A book of one key. Each write is (begun, answered) in milliseconds, in order of acknowledgement.
+    /// A history of one key. Each write is (begun, answered) in milliseconds, in order of acknowledgement.
     fn history(start: Instant, writes: &[(u64, u64)]) -> WriteHistory {
         let at = |ms| start + Duration::from_millis(ms);
         let mut history = WriteHistory::new(1);
