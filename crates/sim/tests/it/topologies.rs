@@ -26,6 +26,27 @@ fn the_only_member_that_reaches_a_quorum_leads_although_its_log_is_behind() {
     }
 }
 
+/// The swarm's partitions are usually shorter than the timeout of a request.
+#[test]
+fn an_isolated_member_answers_its_clients_with_errors_in_time() {
+    for protocol in PROTOCOLS {
+        let outcome = run(protocol, "at 500ms isolate leader\nat 5s heal");
+        assert!(outcome.passed() && outcome.counts.failed > 0, "{outcome}");
+    }
+}
+
+/// A crash once ended only the operations among the last 50,000, and the member was blamed for the others.
+#[test]
+fn a_crash_ends_all_open_operations_of_a_member() {
+    let script: Script =
+        "synod-script 1\nnodes 1\nfor 4500ms\nclients 200 every 2ms keys 100 mix put:1,get:1000\n\
+                          at 1s disk n1 stall 3s\nat 2500ms crash n1"
+            .parse()
+            .expect("a script");
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.verdict.violations.is_empty(), "{outcome}");
+}
+
 #[test]
 fn a_topology_that_isolates_the_leader_has_another_hub() {
     for protocol in PROTOCOLS {

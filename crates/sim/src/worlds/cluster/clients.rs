@@ -87,6 +87,8 @@ pub(crate) struct Clients {
     /// Value of each key at its last read or write; used by compare-and-set.
     seen: Vec<Option<Arc<str>>>,
     pub(crate) operations: Vec<Operation>,
+    /// All operations before this one have ended.
+    first_open: u32,
     /// Number of replies to each operation.
     replies: Vec<u32>,
     recorder: Recorder,
@@ -106,6 +108,7 @@ impl Clients {
             begun: vec![0; count.into()],
             seen: vec![None; keys as usize],
             operations: Vec::new(),
+            first_open: 0,
             replies: Vec::new(),
             recorder: Recorder::new(header),
         }
@@ -260,12 +263,12 @@ impl Clients {
     }
 
     /// Returns the numbers of the open operations at a member.
-    pub(crate) fn open_at(&self, member: u8) -> Vec<u32> {
-        let open =
-            |(_, operation): &(usize, &Operation)| operation.member == member && operation.handle.is_some();
-        // Clients have timeouts, so only recent operations can be open.
-        let from = self.operations.len().saturating_sub(OPEN_LOOK_BACK);
-        self.operations.iter().enumerate().skip(from).filter(open).map(|(number, _)| number as u32).collect()
+    pub(crate) fn open_at(&mut self, member: u8) -> Vec<u32> {
+        let count = self.operations.len() as u32;
+        self.first_open = (self.first_open..count).find(|number| self.is_open(*number)).unwrap_or(count);
+        let is_open_there =
+            |number: &u32| self.is_open(*number) && self.operations[*number as usize].member == member;
+        (self.first_open..count).filter(is_open_there).collect()
     }
 
     /// Converts a member's reply to the result of an operation.
@@ -318,9 +321,6 @@ impl Clients {
         self.recorder.finish()
     }
 }
-
-/// Maximum number of operations that can start while one is open.
-const OPEN_LOOK_BACK: usize = 50_000;
 
 /// Names of the members by index.
 pub(crate) const MEMBERS: [&str; crate::script::NODES_MAX as usize] =
