@@ -97,4 +97,12 @@ impl Progress {
         };
         can_take && self.next < first_in_memory
     }
+
+    /// Number of bytes worth reading back for the peer. A GetState is answered with one message.
+    pub(super) fn read_ahead(&self, limits: &LogLimits) -> usize {
+        match self.sending {
+            Sending::Pipeline => self.window.read_ahead(limits),
+            Sending::State | Sending::Waiting => limits.message_bytes_max,
+        }
+    }
 }

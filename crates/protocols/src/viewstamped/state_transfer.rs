@@ -319,7 +319,7 @@ impl Viewstamped {
             self.maybe_offer_checkpoint(i, out);
         }
         let waiting = self.progress.iter().filter(|peer| peer.waits_for_host(&limits, first_in_memory));
-        if let Some((from, bytes)) = waiting.map(|peer| (peer.next, peer.window.read_ahead(&limits))).min() {
+        if let Some((from, bytes)) = waiting.map(|peer| (peer.next, peer.read_ahead(&limits))).min() {
             self.catch_up.ask(from, first_in_memory.previous(), bytes, out);
         }
     }

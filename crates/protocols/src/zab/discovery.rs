@@ -7,6 +7,8 @@ use super::record::{Entry, Zxid};
 use super::state::{Follower, Leader, Phase, ServerState};
 use super::{NUMBER_MAX, Zab};
 use crate::contract::Effects;
+use crate::epoch_log::LogEntry;
+use crate::host_read::messages;
 use crate::log::{Epoch, Index, Payload};
 use crate::membership::Configuration;
 use crate::reading::Rounds;
@@ -337,7 +339,11 @@ impl Zab {
         let ServerState::Following(follower) = &mut self.state else { return };
         let asked = follower.fetch_asked.take_if(|(_, after)| after.counter.next() == from);
         let Some((leader, after)) = asked else { return };
-        if self.leader == Some(leader) && after.is_in(&self.history) {
+        let part = messages(from, entries, self.config.limits.message_bytes_max, Entry::cost).next();
+        if let Some((_, entries)) = part
+            && self.leader == Some(leader)
+            && after.is_in(&self.history)
+        {
             let (epoch, last) = (self.epochs.accepted, Zxid::last_of(&self.history));
             out.send(leader, Message::HistoryPart { epoch, after, entries: entries.to_vec(), last });
         }
