@@ -79,9 +79,10 @@ impl<Q> Reads<Q> {
 
     /// Queues the reads of a refused request again. Returns false if there are none under this ticket.
     pub(crate) fn ask_again(&mut self, ticket: Ticket) -> bool {
-        let Some(mut reads) = self.take_asked(ticket) else { return false };
-        reads.append(&mut self.queue);
-        self.queue = reads;
+        let Some(reads) = self.take_asked(ticket) else { return false };
+        self.queue.extend(reads);
+        // Requests are refused in any order, and deadlines in the queue must not decrease.
+        self.queue.sort_by_key(|read| read.deadline);
         true
     }
 
@@ -129,5 +130,24 @@ impl<Q> Reads<Q> {
     fn take_asked(&mut self, ticket: Ticket) -> Option<Vec<Read<Q>>> {
         let at = self.asked.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()?;
         self.asked.remove(at).map(|(_, reads)| reads)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_of_several_refused_requests_expire_at_their_own_deadlines() {
+        let mut reads = Reads::new();
+        for i in [1, 2] {
+            reads.push(Read { ticket: Ticket(i), query: (), deadline: Time::from_millis(i) });
+            reads.ask(Ticket(i));
+        }
+        assert!(reads.ask_again(Ticket(1)) && reads.ask_again(Ticket(2)));
+        assert_eq!(reads.deadline(), Some(Time::from_millis(1)));
+        let mut expired = Vec::new();
+        reads.expire(Time::from_millis(1), |ticket| expired.push(ticket));
+        assert_eq!((expired, reads.waiting()), (vec![Ticket(1)], 1));
     }
 }
