@@ -20,11 +20,13 @@ const PROTOCOLS: [(&str, Run); 4] = [
 
 /// Scripts that do not hold for a protocol. In the first, a Paxos acceptor would have to forget what it has
 /// accepted. In the second, it would have to take a change for chosen by itself. In the third, a Zab leader
-/// learns of another one only when its own quorum has timed out.
-const NOT_FOR: [(&str, &str); 3] = [
+/// learns of another one only when its own quorum has timed out. In the fourth, a backup begins with a
+/// GetState, so it has a script of its own.
+const NOT_FOR: [(&str, &str); 4] = [
     ("paxos", "log-snapshot-crash-before-its-record"),
     ("paxos", "log-joining-member-restarts"),
     ("zab", "log-transfer-another-leads"),
+    ("vr", "log-catch-up-fills-the-window"),
 ];
 
 #[test]

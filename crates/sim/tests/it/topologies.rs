@@ -30,7 +30,7 @@ fn the_only_member_that_reaches_a_quorum_leads_although_its_log_is_behind() {
 #[test]
 fn an_isolated_member_answers_its_clients_with_errors_in_time() {
     for protocol in PROTOCOLS {
-        let outcome = run(protocol, "at 500ms isolate leader\nat 5s heal");
+        let outcome = run(protocol, "at 1s isolate leader");
         assert!(outcome.passed() && outcome.counts.failed > 0, "{outcome}");
     }
 }
