@@ -12,7 +12,6 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use synod_node::*;
 use synod_protocols::log::{Index, Ticket};
-use synod_protocols::raft::Raft;
 
 /// A state machine that stores nothing.
 struct Machine;
@@ -99,7 +98,8 @@ impl Clock {
 fn main() {
     for outstanding in [1, 64, 1024] {
         for through in ["leader", "follower"] {
-            let mut cluster = Cluster::<Raft, _, _, _>::new(|| (NoDisk, Machine), |_| {});
+            let raft = LogProtocol::named("raft").expect("it is known");
+            let mut cluster = Cluster::new(raft, || (NoDisk, Machine), |_| {});
             let leader = cluster.leader();
             let asked = if through == "leader" { leader } else { (leader + 1) % 3 };
             let puts = 300_000u64;

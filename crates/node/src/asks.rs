@@ -1,12 +1,13 @@
 //! Reads older log entries back from disk for the protocol, and checks them.
 
+use crate::any_log::{AnyRecord, LogProtocol};
 use crate::disk::{DiskCommand, DiskFault, SegmentId};
 use crate::frame::{FrameKind, Parsed, parse_frame};
 use crate::positions::Run;
 use crate::writer::Writer;
 use bytes::Bytes;
-use synod_protocols::log::{Index, ReplicatedLog, Ticket};
-use synod_protocols::{Reader, Wire};
+use synod_protocols::Reader;
+use synod_protocols::log::{Index, Ticket};
 
 /// Maximum size of one disk read in bytes. Adjacent runs are merged up to this size.
 const EXTENT_BYTES_MAX: usize = 1 << 20;
@@ -50,9 +51,9 @@ pub(crate) struct Asks {
 }
 
 /// Result of a completed disk read.
-pub(crate) enum Answer<R> {
+pub(crate) enum Answer {
     /// The records for this request.
-    Records(Ask, Vec<R>),
+    Records(Ask, Vec<AnyRecord>),
     /// The disk returned other bytes than were written and synced.
     Corrupt(String),
     /// The request was restarted, or needs more reads.
@@ -92,12 +93,13 @@ impl Asks {
     }
 
     /// Handles a completed disk read.
-    pub(crate) fn on_read<P: ReplicatedLog>(
+    pub(crate) fn on_read(
         &mut self,
+        protocol: LogProtocol,
         ticket: Ticket,
         result: Result<Bytes, DiskFault>,
         writer: &Writer,
-    ) -> Answer<P::Record> {
+    ) -> Answer {
         let holds = |reading: &Reading| reading.extents.iter().any(|(own, ..)| *own == ticket);
         let Some(at) = self.reading.iter().position(holds) else { return Answer::NotYet };
         let bytes = match result {
@@ -119,7 +121,7 @@ impl Asks {
             self.waiting.push(reading.ask);
             return Answer::NotYet;
         }
-        match decode::<P>(&reading, writer) {
+        match decode(protocol, &reading, writer) {
             Ok(records) => Answer::Records(reading.ask, records),
             Err(why) => Answer::Corrupt(why),
         }
@@ -151,9 +153,9 @@ fn extents(runs: &[Run]) -> Vec<Extent> {
 }
 
 /// Decodes the requested records, and drops those that later records replaced.
-fn decode<P: ReplicatedLog>(reading: &Reading, writer: &Writer) -> Result<Vec<P::Record>, String> {
+fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<Vec<AnyRecord>, String> {
     let Ask { from, to, bytes_max } = reading.ask;
-    let mut found: Vec<(Index, Index, usize, P::Record)> = Vec::new();
+    let mut found: Vec<(Index, Index, usize, AnyRecord)> = Vec::new();
     for (_, extent, bytes) in &reading.extents {
         let mut rest = bytes.clone().expect("the reading is complete");
         let mut offset = extent.offset;
@@ -176,8 +178,9 @@ fn decode<P: ReplicatedLog>(reading: &Reading, writer: &Writer) -> Result<Vec<P:
                 let mut reader = Reader::new(frame.body);
                 while reader.remaining() > 0 {
                     let before = reader.remaining();
-                    let record = P::Record::decode(&mut reader).map_err(|why| damaged(&why.to_string()))?;
-                    if let Some((first, last)) = P::span(&record) {
+                    let record =
+                        protocol.decode_record(&mut reader).map_err(|why| damaged(&why.to_string()))?;
+                    if let Some((first, last)) = record.span() {
                         while found.last().is_some_and(|(earlier, ..)| *earlier >= first) {
                             found.pop();
                         }

@@ -12,8 +12,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
 use synod_protocols::log::{
-    CommittedEntry, Epoch, Index, Lease, LogLimits, LogStatus, Member, ReplicatedLog, Role, SnapshotPoint,
-    Ticket, Timing,
+    CommittedEntry, Epoch, Index, Lease, LogLimits, LogStatus, Member, Role, SnapshotPoint, Ticket, Timing,
 };
 use synod_protocols::{Incarnation, LinkSession, NodeId};
 
@@ -152,7 +151,7 @@ impl std::error::Error for StartError {}
 
 /// An event that the host passes to a node.
 #[derive(Debug)]
-pub enum Input<P: ReplicatedLog, S: StateMachine> {
+pub enum Input<S: StateMachine> {
     /// A peer's introduction, the first message of each connection. Messages from a peer whose introduction
     /// was not accepted are dropped.
     Introduced {
@@ -166,7 +165,7 @@ pub enum Input<P: ReplicatedLog, S: StateMachine> {
         /// The sender, as authenticated by the host.
         from: NodeId,
         /// The message.
-        message: PeerMessage<P::Message>,
+        message: PeerMessage,
     },
     /// A connection to a peer was established.
     LinkUp {
@@ -315,13 +314,13 @@ pub enum Notice {
 /// Effects that a node requests. After each flush, hosts carry them out in the order of the fields and clear
 /// them.
 #[derive(Debug)]
-pub struct Outbox<P: ReplicatedLog, S: StateMachine> {
+pub struct Outbox<S: StateMachine> {
     /// Disk commands, in order. Each is answered by [`Input::Disk`].
     pub disk: Vec<DiskCommand>,
     /// Tickets of persists that the state machine has begun. Each is answered by [`Input::Persisted`].
     pub persists: Vec<Ticket>,
     /// Messages to peers, in order for each peer. Messages to a peer without a connection are dropped.
-    pub sends: Vec<PeerSend<P::Message>>,
+    pub sends: Vec<PeerSend>,
     /// Replies to clients.
     pub replies: Vec<Reply<S>>,
     /// Notifications for checkers, the status page and the log.
@@ -332,24 +331,24 @@ pub struct Outbox<P: ReplicatedLog, S: StateMachine> {
 
 /// A message to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerSend<M> {
+pub struct PeerSend {
     /// The receiver.
     pub to: NodeId,
     /// The message.
-    pub message: PeerMessage<M>,
+    pub message: PeerMessage,
     /// True if the message may be sent before earlier records are durable. The protocol guarantees that it
     /// stays true even if those records are lost.
     pub early: bool,
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Outbox<P, S> {
+impl<S: StateMachine> Outbox<S> {
     /// Sends a message that does not wait for records.
-    pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage<P::Message>) {
+    pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         self.sends.push(PeerSend { to, message, early: false });
     }
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Default for Outbox<P, S> {
+impl<S: StateMachine> Default for Outbox<S> {
     fn default() -> Self {
         Outbox {
             disk: Vec::new(),

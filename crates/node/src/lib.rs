@@ -1,8 +1,8 @@
 //! A cluster member without I/O: log frames, group commit, release of effects, apply, forwarding, sessions.
 //!
-//! A [`Node`] combines a replicated log (any [`synod_protocols::log::ReplicatedLog`]) and a [`StateMachine`]
-//! into a member of a cluster. It performs no I/O. Its host passes events in as [`Input`] and carries out the
-//! effects in [`Outbox`]. The simulator and the server are two such hosts; the code is the same in both.
+//! A [`Node`] combines a replicated log (any [`LogProtocol`]) and a [`StateMachine`] into a member of a cluster.
+//! It performs no I/O. Its host passes events in as [`Input`] and carries out the effects in [`Outbox`]. The
+//! simulator and the server are two such hosts; the code is the same in both.
 //!
 //! ```text
 //!   client, peer, disk reply, timeout            Outbox: sends, replies, disk commands, notices
@@ -25,10 +25,8 @@
 //! 3. Carry out the effects in the outbox.
 //!
 //! Group commit needs nothing else.
-//!
-//! [`AnyNode`] is the same member without the protocol as a type parameter, for hosts that run any protocol.
 
-mod any_node;
+mod any_log;
 mod asks;
 mod changes;
 pub mod disk;
@@ -59,7 +57,7 @@ pub mod versions;
 mod weak;
 mod writer;
 
-pub use any_node::{AnyNode, AnySend, LocalEffects, start_any};
+pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtocol};
 pub use changes::Change;
 pub use disk::{Disk, DiskCommand, DiskFault, DiskReply, SegmentId};
 pub use kv::KvMachine;

@@ -16,6 +16,7 @@ mod snapshots;
 mod storage;
 mod upgrade;
 
+use crate::any_log::{AnyLog, LogEffects, LogInput, LogProtocol};
 use crate::asks::Ask;
 use crate::disk::{Disk, DiskReply};
 use crate::frame::LogIdentity;
@@ -35,22 +36,23 @@ pub use salvage::{Salvaged, found_alone, salvage};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;
-use synod_protocols::log::{LogAsk, LogEvent, ReplicatedLog, Role, Ticket};
-use synod_protocols::{Effects, Input as Step, NodeId, Time};
+use synod_protocols::log::{LogAsk, LogEvent, Role, Ticket};
+use synod_protocols::{NodeId, Time};
 
 /// A member of a cluster.
-pub struct Node<P: ReplicatedLog, S: StateMachine> {
+pub struct Node<S: StateMachine> {
     config: NodeConfig,
-    process: P,
+    protocol: LogProtocol,
+    process: Box<dyn AnyLog>,
     /// Number of protocol steps in this incarnation.
     steps: u64,
     /// Effects of the last step. The memory is reused from step to step.
-    effects: Effects<P>,
+    effects: LogEffects,
     /// Inputs that the protocol caused itself: messages to itself, and answers to its requests.
-    returns: VecDeque<Step<P>>,
+    returns: VecDeque<LogInput>,
     tape: Option<Tape>,
 
-    log: LogState<P>,
+    log: LogState,
     state: AppliedState<S>,
     snapshots: SnapshotState<S::View>,
     clients: ClientState<S>,
@@ -62,36 +64,38 @@ pub struct Node<P: ReplicatedLog, S: StateMachine> {
     started: u64,
     /// Starts of this member and of its peers, as the log has them.
     starts: Starts,
-    introductions: Introductions<P::Message>,
+    introductions: Introductions,
     links: BTreeSet<NodeId>,
 
     next_ticket: u64,
     stopped: bool,
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Starts a member on its disk: recovers the log, or founds or joins a cluster as configured.
     ///
     /// # Errors
     /// [`StartError`]; each variant says what to do. A failed start writes nothing, except that it may clear
     /// the garbage of an interrupted write that nobody was told of.
     pub fn start(
+        protocol: LogProtocol,
         config: NodeConfig,
-        disk: &mut impl Disk,
+        disk: &mut dyn Disk,
         machine: S,
         now: Time,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) -> Result<Self, StartError> {
         let (metadata, log_start) = stored_metadata(&machine, config.limits.versions)?;
-        let recovered = recover::<P, _>(&config, disk, &metadata, &log_start, now)?;
+        let recovered = recover(protocol, &config, disk, &metadata, &log_start, now)?;
         let Recovered { process, effects, end, index, start, starts, tape, losses } = recovered;
         let damaged = !losses.is_empty();
         out.notices.extend(losses.into_iter().map(Notice::Damaged));
-        let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: P::NAME };
+        let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
         let NodeLimits { segment_bytes, batch_bytes_max, .. } = config.limits;
         let mut writer = Writer::new(identity, segment_bytes, batch_bytes_max, end, index);
         writer.push_started(start);
         let mut node = Node {
+            protocol,
             process,
             steps: 0,
             effects,
@@ -115,13 +119,13 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         node.absorb(now, out);
         node.drive_returns(now, out);
         if node.log.writer.segments().lacks_restated() {
-            node.log.writer.push_restated(&node.starts, &node.process.restated());
+            node.restate();
         }
         Ok(node)
     }
 
     /// Handles one input. `now` must not decrease.
-    pub fn step(&mut self, now: Time, input: Input<P, S>, out: &mut Outbox<P, S>) {
+    pub fn step(&mut self, now: Time, input: Input<S>, out: &mut Outbox<S>) {
         if self.stopped {
             return;
         }
@@ -133,7 +137,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
                 self.links.remove(&peer);
                 self.log.held.forget(peer);
                 self.expire_changes(now, Some(peer), out);
-                self.drive(now, Step::LinkDown { peer }, out);
+                self.drive(now, LogInput::LinkDown { peer }, out);
             }
             Input::Client { ticket, request } => self.on_client(now, ticket, request, out),
             Input::Disk(DiskReply::Appended { ticket, result }) => self.on_appended(now, ticket, result, out),
@@ -142,7 +146,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             Input::Persisted { ticket, result } => self.on_persisted(now, ticket, result, out),
             Input::Timeout => {
                 if self.process.deadline().is_some_and(|deadline| deadline <= now) {
-                    self.drive(now, Step::Timeout, out);
+                    self.drive(now, LogInput::Timeout, out);
                 }
             }
         }
@@ -153,7 +157,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     ///
     /// With leases, `now` must be read after the last step. It decides whether a read under a lease may still
     /// be answered.
-    pub fn flush(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub fn flush(&mut self, now: Time, out: &mut Outbox<S>) {
         if !self.stopped {
             self.end_waits(now);
             self.end_leased(now, out);
@@ -236,9 +240,14 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         }
     }
 
-    /// The protocol, for checkers and the status page.
-    pub fn process(&self) -> &P {
-        &self.process
+    /// Returns the member's protocol.
+    pub fn protocol(&self) -> LogProtocol {
+        self.protocol
+    }
+
+    /// The protocol's state, for checkers and the status page.
+    pub fn process(&self) -> &dyn AnyLog {
+        &*self.process
     }
 
     /// The state machine, for checkers and the status page.
@@ -258,18 +267,18 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Runs one step of the protocol and the steps that it causes at once.
-    fn drive(&mut self, now: Time, input: Step<P>, out: &mut Outbox<P, S>) {
+    fn drive(&mut self, now: Time, input: LogInput, out: &mut Outbox<S>) {
         self.run(now, input, out);
         self.drive_returns(now, out);
     }
 
-    fn drive_returns(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    fn drive_returns(&mut self, now: Time, out: &mut Outbox<S>) {
         while let Some(input) = self.returns.pop_front() {
             self.run(now, input, out);
         }
     }
 
-    fn run(&mut self, now: Time, input: Step<P>, out: &mut Outbox<P, S>) {
+    fn run(&mut self, now: Time, input: LogInput, out: &mut Outbox<S>) {
         if let Some(tape) = &mut self.tape {
             tape.input(now, &input);
         }
@@ -279,18 +288,15 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Distributes the effects of one step.
-    fn absorb(&mut self, now: Time, out: &mut Outbox<P, S>) {
-        if self.effects.is_empty() {
-            return;
-        }
+    fn absorb(&mut self, now: Time, out: &mut Outbox<S>) {
         if !self.effects.records.is_empty() {
-            self.log.writer.push_records::<P>(&mut self.effects.records);
+            self.log.writer.push_records(&mut self.effects.records);
         }
         let (emitted, durable) = (self.log.writer.last_sequence(), self.log.writer.durable());
         for send in self.effects.sends.drain(..) {
             if send.to == self.config.id {
                 if let Some(message) = self.log.held.give_back(send.message, emitted, durable) {
-                    self.returns.push_back(Step::Message { from: self.config.id, message });
+                    self.returns.push_back(LogInput::Message { from: self.config.id, message });
                 }
             } else if let Some(message) =
                 self.log.held.send(send.to, send.message, send.release, emitted, durable)
@@ -324,7 +330,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.effects.asks = asks;
     }
 
-    fn on_event(&mut self, now: Time, event: LogEvent, out: &mut Outbox<P, S>) {
+    fn on_event(&mut self, now: Time, event: LogEvent, out: &mut Outbox<S>) {
         match event {
             LogEvent::Committed { entries } => self.on_committed(now, entries, out),
             LogEvent::ReadReady { ticket, index, valid_until } => {
@@ -345,7 +351,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Stops the member after a fatal error.
-    fn stop(&mut self, why: String, out: &mut Outbox<P, S>) {
+    fn stop(&mut self, why: String, out: &mut Outbox<S>) {
         if !self.stopped {
             self.stopped = true;
             out.notices.push(Notice::Fatal(why));
@@ -353,7 +359,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 }
 
-fn fail<P: ReplicatedLog, S: StateMachine>(ticket: Ticket, error: ClientError, out: &mut Outbox<P, S>) {
+fn fail<S: StateMachine>(ticket: Ticket, error: ClientError, out: &mut Outbox<S>) {
     if ticket != OWN_COMMANDS {
         out.replies.push(Reply { ticket, outcome: Outcome::Failed(error) });
     }

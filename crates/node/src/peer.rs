@@ -1,22 +1,23 @@
 //! Messages between members.
 
+use crate::any_log::{AnyMessage, LogProtocol};
 use crate::changes::{Change, Changed, decode_change, decode_changed, encode_change, encode_changed};
 use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::log::{Index, Refusal};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
-use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader, Wire};
+use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader};
 
 /// A message between two nodes of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerMessage<M> {
+pub enum PeerMessage {
     /// A protocol message.
     Protocol {
         /// Last frame that the sender had synced. Its log must still hold this frame after a restart.
         synced: u64,
         /// The message.
-        message: M,
+        message: AnyMessage,
     },
     /// Commands of the sender's clients, in their envelopes. The leader proposes them in this order.
     ///
@@ -198,8 +199,36 @@ const CHANGE_REPLY: u8 = 7;
 const LEASE_ASKS: u8 = 8;
 const LEASE_ANSWERS: u8 = 9;
 
-impl<M: Wire> Wire for PeerMessage<M> {
-    fn encode(&self, out: &mut Vec<u8>) {
+impl PeerMessage {
+    /// True if later messages may overtake this one, except others for which this is true. These messages
+    /// contain commands of clients or parts of snapshots, and may be large.
+    pub fn is_bulk(&self) -> bool {
+        matches!(self, PeerMessage::Forward { .. } | PeerMessage::SnapshotPart(_))
+    }
+
+    /// Returns the encoding.
+    pub fn to_bytes(&self) -> Bytes {
+        let mut out = Vec::new();
+        self.encode(&mut out);
+        out.into()
+    }
+
+    /// Decodes a message of a member that runs `protocol`.
+    ///
+    /// # Errors
+    /// `bytes` are not exactly one message. A host must then close the connection, because a session must not
+    /// have gaps.
+    pub fn from_bytes(protocol: LogProtocol, bytes: Bytes) -> Result<PeerMessage, DecodeError> {
+        let mut input = Reader::new(bytes);
+        let message = PeerMessage::decode(protocol, &mut input)?;
+        match input.remaining() {
+            0 => Ok(message),
+            bytes => Err(DecodeError::Trailing { bytes }),
+        }
+    }
+
+    /// Appends the encoding to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             PeerMessage::Protocol { synced, message } => {
                 out.push(PROTOCOL);
@@ -273,11 +302,11 @@ impl<M: Wire> Wire for PeerMessage<M> {
         }
     }
 
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+    fn decode(protocol: LogProtocol, input: &mut Reader) -> Result<Self, DecodeError> {
         match input.byte("a peer message's kind")? {
             PROTOCOL => {
                 let synced = input.varint("the last frame synced")?;
-                Ok(PeerMessage::Protocol { synced, message: M::decode(input)? })
+                Ok(PeerMessage::Protocol { synced, message: protocol.decode_message(input)? })
             }
             FORWARD => Ok(PeerMessage::Forward {
                 incarnation: Incarnation(input.varint("a forward's incarnation")?),
@@ -409,7 +438,7 @@ fn decode_refusal(input: &mut Reader) -> Result<Refusal, DecodeError> {
     }
 }
 
-impl<M: Describe> Describe for PeerMessage<M> {
+impl Describe for PeerMessage {
     fn name(&self) -> &'static str {
         match self {
             PeerMessage::Protocol { message, .. } => message.name(),

@@ -70,8 +70,8 @@ pub struct LogEnd {
 }
 
 /// Reads a log from disk in order.
-pub struct Scanner<'d, D> {
-    disk: &'d mut D,
+pub struct Scanner<'d> {
+    disk: &'d mut dyn Disk,
     identity: LogIdentity,
     segments: Vec<(SegmentId, u64)>,
     leftovers: Vec<SegmentId>,
@@ -91,14 +91,14 @@ pub struct Scanner<'d, D> {
     ended: bool,
 }
 
-impl<'d, D: Disk> Scanner<'d, D> {
+impl<'d> Scanner<'d> {
     /// Opens a log at the segment `first`. Earlier segments are left over from an interrupted removal.
     ///
     /// # Errors
     /// - [`StartError::Disk`] if the disk fails
     /// - [`StartError::Damaged`] if nothing readable is left
     /// - [`StartError::Foreign`] if the log belongs to another cluster or member
-    pub fn open(disk: &'d mut D, identity: LogIdentity, first: SegmentId) -> Result<Self, StartError> {
+    pub fn open(disk: &'d mut dyn Disk, identity: LogIdentity, first: SegmentId) -> Result<Self, StartError> {
         let mut leftovers = disk.segments().map_err(StartError::Disk)?;
         let segments = leftovers.split_off(leftovers.partition_point(|(segment, _)| *segment < first));
         if segments.is_empty() && !leftovers.is_empty() {
@@ -383,17 +383,12 @@ impl<'d, D: Disk> Scanner<'d, D> {
     }
 }
 
-fn read<D: Disk>(disk: &mut D, segment: SegmentId, offset: u64, len: usize) -> Result<Bytes, StartError> {
+fn read(disk: &mut dyn Disk, segment: SegmentId, offset: u64, len: usize) -> Result<Bytes, StartError> {
     disk.read(segment, offset, len).map_err(StartError::Disk)
 }
 
 /// Overwrites non-zero bytes from `from` to the segment's end with zeros, and syncs the segment.
-fn clear<D: Disk>(
-    disk: &mut D,
-    segment: SegmentId,
-    from: u64,
-    len: u64,
-) -> Result<(), crate::disk::DiskFault> {
+fn clear(disk: &mut dyn Disk, segment: SegmentId, from: u64, len: u64) -> Result<(), crate::disk::DiskFault> {
     let zeros = [0; CLEAR_BYTES];
     let mut dirty = false;
     let mut offset = from;

@@ -1,5 +1,6 @@
 //! Start of a member: replays its log from disk into the protocol.
 
+use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogProtocol};
 use crate::disk::Disk;
 use crate::frame::{FrameKind, LogIdentity};
 use crate::interface::{Bootstrap, NodeConfig, StartError};
@@ -9,14 +10,14 @@ use crate::recovery::{LogEnd, Loss, Scanned, ScannedFrame, Scanner};
 use crate::starts::{Start, Starts};
 use crate::tape::{Header, RecoveryKind, Tape};
 use crate::writer::LogIndex;
-use synod_protocols::log::{Index, LogBase, LogConfig, ReplicatedLog};
-use synod_protocols::{Effects, Incarnation, Reader, Recovery, Time, Wire};
+use synod_protocols::log::{Index, LogBase, LogConfig};
+use synod_protocols::{Incarnation, Reader, Recovery, Time};
 
 /// Result of a recovery.
-pub(crate) struct Recovered<P: ReplicatedLog> {
-    pub(crate) process: P,
+pub(crate) struct Recovered {
+    pub(crate) process: Box<dyn AnyLog>,
     /// Effects of the recovery.
-    pub(crate) effects: Effects<P>,
+    pub(crate) effects: LogEffects,
     /// End of the log, where new frames are appended.
     pub(crate) end: LogEnd,
     /// Index of the log's segments and positions.
@@ -31,31 +32,35 @@ pub(crate) struct Recovered<P: ReplicatedLog> {
 }
 
 /// Recovers the protocol from its log, and prepares the log for new frames.
-pub(crate) fn recover<P: ReplicatedLog, D: Disk>(
+pub(crate) fn recover(
+    protocol: LogProtocol,
     config: &NodeConfig,
-    disk: &mut D,
+    disk: &mut dyn Disk,
     metadata: &Metadata,
     start: &LogStart,
     now: Time,
-) -> Result<Recovered<P>, StartError> {
-    match try_recover(config, disk, metadata, start, now, false)? {
+) -> Result<Recovered, StartError> {
+    match try_recover(protocol, config, disk, metadata, start, now, false)? {
         Some(recovered) => Ok(recovered),
         // Damage is rare, and is only discovered during the replay. The log is then read again.
-        None => Ok(try_recover(config, disk, metadata, start, now, true)?.expect("damage is expected")),
+        None => {
+            Ok(try_recover(protocol, config, disk, metadata, start, now, true)?.expect("damage is expected"))
+        }
     }
 }
 
 /// Like [`recover`]. Returns `None` if the log is damaged and `damaged` is false.
-fn try_recover<P: ReplicatedLog, D: Disk>(
+fn try_recover(
+    protocol: LogProtocol,
     config: &NodeConfig,
-    disk: &mut D,
+    disk: &mut dyn Disk,
     metadata: &Metadata,
     start: &LogStart,
     now: Time,
     damaged: bool,
-) -> Result<Option<Recovered<P>>, StartError> {
-    let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: P::NAME };
-    let mut source = Source::<P, D>::new(Scanner::open(disk, identity, start.first)?);
+) -> Result<Option<Recovered>, StartError> {
+    let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
+    let mut source = Source::new(protocol, Scanner::open(disk, identity, start.first)?);
     if let Some(base) = &start.base {
         for segment in source.scanner.leftovers() {
             source.index.segments.push_leftover(*segment, base);
@@ -87,11 +92,16 @@ fn try_recover<P: ReplicatedLog, D: Disk>(
     };
     let base = LogBase { applied: metadata.applied, snapshot: start.base.clone() };
     if config.record {
-        let header =
-            Header { protocol: P::NAME.into(), config: log_config.clone(), base: base.clone(), kind, now };
+        let header = Header {
+            protocol: protocol.name().into(),
+            config: log_config.clone(),
+            base: base.clone(),
+            kind,
+            now,
+        };
         source.tape = Some(Tape::new(&header));
     }
-    let mut effects = Effects::new();
+    let mut effects = LogEffects::default();
     let process = {
         let mut sound = source.by_ref().map_while(|record| record);
         let recovery = match kind {
@@ -103,7 +113,7 @@ fn try_recover<P: ReplicatedLog, D: Disk>(
                 Recovery::Damaged { records: &mut source }
             }
         };
-        P::recover(P::config(log_config), recovery, base, now, &mut effects)
+        protocol.recover(log_config, recovery, base, now, &mut effects)
     };
     source.by_ref().for_each(drop);
     if let Some(tape) = &mut source.tape {
@@ -137,8 +147,9 @@ fn not_of_one_piece(applied: Index, last: Index) -> StartError {
 }
 
 /// Iterator over the records of a log.
-struct Source<'d, P: ReplicatedLog, D> {
-    scanner: Scanner<'d, D>,
+struct Source<'d> {
+    protocol: LogProtocol,
+    scanner: Scanner<'d>,
     /// Frame being read, and the rest of its body.
     frame: Option<(ScannedFrame, Reader)>,
     span: Option<(Index, Index)>,
@@ -151,12 +162,12 @@ struct Source<'d, P: ReplicatedLog, D> {
     losses: Vec<String>,
     tape: Option<Tape>,
     error: Option<StartError>,
-    _protocol: std::marker::PhantomData<P>,
 }
 
-impl<'d, P: ReplicatedLog, D: Disk> Source<'d, P, D> {
-    fn new(scanner: Scanner<'d, D>) -> Self {
+impl<'d> Source<'d> {
+    fn new(protocol: LogProtocol, scanner: Scanner<'d>) -> Self {
         Source {
+            protocol,
             scanner,
             frame: None,
             span: None,
@@ -167,7 +178,6 @@ impl<'d, P: ReplicatedLog, D: Disk> Source<'d, P, D> {
             losses: Vec::new(),
             tape: None,
             error: None,
-            _protocol: std::marker::PhantomData,
         }
     }
 
@@ -238,7 +248,7 @@ impl<'d, P: ReplicatedLog, D: Disk> Source<'d, P, D> {
         Ok(rest)
     }
 
-    fn next_record(&mut self) -> Result<Option<Option<P::Record>>, StartError> {
+    fn next_record(&mut self) -> Result<Option<Option<AnyRecord>>, StartError> {
         self.load()?;
         if std::mem::take(&mut self.lost) {
             if let Some(tape) = &mut self.tape {
@@ -247,14 +257,14 @@ impl<'d, P: ReplicatedLog, D: Disk> Source<'d, P, D> {
             return Ok(Some(None));
         }
         let Some((frame, rest)) = &mut self.frame else { return Ok(None) };
-        let record = P::Record::decode(rest).map_err(|why| StartError::Foreign {
+        let record = self.protocol.decode_record(rest).map_err(|why| StartError::Foreign {
             what: format!(
                 "a record in frame {} of the log, at offset {} of segment {}, is intact but cannot be \
                  decoded: {why}. If a newer version of Synod wrote it, use that version",
                 frame.frame.sequence, frame.offset, frame.segment.0
             ),
         })?;
-        if let Some((first, last)) = P::span(&record) {
+        if let Some((first, last)) = record.span() {
             self.span = Some(self.span.map_or((first, last), |(low, high)| (low.min(first), high.max(last))));
             self.index.last_position = last;
         }
@@ -265,11 +275,11 @@ impl<'d, P: ReplicatedLog, D: Disk> Source<'d, P, D> {
     }
 }
 
-impl<P: ReplicatedLog, D: Disk> Iterator for Source<'_, P, D> {
+impl Iterator for Source<'_> {
     /// `None` stands for lost records.
-    type Item = Option<P::Record>;
+    type Item = Option<AnyRecord>;
 
-    fn next(&mut self) -> Option<Option<P::Record>> {
+    fn next(&mut self) -> Option<Option<AnyRecord>> {
         if self.error.is_some() {
             return None;
         }

@@ -4,18 +4,17 @@
 //! follow. A process is deterministic, so nothing else is needed. `docs/formats.md` documents the layout. A
 //! tape that was truncated by a crash is read up to that point.
 
+use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogInput, LogProtocol};
 use crate::changes::{decode_membership_change, encode_membership_change};
 use crate::metadata::{decode_point, encode_point};
 use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
 use synod_protocols::log::{
-    Index, Lease, LogAnswer, LogBase, LogConfig, LogLimits, LogRequest, ReplicatedLog, Ticket, Timing,
+    Index, Lease, LogAnswer, LogBase, LogConfig, LogLimits, LogRequest, Ticket, Timing,
 };
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
-use synod_protocols::{
-    DecodeError, Effects, Input, LinkSession, NodeId, Reader as Cursor, Recovery, StorageFault, Time, Wire,
-};
+use synod_protocols::{DecodeError, LinkSession, NodeId, Reader as Cursor, Recovery, StorageFault, Time};
 
 /// First bytes of every tape.
 const MAGIC: &[u8; 8] = b"SYNODTAP";
@@ -30,7 +29,7 @@ const LOST: u8 = 3;
 /// Initial state of a process, except for its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Name of the protocol, as in [`ReplicatedLog::NAME`].
+    /// Name of the protocol, as in [`LogProtocol::name`].
     pub protocol: String,
     /// Configuration of the process.
     pub config: LogConfig,
@@ -74,7 +73,7 @@ impl Tape {
     }
 
     /// Adds a record that is replayed to recover the process.
-    pub fn record(&mut self, record: &impl Wire) {
+    pub fn record(&mut self, record: &AnyRecord) {
         self.item.push(RECORD);
         record.encode(&mut self.item);
         self.end_item();
@@ -93,7 +92,7 @@ impl Tape {
     }
 
     /// Adds an input.
-    pub fn input<P: ReplicatedLog>(&mut self, now: Time, input: &Input<P>) {
+    pub fn input(&mut self, now: Time, input: &LogInput) {
         self.item.push(INPUT);
         put_varint(&mut self.item, now.0.saturating_sub(self.last.0));
         self.last = now;
@@ -193,10 +192,10 @@ impl Reader {
     ///
     /// # Errors
     /// [`TapeError::Corrupt`].
-    pub fn next_record<P: ReplicatedLog>(&mut self) -> Result<Option<Option<P::Record>>, TapeError> {
+    pub fn next_record(&mut self, protocol: LogProtocol) -> Result<Option<Option<AnyRecord>>, TapeError> {
         let Some(mut item) = self.next_item() else { return Ok(None) };
         let read = match item.byte("an item's kind") {
-            Ok(RECORD) => P::Record::decode(&mut item).map(|record| Some(Some(record))),
+            Ok(RECORD) => protocol.decode_record(&mut item).map(|record| Some(Some(record))),
             Ok(LOST) => Ok(Some(None)),
             Ok(RECOVERED) => Ok(None),
             Ok(other) => Err(DecodeError::Invalid { what: "an item's kind", value: u64::from(other) }),
@@ -210,12 +209,12 @@ impl Reader {
     ///
     /// # Errors
     /// [`TapeError::Corrupt`].
-    pub fn next_input<P: ReplicatedLog>(&mut self) -> Result<Option<(Time, Input<P>)>, TapeError> {
+    pub fn next_input(&mut self, protocol: LogProtocol) -> Result<Option<(Time, LogInput)>, TapeError> {
         let Some(mut item) = self.next_item() else { return Ok(None) };
         let read = match item.byte("an item's kind") {
             Ok(INPUT) => item.varint("a time").and_then(|since| {
                 self.header.now = Time(self.header.now.0.saturating_add(since));
-                Ok(Some((self.header.now, decode_input(&mut item)?)))
+                Ok(Some((self.header.now, decode_input(protocol, &mut item)?)))
             }),
             Ok(other) => Err(DecodeError::Invalid { what: "an item's kind", value: u64::from(other) }),
             Err(why) => Err(why),
@@ -233,21 +232,20 @@ impl Reader {
     }
 }
 
+/// Callback of [`replay`]. Its arguments are the time, the input, the effects, and the process after the step.
+pub type Visit<'a> = &'a mut dyn FnMut(Time, Option<&LogInput>, &LogEffects, &dyn AnyLog);
+
 /// Replays a tape and returns the number of inputs.
 ///
-/// `visit` is called once after the recovery, without an input, and then after every input. Its arguments are
-/// the time, the input, the effects, and the process after the step.
+/// `visit` is called once after the recovery, without an input, and then after every input.
 ///
 /// # Errors
 /// A tape that cannot be read, or that is of another protocol.
-pub fn replay<P: ReplicatedLog>(
-    tape: Bytes,
-    mut visit: impl FnMut(Time, Option<&Input<P>>, &Effects<P>, &P),
-) -> Result<u64, TapeError> {
+pub fn replay(protocol: LogProtocol, tape: Bytes, visit: Visit<'_>) -> Result<u64, TapeError> {
     let mut reader = Reader::open(tape)?;
     let header = reader.header().clone();
-    if header.protocol != P::NAME {
-        return Err(TapeError::Protocol { expected: P::NAME, found: header.protocol });
+    if header.protocol != protocol.name() {
+        return Err(TapeError::Protocol { expected: protocol.name(), found: header.protocol });
     }
     let mut error = None;
     let mut ended = false;
@@ -255,7 +253,7 @@ pub fn replay<P: ReplicatedLog>(
         if ended {
             return None;
         }
-        let record = reader.next_record::<P>().unwrap_or_else(|why| {
+        let record = reader.next_record(protocol).unwrap_or_else(|why| {
             error = Some(why);
             None
         });
@@ -269,19 +267,19 @@ pub fn replay<P: ReplicatedLog>(
         RecoveryKind::Resume => Recovery::Resume { records: &mut sound },
         RecoveryKind::Damaged => Recovery::Damaged { records: &mut records },
     };
-    let mut effects = Effects::new();
-    let mut process = P::recover(P::config(header.config), recovery, header.base, header.now, &mut effects);
+    let mut effects = LogEffects::default();
+    let mut process = protocol.recover(header.config, recovery, header.base, header.now, &mut effects);
     records.by_ref().for_each(drop);
     if let Some(why) = error {
         return Err(why);
     }
-    visit(header.now, None, &effects, &process);
+    visit(header.now, None, &effects, &*process);
     let mut inputs = 0;
-    while let Some((now, input)) = reader.next_input::<P>()? {
-        effects.clear();
+    while let Some((now, input)) = reader.next_input(protocol)? {
+        effects = LogEffects::default();
         process.step(now, input.clone(), &mut effects);
         inputs += 1;
-        visit(now, Some(&input), &effects, &process);
+        visit(now, Some(&input), &effects, &*process);
     }
     Ok(inputs)
 }
@@ -362,58 +360,61 @@ fn decode_header(input: &mut Cursor) -> Result<Header, DecodeError> {
     Ok(Header { protocol, config, base: LogBase { applied, snapshot }, kind, now })
 }
 
-fn encode_input<P: ReplicatedLog>(input: &Input<P>, out: &mut Vec<u8>) {
+fn encode_input(input: &LogInput, out: &mut Vec<u8>) {
     match input {
-        Input::Message { from, message } => {
+        LogInput::Message { from, message } => {
             out.push(0);
             put_varint(out, from.0);
             message.encode(out);
         }
-        Input::LinkUp { peer, session } => {
+        LogInput::LinkUp { peer, session } => {
             out.push(1);
             put_varint(out, peer.0);
             put_varint(out, session.0);
         }
-        Input::LinkDown { peer } => {
+        LogInput::LinkDown { peer } => {
             out.push(2);
             put_varint(out, peer.0);
         }
-        Input::Request(request) => {
+        LogInput::Request(request) => {
             out.push(3);
             encode_request(request, out);
         }
-        Input::Answer(LogAnswer::Entries { from, records }) => {
+        LogInput::Answer(LogAnswer::Entries { from, records }) => {
             out.push(4);
             put_varint(out, from.0);
-            put_list(out, records, Wire::encode);
+            put_list(out, records, AnyRecord::encode);
         }
-        Input::Answer(LogAnswer::Snapshot { point }) => {
+        LogInput::Answer(LogAnswer::Snapshot { point }) => {
             out.push(8);
             encode_point(point, out);
         }
-        Input::StorageFault(StorageFault::Full) => out.push(5),
-        Input::StorageFault(StorageFault::Cleared) => out.push(6),
-        Input::Timeout => out.push(7),
+        LogInput::StorageFault(StorageFault::Full) => out.push(5),
+        LogInput::StorageFault(StorageFault::Cleared) => out.push(6),
+        LogInput::Timeout => out.push(7),
     }
 }
 
-fn decode_input<P: ReplicatedLog>(input: &mut Cursor) -> Result<Input<P>, DecodeError> {
+fn decode_input(protocol: LogProtocol, input: &mut Cursor) -> Result<LogInput, DecodeError> {
     Ok(match input.byte("an input's kind")? {
-        0 => Input::Message { from: NodeId(input.varint("a sender")?), message: P::Message::decode(input)? },
-        1 => Input::LinkUp {
+        0 => LogInput::Message {
+            from: NodeId(input.varint("a sender")?),
+            message: protocol.decode_message(input)?,
+        },
+        1 => LogInput::LinkUp {
             peer: NodeId(input.varint("a peer")?),
             session: LinkSession(input.varint("a session")?),
         },
-        2 => Input::LinkDown { peer: NodeId(input.varint("a peer")?) },
-        3 => Input::Request(decode_request(input)?),
-        4 => Input::Answer(LogAnswer::Entries {
+        2 => LogInput::LinkDown { peer: NodeId(input.varint("a peer")?) },
+        3 => LogInput::Request(decode_request(input)?),
+        4 => LogInput::Answer(LogAnswer::Entries {
             from: Index(input.varint("a position")?),
-            records: input.list("records", P::Record::decode)?,
+            records: input.list("records", |input| protocol.decode_record(input))?,
         }),
-        5 => Input::StorageFault(StorageFault::Full),
-        6 => Input::StorageFault(StorageFault::Cleared),
-        7 => Input::Timeout,
-        8 => Input::Answer(LogAnswer::Snapshot { point: decode_point(input)? }),
+        5 => LogInput::StorageFault(StorageFault::Full),
+        6 => LogInput::StorageFault(StorageFault::Cleared),
+        7 => LogInput::Timeout,
+        8 => LogInput::Answer(LogAnswer::Snapshot { point: decode_point(input)? }),
         other => return Err(DecodeError::Invalid { what: "an input's kind", value: u64::from(other) }),
     })
 }

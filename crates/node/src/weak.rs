@@ -109,7 +109,7 @@ pub struct WeakNode<P: WeakReplica> {
     /// The current start only, without a nonce. The member's own log detects copies of the directory.
     starts: Starts,
     effects: Effects<P>,
-    held: Held<P>,
+    held: Held<P::Message, P::Event>,
     /// `None` if the log is damaged.
     writer: Option<Writer>,
     /// Description of the damage, if any.
@@ -502,6 +502,9 @@ impl<P: WeakReplica> WeakNode<P> {
 
 fn push(writer: &mut Writer, records: &mut Vec<Record>) {
     if !records.is_empty() {
-        writer.push_step(records, |_| None);
+        writer.push_step(records, |record, out| {
+            record.encode(out);
+            None
+        });
     }
 }

@@ -4,6 +4,7 @@
 //! records ──► open frame ──► batches waiting ──► one append in flight ──► durable
 //! ```
 
+use crate::any_log::AnyRecord;
 use crate::disk::{DiskCommand, SegmentId};
 use crate::frame::{
     FRAME_ALIGNMENT, FRAME_HEADER_BYTES, FrameKind, LogIdentity, Place, SEGMENT_HEADER_BYTES,
@@ -16,7 +17,7 @@ use crate::starts::{Met, Start, Starts};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use synod_protocols::Wire;
-use synod_protocols::log::{Index, ReplicatedLog, SnapshotPoint, Ticket};
+use synod_protocols::log::{Index, SnapshotPoint, Ticket};
 
 /// Size in bytes at which a frame takes no further steps. A single step may be larger.
 const FRAME_BYTES_TARGET: usize = 64 << 10;
@@ -146,16 +147,19 @@ impl Writer {
     }
 
     /// Appends the records of one step of a replicated log. They share a frame.
-    pub(crate) fn push_records<P: ReplicatedLog>(&mut self, records: &mut Vec<P::Record>) {
-        self.push_step(records, P::span);
+    pub(crate) fn push_records(&mut self, records: &mut Vec<AnyRecord>) {
+        self.push_step(records, |record, out| {
+            record.encode(out);
+            record.span()
+        });
     }
 
-    /// Appends the records of one step. They share a frame. `span_of` returns the log positions that a record
-    /// holds.
-    pub(crate) fn push_step<R: Wire>(
+    /// Appends the records of one step. They share a frame. `encode` writes a record, and returns the log
+    /// positions that it holds.
+    pub(crate) fn push_step<R>(
         &mut self,
         records: &mut Vec<R>,
-        span_of: impl Fn(&R) -> Option<(Index, Index)>,
+        encode: impl Fn(&R, &mut Vec<u8>) -> Option<(Index, Index)>,
     ) {
         let batch_bytes_max = self.batch_bytes_max;
         let mut last_position = self.last_position;
@@ -164,8 +168,7 @@ impl Writer {
         let batch = self.batch_with_open_frame();
         let step_start = batch.bytes.len();
         for record in records.drain(..) {
-            record.encode(&mut batch.bytes);
-            if let Some((first, last)) = span_of(&record) {
+            if let Some((first, last)) = encode(&record, &mut batch.bytes) {
                 span = Some(widen(span, first, last));
                 replaced += u64::from(first <= last_position);
                 last_position = last;
@@ -224,10 +227,10 @@ impl Writer {
 
     /// Appends the state that belongs to no log position. `starts` and `record` must be current as of the
     /// last appended frame.
-    pub(crate) fn push_restated(&mut self, starts: &Starts, record: &impl Wire) {
+    pub(crate) fn push_restated(&mut self, starts: &Starts, record: impl FnOnce(&mut Vec<u8>)) {
         self.push_frame(FrameKind::Restated, |body| {
             starts.encode(body);
-            record.encode(body);
+            record(body);
         });
     }
 
@@ -235,7 +238,7 @@ impl Writer {
     /// older segments can be removed once it is durable.
     pub(crate) fn push_everything(&mut self, starts: &Starts, record: &impl Wire) {
         self.batches.push_back(Batch { begins_segment: true, ..Batch::new(Vec::new()) });
-        self.push_restated(starts, record);
+        self.push_restated(starts, |body| record.encode(body));
     }
 
     /// Appends a frame that takes no further records.

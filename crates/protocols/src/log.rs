@@ -473,7 +473,7 @@ pub trait ReplicatedLog:
         Ask = LogAsk,
         Answer = LogAnswer<<Self as Process>::Record>,
         Base = LogBase,
-    >
+    > + 'static
 {
     /// Name on command lines and in data directories, such as `raft`.
     const NAME: &'static str;

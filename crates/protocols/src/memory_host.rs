@@ -50,9 +50,9 @@ pub struct MemoryHost<P: Process> {
     written: u64,
     /// Number of writes in this incarnation that are synced.
     synced: u64,
-    held: Held<P>,
+    held: Held<P::Message, P::Event>,
     /// Events and messages to itself that the caller has not taken yet.
-    released: VecDeque<Local<P>>,
+    released: VecDeque<Local<P::Message, P::Event>>,
     effects: Effects<P>,
     steps: u64,
 }
@@ -168,7 +168,7 @@ impl<P: Process> MemoryHost<P> {
 
     /// Returns the next released event or message of the process to itself. The caller passes such a message
     /// to [`MemoryHost::step`].
-    pub fn next_local(&mut self) -> Option<Local<P>> {
+    pub fn next_local(&mut self) -> Option<Local<P::Message, P::Event>> {
         self.released.pop_front().or_else(|| self.held.next_local(self.synced))
     }
 

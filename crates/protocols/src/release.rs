@@ -4,13 +4,14 @@
 //! sent in the order in which they were emitted, except for urgent ones. So an early message behind a held
 //! one to the same peer waits with it.
 
-use crate::contract::{Process, Release};
+use crate::contract::Release;
 use crate::fingerprint::Fingerprint;
 use crate::types::NodeId;
 use crate::wire::Wire;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use core::fmt::Debug;
 use core::hash::Hash;
 
 /// Messages that wait for the disk, for one peer. Each has the frame that it waits for.
@@ -20,44 +21,45 @@ struct PeerQueue<M> {
     messages: VecDeque<(u64, M)>,
 }
 
-/// All waiting effects. The windows of the protocol bound their number.
+/// All waiting effects: messages of the type `M`, and events of the type `E`. The windows of the protocol
+/// bound their number.
 #[derive(Clone, Debug)]
-pub struct Held<P: Process> {
-    peers: Vec<PeerQueue<P::Message>>,
+pub struct Held<M, E> {
+    peers: Vec<PeerQueue<M>>,
     /// Total number of messages in `peers`.
     sends: usize,
     /// Messages of the process to itself.
-    returns: VecDeque<(u64, P::Message)>,
-    events: VecDeque<(u64, P::Event)>,
+    returns: VecDeque<(u64, M)>,
+    events: VecDeque<(u64, E)>,
 }
 
 /// A released effect that is handled on this member.
 #[derive(Clone, Debug)]
-pub enum Local<P: Process> {
+pub enum Local<M, E> {
     /// Message of the process to itself.
-    Return(P::Message),
+    Return(M),
     /// Event for the host.
-    Event(P::Event),
+    Event(E),
 }
 
-impl<P: Process> Default for Held<P> {
+impl<M, E> Default for Held<M, E> {
     fn default() -> Self {
         Held { peers: Vec::new(), sends: 0, returns: VecDeque::new(), events: VecDeque::new() }
     }
 }
 
-impl<P: Process> Held<P> {
+impl<M, E> Held<M, E> {
     /// Holds a message, or returns it if it may be sent now.
     ///
     /// `emitted` is the last frame emitted so far, and `durable` the last one synced.
     pub fn send(
         &mut self,
         to: NodeId,
-        message: P::Message,
+        message: M,
         release: Release,
         emitted: u64,
         durable: u64,
-    ) -> Option<P::Message> {
+    ) -> Option<M> {
         if release == Release::Urgent {
             return Some(message);
         }
@@ -82,7 +84,7 @@ impl<P: Process> Held<P> {
 
     /// Like [`Held::send`], for a message of the process to itself. Such messages are never early: their
     /// contents must be durable before they count.
-    pub fn give_back(&mut self, message: P::Message, emitted: u64, durable: u64) -> Option<P::Message> {
+    pub fn give_back(&mut self, message: M, emitted: u64, durable: u64) -> Option<M> {
         if emitted <= durable && self.returns.is_empty() {
             return Some(message);
         }
@@ -92,13 +94,7 @@ impl<P: Process> Held<P> {
 
     /// Like [`Held::send`], for an event. An early event waits behind held ones, so that events keep their
     /// order.
-    pub fn emit(
-        &mut self,
-        event: P::Event,
-        release: Release,
-        emitted: u64,
-        durable: u64,
-    ) -> Option<P::Event> {
+    pub fn emit(&mut self, event: E, release: Release, emitted: u64, durable: u64) -> Option<E> {
         let may_leave = release == Release::Early || emitted <= durable;
         let gate = match self.events.back() {
             None if may_leave => return Some(event),
@@ -110,7 +106,7 @@ impl<P: Process> Held<P> {
     }
 
     /// Sends the messages to peers that waited for frames up to `durable`.
-    pub fn release_sends(&mut self, durable: u64, mut send: impl FnMut(NodeId, P::Message)) {
+    pub fn release_sends(&mut self, durable: u64, mut send: impl FnMut(NodeId, M)) {
         if self.sends == 0 {
             return;
         }
@@ -124,7 +120,7 @@ impl<P: Process> Held<P> {
     }
 
     /// Returns the next released message or event for this member.
-    pub fn next_local(&mut self, durable: u64) -> Option<Local<P>> {
+    pub fn next_local(&mut self, durable: u64) -> Option<Local<M, E>> {
         let event = self.events.front().map_or(u64::MAX, |(gate, _)| *gate);
         let message = self.returns.front().map_or(u64::MAX, |(gate, _)| *gate);
         if event.min(message) > durable {
@@ -143,6 +139,9 @@ impl<P: Process> Held<P> {
             queue.messages.clear();
         }
     }
+}
+
+impl<M: Wire, E: Debug> Held<M, E> {
     /// Adds all waiting effects to `digest`, with the number of syncs that each one waits for.
     pub fn fingerprint(&self, durable: u64, digest: &mut Fingerprint) {
         for queue in self.peers.iter().filter(|queue| !queue.messages.is_empty()) {

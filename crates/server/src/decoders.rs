@@ -17,13 +17,10 @@ use synod_node::identity::{Charter, Identity};
 use synod_node::metadata::{LogStart, Metadata};
 use synod_node::peer::Manifest;
 use synod_node::tape::Reader;
-use synod_node::{ClusterId, PeerMessage, SegmentId, sessions, spaces};
-use synod_protocols::multi_paxos::MultiPaxos;
-use synod_protocols::raft::Raft;
-use synod_protocols::viewstamped::Viewstamped;
+use synod_node::{ClusterId, LogProtocol, PeerMessage, SegmentId, sessions, spaces};
+use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::weak::{self, Secret};
-use synod_protocols::zab::Zab;
-use synod_protocols::{NodeId, Process, Wire};
+use synod_protocols::{NodeId, Wire};
 use synod_store::proto::etcdserverpb::{RangeRequest, WatchRequest};
 use synod_store::{Command, Limits, validate, validate_range};
 
@@ -83,7 +80,6 @@ fn peer_frames(input: &[u8]) -> bool {
 
 /// Decodes the body of a frame. The first byte chooses its type.
 fn peer_message(input: &[u8]) -> bool {
-    type MessageOf<P> = PeerMessage<<P as Process>::Message>;
     let Some((kind, body)) = input.split_first() else { return false };
     match kind {
         0 => is_valid::<Hello>(body),
@@ -91,11 +87,16 @@ fn peer_message(input: &[u8]) -> bool {
         2 => is_valid::<Applicant>(body),
         3 => is_valid::<Answer>(body),
         4 => is_valid::<weak::Message>(body),
-        5 => is_valid::<MessageOf<Raft>>(body),
-        6 => is_valid::<MessageOf<MultiPaxos>>(body),
-        7 => is_valid::<MessageOf<Zab>>(body),
-        _ => is_valid::<MessageOf<Viewstamped>>(body),
+        _ => is_valid_message(REPLICATED_LOGS[usize::from(kind - 5).min(REPLICATED_LOGS.len() - 1)], body),
     }
+}
+
+/// Like [`is_valid`], for a message between members with the protocol `name`.
+fn is_valid_message(name: &str, input: &[u8]) -> bool {
+    let protocol = LogProtocol::named(name).expect("it is known");
+    let Ok(message) = PeerMessage::from_bytes(protocol, Bytes::copy_from_slice(input)) else { return false };
+    assert!(PeerMessage::from_bytes(protocol, message.to_bytes()).is_ok(), "an encoded message is not valid");
+    true
 }
 
 /// Decodes an entry of the log: an envelope with a command of a keyspace or a process.
@@ -127,8 +128,9 @@ fn data_directory(input: &[u8]) -> bool {
 
 fn recording(input: &[u8]) -> bool {
     let Ok(mut reader) = Reader::open(Bytes::copy_from_slice(input)) else { return false };
-    while let Ok(Some(_)) = reader.next_record::<Raft>() {}
-    while let Ok(Some(_)) = reader.next_input::<Raft>() {}
+    let raft = LogProtocol::named("raft").expect("it is known");
+    while let Ok(Some(_)) = reader.next_record(raft) {}
+    while let Ok(Some(_)) = reader.next_input(raft) {}
     true
 }
 

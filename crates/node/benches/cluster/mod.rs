@@ -9,44 +9,49 @@ use founder::founder;
 use std::collections::VecDeque;
 use std::time::Duration;
 use synod_node::*;
-use synod_protocols::log::{ReplicatedLog, Ticket};
+use synod_protocols::log::Ticket;
 use synod_protocols::{LinkSession, NodeId, Time};
 
 /// Virtual time after which [`Cluster::serve`] and [`Cluster::leader`] fail.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Messages to a member, with their senders.
-type Inbox<M> = VecDeque<(NodeId, PeerMessage<M>)>;
+type Inbox = VecDeque<(NodeId, PeerMessage)>;
 
 /// The members. `D` is the disk of each. `W` is called with every message between them.
-pub(crate) struct Cluster<P: ReplicatedLog, S: StateMachine, D, W> {
-    nodes: Vec<Node<P, S>>,
+pub(crate) struct Cluster<S: StateMachine, D, W> {
+    nodes: Vec<Node<S>>,
     disks: Vec<D>,
-    inboxes: Vec<Inbox<P::Message>>,
+    inboxes: Vec<Inbox>,
     watch: W,
-    out: Outbox<P, S>,
+    out: Outbox<S>,
     now: Time,
     tickets: u64,
     /// Number of applied commands whose clients were answered.
     answered: u64,
 }
 
-impl<P, S, D, W> Cluster<P, S, D, W>
+impl<S, D, W> Cluster<S, D, W>
 where
-    P: ReplicatedLog,
     S: StateMachine,
     D: Disk,
-    W: FnMut(&PeerMessage<P::Message>),
+    W: FnMut(&PeerMessage),
 {
     /// Founds a cluster. `storage` returns the blank disk and the state machine of the next member.
-    pub(crate) fn new(mut storage: impl FnMut() -> (D, S), watch: W) -> Self {
+    pub(crate) fn new(protocol: LogProtocol, mut storage: impl FnMut() -> (D, S), watch: W) -> Self {
         let members: Vec<_> = (1..=3).map(NodeId).collect();
         let now = Time::from_millis(1);
         let (mut nodes, mut disks, mut inboxes) = (Vec::new(), Vec::new(), Vec::new());
         for id in &members {
             let (mut disk, machine) = storage();
-            let node =
-                Node::<P, S>::start(founder(*id, &members), &mut disk, machine, now, &mut Outbox::default());
+            let node = Node::start(
+                protocol,
+                founder(*id, &members),
+                &mut disk,
+                machine,
+                now,
+                &mut Outbox::default(),
+            );
             nodes.push(node.expect("a blank disk"));
             disks.push(disk);
             inboxes.push(Inbox::new());

@@ -5,14 +5,14 @@
 //! refusal changes nothing, so the request is retried for up to [`RETRY_ELECTIONS`] before the client gets
 //! the error.
 
-use super::{Node, Step, fail};
+use super::{LogInput, Node, fail};
 use crate::changes::{Change, Changed};
 use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use litemap::LiteMap;
 use std::time::Duration;
-use synod_protocols::log::{ChangeRefusal, LogRequest, MembershipChange, Refusal, ReplicatedLog, Ticket};
+use synod_protocols::log::{ChangeRefusal, LogRequest, MembershipChange, Refusal, Ticket};
 use synod_protocols::{Incarnation, NodeId, Time};
 
 /// Number of election timeouts for which a change is retried that a new leader refused.
@@ -88,8 +88,8 @@ fn may_pass(why: Refusal) -> bool {
     matches!(why, Refusal::Change(NotYet | WouldLoseQuorum | NotCaughtUp(_) | CannotLead(_)))
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
-    pub(super) fn on_change(&mut self, now: Time, ticket: Ticket, change: Change, out: &mut Outbox<P, S>) {
+impl<S: StateMachine> Node<S> {
+    pub(super) fn on_change(&mut self, now: Time, ticket: Ticket, change: Change, out: &mut Outbox<S>) {
         let leader = self.process.status().leader;
         match leader {
             Some(leader) if leader != self.config.id => {
@@ -114,7 +114,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         peer: NodeId,
         (incarnation, number): (Incarnation, u64),
         change: Change,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let asker = Asker::Peer { peer, incarnation, number };
         if self.requests() >= self.config.limits.requests_max {
@@ -123,7 +123,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.ask_change(now, asker, change, out);
     }
 
-    fn ask_change(&mut self, now: Time, asker: Asker, mut change: Change, out: &mut Outbox<P, S>) {
+    fn ask_change(&mut self, now: Time, asker: Asker, mut change: Change, out: &mut Outbox<S>) {
         let mut chosen = false;
         if let Change::Members(MembershipChange::Add { id, .. }) = &mut change
             && *id == NodeId(0)
@@ -141,7 +141,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.put_change(now, PendingChange { asker, change, deadline, put: now, retry_until, chosen }, out);
     }
 
-    fn put_change(&mut self, now: Time, mut asked: PendingChange, out: &mut Outbox<P, S>) {
+    fn put_change(&mut self, now: Time, mut asked: PendingChange, out: &mut Outbox<S>) {
         asked.put = now;
         let ticket = self.ticket();
         let request = match asked.change.clone() {
@@ -149,11 +149,11 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             Change::TransferLeadership(to) => LogRequest::TransferLeadership { ticket, to },
         };
         self.clients.changes.asked.insert(ticket, asked);
-        self.drive(now, Step::Request(request), out);
+        self.drive(now, LogInput::Request(request), out);
     }
 
     /// Handles the completion of a membership change or leadership transfer.
-    pub(super) fn on_done(&mut self, ticket: Ticket, out: &mut Outbox<P, S>) {
+    pub(super) fn on_done(&mut self, ticket: Ticket, out: &mut Outbox<S>) {
         let Some(asked) = self.clients.changes.asked.remove(&ticket) else { return };
         let added = match asked.change {
             Change::Members(MembershipChange::Add { id, .. }) => id,
@@ -168,7 +168,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         now: Time,
         ticket: Ticket,
         why: Refusal,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) -> bool {
         let Some(mut asked) = self.clients.changes.asked.remove(&ticket) else { return false };
         if let (true, Refusal::Change(ChangeRefusal::IdUsed { highest })) = (asked.chosen, why)
@@ -201,7 +201,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         true
     }
 
-    fn answer_change(&mut self, asker: Asker, result: Result<Changed, ClientError>, out: &mut Outbox<P, S>) {
+    fn answer_change(&mut self, asker: Asker, result: Result<Changed, ClientError>, out: &mut Outbox<S>) {
         match asker {
             Asker::Client(ticket) => {
                 let outcome = match result {
@@ -222,7 +222,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         from: NodeId,
         (incarnation, number): (Incarnation, u64),
         result: Result<Changed, ClientError>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let ticket = Ticket(number);
         let asked = self.clients.changes.passed_on.get(&ticket).is_some_and(|(to, _)| *to == from);
@@ -233,7 +233,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Retries the changes that a new leader refused.
-    pub(super) fn retry_changes(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn retry_changes(&mut self, now: Time, out: &mut Outbox<S>) {
         // Changes that are refused again are appended, with a later time.
         let due = self.clients.changes.refused.partition_point(|(at, _)| *at <= now);
         for (_, asked) in self.clients.changes.refused.drain(..due).collect::<Vec<_>>() {
@@ -243,7 +243,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 
     /// Reports an unknown outcome for changes whose deadline has passed, and for those forwarded to the peer
     /// `lost`.
-    pub(super) fn expire_changes(&mut self, now: Time, lost: Option<NodeId>, out: &mut Outbox<P, S>) {
+    pub(super) fn expire_changes(&mut self, now: Time, lost: Option<NodeId>, out: &mut Outbox<S>) {
         if self.clients.changes.is_empty() {
             return;
         }

@@ -9,7 +9,7 @@ use crate::sessions::{self, Verdict};
 use crate::versions::{Versions, raised};
 use bytes::Bytes;
 use synod_protocols::Time;
-use synod_protocols::log::{CommittedEntry, Index, Payload, ReplicatedLog};
+use synod_protocols::log::{CommittedEntry, Index, Payload};
 
 /// The state machine and its position in the log.
 pub(super) struct AppliedState<S> {
@@ -44,13 +44,8 @@ impl<S> AppliedState<S> {
     }
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
-    pub(super) fn on_committed(
-        &mut self,
-        now: Time,
-        mut entries: Vec<CommittedEntry>,
-        out: &mut Outbox<P, S>,
-    ) {
+impl<S: StateMachine> Node<S> {
+    pub(super) fn on_committed(&mut self, now: Time, mut entries: Vec<CommittedEntry>, out: &mut Outbox<S>) {
         // These entries waited for the disk while a snapshot that includes them was installed.
         if entries.first().is_some_and(|first| first.index <= self.state.metadata.applied) {
             entries.drain(..entries.partition_point(|entry| entry.index <= self.state.metadata.applied));

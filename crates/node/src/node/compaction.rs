@@ -8,13 +8,13 @@
 //! With this order, a crash at any time leaves one of two states. Either the log still reaches back to what
 //! the stored state has applied, or the stored state says where the log begins.
 
-use super::{Node, Step};
+use super::{LogInput, Node};
 use crate::disk::{DiskCommand, DiskFault, SegmentId};
 use crate::interface::*;
 use crate::machine::{StateMachine, Stored};
 use bytes::Bytes;
 use synod_protocols::Time;
-use synod_protocols::log::{Index, LogRequest, ReplicatedLog, SnapshotPoint, Ticket};
+use synod_protocols::log::{Index, LogRequest, SnapshotPoint, Ticket};
 
 /// A compaction that waits for the state machine to persist.
 #[derive(Debug)]
@@ -25,9 +25,9 @@ pub(super) struct Compaction {
     first: SegmentId,
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Commits the entries applied since the last commit, and starts a compaction if possible.
-    pub(super) fn store(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn store(&mut self, now: Time, out: &mut Outbox<S>) {
         let index = self.state.metadata.applied;
         if index == self.state.stored || self.stopped {
             return;
@@ -60,7 +60,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         }
         self.state.stored = index;
         self.state.committed.copy(&self.state.metadata);
-        self.drive(now, Step::Request(LogRequest::Applied { index }), out);
+        self.drive(now, LogInput::Request(LogRequest::Applied { index }), out);
     }
 
     /// Decides whether to compact the log with the next commit, and up to which point.
@@ -86,7 +86,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         now: Time,
         ticket: Ticket,
         result: Result<(), String>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let Some(Compaction { ticket, point, first }) =
             self.snapshots.compaction.take_if(|cut| cut.ticket == ticket)
@@ -99,7 +99,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.state.machine.persisted(ticket);
         // An installed snapshot may cover more by now.
         if self.state.log_start.base.as_ref() == Some(&point) {
-            self.drive(now, Step::Request(LogRequest::Compact { point }), out);
+            self.drive(now, LogInput::Request(LogRequest::Compact { point }), out);
         }
         for segment in self.log.writer.drop_before(first) {
             let ticket = self.ticket();
@@ -107,7 +107,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         }
     }
 
-    pub(super) fn on_removed(&mut self, result: Result<(), DiskFault>, out: &mut Outbox<P, S>) {
+    pub(super) fn on_removed(&mut self, result: Result<(), DiskFault>, out: &mut Outbox<S>) {
         if let Err(fault) = result {
             self.stop(
                 format!("a segment of the log that is no longer needed cannot be removed: {fault}"),

@@ -5,7 +5,6 @@ use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use crate::starts::{Distrust, Introduction};
-use synod_protocols::log::ReplicatedLog;
 use synod_protocols::{NodeId, Time};
 
 /// Maximum number of messages of one peer that wait for the sync of its start. Further ones are dropped, as a
@@ -14,28 +13,22 @@ const WAITING_MAX: usize = 4096;
 
 /// A peer whose start was accepted.
 #[derive(Debug)]
-struct Accepted<M> {
+struct Accepted {
     peer: NodeId,
     /// Frame with the peer's start; `None` once it is synced.
     frame: Option<u64>,
     /// Newest version of the shared formats that the peer supports.
     newest_version: u8,
     /// Messages that arrived before the sync.
-    waiting: Vec<PeerMessage<M>>,
+    waiting: Vec<PeerMessage>,
 }
 
 /// Peers whose starts were accepted in this incarnation.
-#[derive(Debug)]
-pub(super) struct Introductions<M>(Vec<Accepted<M>>);
+#[derive(Debug, Default)]
+pub(super) struct Introductions(Vec<Accepted>);
 
-impl<M> Default for Introductions<M> {
-    fn default() -> Self {
-        Introductions(Vec::new())
-    }
-}
-
-impl<M> Introductions<M> {
-    fn get(&mut self, peer: NodeId) -> Option<&mut Accepted<M>> {
+impl Introductions {
+    fn get(&mut self, peer: NodeId) -> Option<&mut Accepted> {
         self.0.iter_mut().find(|accepted| accepted.peer == peer)
     }
 
@@ -54,7 +47,7 @@ impl<M> Introductions<M> {
     }
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Returns the introduction to send on a new connection; `None` before this start is synced.
     ///
     /// Hosts make no connection until then. After a crash, a start that no peer has met may be repeated, but
@@ -75,7 +68,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.starts.judge(peer, theirs).map(drop)
     }
 
-    pub(super) fn on_introduced(&mut self, peer: NodeId, theirs: &Introduction, out: &mut Outbox<P, S>) {
+    pub(super) fn on_introduced(&mut self, peer: NodeId, theirs: &Introduction, out: &mut Outbox<S>) {
         let newest = theirs.versions.newest;
         match self.starts.judge(peer, theirs) {
             Ok(true) => {
@@ -95,13 +88,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 
     /// Handles a message, or keeps it until its sender's start is synced. Messages without an introduction
     /// are dropped.
-    pub(super) fn hear(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        message: PeerMessage<P::Message>,
-        out: &mut Outbox<P, S>,
-    ) {
+    pub(super) fn hear(&mut self, now: Time, from: NodeId, message: PeerMessage, out: &mut Outbox<S>) {
         match self.introductions.get(from) {
             Some(Accepted { frame: None, .. }) => self.on_peer(now, from, message, out),
             Some(accepted) if accepted.waiting.len() < WAITING_MAX => accepted.waiting.push(message),
@@ -110,9 +97,9 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Handles the waiting messages of peers whose starts are synced now.
-    pub(super) fn hear_waiting(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn hear_waiting(&mut self, now: Time, out: &mut Outbox<S>) {
         let durable = self.log.writer.durable();
-        let is_synced = |accepted: &Accepted<_>| accepted.frame.is_some_and(|frame| frame <= durable);
+        let is_synced = |accepted: &Accepted| accepted.frame.is_some_and(|frame| frame <= durable);
         for at in 0..self.introductions.0.len() {
             let accepted = &mut self.introductions.0[at];
             if !is_synced(accepted) {

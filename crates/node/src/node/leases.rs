@@ -4,7 +4,7 @@
 //! they are answered. The leader confirms its leadership for all requests of a flush together, as for a
 //! linearizable read, and answers from memory. [`crate::expiry`] explains why a lease never ends early.
 
-use super::{Node, Step, fail};
+use super::{LogInput, Node, fail};
 use crate::expiry::Expiry;
 use crate::interface::*;
 use crate::machine::StateMachine;
@@ -14,7 +14,7 @@ use crate::types::LeaseAsk;
 use litemap::LiteMap;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_protocols::log::{Index, LogRequest, LogStatus, ReplicatedLog, Role, Ticket};
+use synod_protocols::log::{Index, LogRequest, LogStatus, Role, Ticket};
 use synod_protocols::{Incarnation, NodeId, Time};
 use synod_store::proto::synodpb::{LeaseBegin, LeaseExpire};
 use synod_store::{Command, LeaseTerm};
@@ -113,7 +113,7 @@ impl LeaseState {
     }
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     pub(super) fn on_lease_request(&mut self, now: Time, ticket: Ticket, lease: i64, renews: bool) {
         let leases = &mut self.leases;
         leases.last += 1;
@@ -143,7 +143,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         &mut self,
         incarnation: Incarnation,
         answers: Answers,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         if incarnation != self.start.incarnation {
             return;
@@ -162,14 +162,14 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Sends clients' requests to the leader. If this member leads, answers requests and expires leases.
-    pub(super) fn keep_leases(&mut self, now: Time, status: &LogStatus, out: &mut Outbox<P, S>) {
+    pub(super) fn keep_leases(&mut self, now: Time, status: &LogStatus, out: &mut Outbox<S>) {
         self.follow_terms(status);
         self.end_lease_requests(now, status.leader, out);
         self.send_lease_requests(now, status.leader, out);
         if self.leases.leads.is_some() && self.leases.confirming.has_queued() {
             let ticket = self.ticket();
             self.leases.confirming.ask(ticket);
-            self.drive(now, Step::Request(LogRequest::Read { ticket }), out);
+            self.drive(now, LogInput::Request(LogRequest::Read { ticket }), out);
         }
         if self.counts_leases(now) {
             self.answer_lease_requests(now, out);
@@ -188,7 +188,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         }
     }
 
-    fn end_lease_requests(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<P, S>) {
+    fn end_lease_requests(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<S>) {
         let error = if leader.is_some() { ClientError::Timeout } else { ClientError::NoLeader };
         while self.leases.asked.front().is_some_and(|first| first.deadline <= now) {
             let first = self.leases.asked.pop_front().expect("it is there");
@@ -197,7 +197,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.leases.confirming.expire(now, |_| {});
     }
 
-    fn send_lease_requests(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<P, S>) {
+    fn send_lease_requests(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<S>) {
         if self.leases.resend_at.take_if(|at| *at <= now).is_some() {
             self.leases.resend();
         }
@@ -255,7 +255,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         false
     }
 
-    fn answer_lease_requests(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    fn answer_lease_requests(&mut self, now: Time, out: &mut Outbox<S>) {
         if self.leases.confirming.waiting() == 0 {
             return;
         }

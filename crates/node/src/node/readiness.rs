@@ -3,7 +3,7 @@
 use super::Node;
 use crate::machine::StateMachine;
 use std::fmt;
-use synod_protocols::log::{Index, ReplicatedLog};
+use synod_protocols::log::Index;
 
 /// Ability of a member to serve clients. `Display` gives the reason and the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum Readiness {
     DiskFull,
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Returns the ability of the member to serve clients now.
     ///
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.

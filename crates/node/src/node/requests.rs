@@ -1,7 +1,7 @@
 //! Client requests of this member and of others: proposing, forwarding and refusing them.
 
 use super::admin::Changes;
-use super::{Node, Step, fail};
+use super::{LogInput, Node, fail};
 use crate::forward::{BATCH_BYTES_MAX, Expired, Outgoing};
 use crate::interface::*;
 use crate::machine::StateMachine;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_protocols::log::{Epoch, Index, LogRequest, LogStatus, Refusal, ReplicatedLog, Ticket};
+use synod_protocols::log::{Epoch, Index, LogRequest, LogStatus, Refusal, Ticket};
 use synod_protocols::{Incarnation, LinkSession, NodeId, Time};
 
 /// Maximum number of proposals that are remembered for their refusal. The resend timer handles the refusal of
@@ -127,18 +127,12 @@ pub(super) struct Proposal {
 }
 
 /// Messages from peers.
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
-    pub(super) fn on_peer(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        message: PeerMessage<P::Message>,
-        out: &mut Outbox<P, S>,
-    ) {
+impl<S: StateMachine> Node<S> {
+    pub(super) fn on_peer(&mut self, now: Time, from: NodeId, message: PeerMessage, out: &mut Outbox<S>) {
         match message {
             PeerMessage::Protocol { synced, message } => {
                 self.log.heard_of_peers |= self.starts.heard(from, synced);
-                self.drive(now, Step::Message { from, message }, out);
+                self.drive(now, LogInput::Message { from, message }, out);
             }
             PeerMessage::Forward { incarnation, first, commands } => {
                 self.on_forward(from, incarnation, first, commands, out);
@@ -165,13 +159,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         }
     }
 
-    pub(super) fn on_link_up(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        session: LinkSession,
-        out: &mut Outbox<P, S>,
-    ) {
+    pub(super) fn on_link_up(&mut self, now: Time, peer: NodeId, session: LinkSession, out: &mut Outbox<S>) {
         self.links.insert(peer);
         self.log.held.forget(peer);
         if self.clients.target.1 == Some(peer) {
@@ -181,7 +169,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             self.leases.resend();
         }
         self.ask_again_on(now, peer, out);
-        self.drive(now, Step::LinkUp { peer, session }, out);
+        self.drive(now, LogInput::LinkUp { peer, session }, out);
     }
 
     /// Queues a forwarded batch if its envelopes match the message.
@@ -191,7 +179,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         incarnation: Incarnation,
         first: u64,
         commands: Vec<Bytes>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let Some(start) = genuine(from, incarnation, first, &commands).filter(|_| from != self.config.id)
         else {
@@ -216,7 +204,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.proposals.inbox.push(Forwarded { from, incarnation, first, commands, bytes });
     }
 
-    pub(super) fn refuse_inbox(&mut self, leader: Option<NodeId>, out: &mut Outbox<P, S>) {
+    pub(super) fn refuse_inbox(&mut self, leader: Option<NodeId>, out: &mut Outbox<S>) {
         if self.proposals.inbox.is_empty() {
             return;
         }
@@ -228,7 +216,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 }
 
 /// Requests of clients.
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     pub(super) fn requests(&self) -> usize {
         self.clients.outgoing.waiting()
             + self.clients.reads.waiting()
@@ -242,7 +230,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         now: Time,
         ticket: Ticket,
         request: Request<S::Query>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let deadline = now + self.config.limits.request_timeout;
         let full = self.requests() >= self.config.limits.requests_max;
@@ -285,7 +273,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         }
     }
 
-    pub(super) fn answer(&mut self, ticket: Ticket, query: S::Query, out: &mut Outbox<P, S>) {
+    pub(super) fn answer(&mut self, ticket: Ticket, query: S::Query, out: &mut Outbox<S>) {
         if !self.has_room_for_replies() {
             return fail(ticket, ClientError::Busy, out);
         }
@@ -315,7 +303,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.clients.reply_bytes < self.config.limits.reply_bytes_max
     }
 
-    pub(super) fn expire(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<P, S>) {
+    pub(super) fn expire(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<S>) {
         let (own, links) = (self.config.id, &self.links);
         let is_reachable = || leader.is_some_and(|leader| leader == own || links.contains(&leader));
         self.clients.outgoing.expire(now, |expired| match expired {
@@ -329,7 +317,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 }
 
 /// Commands on their way into the log.
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Marks all unapplied commands to be sent again when the leader or the epoch has changed.
     pub(super) fn follow_leader(&mut self, status: &LogStatus) {
         let target = (status.epoch, status.leader);
@@ -367,7 +355,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Proposes the commands of other members and of this member's clients, in as few proposals as possible.
-    pub(super) fn propose(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn propose(&mut self, now: Time, out: &mut Outbox<S>) {
         if self.proposals.inbox.is_empty() && !self.clients.outgoing.has_more() {
             return;
         }
@@ -406,7 +394,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 
     /// Proposes one batch and then pauses, because the disk cannot store the state as fast as it changes.
     /// Commands of this member's clients and of other members take turns.
-    fn propose_slowly(&mut self, now: Time, room: usize, out: &mut Outbox<P, S>) {
+    fn propose_slowly(&mut self, now: Time, room: usize, out: &mut Outbox<S>) {
         if self.proposals.slow_until.is_some() {
             return;
         }
@@ -436,7 +424,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         now: Time,
         mut proposal: Proposal,
         commands: Vec<Bytes>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let ticket = self.ticket();
         proposal.ticket = ticket;
@@ -444,11 +432,11 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             self.proposals.sent.pop_front();
         }
         self.proposals.sent.push_back(proposal);
-        self.drive(now, Step::Request(LogRequest::Propose { ticket, commands }), out);
+        self.drive(now, LogInput::Request(LogRequest::Propose { ticket, commands }), out);
     }
 
     /// Forwards client commands to the leader.
-    pub(super) fn forward(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<P, S>) {
+    pub(super) fn forward(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<S>) {
         if !self.clients.outgoing.has_more() {
             return;
         }
@@ -466,7 +454,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Handles the refusal of a proposal, a batch of reads, or a change.
-    pub(super) fn on_refused(&mut self, now: Time, ticket: Ticket, why: Refusal, out: &mut Outbox<P, S>) {
+    pub(super) fn on_refused(&mut self, now: Time, ticket: Ticket, why: Refusal, out: &mut Outbox<S>) {
         if let Ok(at) = self.proposals.sent.binary_search_by_key(&ticket, |proposal| proposal.ticket) {
             let proposal = self.proposals.sent.remove(at).expect("just found");
             for (from, incarnation, first) in proposal.forwarded {
@@ -502,7 +490,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 
     /// Delays the commands of this member's clients after a refusal. If the leader's disk is full, commands
     /// that were never sent fail.
-    pub(super) fn on_own_refused(&mut self, now: Time, why: Refusal, out: &mut Outbox<P, S>) {
+    pub(super) fn on_own_refused(&mut self, now: Time, why: Refusal, out: &mut Outbox<S>) {
         self.clients.send_at = Some(now + self.config.timing.heartbeat);
         if why == Refusal::DiskFull {
             self.clients.outgoing.withdraw(|ticket| fail(ticket, ClientError::DiskFull, out));
@@ -510,17 +498,17 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
-    pub(super) fn ask_reads(&mut self, now: Time, out: &mut Outbox<P, S>) {
+impl<S: StateMachine> Node<S> {
+    pub(super) fn ask_reads(&mut self, now: Time, out: &mut Outbox<S>) {
         if !self.clients.reads.has_queued() || self.clients.read_at.is_some() {
             return;
         }
         let ticket = self.ticket();
         self.clients.reads.ask(ticket);
-        self.drive(now, Step::Request(LogRequest::Read { ticket }), out);
+        self.drive(now, LogInput::Request(LogRequest::Read { ticket }), out);
     }
 
-    pub(super) fn serve_reads(&mut self, out: &mut Outbox<P, S>) {
+    pub(super) fn serve_reads(&mut self, out: &mut Outbox<S>) {
         while let Some((reads, valid_until)) = self.clients.reads.next_served(self.state.metadata.applied) {
             for read in reads {
                 match valid_until {
@@ -533,7 +521,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 
     /// Reads the state under a lease. [`Node::end_leased`] checks afterwards whether the lease was still
     /// valid.
-    fn answer_leased(&mut self, read: Read<S::Query>, valid_until: Time, out: &mut Outbox<P, S>) {
+    fn answer_leased(&mut self, read: Read<S::Query>, valid_until: Time, out: &mut Outbox<S>) {
         if !self.has_room_for_replies() {
             return fail(read.ticket, ClientError::Busy, out);
         }
@@ -548,7 +536,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Sends the answers whose leases are still valid, and queues the other reads again.
-    pub(super) fn end_leased(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn end_leased(&mut self, now: Time, out: &mut Outbox<S>) {
         if self.clients.leased.is_empty() {
             return;
         }

@@ -2,13 +2,14 @@
 
 use super::apply::AppliedState;
 use super::{Node, StartError};
+use crate::any_log::LogProtocol;
 use crate::disk::{Disk, SegmentId};
 use crate::interface::{NodeConfig, Notice, Outbox};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::sessions::Sessions;
 use bytes::Bytes;
-use synod_protocols::log::{CommittedEntry, Epoch, Index, ReplicatedLog, Ticket};
+use synod_protocols::log::{CommittedEntry, Epoch, Index, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// State that can found another cluster.
@@ -45,9 +46,10 @@ impl Salvaged<()> {
 ///
 /// # Errors
 /// As [`Node::start`], and if the state machine cannot apply or store an entry.
-pub fn salvage<P: ReplicatedLog, S: StateMachine>(
+pub fn salvage<S: StateMachine>(
+    protocol: LogProtocol,
     mut config: NodeConfig,
-    disk: &mut impl Disk,
+    disk: &mut dyn Disk,
     machine: S,
     context: Bytes,
 ) -> Result<Salvaged<S>, StartError> {
@@ -55,7 +57,7 @@ pub fn salvage<P: ReplicatedLog, S: StateMachine>(
     config.log.tail_bytes_max = usize::MAX;
     let (id, founders) = (config.id, config.members.clone());
     let (now, mut out) = (Time(1), Outbox::default());
-    let mut node = Node::<P, S>::start(config, disk, machine, now, &mut out)?;
+    let mut node = Node::start(protocol, config, disk, machine, now, &mut out)?;
     let committed = node.process.status().committed.max(node.state.metadata.applied);
     let mut entries = Vec::new();
     let mut index = node.state.metadata.applied.next();
@@ -80,7 +82,7 @@ pub fn salvage<P: ReplicatedLog, S: StateMachine>(
         return Err(StartError::Blank);
     }
     let last = (metadata.applied, metadata.epoch);
-    found_alone::<P, S>(&mut machine, metadata, &founders, (id, context)).map_err(|error| {
+    found_alone(protocol, &mut machine, metadata, &founders, (id, context)).map_err(|error| {
         StartError::Machine(format!("the state machine cannot store the applied entries: {error}"))
     })?;
     Ok(Salvaged { machine, last, committed, losses })
@@ -94,7 +96,8 @@ pub fn salvage<P: ReplicatedLog, S: StateMachine>(
 ///
 /// # Errors
 /// Errors of the state machine.
-pub fn found_alone<P: ReplicatedLog, S: StateMachine>(
+pub fn found_alone<S: StateMachine>(
+    protocol: LogProtocol,
     machine: &mut S,
     mut metadata: Metadata,
     founders: &[NodeId],
@@ -103,7 +106,7 @@ pub fn found_alone<P: ReplicatedLog, S: StateMachine>(
     let (id, context) = member;
     // The sessions belong to lost members, and to starts that this member will number again.
     metadata.sessions = Sessions::default();
-    metadata.membership = P::alone(&metadata.point(), founders, id, context);
+    metadata.membership = protocol.alone(&metadata.point(), founders, id, context);
     if let Some(leases) = machine.leases() {
         leases.forget_term();
     }

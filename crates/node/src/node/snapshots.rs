@@ -8,14 +8,14 @@
 //! part. A receiver that computes another value has received damaged bytes.
 
 use super::compaction::Compaction;
-use super::{Node, Step, fail};
+use super::{LogInput, Node, fail};
 use crate::interface::*;
 use crate::machine::{Part, StateMachine, Stored};
 use crate::metadata::Metadata;
 use crate::peer::{Manifest, PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 use bytes::Bytes;
 use std::time::Duration;
-use synod_protocols::log::{Index, LogAnswer, ReplicatedLog};
+use synod_protocols::log::{Index, LogAnswer};
 use synod_protocols::{NodeId, Time};
 
 /// Maximum number of views kept for peers. Further requests are told to try again later.
@@ -95,13 +95,13 @@ impl Fetch {
 }
 
 /// Sending snapshots.
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     pub(super) fn on_snapshot_request(
         &mut self,
         now: Time,
         to: NodeId,
         request: SnapshotRequest,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let SnapshotRequest { id, index, from, checksum } = request;
         let found = match id {
@@ -128,7 +128,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Returns a view that covers `index`: an open one or a new one.
-    fn view_of(&mut self, now: Time, index: Index, out: &mut Outbox<P, S>) -> Option<usize> {
+    fn view_of(&mut self, now: Time, index: Index, out: &mut Outbox<S>) -> Option<usize> {
         let shared = |view: &Served<S::View>| view.index >= index && view.opened + VIEW_SHARED > now;
         if let Some(at) = self.snapshots.serving.views.iter().position(shared) {
             return Some(at);
@@ -146,7 +146,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.snapshots.serving.opened += 1;
         let manifest = Manifest {
             cluster: self.config.cluster,
-            protocol: P::NAME.to_owned(),
+            protocol: self.protocol.name().to_owned(),
             metadata: self.state.committed.encode(),
         };
         self.snapshots.serving.views.push(Served {
@@ -162,7 +162,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 }
 
 /// Backups.
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Returns the state as of the last commit, with its metadata. [`StateMachine::read`] reads it in parts.
     /// Between two calls of [`Node::flush`], the last commit covers every entry that was applied.
     ///
@@ -174,9 +174,9 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
 }
 
 /// Receiving snapshots.
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Starts to fetch a snapshot from a peer, at the protocol's request.
-    pub(super) fn begin_fetch(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<P, S>) {
+    pub(super) fn begin_fetch(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
         if from == self.config.id || self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
             return;
         }
@@ -186,7 +186,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Requests the next part, for the first time or again.
-    pub(super) fn ask_for_part(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn ask_for_part(&mut self, now: Time, out: &mut Outbox<S>) {
         let retry_at = now + self.clients.resend_after;
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         fetch.retry_at = retry_at;
@@ -200,7 +200,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Repeats the request to a peer on a new connection. The old connection may have lost it.
-    pub(super) fn ask_again_on(&mut self, now: Time, peer: NodeId, out: &mut Outbox<P, S>) {
+    pub(super) fn ask_again_on(&mut self, now: Time, peer: NodeId, out: &mut Outbox<S>) {
         if self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == peer) {
             self.ask_for_part(now, out);
         }
@@ -226,7 +226,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         now: Time,
         from: NodeId,
         part: SnapshotPart,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else { return };
         let first = fetch.begun.is_none();
@@ -293,10 +293,10 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
                 cluster.0, self.config.cluster.0
             ));
         }
-        if protocol != P::NAME {
+        if protocol != self.protocol.name() {
             return Err(format!(
                 "it belongs to the protocol {protocol:?}, but this member uses {:?}",
-                P::NAME
+                self.protocol.name()
             ));
         }
         self.config.limits.versions.check(&metadata)?;
@@ -309,7 +309,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
     }
 
     /// Replaces the state by the complete snapshot.
-    fn install(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    fn install(&mut self, now: Time, out: &mut Outbox<S>) {
         if self.log.writer.durable() < self.started {
             // The log must first record that this member has started.
             return self.fetch_anew(now);
@@ -344,7 +344,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             }
         }
         out.notices.push(Notice::Installed { from: fetch.from, point: point.clone() });
-        self.drive(now, Step::Answer(LogAnswer::Snapshot { point }), out);
+        self.drive(now, LogInput::Answer(LogAnswer::Snapshot { point }), out);
         self.serve_reads(out);
     }
 }

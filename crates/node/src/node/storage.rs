@@ -1,6 +1,7 @@
 //! Log storage: appends to the log, their completion, and reads of older entries.
 
-use super::{Node, Step, fail};
+use super::{LogInput, Node, fail};
+use crate::any_log::AnyMessage;
 use crate::asks::{Answer, Ask, Asks};
 use crate::disk::{DiskCommand, DiskFault};
 use crate::interface::*;
@@ -9,7 +10,7 @@ use crate::peer::PeerMessage;
 use crate::writer::Writer;
 use bytes::Bytes;
 use std::time::Duration;
-use synod_protocols::log::{LogAnswer, ReplicatedLog, Ticket};
+use synod_protocols::log::{LogAnswer, LogEvent, Ticket};
 use synod_protocols::release::{Held, Local};
 use synod_protocols::{StorageFault, Time};
 
@@ -19,10 +20,10 @@ const MARK_DELAY: Duration = Duration::from_millis(20);
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
 /// The log on disk, and the effects and requests that wait for it.
-pub(super) struct LogState<P: ReplicatedLog> {
+pub(super) struct LogState {
     pub(super) writer: Writer,
     /// Effects that wait until their records are durable.
-    pub(super) held: Held<P>,
+    pub(super) held: Held<AnyMessage, LogEvent>,
     /// The protocol's requests for older entries.
     asks: Asks,
     /// True if peers have reported more synced frames than this log records.
@@ -36,8 +37,8 @@ pub(super) struct LogState<P: ReplicatedLog> {
     pub(super) damaged: bool,
 }
 
-impl<P: ReplicatedLog> LogState<P> {
-    pub(super) fn new(writer: Writer, damaged: bool) -> LogState<P> {
+impl LogState {
+    pub(super) fn new(writer: Writer, damaged: bool) -> LogState {
         LogState {
             writer,
             held: Held::default(),
@@ -59,8 +60,8 @@ impl<P: ReplicatedLog> LogState<P> {
     }
 }
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
-    pub(super) fn append(&mut self, now: Time, out: &mut Outbox<P, S>) {
+impl<S: StateMachine> Node<S> {
+    pub(super) fn append(&mut self, now: Time, out: &mut Outbox<S>) {
         if self.stopped {
             return;
         }
@@ -77,7 +78,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
             self.log.writer.push_peers(&self.starts);
         }
         if self.log.writer.wants_restated() {
-            self.log.writer.push_restated(&self.starts, &self.process.restated());
+            self.restate();
         }
         let ticket = Ticket(self.next_ticket);
         let command = match self.log.writer.start_append(ticket) {
@@ -94,12 +95,18 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         out.disk.push(command);
     }
 
+    /// Appends the state that belongs to no log position.
+    pub(super) fn restate(&mut self) {
+        let record = self.process.restated();
+        self.log.writer.push_restated(&self.starts, |body| record.encode(body));
+    }
+
     pub(super) fn on_appended(
         &mut self,
         now: Time,
         ticket: Ticket,
         result: Result<(), DiskFault>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
         let Some((_, command)) = self.log.writer.append_in_flight().filter(|(own, _)| *own == ticket) else {
             return;
@@ -113,7 +120,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
                     self.log.is_full = true;
                     out.notices.push(Notice::DiskFull);
                     self.clients.outgoing.withdraw(|ticket| fail(ticket, ClientError::DiskFull, out));
-                    self.drive(now, Step::StorageFault(StorageFault::Full), out);
+                    self.drive(now, LogInput::StorageFault(StorageFault::Full), out);
                 }
                 return;
             }
@@ -134,7 +141,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         if self.log.is_full {
             self.log.is_full = false;
             out.notices.push(Notice::DiskCleared);
-            self.drive(now, Step::StorageFault(StorageFault::Cleared), out);
+            self.drive(now, LogInput::StorageFault(StorageFault::Cleared), out);
         }
         if synced && self.log.writer.is_idle() {
             self.log.mark_at = Some(now + MARK_DELAY);
@@ -147,7 +154,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         {
             match local {
                 Local::Return(message) => {
-                    self.drive(now, Step::Message { from: self.config.id, message }, out)
+                    self.drive(now, LogInput::Message { from: self.config.id, message }, out)
                 }
                 Local::Event(event) => self.on_event(now, event, out),
             }
@@ -156,7 +163,7 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         self.hear_waiting(now, out);
     }
 
-    pub(super) fn begin_ask(&mut self, ask: Ask, out: &mut Outbox<P, S>) {
+    pub(super) fn begin_ask(&mut self, ask: Ask, out: &mut Outbox<S>) {
         let tickets = &mut self.next_ticket;
         let ticket = || {
             *tickets += 1;
@@ -164,11 +171,11 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         };
         if let Some(ask) = self.log.asks.begin(ask, &self.log.writer, ticket, &mut out.disk) {
             let answer = LogAnswer::Entries { from: ask.from, records: Vec::new() };
-            self.returns.push_back(Step::Answer(answer));
+            self.returns.push_back(LogInput::Answer(answer));
         }
     }
 
-    pub(super) fn begin_waiting_asks(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn begin_waiting_asks(&mut self, now: Time, out: &mut Outbox<S>) {
         for ask in self.log.asks.take_waiting() {
             self.begin_ask(ask, out);
         }
@@ -180,11 +187,11 @@ impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
         now: Time,
         ticket: Ticket,
         result: Result<Bytes, DiskFault>,
-        out: &mut Outbox<P, S>,
+        out: &mut Outbox<S>,
     ) {
-        match self.log.asks.on_read::<P>(ticket, result, &self.log.writer) {
+        match self.log.asks.on_read(self.protocol, ticket, result, &self.log.writer) {
             Answer::Records(ask, records) => {
-                self.drive(now, Step::Answer(LogAnswer::Entries { from: ask.from, records }), out);
+                self.drive(now, LogInput::Answer(LogAnswer::Entries { from: ask.from, records }), out);
             }
             Answer::Corrupt(why) => self.stop(why, out),
             Answer::NotYet => self.begin_waiting_asks(now, out),

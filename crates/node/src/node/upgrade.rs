@@ -6,13 +6,12 @@ use crate::interface::Outbox;
 use crate::machine::StateMachine;
 use crate::versions::raise;
 use synod_protocols::Time;
-use synod_protocols::log::ReplicatedLog;
 
-impl<P: ReplicatedLog, S: StateMachine> Node<P, S> {
+impl<S: StateMachine> Node<S> {
     /// Proposes the newest version that all members support, if it is newer than the cluster's. A member
     /// counts once it was connected since this node started. The proposal is repeated until it is applied,
     /// which does no harm.
-    pub(super) fn raise_version(&mut self, now: Time, out: &mut Outbox<P, S>) {
+    pub(super) fn raise_version(&mut self, now: Time, out: &mut Outbox<S>) {
         let (newest, current) = (self.config.limits.versions.newest, self.state.metadata.version);
         if newest <= current || self.proposals.raise_again_at > now {
             return;

@@ -24,7 +24,7 @@ pub(super) struct Instance<P: Process> {
     /// Number of proposed entries that count.
     accepted: u64,
     /// Effects that wait for entries, as they would wait for a disk.
-    held: Held<P>,
+    held: Held<P::Message, P::Event>,
     /// Number of records since the last checkpoint, and in that checkpoint.
     since_checkpoint: (usize, usize),
 }

@@ -4,8 +4,6 @@
 use super::{OUTSTANDING, measure};
 use crate::record::Record;
 use std::process::Command;
-use synod_protocols::log::ReplicatedLog;
-use synod_protocols::raft::Raft;
 
 /// File with the last figures.
 const FIGURES_FILE: &str = "instructions.txt";
@@ -19,7 +17,7 @@ const WORK: &str = "SYNOD_COSTS_WORK";
 fn serve_puts() {
     let Ok(work) = std::env::var(WORK) else { return };
     let (outstanding, puts) = work.split_once(' ').expect("two numbers");
-    measure::<Raft>(outstanding.parse().expect("a number"), puts.parse().expect("a number"));
+    measure("raft", outstanding.parse().expect("a number"), puts.parse().expect("a number"));
 }
 
 /// Returns the instructions of a process that serves this number of puts.
@@ -55,7 +53,7 @@ fn a_put_takes_as_many_instructions_as_it_did() {
         // The difference between two runs has no part of the start.
         let (few, many) = (640, 2_560);
         let more = instructions(outstanding, many) - instructions(outstanding, few);
-        record.add(format!("{} {outstanding}", Raft::NAME), vec![more as f64 / (many - few) as f64]);
+        record.add(format!("raft {outstanding}"), vec![more as f64 / (many - few) as f64]);
     }
     let command = "SYNOD_BLESS=1 cargo test --release -p synod-node --test costs -- --ignored";
     record.compare(FIGURES_FILE, TOLERANCE, command);

@@ -21,13 +21,8 @@ use record::Record;
 use std::rc::Rc;
 use storage::{Counters, CountingDisk};
 use synod_node::kv::MemoryState;
-use synod_node::{KvMachine, PeerMessage};
-use synod_protocols::Wire;
-use synod_protocols::log::ReplicatedLog;
-use synod_protocols::multi_paxos::MultiPaxos;
-use synod_protocols::raft::Raft;
-use synod_protocols::viewstamped::Viewstamped;
-use synod_protocols::zab::Zab;
+use synod_node::{KvMachine, LogProtocol, PeerMessage};
+use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_store::Command;
 use synod_store::proto::etcdserverpb::PutRequest;
 
@@ -62,20 +57,20 @@ fn put(number: u64) -> Bytes {
 }
 
 /// Passes puts to the leader of a new cluster, `outstanding` at a time. Returns the [`FIGURES`] of one put.
-fn measure<P: ReplicatedLog>(outstanding: u64, puts: u64) -> Vec<f64> {
+fn measure(protocol: &str, outstanding: u64, puts: u64) -> Vec<f64> {
     let counters = Rc::new(Counters::default());
     let storage = || {
         let map = MemoryState::counting(Rc::clone(&counters.state_bytes));
         (CountingDisk(Rc::clone(&counters)), KvMachine::open(map).expect("an empty map"))
     };
     let mut encoded = Vec::new();
-    let watch = |message: &PeerMessage<P::Message>| {
+    let watch = |message: &PeerMessage| {
         encoded.clear();
         message.encode(&mut encoded);
         counters.messages.set(counters.messages.get() + 1);
         counters.message_bytes.set(counters.message_bytes.get() + encoded.len() as u64);
     };
-    let mut cluster = Cluster::<P, _, _, _>::new(storage, watch);
+    let mut cluster = Cluster::new(LogProtocol::named(protocol).expect("it is known"), storage, watch);
     let leader = cluster.leader();
     let batches = |from: u64, to: u64| -> Vec<Vec<Bytes>> {
         let numbers: Vec<u64> = (from..to).collect();
@@ -97,19 +92,14 @@ fn measure<P: ReplicatedLog>(outstanding: u64, puts: u64) -> Vec<f64> {
     figures.into_iter().map(|figure| figure as f64 / puts as f64).collect()
 }
 
-fn measure_all<P: ReplicatedLog>(record: &mut Record) {
-    for outstanding in OUTSTANDING {
-        record.add(format!("{} {outstanding}", P::NAME), measure::<P>(outstanding, PUTS));
-    }
-}
-
 #[test]
 fn a_put_costs_what_it_did() {
     let mut record = Record::new(&FIGURES);
-    measure_all::<Raft>(&mut record);
-    measure_all::<MultiPaxos>(&mut record);
-    measure_all::<Zab>(&mut record);
-    measure_all::<Viewstamped>(&mut record);
+    for name in REPLICATED_LOGS {
+        for outstanding in OUTSTANDING {
+            record.add(format!("{name} {outstanding}"), measure(name, outstanding, PUTS));
+        }
+    }
     let command = "SYNOD_BLESS=1 cargo test -p synod-node --test costs";
     record.compare(FIGURES_FILE, TOLERANCE, command);
 }

@@ -19,7 +19,7 @@ fn add(id: u64) -> Change {
 
 /// Returns the ticket and the member id of the last request to add a member.
 fn asked(host: &Host) -> (Ticket, NodeId) {
-    match host.node.process().changes.last() {
+    match host.script().changes.last() {
         Some(LogRequest::ChangeMembership { ticket, change: MembershipChange::Add { id, .. } }) => {
             (*ticket, *id)
         }
@@ -65,9 +65,9 @@ fn a_transfer_is_put_to_the_protocol_and_answered() {
     let mut host = Host::running();
     let ticket = host.ask(Request::Change(Change::TransferLeadership(Some(A))));
     let Some(LogRequest::TransferLeadership { ticket: log_ticket, to: Some(A) }) =
-        host.node.process().changes.last()
+        host.script().changes.last()
     else {
-        panic!("{:?}", host.node.process().changes)
+        panic!("{:?}", host.script().changes)
     };
     host.say([Op::Finish(log_ticket.0)]);
     host.settle();
@@ -103,7 +103,7 @@ fn a_follower_forwards_a_change_and_receives_its_outcome() {
     let Some((A, PeerMessage::Change { incarnation, number, change })) = host.sent.pop() else {
         panic!("it is passed on")
     };
-    assert_eq!((change, host.node.process().changes.len()), (add(0), 0));
+    assert_eq!((change, host.script().changes.len()), (add(0), 0));
     let refusal = ClientError::Change(ChangeRefusal::WouldLoseQuorum);
     let reply = |result| PeerMessage::ChangeReply { incarnation, number, result };
     // Replies from members that were not asked are ignored.
@@ -164,10 +164,10 @@ fn a_read_under_a_lease_is_answered_only_if_the_lease_is_still_valid() {
     host.flush();
     assert!(!answered(&host, late));
     host.now = host.now + Duration::from_millis(60);
-    let reads = host.node.process().reads;
+    let reads = host.script().reads;
     host.flush();
     assert!(!answered(&host, late), "the lease ended before the clock was looked at");
-    assert!(host.node.process().reads > reads, "it is asked again");
+    assert!(host.script().reads > reads, "it is asked again");
     host.say([Op::Lease(500)]);
     host.wait(Duration::from_millis(10));
     host.flush();

@@ -3,7 +3,7 @@
 use crate::disk::MemoryDisk;
 use crate::host::{A, B, Host, ME, config};
 use crate::list::{ANSWER_BYTES, List};
-use crate::script::{Op, Say};
+use crate::script::Op;
 use bytes::Bytes;
 use std::time::Duration;
 use synod_node::*;
@@ -15,7 +15,7 @@ const NOBODY: NodeId = NodeId(0);
 /// Returns the commands forwarded since the last call: receiver, first sequence number and count.
 fn forwarded(host: &mut Host) -> Vec<(NodeId, u64, usize)> {
     let forwards = std::mem::take(&mut host.sent);
-    let forward = |(to, message): (NodeId, PeerMessage<Say>)| match message {
+    let forward = |(to, message): (NodeId, PeerMessage)| match message {
         PeerMessage::Forward { first, commands, .. } => Some((to, first, commands.len())),
         _ => None,
     };
@@ -47,7 +47,7 @@ fn a_command_is_answered_when_it_is_applied() {
     host.settle();
     assert_eq!((host.applied(one), host.applied(two)), (Some(1), Some(2)));
     assert_eq!(host.node.machine().commands, ["one", "two"]);
-    assert_eq!(host.node.process().proposals, 1, "one batch, one proposal");
+    assert_eq!(host.script().proposals, 1, "one batch, one proposal");
     assert_eq!(host.node.status().requests, 0);
 }
 
@@ -56,7 +56,7 @@ fn nothing_is_proposed_before_this_incarnation_is_durable() {
     let mut host = Host::start(MemoryDisk::default(), List::default()).expect("blank");
     let one = host.put("one");
     host.flush();
-    assert_eq!(host.node.process().proposals, 0);
+    assert_eq!(host.script().proposals, 0);
     host.settle();
     assert_eq!(host.applied(one), Some(1));
 }
@@ -158,7 +158,7 @@ fn a_refused_proposal_is_tried_again_and_applies_once() {
     for _ in 0..3 {
         host.wait(Duration::from_millis(50));
     }
-    assert_eq!(host.node.process().proposals, 4, "it is tried again after a pause");
+    assert_eq!(host.script().proposals, 4, "it is tried again after a pause");
     host.say([Op::Refuse(false)]);
     host.wait(Duration::from_millis(50));
     host.settle();
@@ -228,7 +228,7 @@ fn reads_of_one_batch_share_one_question_to_the_log() {
     }
     host.settle();
     assert_eq!(host.replies.len(), 10);
-    assert_eq!(host.node.process().reads, 1);
+    assert_eq!(host.script().reads, 1);
     assert_eq!(host.node.machine().queries.get(), 10);
 }
 
@@ -254,7 +254,7 @@ fn reads_are_asked_again_while_nobody_leads_and_never_fail_silently() {
     host.settle();
     host.wait(Duration::from_millis(50));
     host.wait(Duration::from_millis(50));
-    assert_eq!((host.node.process().reads, host.error(read)), (3, None));
+    assert_eq!((host.script().reads, host.error(read)), (3, None));
     host.wait(Duration::from_secs(5));
     assert_eq!(host.error(read), Some(ClientError::NoLeader));
 
@@ -327,7 +327,7 @@ fn unapplied_commands_are_forwarded_again_when_messages_may_be_lost() {
     assert_eq!(forwarded(&mut host), [(B, 1, 1)], "no progress for four election timeouts");
 }
 
-fn forward_of(member: NodeId, sequences: std::ops::RangeInclusive<u64>) -> PeerMessage<Say> {
+fn forward_of(member: NodeId, sequences: std::ops::RangeInclusive<u64>) -> PeerMessage {
     let incarnation = Incarnation(1);
     let first = *sequences.start();
     let start = Start { incarnation, nonce: 1 };
@@ -340,7 +340,7 @@ fn forwarded_envelopes_of_another_member_are_refused() {
     let mut host = Host::running();
     host.step(Input::Peer { from: B, message: forward_of(A, 1..=2) });
     host.settle();
-    assert_eq!(host.node.process().proposals, 0);
+    assert_eq!(host.script().proposals, 0);
 }
 
 #[test]

@@ -44,15 +44,15 @@ fn segments_go_only_when_the_state_that_covers_them_is_durable() {
     let last = until_persist(&mut host, 1);
     put(&mut host, last + 1);
     assert_eq!(host.disk.ids()[0], 1, "nothing goes before the state is durable");
-    assert_eq!(host.node.process().compacted, []);
+    assert_eq!(host.script().compacted, []);
     assert_eq!(host.persists.len(), 1, "it is told once");
     host.persist();
     let ids = host.disk.ids();
     assert!(ids[0] > 1, "the first segments are gone");
     assert!(ids.len() >= 2, "the last whole segment stays for those who are a little behind");
-    let [point] = &host.node.process().compacted[..] else { panic!("the protocol is told once") };
+    let [point] = &host.script().compacted[..] else { panic!("the protocol is told once") };
     assert!(point.index > Index(0) && point.index < Index(last), "{point:?} leaves entries for those behind");
-    assert_eq!(host.node.process().log.len() as u64, last + 1 - point.index.0);
+    assert_eq!(host.script().log.len() as u64, last + 1 - point.index.0);
 }
 
 #[test]
@@ -72,9 +72,9 @@ fn a_long_run_takes_a_bounded_number_of_segments_and_recovers() {
         let mut again = Host::start(host.disk.clone(), machine).expect("it recovers");
         again.settle();
         assert_eq!(numbers(again.node.machine()), (1..=300).collect::<Vec<_>>(), "{lost} commits were lost");
-        assert_eq!(again.node.process().notes, 1, "what no position holds was restated");
+        assert_eq!(again.script().notes, 1, "what no position holds was restated");
         assert!(again.node.status().incarnation > incarnation, "incarnations are still counted");
-        let base = &again.node.process().base;
+        let base = &again.script().base;
         assert_eq!(base.membership[..], 77_u64.to_le_bytes(), "the point knows who the members were");
         put(&mut again, 301);
         assert_eq!(again.node.machine().commands.len(), 301);
@@ -146,7 +146,7 @@ fn a_log_that_was_cut_is_not_taken_for_whole_without_its_state() {
             Notice::Damaged(what) => Some(what.clone()),
             _ => None,
         };
-        (host.node.process().lost, host.notices.iter().find_map(told).unwrap_or_default())
+        (host.script().lost, host.notices.iter().find_map(told).unwrap_or_default())
     };
     let emptied =
         Host::start(host.disk.clone(), List::default()).expect("the protocol knows what to make of it");
@@ -184,11 +184,11 @@ fn restated_records_are_current_while_large_batches_wait() {
                 host.disk();
                 // The scripted protocol asserts that restated records are correct at their position.
                 let again = Host::start_with(config.clone(), host.disk.clone(), List::default());
-                assert!(again.expect("it recovers").node.process().notes <= notes);
+                assert!(again.expect("it recovers").script().notes <= notes);
             }
         }
     }
     host.settle();
     let again = Host::start_with(config, host.disk, List::default()).expect("it recovers");
-    assert_eq!(again.node.process().notes, notes);
+    assert_eq!(again.script().notes, notes);
 }

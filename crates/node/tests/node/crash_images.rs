@@ -13,7 +13,7 @@ use synod_protocols::Rng;
 
 /// Returns the number of notes that a start recovers from a disk.
 fn recovered(disk: &MemoryDisk) -> Result<u64, StartError> {
-    Ok(Host::start(disk.clone(), List::default())?.node.process().notes)
+    Ok(Host::start(disk.clone(), List::default())?.script().notes)
 }
 
 /// Checks every disk image: the acknowledged notes exist in their order, no others were invented, and the
@@ -22,7 +22,7 @@ fn check_crashes(images: &[MemoryDisk], acknowledged: u64, emitted: u64) {
     for (i, image) in images.iter().enumerate() {
         let mut host = Host::start(image.clone(), List::default())
             .unwrap_or_else(|error| panic!("image {i}: a torn write was taken for damage: {error}"));
-        let notes = host.node.process().notes;
+        let notes = host.script().notes;
         assert!(
             (acknowledged..=emitted).contains(&notes),
             "image {i}: {notes} notes, {acknowledged} acknowledged, {emitted} emitted"
@@ -113,7 +113,7 @@ fn random_tears_of_large_batches_recover_what_was_acknowledged() {
         let image = disk.crash(|n| rng.below(n as u64) as usize);
         let again = Host::start_with(config.clone(), image, List::default())
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-        let notes = again.node.process().notes;
+        let notes = again.script().notes;
         assert!((acknowledged..=emitted).contains(&notes), "seed {seed}: {acknowledged} {notes} {emitted}");
     }
 }
@@ -151,7 +151,7 @@ fn damage(disk: &MemoryDisk) -> (u64, u64, Vec<String>) {
         Notice::Damaged(what) => Some(what.clone()),
         _ => None,
     });
-    let process = host.node.process();
+    let process = host.script();
     (process.notes, process.lost, told.collect())
 }
 
@@ -203,7 +203,7 @@ fn a_damaged_log_goes_on_behind_the_damage_and_is_found_damaged_again() {
             for incarnation in 0..3 {
                 let mut host = Host::start(bad, List::default()).expect("something is left");
                 assert_eq!(
-                    (host.node.process().notes, host.node.process().lost),
+                    (host.script().notes, host.script().lost),
                     (notes, 1),
                     "incarnation {incarnation}"
                 );
@@ -251,7 +251,7 @@ fn a_damaged_record_costs_only_positions_once_it_was_restated() {
     assert!(host.disk.ids().len() > 1);
     host.disk.flip(SegmentId(1), (first + FRAME_HEADER_BYTES) * 8);
     let again = Host::start(host.disk, List::default()).expect("it goes on");
-    assert_eq!((again.node.process().notes, again.node.process().lost), (5, 1));
+    assert_eq!((again.script().notes, again.script().lost), (5, 1));
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn records_of_an_interrupted_write_never_reappear() {
         for image in second.disk.crashes() {
             let Ok(mut third) = Host::start(image, List::default()) else { panic!("nothing is damaged") };
             third.settle();
-            let notes = third.node.process().notes;
+            let notes = third.script().notes;
             torn += u64::from(notes == 1);
             // The third incarnation writes its start at the position of the lost one.
             assert_eq!(recovered(&third.disk).expect("nothing is damaged"), notes, "pad {pad}");
@@ -342,7 +342,7 @@ fn an_empty_disk_under_an_old_identity_is_refused() {
     created.create(SegmentId(1), 4096).expect("there is room");
     assert!(matches!(start(created), Err(StartError::Blank)));
     let (disk, notes) = covered_log();
-    assert_eq!(start(disk).expect("it has lived").node.process().notes, notes);
+    assert_eq!(start(disk).expect("it has lived").script().notes, notes);
 }
 
 #[test]
@@ -388,6 +388,6 @@ fn a_state_machine_that_lost_its_latest_commits_is_brought_up_to_date() {
         let mut host = Host::start(host.disk.clone(), machine.crash(lost)).expect("it starts");
         host.settle();
         assert_eq!(host.node.machine().commands, ["one", "two", "three"], "{lost} commits were lost");
-        assert_eq!(host.node.process().applied.0, 3);
+        assert_eq!(host.script().applied.0, 3);
     }
 }

@@ -15,6 +15,11 @@ pub(crate) const ME: NodeId = NodeId(1);
 pub(crate) const A: NodeId = NodeId(2);
 pub(crate) const B: NodeId = NodeId(3);
 
+/// Returns the scripted protocol.
+pub(crate) fn script() -> LogProtocol {
+    LogProtocol::of::<Script>()
+}
+
 pub(crate) fn config() -> NodeConfig {
     NodeConfig {
         cluster: ClusterId(7),
@@ -35,13 +40,13 @@ pub(crate) fn introduction(incarnation: u64, recovered: u64) -> Introduction {
 }
 
 pub(crate) struct Host {
-    pub(crate) node: Node<Script, List>,
+    pub(crate) node: Node<List>,
     pub(crate) disk: MemoryDisk,
-    pub(crate) out: Outbox<Script, List>,
+    pub(crate) out: Outbox<List>,
     pub(crate) now: Time,
     /// Disk commands that have not been executed yet.
     pub(crate) pending: Vec<DiskCommand>,
-    pub(crate) sent: Vec<(NodeId, PeerMessage<Say>)>,
+    pub(crate) sent: Vec<(NodeId, PeerMessage)>,
     pub(crate) replies: Vec<Reply<List>>,
     pub(crate) notices: Vec<Notice>,
     /// Requests to the state machine to make its state durable that are not complete yet.
@@ -73,7 +78,7 @@ impl Host {
     fn begin(config: NodeConfig, mut disk: MemoryDisk, machine: List) -> Result<Host, StartError> {
         let mut out = Outbox::default();
         let now = Time::from_millis(1);
-        let mut node = Node::start(config, &mut disk, machine, now, &mut out)?;
+        let mut node = Node::start(script(), config, &mut disk, machine, now, &mut out)?;
         for peer in [ME, A, B] {
             node.step(now, Input::Introduced { peer, introduction: introduction(1, 0) }, &mut out);
         }
@@ -99,12 +104,17 @@ impl Host {
         host
     }
 
-    pub(crate) fn step(&mut self, input: Input<Script, List>) {
+    /// Returns the state of the protocol.
+    pub(crate) fn script(&self) -> &Script {
+        self.node.process().downcast_ref().expect("the node runs a script")
+    }
+
+    pub(crate) fn step(&mut self, input: Input<List>) {
         self.node.step(self.now, input, &mut self.out);
     }
 
     pub(crate) fn say(&mut self, ops: impl Into<Vec<Op>>) {
-        let message = PeerMessage::Protocol { synced: 0, message: Say(ops.into()) };
+        let message = PeerMessage::Protocol { synced: 0, message: AnyMessage::new(Say(ops.into())) };
         self.step(Input::Peer { from: A, message });
     }
 
@@ -179,13 +189,13 @@ impl Host {
         let (mine, rest) = std::mem::take(&mut self.sent).into_iter().partition(|(to, _)| *to == peer);
         self.sent = rest;
         let tags = |message| match message {
-            PeerMessage::Protocol { message: Say(ops), .. } => ops
-                .into_iter()
-                .filter_map(|op| if let Op::Tag(tag) = op { Some(tag) } else { None })
+            PeerMessage::Protocol { message, .. } => (message.downcast_ref::<Say>().expect("a script's").0)
+                .iter()
+                .filter_map(|op| if let Op::Tag(tag) = op { Some(*tag) } else { None })
                 .collect(),
             _ => Vec::new(),
         };
-        let mine: Vec<(NodeId, PeerMessage<Say>)> = mine;
+        let mine: Vec<(NodeId, PeerMessage)> = mine;
         mine.into_iter().flat_map(|(_, message)| tags(message)).collect::<Vec<u64>>()
     }
 }

@@ -1,6 +1,5 @@
 //! Integration tests of the node through its public interface.
 
-mod any_node;
 mod changes;
 mod clients;
 mod compaction;

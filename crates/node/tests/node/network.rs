@@ -10,8 +10,9 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Duration;
 use synod_node::*;
-use synod_protocols::log::{ReplicatedLog, Role, Ticket};
-use synod_protocols::{NodeId, Time, Wire};
+use synod_protocols::catalogue::REPLICATED_LOGS;
+use synod_protocols::log::{Role, Ticket};
+use synod_protocols::{NodeId, Time};
 use synod_sim::{Engine, Script, System, SystemInput};
 
 pub(crate) const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -22,14 +23,24 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 static SCRIPT: LazyLock<Script> =
     LazyLock::new(|| "synod-script 1\nnodes 3\nlatency 1ms\ndisk 1ms".parse().expect("a script"));
 
+/// Returns the protocol of this name.
+pub(crate) fn named(name: &str) -> LogProtocol {
+    LogProtocol::named(name).expect("the protocol is known")
+}
+
+/// Returns all protocols.
+pub(crate) fn protocols() -> impl Iterator<Item = LogProtocol> {
+    REPLICATED_LOGS.iter().map(|name| named(name))
+}
+
 pub(crate) fn config(id: NodeId) -> NodeConfig {
     founder(id, &MEMBERS)
 }
 
 /// A member and its data.
-pub(crate) struct Member<P: ReplicatedLog> {
+pub(crate) struct Member {
     /// `None` while the member is down.
-    pub(crate) node: Option<Node<P, List>>,
+    pub(crate) node: Option<Node<List>>,
     pub(crate) disk: MemoryDisk,
     /// State with which the next incarnation starts.
     pub(crate) machine: List,
@@ -44,26 +55,27 @@ pub(crate) struct Member<P: ReplicatedLog> {
     introductions: Vec<(NodeId, Introduction)>,
 }
 
-pub(crate) struct Cluster<P: ReplicatedLog> {
-    members: Vec<Member<P>>,
+pub(crate) struct Cluster {
+    protocol: LogProtocol,
+    members: Vec<Member>,
     /// Replies and notices of all members.
     pub(crate) replies: Vec<Reply<List>>,
     pub(crate) notices: Vec<Notice>,
     starts: u64,
 }
 
-impl<P: ReplicatedLog> Cluster<P> {
-    pub(crate) fn member(&mut self, id: NodeId) -> &mut Member<P> {
+impl Cluster {
+    pub(crate) fn member(&mut self, id: NodeId) -> &mut Member {
         &mut self.members[id.0 as usize - 1]
     }
 
     /// Returns a member that runs.
-    pub(crate) fn node(&self, id: NodeId) -> &Node<P, List> {
+    pub(crate) fn node(&self, id: NodeId) -> &Node<List> {
         self.members[id.0 as usize - 1].node.as_ref().expect("it runs")
     }
 
     /// Passes an input to a member, and flushes it.
-    fn feed(&mut self, id: NodeId, now: Time, input: Option<Input<P, List>>, mut out: Outbox<P, List>) {
+    fn feed(&mut self, id: NodeId, now: Time, input: Option<Input<List>>, mut out: Outbox<List>) {
         let member = self.member(id);
         let node = member.node.as_mut().expect("it runs");
         let introduced = |(peer, introduction)| Input::Introduced { peer, introduction };
@@ -78,13 +90,14 @@ impl<P: ReplicatedLog> Cluster<P> {
     }
 }
 
-impl<P: ReplicatedLog> System for Cluster<P> {
+impl System for Cluster {
     /// Syncs the start at once, because a member connects only after that.
     fn start(&mut self, id: NodeId, now: Time) {
         self.starts += 1;
+        let protocol = self.protocol;
         let (nonce, member, mut out) = (self.starts, self.member(id), Outbox::default());
         let config = NodeConfig { limits: member.limits, nonce, ..config(id) };
-        let node = Node::start(config, &mut member.disk, member.machine.clone(), now, &mut out);
+        let node = Node::start(protocol, config, &mut member.disk, member.machine.clone(), now, &mut out);
         member.node = Some(node.unwrap_or_else(|error| panic!("{id} cannot start: {error}")));
         self.feed(id, now, None, out);
         while self.node(id).introduction().is_none() {
@@ -95,7 +108,8 @@ impl<P: ReplicatedLog> System for Cluster<P> {
     fn step(&mut self, id: NodeId, now: Time, input: SystemInput) {
         let input = match input {
             SystemInput::Message { from, bytes } => {
-                Input::Peer { from, message: Wire::from_bytes(bytes).expect("a member has encoded it") }
+                let message = PeerMessage::from_bytes(self.protocol, bytes).expect("a member has encoded it");
+                Input::Peer { from, message }
             }
             SystemInput::LinkUp { peer, session } => {
                 let introduction = self.node(id).introduction().expect("its start is synced");
@@ -141,18 +155,17 @@ impl<P: ReplicatedLog> System for Cluster<P> {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        let leads = |member: &Member<P>| {
-            member.node.as_ref().is_some_and(|node| node.status().log.role == Role::Leader)
-        };
+        let leads =
+            |member: &Member| member.node.as_ref().is_some_and(|node| node.status().log.role == Role::Leader);
         self.members.iter().position(leads).map(|at| MEMBERS[at])
     }
 }
 
-pub(crate) struct Network<P: ReplicatedLog + 'static>(Engine<'static, Cluster<P>>);
+pub(crate) struct Network(Engine<'static, Cluster>);
 
-impl<P: ReplicatedLog> Network<P> {
+impl Network {
     /// Starts three members.
-    pub(crate) fn new(limits: NodeLimits) -> Network<P> {
+    pub(crate) fn new(protocol: LogProtocol, limits: NodeLimits) -> Network {
         let member = |_| Member {
             node: None,
             disk: MemoryDisk::default(),
@@ -166,11 +179,11 @@ impl<P: ReplicatedLog> Network<P> {
         let members = MEMBERS.iter().map(member).collect();
         Network(Engine::new(
             &SCRIPT,
-            Cluster { members, replies: Vec::new(), notices: Vec::new(), starts: 0 },
+            Cluster { protocol, members, replies: Vec::new(), notices: Vec::new(), starts: 0 },
         ))
     }
 
-    pub(crate) fn cluster(&mut self) -> RefMut<'_, Cluster<P>> {
+    pub(crate) fn cluster(&mut self) -> RefMut<'_, Cluster> {
         self.0.system()
     }
 
@@ -187,13 +200,13 @@ impl<P: ReplicatedLog> Network<P> {
     }
 
     /// Advances the time until `look` returns a value.
-    pub(crate) fn until<T>(&mut self, what: &str, look: impl Fn(&Cluster<P>) -> Option<T>) -> T {
-        let end = self.0.now() + WAIT_MAX;
+    pub(crate) fn until<T>(&mut self, what: &str, look: impl Fn(&Cluster) -> Option<T>) -> T {
+        let (end, protocol) = (self.0.now() + WAIT_MAX, self.cluster().protocol);
         loop {
             if let Some(found) = look(&self.cluster()) {
                 return found;
             }
-            assert!(self.0.now() < end, "{}: waited {WAIT_MAX:?}, but not so: {what}", P::NAME);
+            assert!(self.0.now() < end, "{protocol:?}: waited {WAIT_MAX:?}, but not so: {what}");
             self.wait(Duration::from_millis(1));
         }
     }

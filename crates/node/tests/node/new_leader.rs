@@ -1,33 +1,32 @@
 //! Requests to a leader that has not heard from all of its peers yet, on every protocol.
 
-use crate::network::{Cluster, Network};
+use crate::network::{Cluster, Network, named, protocols};
 use std::time::Duration;
 use synod_node::node::Outcome;
 use synod_node::*;
-use synod_protocols::log::{ChangeRefusal, MembershipChange, ReplicatedLog};
-use synod_protocols::{NodeId, with_replicated_log};
+use synod_protocols::NodeId;
+use synod_protocols::log::{ChangeRefusal, MembershipChange};
 
-const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
 /// Member that connects late.
 const LATE: NodeId = NodeId(3);
 
 /// Creates three members, of which two are connected. Returns the newly elected leader and its follower.
-fn elected<P: ReplicatedLog + 'static>() -> (Network<P>, NodeId, NodeId) {
-    elected_with(NodeLimits::default())
+fn elected(protocol: LogProtocol) -> (Network, NodeId, NodeId) {
+    elected_with(protocol, NodeLimits::default())
 }
 
-fn elected_with<P: ReplicatedLog + 'static>(limits: NodeLimits) -> (Network<P>, NodeId, NodeId) {
-    let mut network = Network::new(limits);
+fn elected_with(protocol: LogProtocol, limits: NodeLimits) -> (Network, NodeId, NodeId) {
+    let mut network = Network::new(protocol, limits);
     network.act("isolate n3");
     let leader = network.leader();
     (network, leader, NodeId(3 - leader.0))
 }
 
-fn ask<P: ReplicatedLog + 'static>(network: &mut Network<P>, id: NodeId, change: Change) {
+fn ask(network: &mut Network, id: NodeId, change: Change) {
     network.ask(id, 1, Request::Change(change));
 }
 
-fn answer<P: ReplicatedLog + 'static>(cluster: &Cluster<P>) -> Option<Result<usize, ClientError>> {
+fn answer(cluster: &Cluster) -> Option<Result<usize, ClientError>> {
     cluster.replies.first().map(|reply| match &reply.outcome {
         Outcome::Changed { members, .. } => Ok(members.len()),
         Outcome::Failed(error) => Err(*error),
@@ -35,47 +34,36 @@ fn answer<P: ReplicatedLog + 'static>(cluster: &Cluster<P>) -> Option<Result<usi
     })
 }
 
-macro_rules! on_every_protocol {
-    ($test:ident) => {
-        for name in PROTOCOLS {
-            with_replicated_log!(name, P => $test::<P>()).expect("it is known");
-        }
-    };
-}
-
 #[test]
 fn a_new_leader_removes_a_member_as_soon_as_the_others_have_connected() {
-    fn test<P: ReplicatedLog + 'static>() {
-        let (mut network, leader, other) = elected::<P>();
+    for protocol in protocols() {
+        let (mut network, leader, other) = elected(protocol);
         ask(&mut network, leader, Change::Members(MembershipChange::Remove(other)));
         network.act("heal");
-        assert_eq!(network.until("an answer", answer), Ok(2), "{}", P::NAME);
+        assert_eq!(network.until("an answer", answer), Ok(2), "{}", protocol.name());
     }
-    on_every_protocol!(test);
 }
 
 #[test]
 fn a_new_leader_hands_over_to_a_member_that_has_yet_to_connect() {
-    fn test<P: ReplicatedLog + 'static>() {
-        let (mut network, leader, _) = elected::<P>();
+    for protocol in protocols() {
+        let (mut network, leader, _) = elected(protocol);
         ask(&mut network, leader, Change::TransferLeadership(Some(LATE)));
         network.act("heal");
-        assert_eq!(network.until("an answer", answer), Ok(3), "{}", P::NAME);
-        assert_eq!(network.cluster().node(leader).status().log.leader, Some(LATE), "{}", P::NAME);
+        assert_eq!(network.until("an answer", answer), Ok(3), "{}", protocol.name());
+        assert_eq!(network.cluster().node(leader).status().log.leader, Some(LATE), "{}", protocol.name());
     }
-    on_every_protocol!(test);
 }
 
 #[test]
 fn a_change_that_would_lose_the_quorum_is_refused_within_the_time_for_requests() {
-    fn test<P: ReplicatedLog + 'static>() {
-        let (mut network, leader, other) = elected::<P>();
+    for protocol in protocols() {
+        let (mut network, leader, other) = elected(protocol);
         ask(&mut network, leader, Change::Members(MembershipChange::Remove(other)));
         let refusal = ClientError::Change(ChangeRefusal::WouldLoseQuorum);
-        assert_eq!(network.until("an answer", answer), Err(refusal), "{}", P::NAME);
-        assert_eq!(network.cluster().node(leader).status().requests, 0, "{}", P::NAME);
+        assert_eq!(network.until("an answer", answer), Err(refusal), "{}", protocol.name());
+        assert_eq!(network.cluster().node(leader).status().requests, 0, "{}", protocol.name());
     }
-    on_every_protocol!(test);
 }
 
 #[test]
@@ -83,7 +71,7 @@ fn a_refusal_reaches_the_member_that_forwarded_the_change_before_its_timeout() {
     // The leader could retry for longer. With one of these timeouts, its last attempt would be too late.
     for request_timeout in (740..800).map(Duration::from_millis) {
         let limits = NodeLimits { request_timeout, ..NodeLimits::default() };
-        let (mut network, _, other) = elected_with::<synod_protocols::raft::Raft>(limits);
+        let (mut network, _, other) = elected_with(named("raft"), limits);
         network.wait(Duration::from_millis(100));
         ask(&mut network, other, Change::TransferLeadership(Some(LATE)));
         let refusal = ClientError::Change(ChangeRefusal::CannotLead(LATE));

@@ -66,7 +66,7 @@ fn a_member_that_abstains_refuses_commands_and_reads_at_once_and_sends_nothing()
     host.flush();
     assert_eq!(asked.map(|ticket| host.error(ticket)), [Some(ClientError::Damaged); 3]);
     assert!(host.sent.is_empty() && host.pending.is_empty(), "{:?}", host.sent);
-    assert_eq!(host.node.process().reads, 0);
+    assert_eq!(host.script().reads, 0);
     // The member can still be replaced with requests to itself, because the leader answers them.
     host.ask(Request::Change(Change::Members(MembershipChange::Remove(B))));
     host.flush();

@@ -2,14 +2,14 @@
 //! protocol requests.
 
 use crate::disk::MemoryDisk;
-use crate::host::{A, B, Host, ME, config};
+use crate::host::{A, B, Host, ME, config, script};
 use crate::list::List;
-use crate::script::{Op, Record};
+use crate::script::{Op, Record, Say, Script};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_node::*;
 use synod_protocols::log::Index;
-use synod_protocols::{Rng, StorageFault, Wire};
+use synod_protocols::{Rng, StorageFault};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -95,7 +95,7 @@ fn a_write_is_bounded_and_a_step_never_straddles_two() {
     assert!(sizes.iter().all(|size| *size <= 1000 + 64 || *size > 2500), "{sizes:?}");
     assert_eq!(sizes.iter().filter(|size| **size > 2500).count(), 1, "{sizes:?}");
     let again = Host::start(host.disk, List::default()).expect("it was synced");
-    assert_eq!(again.node.process().notes, 12);
+    assert_eq!(again.script().notes, 12);
 }
 
 #[test]
@@ -104,11 +104,11 @@ fn messages_to_itself_come_back_in_order_after_the_sync_and_a_crash_loses_them()
     host.say([Op::Note(1), Op::Held(ME, 1), Op::Early(ME, 2)]);
     host.say([Op::Held(ME, 3)]);
     host.flush();
-    assert_eq!(host.node.process().heard, [0; 0]);
+    assert_eq!(host.script().heard, [0; 0]);
     let crashed = Host::start(host.disk.crash(|n| n - 1), List::default()).expect("it recovers");
-    assert_eq!(crashed.node.process().heard, [0; 0]);
+    assert_eq!(crashed.script().heard, [0; 0]);
     host.disk();
-    assert_eq!(host.node.process().heard, [1, 2, 3]);
+    assert_eq!(host.script().heard, [1, 2, 3]);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_full_disk_refuses_clients_is_tried_again_and_recovers() {
     host.say([Op::Note(3990), Op::Held(A, 1)]);
     host.flush();
     host.disk();
-    assert_eq!(host.node.process().faults, [StorageFault::Full]);
+    assert_eq!(host.script().faults, [StorageFault::Full]);
     assert_eq!(host.notices, [Notice::DiskFull]);
     let refused = host.put("refused");
     host.flush();
@@ -130,13 +130,13 @@ fn a_full_disk_refuses_clients_is_tried_again_and_recovers() {
     assert_eq!(host.pending.len(), 0, "it is not tried again at once");
     host.wait(Duration::from_millis(1));
     host.disk();
-    assert_eq!(host.node.process().faults.len(), 1, "the same fault is told once");
+    assert_eq!(host.script().faults.len(), 1, "the same fault is told once");
     assert_eq!(host.tags(A), [0; 0]);
 
     host.disk.full = false;
     host.wait(Duration::from_millis(500));
     host.disk();
-    assert_eq!(host.node.process().faults, [StorageFault::Full, StorageFault::Cleared]);
+    assert_eq!(host.script().faults, [StorageFault::Full, StorageFault::Cleared]);
     assert_eq!(host.notices, [Notice::DiskFull, Notice::DiskCleared]);
     assert_eq!(host.tags(A), [1]);
     let taken = host.put("taken");
@@ -190,7 +190,7 @@ fn entries_that_the_protocol_asks_for_are_the_ones_that_count() {
         }
         host.say([Op::Ask(3, 7), Op::Ask(6, 6), Op::Ask(8, 9)]);
         host.settle();
-        let answers = &host.node.process().answers;
+        let answers = &host.script().answers;
         assert_eq!(answers[0], [3, 4, 105, 106, 107]);
         assert_eq!(answers[1][0], 106);
         assert_eq!(answers[2], [0; 0], "there is nothing there");
@@ -207,7 +207,7 @@ fn entries_that_are_not_synced_yet_are_waited_for() {
     host.flush();
     host.say([Op::Entry(3, 103)]);
     host.settle();
-    assert_eq!(host.node.process().answers, [[2, 103]]);
+    assert_eq!(host.script().answers, [[2, 103]]);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn entries_that_are_not_even_being_written_are_waited_for() {
     host.flush();
     host.say([Op::Entry(5, 5), Op::Ask(5, 5)]);
     host.settle();
-    assert_eq!(host.node.process().answers, [[5]]);
+    assert_eq!(host.script().answers, [[5]]);
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn entries_that_are_replaced_while_they_are_read_are_read_again() {
     host.say([Op::Ask(2, 4)]);
     host.say([Op::Entry(3, 103)]);
     host.settle();
-    assert_eq!(host.node.process().answers, [[2, 103]]);
+    assert_eq!(host.script().answers, [[2, 103]]);
 }
 
 #[test]
@@ -257,10 +257,10 @@ fn random_asks_are_answered_with_what_the_log_holds() {
             if rng.chance(1, 8) {
                 host.settle();
                 let (from, to) = (rng.between(1, log.len() as u64), log.len() as u64);
-                let asked = host.node.process().answers.len();
+                let asked = host.script().answers.len();
                 host.say([Op::Ask(from, to)]);
                 host.settle();
-                let answer = &host.node.process().answers[asked];
+                let answer = &host.script().answers[asked];
                 assert_eq!(answer[..], log[from as usize - 1..], "seed {seed}");
             }
         }
@@ -277,7 +277,7 @@ fn corrupt_bytes_are_never_served() {
     host.disk.flip(SegmentId(1), 1000 * 8);
     host.say([Op::Ask(1, 4)]);
     host.settle();
-    assert_eq!(host.node.process().answers, [[0u64; 0]; 0]);
+    assert_eq!(host.script().answers, [[0u64; 0]; 0]);
     let Some(Notice::Fatal(why)) = host.notices.last() else { panic!("{:?}", host.notices) };
     assert!(why.contains("segment 1") && why.contains("corrupt"), "{why}");
 }
@@ -301,11 +301,11 @@ fn a_replayed_tape_equals_the_recorded_incarnation() {
         host.wait(Duration::from_millis(30));
         host.settle();
 
-        let live = host.node.process().clone();
+        let live = host.script().clone();
         let mut replayed = None;
         let tape = Bytes::from(host.tape.clone());
-        let inputs = tape::replay::<crate::script::Script>(tape.clone(), |_, _, _, process| {
-            replayed = Some(process.clone());
+        let inputs = tape::replay(script(), tape.clone(), &mut |_, _, _, process| {
+            replayed = process.downcast_ref::<Script>().cloned();
         });
         assert_eq!(inputs, Ok(host.node.status().steps), "incarnation {incarnation}");
         assert_eq!(
@@ -315,7 +315,7 @@ fn a_replayed_tape_equals_the_recorded_incarnation() {
         );
         // A tape that was truncated by a crash can be replayed up to its end.
         for cut in 100..tape.len() {
-            let played = tape::replay::<crate::script::Script>(tape.slice(..cut), |_, _, _, _| {});
+            let played = tape::replay(script(), tape.slice(..cut), &mut |_, _, _, _| {});
             assert!(played.is_ok_and(|inputs| inputs <= host.node.status().steps), "cut at {cut}");
         }
         disk = host.disk;
@@ -325,8 +325,7 @@ fn a_replayed_tape_equals_the_recorded_incarnation() {
 #[test]
 fn files_that_are_no_recording_are_refused() {
     let play = |bytes: &'static [u8]| {
-        tape::replay::<crate::script::Script>(Bytes::from_static(bytes), |_, _, _, _| {})
-            .map_err(|e| e.to_string())
+        tape::replay(script(), Bytes::from_static(bytes), &mut |_, _, _, _| {}).map_err(|e| e.to_string())
     };
     assert!(play(b"hello").expect_err("no tape").contains("not a flight recording"));
     assert!(play(b"SYNODTAP\xFF").expect_err("no version").contains("version 255"));
@@ -336,13 +335,10 @@ fn files_that_are_no_recording_are_refused() {
 #[test]
 fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
     let id = SnapshotId { incarnation: synod_protocols::Incarnation(2), number: 9 };
-    let messages: [(PeerMessage<Record>, &[u8]); 11] = [
+    let messages: [(PeerMessage, &[u8]); 11] = [
         (
-            PeerMessage::Protocol {
-                synced: 300,
-                message: Record::Note { number: 5, padding: Bytes::from_static(b"x") },
-            },
-            b"\x00\xac\x02\x00\x05\x01x",
+            PeerMessage::Protocol { synced: 300, message: AnyMessage::new(Say(vec![Op::Note(5)])) },
+            b"\x00\xac\x02\x01\x00\x05\x00",
         ),
         (
             PeerMessage::Forward {
@@ -422,9 +418,20 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
     ];
     for (message, bytes) in messages {
         assert_eq!(message.to_bytes(), bytes, "{message:?}");
-        assert_eq!(PeerMessage::from_bytes(Bytes::copy_from_slice(bytes)), Ok(message));
+        assert_eq!(PeerMessage::from_bytes(script(), Bytes::copy_from_slice(bytes)), Ok(message));
         for len in 0..bytes.len() {
-            assert!(PeerMessage::<Record>::from_bytes(Bytes::copy_from_slice(&bytes[..len])).is_err());
+            assert!(PeerMessage::from_bytes(script(), Bytes::copy_from_slice(&bytes[..len])).is_err());
         }
+        assert!(PeerMessage::from_bytes(script(), [bytes, &[0]].concat().into()).is_err());
     }
+}
+
+#[test]
+fn a_message_of_another_protocol_is_ignored() {
+    let mut host = Host::running();
+    let before = format!("{:?}", host.script());
+    let message = AnyMessage::new(Record::Note { number: 5, padding: Bytes::new() });
+    host.step(Input::Peer { from: A, message: PeerMessage::Protocol { synced: 0, message } });
+    host.settle();
+    assert_eq!(format!("{:?}", host.script()), before);
 }

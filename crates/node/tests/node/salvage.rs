@@ -2,10 +2,10 @@
 
 use crate::disk::MemoryDisk;
 use crate::list::List;
-use crate::network::{Network, config};
+use crate::network::{Network, config, named, protocols};
 use synod_node::*;
-use synod_protocols::log::{ReplicatedLog, Role, Ticket};
-use synod_protocols::{NodeId, Time, with_replicated_log};
+use synod_protocols::log::{Role, Ticket};
+use synod_protocols::{NodeId, Time};
 
 fn command(number: u64) -> Request<()> {
     Request::Command(number.to_string().into())
@@ -13,11 +13,8 @@ fn command(number: u64) -> Request<()> {
 
 /// Returns the first member's log with all commands, and its state at the last commit, which can be much
 /// older.
-pub(crate) fn left_behind<P: ReplicatedLog + 'static>(
-    commands: u64,
-    state_is_lost: bool,
-) -> (MemoryDisk, List) {
-    let (mut network, id) = (Network::<P>::new(NodeLimits::default()), NodeId(1));
+pub(crate) fn left_behind(protocol: LogProtocol, commands: u64, state_is_lost: bool) -> (MemoryDisk, List) {
+    let (mut network, id) = (Network::new(protocol, NodeLimits::default()), NodeId(1));
     network.leader();
     for number in 0..commands {
         network.ask(id, number, command(number));
@@ -31,14 +28,14 @@ pub(crate) fn left_behind<P: ReplicatedLog + 'static>(
     (first.disk.clone(), if state_is_lost { List::default() } else { first.machine.crash(2) })
 }
 
-fn goes_on_alone<P: ReplicatedLog + 'static>(state_is_lost: bool) {
-    let (mut disk, machine) = left_behind::<P>(20, state_is_lost);
+fn goes_on_alone(protocol: LogProtocol, state_is_lost: bool) {
+    let (mut disk, machine) = left_behind(protocol, 20, state_is_lost);
     let id = NodeId(1);
     let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(id) };
-    let salvaged = salvage::<P, _>(existing, &mut disk, machine, "alone".into()).expect("it is whole");
+    let salvaged = salvage(protocol, existing, &mut disk, machine, "alone".into()).expect("it is whole");
     let mut machine = salvaged.machine;
     machine.persisted(Salvaged::TICKET);
-    assert_eq!(machine.commands.len(), 20, "{}", P::NAME);
+    assert_eq!(machine.commands.len(), 20, "{}", protocol.name());
 
     // Start twice. The first start synced nothing, so the second one must find the same.
     for _ in 0..2 {
@@ -51,13 +48,13 @@ fn goes_on_alone<P: ReplicatedLog + 'static>(state_is_lost: bool) {
         };
         let (mut disk, mut out, mut now) = (MemoryDisk::default(), Outbox::default(), Time::from_millis(1));
         let mut node =
-            Node::<P, _>::start(alone, &mut disk, machine.clone(), now, &mut out).expect("it starts");
+            Node::start(protocol, alone, &mut disk, machine.clone(), now, &mut out).expect("it starts");
         let members = node.process().members();
-        assert!(!members.is_empty(), "{}: {:?}", P::NAME, node.status());
+        assert!(!members.is_empty(), "{}: {:?}", protocol.name(), node.status());
         assert_eq!((members.len(), members[0].id, &members[0].context[..]), (1, id, &b"alone"[..]));
         let mut asked = false;
         while node.machine().commands.len() < 21 {
-            assert!(now < Time::from_millis(5_000), "{}: {:?}", P::NAME, node.status());
+            assert!(now < Time::from_millis(5_000), "{}: {:?}", protocol.name(), node.status());
             now = now + std::time::Duration::from_millis(5);
             node.step(now, Input::Timeout, &mut out);
             if !asked && node.status().log.role == Role::Leader {
@@ -69,15 +66,15 @@ fn goes_on_alone<P: ReplicatedLog + 'static>(state_is_lost: bool) {
                 node.step(now, Input::Disk(command.execute(&mut disk)), &mut out);
             }
         }
-        assert_eq!(node.machine().commands[19..], ["19", "20"], "{}", P::NAME);
+        assert_eq!(node.machine().commands[19..], ["19", "20"], "{}", protocol.name());
     }
 }
 
 #[test]
 fn every_protocol_continues_on_one_member_after_the_loss_of_a_majority() {
-    for name in synod_protocols::catalogue::REPLICATED_LOGS {
+    for protocol in protocols() {
         for state_is_lost in [false, true] {
-            with_replicated_log!(name, P => goes_on_alone::<P>(state_is_lost)).expect("it is known");
+            goes_on_alone(protocol, state_is_lost);
         }
     }
 }
@@ -85,11 +82,7 @@ fn every_protocol_continues_on_one_member_after_the_loss_of_a_majority() {
 #[test]
 fn an_empty_directory_cannot_be_salvaged() {
     let config = NodeConfig { bootstrap: Bootstrap::Found, ..config(NodeId(1)) };
-    let nothing = salvage::<synod_protocols::raft::Raft, _>(
-        config,
-        &mut MemoryDisk::default(),
-        List::default(),
-        Default::default(),
-    );
+    let nothing =
+        salvage(named("raft"), config, &mut MemoryDisk::default(), List::default(), Default::default());
     assert!(matches!(nothing, Err(StartError::Blank)));
 }

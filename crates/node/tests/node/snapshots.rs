@@ -2,9 +2,9 @@
 //! atomically.
 
 use crate::disk::MemoryDisk;
-use crate::host::{A, B, Host, ME, config};
+use crate::host::{A, B, Host, ME, config, script};
 use crate::list::List;
-use crate::script::{Op, Say};
+use crate::script::Op;
 use bytes::Bytes;
 use std::time::Duration;
 use synod_node::peer::Manifest;
@@ -28,23 +28,24 @@ fn for_a() -> NodeConfig {
     NodeConfig { id: A, ..config() }
 }
 
-type Message = PeerMessage<Say>;
-
-fn sent(host: &mut Host) -> Vec<Message> {
+fn sent(host: &mut Host) -> Vec<PeerMessage> {
     host.settle();
     std::mem::take(&mut host.sent).into_iter().map(|(_, message)| message).collect()
 }
 
-fn deliver(host: &mut Host, from: synod_protocols::NodeId, message: Message) {
+fn deliver(host: &mut Host, from: synod_protocols::NodeId, message: PeerMessage) {
     // Encode and decode every message, as a network would.
-    let bytes = synod_protocols::Wire::to_bytes(&message);
-    let message = synod_protocols::Wire::from_bytes(bytes).expect("it was just encoded");
+    let message = PeerMessage::from_bytes(script(), message.to_bytes()).expect("it was just encoded");
     host.step(Input::Peer { from, message });
 }
 
 /// Delivers messages between two members until there are none. Returns the number of snapshot parts. `change`
 /// can modify the messages of the source.
-fn talk(source: &mut Host, target: &mut Host, mut change: impl FnMut(usize, &mut Message) -> bool) -> usize {
+fn talk(
+    source: &mut Host,
+    target: &mut Host,
+    mut change: impl FnMut(usize, &mut PeerMessage) -> bool,
+) -> usize {
     let mut parts = 0;
     loop {
         let asked = sent(target);
@@ -71,7 +72,7 @@ fn until_it_asks(target: &mut Host) {
     }
 }
 
-fn whole(_: usize, _: &mut Message) -> bool {
+fn whole(_: usize, _: &mut PeerMessage) -> bool {
     true
 }
 
@@ -82,14 +83,14 @@ fn the_state_of_a_peer_becomes_this_members_own_and_its_log_begins_there() {
     let parts = talk(&mut source, &mut target, whole);
     assert!(parts > 1);
     assert_eq!(target.node.machine().commands, source.node.machine().commands);
-    let [point] = &target.node.process().installed[..] else { panic!("the protocol is told once") };
+    let [point] = &target.script().installed[..] else { panic!("the protocol is told once") };
     assert_eq!((point.index, target.node.status().applied), (Index(30), Index(30)));
     assert!(target.notices.iter().any(|notice| matches!(notice, Notice::Installed { .. })));
     // The installed state survives every crash from here on, whatever the log contains.
     for lost in 0..3 {
         let again = Host::start_with(for_a(), target.disk.clone(), target.node.machine().crash(lost));
         let again = again.expect("it recovers");
-        assert_eq!(again.node.process().base, *point);
+        assert_eq!(again.script().base, *point);
         assert_eq!(again.node.machine().commands.len(), 30);
     }
 }
@@ -122,7 +123,7 @@ fn a_broken_connection_costs_one_part() {
         talk(&mut source, &mut target, whole)
     };
     let mut parts = talk(&mut source, &mut target, |number, _| number != 3);
-    assert_eq!(target.node.process().installed, []);
+    assert_eq!(target.script().installed, []);
     // The source applies more commands while it sends the snapshot.
     source.put("later");
     source.settle();
@@ -207,7 +208,7 @@ fn a_snapshot_of_another_cluster_or_protocol_is_refused() {
         });
         let why = why.expect("it is refused aloud");
         assert!(why.contains(if other { "cluster 8" } else { "\"other\"" }), "{why}");
-        assert_eq!((target.node.machine().commands.len(), target.node.process().installed.len()), (0, 0));
+        assert_eq!((target.node.machine().commands.len(), target.script().installed.len()), (0, 0));
     }
 }
 
@@ -256,7 +257,7 @@ fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
     }
     target.say([Op::Fetch(ME, 1)]);
     talk(&mut source, &mut target, whole);
-    assert_eq!(target.node.process().installed, []);
+    assert_eq!(target.script().installed, []);
     assert_eq!(target.node.machine().commands.len(), 9);
 }
 

@@ -19,8 +19,11 @@ fn distrust(host: &mut Host) -> Option<Distrust> {
     })
 }
 
-fn protocol(synced: u64, ops: impl Into<Vec<Op>>) -> Input<crate::script::Script, List> {
-    Input::Peer { from: A, message: PeerMessage::Protocol { synced, message: Say(ops.into()) } }
+fn protocol(synced: u64, ops: impl Into<Vec<Op>>) -> Input<List> {
+    Input::Peer {
+        from: A,
+        message: PeerMessage::Protocol { synced, message: AnyMessage::new(Say(ops.into())) },
+    }
 }
 
 #[test]
@@ -29,21 +32,21 @@ fn messages_wait_until_the_senders_start_is_synced() {
     introduce(&mut host, introduction(2, 0));
     host.say([Op::Note(10)]);
     host.flush();
-    assert_eq!(host.node.process().notes, 0, "the start is on its way to the disk");
+    assert_eq!(host.script().notes, 0, "the start is on its way to the disk");
     host.disk();
-    assert_eq!(host.node.process().notes, 1);
+    assert_eq!(host.script().notes, 1);
     introduce(&mut host, introduction(2, 0));
     host.say([Op::Note(10)]);
-    assert_eq!(host.node.process().notes, 2, "another connection of the same start waits for nothing");
+    assert_eq!(host.script().notes, 2, "another connection of the same start waits for nothing");
 }
 
 #[test]
 fn a_peer_that_was_not_introduced_is_not_heard() {
     let mut host = Host::running();
-    let message = PeerMessage::Protocol { synced: 0, message: Say(vec![Op::Note(10)]) };
+    let message = PeerMessage::Protocol { synced: 0, message: AnyMessage::new(Say(vec![Op::Note(10)])) };
     host.step(Input::Peer { from: synod_protocols::NodeId(9), message });
     host.settle();
-    assert_eq!(host.node.process().notes, 0);
+    assert_eq!(host.script().notes, 0);
 }
 
 #[test]
@@ -65,7 +68,7 @@ fn the_latest_start_of_a_peer_is_known_after_a_crash() {
     assert_eq!(distrust(&mut again), Some(Distrust::Older { started: Incarnation(1), met: Incarnation(5) }));
     again.say([Op::Note(10)]);
     again.settle();
-    assert_eq!(again.node.process().notes, 8, "nothing of a refused peer is counted");
+    assert_eq!(again.script().notes, 8, "nothing of a refused peer is counted");
     introduce(&mut again, introduction(6, 29));
     assert_eq!(distrust(&mut again), Some(Distrust::Shortened { recovered: 29, synced: 30 }));
     introduce(&mut again, introduction(6, 30));

@@ -1,14 +1,9 @@
 //! Rolling upgrades: members of two releases run together, and the version of the shared formats follows.
 
-use crate::network::{Cluster, MEMBERS, Network, config};
+use crate::network::{Cluster, MEMBERS, Network, config, named};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_node::*;
-use synod_protocols::log::ReplicatedLog;
-use synod_protocols::multi_paxos::MultiPaxos;
-use synod_protocols::raft::Raft;
-use synod_protocols::viewstamped::Viewstamped;
-use synod_protocols::zab::Zab;
 use synod_protocols::{NodeId, Time};
 
 const OLD: Versions = Versions { oldest: 3, newest: 3 };
@@ -19,17 +14,17 @@ fn release(versions: Versions) -> NodeLimits {
 }
 
 /// Starts a member that is down, as a release with these versions.
-fn restart<P: ReplicatedLog>(network: &mut Network<P>, id: NodeId, versions: Versions) {
+fn restart(network: &mut Network, id: NodeId, versions: Versions) {
     network.cluster().member(id).limits = release(versions);
     network.act(&format!("restart {id}"));
 }
 
-fn all_use<P: ReplicatedLog>(cluster: &Cluster<P>, ids: &[NodeId], version: u8) -> Option<()> {
+fn all_use(cluster: &Cluster, ids: &[NodeId], version: u8) -> Option<()> {
     ids.iter().all(|id| cluster.node(*id).status().version == version).then_some(())
 }
 
 /// Puts a command, and waits until all members have applied it.
-fn put<P: ReplicatedLog>(network: &mut Network<P>, number: u64) {
+fn put(network: &mut Network, number: u64) {
     let (leader, command) = (network.leader(), Bytes::from(number.to_string()));
     network.ask(leader, number, Request::Command(command.clone()));
     network.until("all have applied it", |cluster| {
@@ -37,11 +32,11 @@ fn put<P: ReplicatedLog>(network: &mut Network<P>, number: u64) {
     });
 }
 
-fn upgrade_one_after_the_other<P: ReplicatedLog + 'static>() {
-    let mut network = Network::<P>::new(release(OLD));
+fn upgrade_one_after_the_other(protocol: LogProtocol) {
+    let mut network = Network::new(protocol, release(OLD));
     put(&mut network, 9);
     for id in MEMBERS {
-        assert_eq!(all_use(&network.cluster(), &MEMBERS, 3), Some(()), "{}: {id} is old", P::NAME);
+        assert_eq!(all_use(&network.cluster(), &MEMBERS, 3), Some(()), "{}: {id} is old", protocol.name());
         network.act(&format!("crash {id}"));
         restart(&mut network, id, NEW);
         put(&mut network, id.0);
@@ -55,22 +50,22 @@ fn upgrade_one_after_the_other<P: ReplicatedLog + 'static>() {
     let (member, mut out) = (cluster.member(MEMBERS[0]), Outbox::default());
     let old = NodeConfig { limits: release(OLD), ..config(MEMBERS[0]) };
     let (machine, now) = (member.machine.clone(), Time::from_millis(1));
-    let refused = Node::<P, _>::start(old, &mut member.disk, machine, now, &mut out);
+    let refused = Node::start(protocol, old, &mut member.disk, machine, now, &mut out);
     let why = refused.err().expect("the state is newer").to_string();
     assert!(why.contains("use a newer release of Synod"), "{why}");
 }
 
 #[test]
 fn members_upgraded_one_after_the_other_change_their_version_together() {
-    upgrade_one_after_the_other::<Raft>();
-    upgrade_one_after_the_other::<MultiPaxos>();
-    upgrade_one_after_the_other::<Zab>();
-    upgrade_one_after_the_other::<Viewstamped>();
+    upgrade_one_after_the_other(named("raft"));
+    upgrade_one_after_the_other(named("multi-paxos"));
+    upgrade_one_after_the_other(named("zab"));
+    upgrade_one_after_the_other(named("viewstamped"));
 }
 
 #[test]
 fn an_older_release_stops_at_the_entry_that_raises_the_version() {
-    let mut network = Network::<Raft>::new(release(NEW));
+    let mut network = Network::new(named("raft"), release(NEW));
     // The third member tells the others what it supports, and is downgraded before it has the entry.
     network.wait(Duration::from_millis(10));
     network.act("crash n3");

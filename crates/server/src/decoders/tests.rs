@@ -8,12 +8,14 @@ use std::time::Duration;
 use synod_node::identity::{Admission, Digits, LogState, MemberRecord};
 use synod_node::sessions::Sender;
 use synod_node::tape::{Header, RecoveryKind, Tape};
-use synod_node::{Introduction, LeaseAsk, LeaseTime, SnapshotRequest, Start};
+use synod_node::{
+    AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
+};
 use synod_protocols::log::{Index, LogBase, LogConfig, Payload};
-use synod_protocols::raft::{AppendEntries, Entry, Message as RaftMessage, Record, Term};
+use synod_protocols::raft::{AppendEntries, Entry, Message as RaftMessage, Raft, Record, Term};
 use synod_protocols::weak::object::{Delta, Value as Content};
 use synod_protocols::weak::{CausalContext, Dot, Origin, Stamp, Update, WallTime};
-use synod_protocols::{Incarnation, Input, Time};
+use synod_protocols::{Incarnation, Time};
 use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_store::proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
@@ -117,7 +119,8 @@ fn peer_messages() -> Vec<Vec<u8>> {
         reply: true,
         entries: vec![Entry { term: Term(3), payload: Payload::Command(Bytes::from_static(b"set")) }],
     };
-    let append = PeerMessage::Protocol { synced: 3, message: RaftMessage::AppendEntries(append) };
+    let append =
+        PeerMessage::Protocol { synced: 3, message: AnyMessage::new(RaftMessage::AppendEntries(append)) };
     let mut samples = numbered([
         (0, hello().to_bytes().to_vec()),
         (1, verdict.to_bytes().to_vec()),
@@ -128,7 +131,7 @@ fn peer_messages() -> Vec<Vec<u8>> {
     ]);
     // These messages are the same for all protocols.
     let time = LeaseTime { granted: Duration::from_secs(9), left: Duration::from_millis(300) };
-    let common: [PeerMessage<RaftMessage>; 4] = [
+    let common: [PeerMessage; 4] = [
         PeerMessage::LeaseAsks {
             incarnation: Incarnation(2),
             asks: vec![LeaseAsk { number: 1, lease: -7, renews: true }],
@@ -177,13 +180,13 @@ fn recording() -> Vec<u8> {
         now: Time(5),
     };
     let (mut tape, mut out) = (Tape::new(&header), Vec::new());
-    tape.record(&Record::Snapshot { index: Index(200), term: Term(3) });
+    tape.record(&AnyRecord::new::<Raft>(Record::Snapshot { index: Index(200), term: Term(3) }));
     tape.recovered();
-    tape.input::<Raft>(
+    tape.input(
         Time(9),
-        &Input::Message { from: NodeId(2), message: RaftMessage::ReadIndex { batch: 5 } },
+        &LogInput::Message { from: NodeId(2), message: AnyMessage::new(RaftMessage::ReadIndex { batch: 5 }) },
     );
-    tape.input::<Raft>(Time(10), &Input::Timeout);
+    tape.input(Time(10), &LogInput::Timeout);
     tape.drain_into(&mut out);
     out
 }

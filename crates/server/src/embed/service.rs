@@ -141,7 +141,7 @@ fn take<M: StateMachine>(member: &Rc<Member<Waiting<M>>>, ask: Ask<M>) {
     if let Request::Change(Change::Members(MembershipChange::Add { context, .. })) = &ask.request {
         let core = member.core.borrow();
         let asked = MemberRecord::from_context(context).map(|record| record.peers);
-        let present = member.member_infos(&core, &core.node.members());
+        let present = member.member_infos(&core, &core.node.process().members());
         let twin = present.iter().find(|info| info.peers == asked);
         if let Some(twin) = twin {
             let why = format!("{} already uses this address", twin.id);

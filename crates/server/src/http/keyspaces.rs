@@ -32,7 +32,7 @@ pub(super) async fn answer(member: &Rc<Member>, call: &Call) -> Result<Response<
         }
         (&Method::GET, [name]) => {
             let mut answer = shown(&find(member, name).await?);
-            let members = member.core.borrow().node.members();
+            let members = member.core.borrow().node.process().members();
             let names: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
             answer["members"] = names.into();
             Ok(json_response(StatusCode::OK, &answer))
@@ -121,7 +121,7 @@ pub(super) async fn reached(member: &Member) -> Result<(), ApiError> {
 }
 
 async fn make(member: &Member, name: &str, model: Model) -> Result<Space, ApiError> {
-    let founders = member.core.borrow().node.members().iter().map(|member| member.id).collect();
+    let founders = member.core.borrow().node.process().members().iter().map(|member| member.id).collect();
     let secret = draw_secret().map_err(|error| {
         let why = format!("the operating system did not provide random numbers ({error}): try again");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no-randomness", why)

@@ -25,7 +25,7 @@ pub(super) fn redirect(member: &Member, call: &Call) -> Result<(), ApiError> {
             "no leader is known, so nothing was done: try again, or use another member".into(),
         );
     };
-    let members = member.member_infos(&core, &core.node.members());
+    let members = member.member_infos(&core, &core.node.process().members());
     let address = members.into_iter().find(|info| info.id == leader).and_then(|info| info.clients);
     let location = address.and_then(|at| {
         HeaderValue::from_str(&format!("{}://{at}{}", member.config.client_scheme(), call.target)).ok()

@@ -13,7 +13,7 @@ use litemap::LiteMap;
 use operations::Operations;
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_node::{AnyNode, AnySend, sessions};
+use synod_node::{Node, PeerSend, sessions};
 use synod_protocols::log::{CommittedEntry, LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
 use tokio::sync::mpsc;
@@ -146,16 +146,16 @@ impl Events {
 
     /// Emits a `send` event for a message, unless a similar one was shown recently. Returns true if it was
     /// shown.
-    pub(crate) fn shows(&mut self, now: Time, link: &mut Link, sent: &dyn AnySend) -> bool {
+    pub(crate) fn shows(&mut self, now: Time, link: &mut Link, sent: &PeerSend) -> bool {
         if !self.watched() {
             return false;
         }
-        let message = sent.message();
+        let message = &sent.message;
         let name = message.name();
-        if !self.is_due(now, sent.to(), name, SHOWN_EVERY) {
+        if !self.is_due(now, sent.to, name, SHOWN_EVERY) {
             return false;
         }
-        self.sent(now, link, Shown { name, detail: message.detail() }, sent.is_early());
+        self.sent(now, link, Shown { name, detail: message.detail() }, sent.early);
         true
     }
 
@@ -236,11 +236,11 @@ impl Events {
     }
 
     /// Emits a state event if it is due.
-    pub(crate) fn state<S: Service>(&mut self, now: Time, node: &dyn AnyNode<S::Machine>) {
+    pub(crate) fn state<S: Service>(&mut self, now: Time, node: &Node<S::Machine>) {
         if !self.watched() {
             return;
         }
-        let deadline = node.protocol_deadline();
+        let deadline = node.process().deadline();
         if self.timer.map(|(at, _)| at) != deadline {
             self.timer = deadline.map(|at| (at, now));
         }
@@ -263,17 +263,21 @@ impl Events {
         self.emit(now, json!({"k": "state", "n": self.me.to_string(), "s": state}));
     }
 
-    fn describe<S: Service>(&self, now: Time, node: &dyn AnyNode<S::Machine>, status: &LogStatus) -> Value {
+    fn describe<S: Service>(&self, now: Time, node: &Node<S::Machine>, status: &LogStatus) -> Value {
         let name = |id: Option<NodeId>| id.map(|id| id.to_string());
         let first = status.last.0.saturating_sub(ENTRIES_SHOWN - 1).max(1);
         let entries: Vec<Value> = (first..=status.last.0)
             .filter_map(|index| {
-                let (epoch, payload) = node.entry(synod_protocols::log::Index(index))?;
+                let (epoch, payload) = node.process().entry(synod_protocols::log::Index(index))?;
                 Some(json!([index, epoch.0, label::<S>(payload)]))
             })
             .collect();
-        let members: Vec<Value> =
-            node.members().iter().map(|member| json!([member.id.to_string(), member.part.name()])).collect();
+        let members: Vec<Value> = node
+            .process()
+            .members()
+            .iter()
+            .map(|member| json!([member.id.to_string(), member.part.name()]))
+            .collect();
         json!({
             "up": true,
             "paused": false,
@@ -291,7 +295,7 @@ impl Events {
             "deadline": self.timer.map(|(at, _)| at.0),
             "deadlineFrom": self.timer.map_or(now.0, |(_, from)| from.0),
             "log": entries,
-            "fields": node.describe(now),
+            "fields": node.process().describe(now),
         })
     }
 }

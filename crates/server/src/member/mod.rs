@@ -54,7 +54,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_node::founding::{self, AdmissionDecision, Answer, Applicant};
 use synod_node::spaces::SpaceId;
-use synod_node::{AnyNode, Change, NodeStatus, Readiness, Request, StateMachine};
+use synod_node::{Change, Input, Node, NodeStatus, Outbox, Readiness, Request, StateMachine};
 use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
 use synod_protocols::{NodeId, Time};
@@ -190,7 +190,9 @@ pub(crate) struct Member<S: Service> {
 
 /// State that only a turn changes.
 pub(crate) struct Core<S: Service> {
-    pub(crate) node: Box<dyn AnyNode<S::Machine>>,
+    pub(crate) node: Node<S::Machine>,
+    /// Effects of the node in this turn.
+    outbox: Outbox<S::Machine>,
     pub(crate) links: LiteMap<NodeId, Link>,
     pub(crate) members: Members,
     pub(crate) events: Events,
@@ -200,20 +202,27 @@ pub(crate) struct Core<S: Service> {
     sessions: u64,
 }
 
+impl<S: Service> Core<S> {
+    fn step(&mut self, now: Time, input: Input<S::Machine>) {
+        self.node.step(now, input, &mut self.outbox);
+    }
+}
+
 impl<S: Service> Member<S> {
     pub(crate) fn new(
         (config, directory): (Settings, Rc<RefCell<Directory>>),
         calls: S,
-        node: Box<dyn AnyNode<S::Machine>>,
+        (node, outbox): (Node<S::Machine>, Outbox<S::Machine>),
         disk: DiskThread,
         weak: Weak,
         recorder: Option<Recorder>,
         log: Log,
     ) -> Rc<Self> {
-        let (id, protocol) = (config.id(), node.protocol());
+        let (id, protocol) = (config.id(), node.protocol().name());
         let events = Events::new(id);
         let members = Members::new(&config);
-        let core = Core { node, links: LiteMap::new(), members, events, weak, disk, recorder, sessions: 0 };
+        let core =
+            Core { node, outbox, links: LiteMap::new(), members, events, weak, disk, recorder, sessions: 0 };
         Rc::new(Member {
             calls: RefCell::new(calls),
             config,
@@ -355,7 +364,7 @@ impl<S: Service> Member<S> {
     /// first.
     pub(crate) async fn answer_applicant(&self, mut applicant: Applicant) -> Answer {
         applicant.token = applicant.token.map(|token| keys::digest(&token));
-        let members = self.core.borrow().node.members();
+        let members = self.core.borrow().node.process().members();
         match founding::decide_admission(&self.config.identity().charter, &members, &applicant) {
             AdmissionDecision::Answer(answer) => answer,
             AdmissionDecision::Record { id, before, record } => {

@@ -15,9 +15,9 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use synod_node::identity::LogState;
-use synod_node::{AnyNode, NodeConfig, NodeLimits, StartError, StateMachine, start_any};
+use synod_node::{LogProtocol, Node, NodeConfig, NodeLimits, Outbox, StartError, StateMachine};
+use synod_protocols::Incarnation;
 use synod_protocols::log::{Lease, LogLimits, Timing};
-use synod_protocols::{Incarnation, with_replicated_log};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{Notify, mpsc as mpsc_async};
@@ -165,14 +165,14 @@ fn run<S: Service, D: Door<S>>(
             let mut disk = FileDisk::open(directory.log()).with_spares();
             let (persisted, done) = mpsc_async::unbounded_channel();
             let machine = service.machine(&settings, &directory, persisted)?;
-            let node = start_node(&settings, &directory, &mut disk, machine)?;
-            let recorder = start_recorder(&settings, node.protocol(), node.status().incarnation)?;
+            let (node, outbox) = start_node(&settings, &directory, &mut disk, machine)?;
+            let recorder = start_recorder(&settings, node.protocol().name(), node.status().incarnation)?;
             let (disk, replies) = DiskThread::start(&settings.name, disk).map_err(system("a thread"))?;
 
             let (weak, weak_replies) = Weak::open(&settings)?;
             let directory = Rc::new(RefCell::new(directory));
             let holds = (settings, Rc::clone(&directory));
-            let member = Member::new(holds, service, node, disk, weak, recorder, log);
+            let member = Member::new(holds, service, (node, outbox), disk, weak, recorder, log);
             let begun = Rc::clone(&member);
             spawn_local(async move {
                 begun.begin().await;
@@ -242,18 +242,18 @@ fn protect(config: &Config, peers: SocketAddr) -> Result<PeerTls, Error> {
     Err(Error::Listen { address: peers.to_string(), what: "peers", why: why.to_owned() })
 }
 
-/// Starts the node with the configured protocol. This is the only code of a running member that is compiled
-/// for each protocol.
-fn start_node<M: StateMachine + 'static>(
+/// Starts the node with the configured protocol, and returns it with its first effects.
+fn start_node<M: StateMachine>(
     settings: &Settings,
     directory: &Directory,
     disk: &mut FileDisk,
     machine: M,
-) -> Result<Box<dyn AnyNode<M>>, Error> {
+) -> Result<(Node<M>, Outbox<M>), Error> {
     let (config, name) = (node_config(settings)?, &settings.protocol);
-    let started = with_replicated_log!(name, P => start_any::<P, M>(config, disk, machine, clock::now()));
     let unknown = || Error::Config(vec![format!("protocol: {name:?} is unknown")]);
-    started.ok_or_else(unknown)?.map_err(|error| start_error(directory, error))
+    let (protocol, mut outbox) = (LogProtocol::named(name).ok_or_else(unknown)?, Outbox::default());
+    let node = Node::start(protocol, config, disk, machine, clock::now(), &mut outbox);
+    Ok((node.map_err(|error| start_error(directory, error))?, outbox))
 }
 
 fn node_config(config: &Settings) -> Result<NodeConfig, Error> {

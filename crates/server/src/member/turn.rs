@@ -6,7 +6,7 @@ use crate::transport::{FrameError, Kind, Link};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_node::identity::replace_command;
-use synod_node::{DiskReply, Notice};
+use synod_node::{DiskReply, Input, Notice, PeerMessage};
 use synod_protocols::log::Role;
 use synod_protocols::{LinkSession, NodeId, Time};
 use tokio::sync::{Notify, mpsc};
@@ -168,7 +168,7 @@ impl<S: Service> Member<S> {
         let mut core = self.core.borrow_mut();
         let core = &mut *core;
         for reply in disk.drain(..) {
-            core.node.disk_reply(now, reply);
+            core.step(now, Input::Disk(reply));
         }
         for event in inbox {
             self.take(core, now, event);
@@ -177,11 +177,11 @@ impl<S: Service> Member<S> {
             && core.node.deadline().is_some_and(|deadline| deadline <= now)
             && !self.hears_leader(core, now)
         {
-            core.node.timeout(now);
+            core.step(now, Input::Timeout);
         }
         // Reads under a lease may be answered only if the lease is still valid now.
         let flushed = if self.config.lease_reads { clock::now() } else { now };
-        core.node.flush(flushed);
+        core.node.flush(flushed, &mut core.outbox);
         self.end_leaving(core, now);
         if core.members.is_gone(now) {
             return Err(self.removed());
@@ -205,12 +205,13 @@ impl<S: Service> Member<S> {
 
     fn take(self: &Rc<Self>, core: &mut Core<S>, now: Time, event: Event<S>) {
         match event {
-            Event::Client { ticket, request } => core.node.request(now, ticket, request),
+            Event::Client { ticket, request } => core.step(now, Input::Client { ticket, request }),
             Event::Peer { peer, connection, shown, message } => {
-                if arrives(core, now, (peer, connection), shown, message.len())
-                    && let Err(error) = core.node.receive(now, peer, message)
-                {
-                    self.disconnect(core, now, peer, Some(FrameError::Body(error).to_string()));
+                if arrives(core, now, (peer, connection), shown, message.len()) {
+                    match PeerMessage::from_bytes(core.node.protocol(), message) {
+                        Ok(message) => core.step(now, Input::Peer { from: peer, message }),
+                        Err(why) => self.disconnect(core, now, peer, Some(FrameError::Body(why).to_string())),
+                    }
                 }
             }
             Event::WeakPeer { peer, connection, shown, bytes, space, message } => {
@@ -228,8 +229,8 @@ impl<S: Service> Member<S> {
                 link.connect(Some(connection));
                 core.sessions += 1;
                 let session = LinkSession(core.sessions);
-                core.node.introduced(now, peer, introduction);
-                core.node.link_up(now, peer, session);
+                core.step(now, Input::Introduced { peer, introduction });
+                core.step(now, Input::LinkUp { peer, session });
                 core.weak.link_up(now, peer, session);
                 core.events.note(now, &format!("connected to {}", core.members.name(peer)));
                 for peer in self.peers(core) {
@@ -249,7 +250,7 @@ impl<S: Service> Member<S> {
                     link.unstick();
                 }
             }
-            Event::Persisted { ticket, result } => core.node.persisted(now, ticket, result),
+            Event::Persisted { ticket, result } => core.step(now, Input::Persisted { ticket, result }),
             Event::Fault { peer, change } => {
                 let Some(link) = core.links.get_mut(&peer) else { return };
                 let (before, fault) = (link.fault, link.fault.after(change));
@@ -272,50 +273,49 @@ impl<S: Service> Member<S> {
             self.log_once(peer, format!("closed the connection with {}: {why}", core.members.name(peer)));
         }
         link.connect(None);
-        core.node.link_down(now, peer);
+        core.step(now, Input::LinkDown { peer });
         core.weak.link_down(now, peer);
         core.events.note(now, &format!("lost the connection to {}", core.members.name(peer)));
     }
 
     /// Executes the node's effects, in the order of the outbox's fields.
     fn carry_out(self: &Rc<Self>, core: &mut Core<S>, now: Time) -> Result<Sends, Error> {
-        let effects = core.node.effects();
-        let writes = !effects.disk.is_empty();
-        for command in effects.disk.drain(..) {
+        let writes = !core.outbox.disk.is_empty();
+        for command in core.outbox.disk.drain(..) {
             core.disk.submit(command);
         }
         // The state machine has already started persisting. Its thread reports the completion.
-        effects.persists.clear();
-        core.node.send_all(&mut |sent| {
-            let Some(link) = core.links.get_mut(&sent.to()) else { return };
-            let kind = if core.events.shows(now, link, sent) { Kind::Shown } else { Kind::Message };
-            link.send_as(now, kind, sent.is_bulk(), |out| sent.encode(out));
-        });
+        core.outbox.persists.clear();
+        for sent in core.outbox.sends.drain(..) {
+            let Some(link) = core.links.get_mut(&sent.to) else { continue };
+            let kind = if core.events.shows(now, link, &sent) { Kind::Shown } else { Kind::Message };
+            link.send_as(now, kind, sent.message.is_bulk(), |out| sent.message.encode(out));
+        }
         // Other members wait for what this one writes too, so it is sent at once.
-        let answers = !core.node.effects().replies.is_empty();
+        let answers = !core.outbox.replies.is_empty();
         let sends = if answers && !writes { Sends::AfterAnswers } else { Sends::Done };
         if sends == Sends::Done {
             self.flush_links(core, now);
         }
-        let replies = std::mem::take(core.node.effects().replies);
+        let replies = std::mem::take(&mut core.outbox.replies);
         if !replies.is_empty() {
             S::answer(self, core, replies);
         }
-        let notices = std::mem::take(core.node.effects().notices);
+        let notices = std::mem::take(&mut core.outbox.notices);
         for notice in notices {
             self.notice(core, now, notice)?;
         }
         for line in core.weak.take_lines() {
             self.log_once(self.id, line);
         }
-        let tape = core.node.effects().tape;
+        let tape = &mut core.outbox.tape;
         if let Some(recorder) = &mut core.recorder
             && let Some(line) = recorder.record(tape)
         {
             self.log(&line);
         }
         tape.clear();
-        core.events.state::<S>(now, &*core.node);
+        core.events.state::<S>(now, &core.node);
         Ok(sends)
     }
 

@@ -56,7 +56,7 @@ pub(crate) async fn watch(member: Rc<Member>) {
     loop {
         let in_memory = {
             let core = member.core.borrow();
-            let voters = core.node.members().into_iter().filter(votes).map(|member| member.id);
+            let voters = core.node.process().members().into_iter().filter(votes).map(|member| member.id);
             core.node.machine().store().map().set_turn(Turn::of(member.id, voters.collect()));
             core.node.machine().store().map().memory_bytes().0 as u64
         };
@@ -116,7 +116,7 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
             alarm.reclaims -= 1;
             machine.store().map().store_soon();
         }
-        let members: Vec<NodeId> = core.node.members().iter().map(|member| member.id).collect();
+        let members: Vec<NodeId> = core.node.process().members().iter().map(|member| member.id).collect();
         let mut commands = changes(machine.alarms(), &members, member.id, is_low, repeats);
         if exceeds_quota && !machine.lasting_alarms().contains(&member.id) {
             commands.insert(0, Command::LastingAlarm { member: member.id, is_raised: true });
@@ -186,7 +186,7 @@ impl Member {
         if !is_low && alarms.is_empty() {
             return false;
         }
-        let members = core.node.members();
+        let members = core.node.process().members();
         let voters = members.iter().filter(|member| votes(member)).map(|member| member.id);
         must_refuse_writes(voters, |id| if id == self.id { is_low } else { alarms.contains(&id) })
     }

@@ -523,7 +523,7 @@ fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Reque
         ResponseKind::Data | ResponseKind::MemberList => Ok(Request::Members),
         ResponseKind::MemberAdd => {
             let core = member.core.borrow();
-            let present = member.member_infos(&core, &core.node.members());
+            let present = member.member_infos(&core, &core.node.process().members());
             Ok(Request::Change(addition(&decode(message)?, &present)?))
         }
         ResponseKind::MemberRemove => {
@@ -533,7 +533,7 @@ fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Reque
             change(MembershipChange::Promote(NodeId(decode::<MemberPromoteRequest>(message)?.id)))
         }
         ResponseKind::MemberUpdate => {
-            let members = member.core.borrow().node.members();
+            let members = member.core.borrow().node.process().members();
             let moved = relocation(&decode(message)?, &member.config.identity().charter, &members);
             Ok(Request::Change(moved?))
         }
@@ -544,7 +544,7 @@ fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Reque
                 return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: not leader"));
             }
             let to = (target_id != 0 || !pass_on).then_some(NodeId(target_id));
-            let members = member.core.borrow().node.members();
+            let members = member.core.borrow().node.process().members();
             if to.is_some_and(|to| !members.iter().any(|found| found.id == to)) {
                 return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: bad leader transferee"));
             }
@@ -563,7 +563,7 @@ pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
 
 /// True if this member does not vote.
 pub(crate) fn is_learning(member: &Member) -> bool {
-    let members = member.core.borrow().node.members();
+    let members = member.core.borrow().node.process().members();
     members.iter().any(|found| found.id == member.id && is_learner(found.part))
 }
 

@@ -8,9 +8,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use synod_node::identity::{Admission, Charter, Identity, LogState, MemberRecord};
-use synod_node::{Bootstrap, NodeConfig, NodeLimits, Salvaged, StartError, salvage};
+use synod_node::{Bootstrap, LogProtocol, NodeConfig, NodeLimits, Salvaged, StartError, salvage};
 use synod_protocols::log::{Epoch, Index, LogLimits, Timing};
-use synod_protocols::with_replicated_log;
 
 /// Files that are not copied: they identify the old directory, or hold no part of the log.
 const OWN_FILES: [&str; 6] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "new", "retired"];
@@ -113,14 +112,12 @@ fn apply_all(work: &Path, identity: &Identity, record: &MemberRecord) -> Result<
         record: false,
     };
     let mut disk = FileDisk::open(work.join("log"));
-    let salvaged = with_replicated_log!(&charter.protocol, P => {
-        salvage::<P, _>(config, &mut disk, machine, record.to_context())
-            .map(|Salvaged { machine, last, committed, losses }| (machine, last, committed, losses))
-    });
     let unknown = || {
         state(format!("this version of Synod does not know the protocol {:?} of the data", charter.protocol))
     };
-    let (machine, last, committed, losses) = salvaged.ok_or_else(unknown)?.map_err(|error| match error {
+    let protocol = LogProtocol::named(&charter.protocol).ok_or_else(unknown)?;
+    let salvaged = salvage(protocol, config, &mut disk, machine, record.to_context());
+    let Salvaged { machine, last, committed, losses } = salvaged.map_err(|error| match error {
         StartError::Blank => state("neither the state nor the log contains data".to_owned()),
         other => state(other.to_string()),
     })?;

@@ -50,7 +50,7 @@ fn differs(roster: &Roster, members: &[NodeId]) -> bool {
 }
 
 fn members(core: &Core) -> Vec<NodeId> {
-    core.node.members().iter().map(|member| member.id).collect()
+    core.node.process().members().iter().map(|member| member.id).collect()
 }
 
 /// Reads the membership and the rosters if this member is the leader.

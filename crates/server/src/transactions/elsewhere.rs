@@ -42,7 +42,7 @@ impl Transactions {
 /// Returns the client URLs of this cluster's members, to which other clusters send their answers.
 pub(crate) fn endpoints(member: &Member) -> Vec<String> {
     let core = member.core.borrow();
-    let members = member.member_infos(&core, &core.node.members());
+    let members = member.member_infos(&core, &core.node.process().members());
     let addresses = members.into_iter().filter_map(|info| info.clients);
     let scheme = member.config.client_scheme();
     addresses.map(|address| format!("{scheme}://{address}")).take(ENDPOINTS_MAX).collect()

@@ -347,19 +347,13 @@ impl Wire for Hello {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_node::{PeerMessage, Start, Versions};
+    use synod_node::{AnyMessage, LogProtocol, PeerMessage, Start, Versions};
     use synod_protocols::Incarnation;
-    use synod_protocols::log::Refusal;
+    use synod_protocols::log::{Index, Refusal};
+    use synod_protocols::raft::Message;
 
-    #[derive(Clone, Debug, PartialEq, Eq)]
-    struct Note(u64);
-    impl Wire for Note {
-        fn encode(&self, out: &mut Vec<u8>) {
-            put_varint(out, self.0);
-        }
-        fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-            Ok(Note(input.varint("note")?))
-        }
+    fn decode(body: Bytes) -> Result<PeerMessage, DecodeError> {
+        PeerMessage::from_bytes(LogProtocol::named("raft").expect("it is known"), body)
     }
 
     fn hello() -> Hello {
@@ -385,10 +379,13 @@ mod tests {
         }
     }
 
-    fn messages() -> Vec<PeerMessage<Note>> {
+    fn messages() -> Vec<PeerMessage> {
         let refused = |why| PeerMessage::ForwardRefused { incarnation: Incarnation(1), first: 300, why };
         vec![
-            PeerMessage::Protocol { synced: 3, message: Note(1 << 40) },
+            PeerMessage::Protocol {
+                synced: 3,
+                message: AnyMessage::new(Message::Stored { truncations: 1, index: Index(1 << 40) }),
+            },
             PeerMessage::Forward {
                 incarnation: Incarnation(2),
                 first: 9,
@@ -422,7 +419,7 @@ mod tests {
                 feed(&mut buffer, chunk);
                 while let Some((kind, body)) = buffer.next().expect("sound") {
                     assert_eq!(kind, Kind::Message);
-                    seen.push(PeerMessage::<Note>::from_bytes(body).expect("sound"));
+                    seen.push(decode(body).expect("sound"));
                 }
             }
             assert_eq!(seen, messages());
@@ -482,7 +479,7 @@ mod tests {
         for _ in 0..20_000 {
             let len = rng.next() as usize % 40;
             let body: Vec<u8> = (0..len).map(|_| rng.next() as u8 % 8).collect();
-            let _ = PeerMessage::<Note>::from_bytes(Bytes::from(body.clone()));
+            let _ = decode(Bytes::from(body.clone()));
             let _ = Hello::from_bytes(Bytes::from(body));
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_node::sessions::{Sender, seal};
 use synod_node::{Introduction, PeerMessage, Start};
 use synod_protocols::wire::{put_bytes, put_varint};
-use synod_protocols::{Incarnation, NodeId, Wire};
+use synod_protocols::{Incarnation, NodeId};
 use synod_store::Command;
 use synod_store::proto::etcdserverpb as pb;
 
@@ -56,7 +56,7 @@ fn forward(from: u64) -> Vec<u8> {
     let put = pb::PutRequest { key: "forged".into(), value: "1".into(), ..Default::default() };
     let sender = Sender { member: NodeId(from), start: START, sequence: 1 };
     let commands = vec![seal(sender, &Command::Put(put).encode())];
-    PeerMessage::<u64>::Forward { incarnation: START.incarnation, first: 1, commands }.to_bytes().to_vec()
+    PeerMessage::Forward { incarnation: START.incarnation, first: 1, commands }.to_bytes().to_vec()
 }
 
 /// Pretends to be member `from`. Lacks its key, and therefore returns the other side's own signature.

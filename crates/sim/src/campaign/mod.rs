@@ -5,17 +5,17 @@ pub mod costs;
 pub mod failover;
 pub(crate) mod matrix;
 
-use crate::report::event::{NoTrace, Sink};
+use crate::report::event::NoTrace;
 use crate::report::outcome::{Counts, Linearizable, Outcome, Violation};
-use crate::script::Script;
 use crate::script::swarm::{Swarm, swarm};
-use crate::worlds::{UnknownProtocol, run_with};
+use crate::worlds::cluster::run_world;
+use crate::worlds::{UnknownProtocol, protocol_named};
 use serde::Serialize;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use synod_node::LogProtocol;
 use synod_protocols::log::ReplicatedLog;
-use synod_protocols::with_replicated_log;
 
 /// Maximum number of failures in a report. Further ones are only counted.
 pub const FAILURES_MAX: usize = 100;
@@ -77,18 +77,17 @@ impl Campaign {
     /// # Errors
     /// [`UnknownProtocol`].
     pub fn run(&self, watch: &(dyn Fn(Progress) -> bool + Sync)) -> Result<CampaignReport, UnknownProtocol> {
-        let name = self.swarm.protocol.as_str();
-        with_replicated_log!(name, P => self.run_with::<P>(watch)).ok_or_else(|| UnknownProtocol(name.into()))
+        Ok(self.run_scripts(protocol_named(&self.swarm.protocol)?, watch))
     }
 
     /// Runs the campaign with the protocol `P` instead of the one named in the settings.
     pub fn run_with<P: ReplicatedLog>(&self, watch: &(dyn Fn(Progress) -> bool + Sync)) -> CampaignReport {
-        self.run_scripts(run_with::<P>, watch)
+        self.run_scripts(LogProtocol::of::<P>(), watch)
     }
 
     fn run_scripts(
         &self,
-        run: fn(&Script, &mut dyn Sink) -> Outcome,
+        protocol: LogProtocol,
         watch: &(dyn Fn(Progress) -> bool + Sync),
     ) -> CampaignReport {
         let total = self.seeds().count() as u64;
@@ -100,7 +99,7 @@ impl Campaign {
             while !stop.load(Ordering::Relaxed) {
                 let Some(seed) = next.lock().expect("no thread panics holding it").next() else { return };
                 let script = swarm(seed, &self.swarm);
-                let outcome = run(&script, &mut NoTrace);
+                let outcome = run_world(protocol, &script, &mut NoTrace);
                 let failures = if outcome.passed() { 0 } else { 1 };
                 let failures = failed.fetch_add(failures, Ordering::Relaxed) + failures;
                 let mut report = report.lock().expect("no thread panics holding it");

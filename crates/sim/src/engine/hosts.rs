@@ -10,7 +10,7 @@ use crate::report::event::{Event, Sink};
 use crate::script::dice::{Purpose, dice, draw};
 use crate::script::{DiskAction, HandOperation, Member, OperatorChange, Script, Transport};
 use std::collections::VecDeque;
-use synod_protocols::{LinkSession, NodeId, Time};
+use synod_protocols::{LinkSession, NodeId, Time, Wire};
 
 /// All machines of a world and the run they belong to. `A` is the world's own type of scheduled event.
 pub(crate) struct Hosts<'a, M: Machine + ?Sized, A> {
@@ -45,7 +45,7 @@ pub(crate) fn index(id: NodeId) -> u8 {
 impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
     /// Creates a run without machines. `capacity` is the maximum number of machines.
     pub(crate) fn new(script: &'a Script, capacity: u8, sink: &'a mut dyn Sink) -> Hosts<'a, M, A> {
-        let (run, flight) = (Run::new(script, capacity, sink), Flight::default());
+        let (run, flight) = (Run::new(script, capacity, sink), Flight::new(Wire::encode));
         Hosts { run, flight, nodes: Vec::new(), capacity, alarms: Vec::new() }
     }
 

@@ -479,7 +479,7 @@ mod tests {
     fn network(text: &str) -> (Carrier, Queue) {
         let script: Script = format!("synod-script 1\nnodes 2\n{text}").parse().expect("a script");
         let network = Network::new(&script, script.size());
-        (Carrier { network, flight: Flight::default() }, Queue::default())
+        (Carrier { network, flight: Flight::new(|_, _| {}) }, Queue::default())
     }
 
     /// Runs to the end. Returns the delivered messages, the reasons for losses, and the number of lost

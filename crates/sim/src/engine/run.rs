@@ -8,7 +8,7 @@ use crate::report::event::{Event, Mark, Sink};
 use crate::report::outcome::Counts;
 use crate::script::{self, Script};
 use std::hash::Hasher;
-use synod_protocols::{Describe, Fingerprint, Wire};
+use synod_protocols::{Describe, Fingerprint};
 
 /// Maximum number of marks in an outcome. Later marks are dropped.
 pub const MARKS_MAX: usize = 10_000;
@@ -75,7 +75,7 @@ impl<'a> Run<'a> {
     }
 
     /// Sends a message and adds it to the counters, the hash and the trace.
-    pub(crate) fn send<M: Clone + Wire + Describe>(
+    pub(crate) fn send<M: Clone + Describe>(
         &mut self,
         flight: &mut Flight<M>,
         from: u8,
@@ -84,7 +84,7 @@ impl<'a> Run<'a> {
         early: bool,
     ) {
         self.scratch.clear();
-        message.encode(&mut self.scratch);
+        (flight.encode)(&message, &mut self.scratch);
         let words = self.shows.then(|| (message.name(), message.detail()));
         let Sent { slot, copy, .. } = self.send_encoded(from, to, words, early);
         if let Some((_, _, slot)) = copy {

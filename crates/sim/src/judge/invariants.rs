@@ -25,10 +25,9 @@
 use crate::report::outcome::Violation;
 use litemap::LiteMap;
 use std::hash::{Hash, Hasher};
+use synod_node::{AnyLog, LogProtocol};
 use synod_protocols::Fingerprint;
-use synod_protocols::log::{
-    CommittedEntry, Index, LogStatus, Member, MemberPart, Payload, ReplicatedLog, Role,
-};
+use synod_protocols::log::{CommittedEntry, Index, LogStatus, Member, MemberPart, Payload, Role};
 
 /// Maximum number of violations that a run reports. Most of those after the first are its consequences.
 pub const VIOLATIONS_MAX: usize = 16;
@@ -115,11 +114,11 @@ struct Shadow {
 
 impl Checkers {
     /// Creates the checkers for a cluster with `nodes` founding members and `size` members in total.
-    pub(crate) fn new<P: ReplicatedLog>(nodes: u8, size: u8, alpha: u32) -> Checkers {
+    pub(crate) fn new(protocol: LogProtocol, nodes: u8, size: u8, alpha: u32) -> Checkers {
         let founding = (0..nodes).map(|index| (index, MemberPart::Voter)).collect();
         Checkers {
             founding,
-            by_position: !P::LOG_MATCHING,
+            by_position: !protocol.has_log_matching(),
             alpha: alpha.into(),
             leaders: LiteMap::new(),
             chosen: Vec::new(),
@@ -144,11 +143,11 @@ impl Checkers {
     }
 
     /// Handles the start of a member. `applied` is the last index in its state machine.
-    pub(crate) fn on_start<P: ReplicatedLog>(
+    pub(crate) fn on_start(
         &mut self,
         t: u64,
         member: u8,
-        process: &P,
+        process: &dyn AnyLog,
         status: &LogStatus,
         applied: Index,
     ) {
@@ -255,7 +254,7 @@ impl Checkers {
     }
 
     /// Checks a member's state after a step.
-    pub(crate) fn observe<P: ReplicatedLog>(&mut self, t: u64, member: u8, process: &P, status: &LogStatus) {
+    pub(crate) fn observe(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
         let shadow = &self.members[usize::from(member)];
         let (last, last_epoch) = (status.last.0, status.last_epoch.0);
         let moved = (last, last_epoch) != (shadow.last, shadow.last_epoch);
@@ -281,7 +280,7 @@ impl Checkers {
         }
     }
 
-    fn observe_log<P: ReplicatedLog>(&mut self, t: u64, member: u8, process: &P, status: &LogStatus) {
+    fn observe_log(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
         let n = member + 1;
         let last = status.last.0;
         let at = usize::from(member);
@@ -335,7 +334,7 @@ impl Checkers {
         self.members[at].settled = self.members[at].settled.min(kept);
         for (index, epoch, digest) in fresh.drain(..).rev() {
             let log = &mut self.members[at].log;
-            let previous = if index > 1 && P::LOG_MATCHING { log[index as usize - 2] } else { 0 };
+            let previous = if index > 1 && !self.by_position { log[index as usize - 2] } else { 0 };
             match log.get_mut(index as usize - 1) {
                 Some(old) => *old = epoch,
                 None => log.push(epoch),

@@ -12,9 +12,9 @@ use crate::report::event::Sink;
 use crate::report::outcome::Outcome;
 use crate::script::Script;
 use std::fmt;
+use synod_node::LogProtocol;
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::ReplicatedLog;
-use synod_protocols::with_replicated_log;
 
 /// Names of the replicated-log protocols that [`run`] supports.
 pub const PROTOCOLS: &[&str] = REPLICATED_LOGS;
@@ -46,11 +46,16 @@ pub fn run(script: &Script, sink: &mut dyn Sink) -> Result<Outcome, UnknownProto
     if name == processes::EVENTUAL {
         return Ok(processes::run_eventual(script, sink));
     }
-    with_replicated_log!(name, P => run_with::<P>(script, sink)).ok_or_else(|| UnknownProtocol(name.into()))
+    Ok(cluster::run_world(protocol_named(name)?, script, sink))
 }
 
 /// Runs a script with the protocol `P` instead of the one that the script names. Use it for your own
 /// protocols, and for copies with a planted bug.
 pub fn run_with<P: ReplicatedLog>(script: &Script, sink: &mut dyn Sink) -> Outcome {
-    cluster::run_world::<P>(script, sink)
+    cluster::run_world(LogProtocol::of::<P>(), script, sink)
+}
+
+/// Returns the replicated log of this name.
+pub(crate) fn protocol_named(name: &str) -> Result<LogProtocol, UnknownProtocol> {
+    LogProtocol::named(name).ok_or_else(|| UnknownProtocol(name.into()))
 }

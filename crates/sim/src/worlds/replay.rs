@@ -10,10 +10,10 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::hash::Hasher;
 use synod_node::tape::{self, TapeError};
+use synod_node::{AnyLog, AnyMessage, LogEffects, LogInput, LogProtocol};
 use synod_protocols::contract::Describe;
-use synod_protocols::log::{LogEvent, ReplicatedLog, Role};
-use synod_protocols::with_replicated_log;
-use synod_protocols::{Effects, Fingerprint, Input, NodeId, Release, Time, Wire};
+use synod_protocols::log::{LogEvent, Role};
+use synod_protocols::{Fingerprint, NodeId, Release, Time};
 
 /// Error of [`replay`].
 #[derive(Debug)]
@@ -64,17 +64,14 @@ pub struct Replayed {
 /// # Errors
 /// If the recording is invalid, uses an unknown protocol, or has a member id above 255.
 pub fn replay(recording: Bytes, sink: &mut dyn Sink) -> Result<Replayed, ReplayError> {
-    let protocol = tape::Reader::open(recording.clone())?.header().protocol.clone();
-    with_replicated_log!(&protocol, P => replay_on::<P>(recording, sink))
-        .unwrap_or(Err(ReplayError::Protocol(protocol)))
-}
-
-fn replay_on<P: ReplicatedLog>(recording: Bytes, sink: &mut dyn Sink) -> Result<Replayed, ReplayError> {
     let start = tape::Reader::open(recording.clone())?.header().clone();
+    let unknown = || ReplayError::Protocol(start.protocol.clone());
+    let protocol = LogProtocol::named(&start.protocol).ok_or_else(unknown)?;
     let number = |id: NodeId| u8::try_from(id.0).map(Member).map_err(|_| ReplayError::Member(id));
     let members = start.config.members.iter().map(|id| number(*id)).collect::<Result<Vec<Member>, _>>()?;
     let member = number(start.config.id)?;
     let mut player = Player {
+        protocol,
         origin: start.now,
         member,
         sink,
@@ -85,7 +82,7 @@ fn replay_on<P: ReplicatedLog>(recording: Bytes, sink: &mut dyn Sink) -> Result<
         digest: Fingerprint::new(),
         marks: Vec::new(),
     };
-    let inputs = tape::replay::<P>(recording, |now, input, effects, process| {
+    let inputs = tape::replay(protocol, recording, &mut |now, input, effects, process| {
         player.show(now, input, effects, process)
     })?;
     let header = json!({
@@ -109,6 +106,7 @@ fn replay_on<P: ReplicatedLog>(recording: Bytes, sink: &mut dyn Sink) -> Result<
 }
 
 struct Player<'a> {
+    protocol: LogProtocol,
     origin: Time,
     member: Member,
     sink: &'a mut dyn Sink,
@@ -123,25 +121,19 @@ struct Player<'a> {
 }
 
 impl Player<'_> {
-    fn show<P: ReplicatedLog>(
-        &mut self,
-        now: Time,
-        input: Option<&Input<P>>,
-        effects: &Effects<P>,
-        process: &P,
-    ) {
+    fn show(&mut self, now: Time, input: Option<&LogInput>, effects: &LogEffects, process: &dyn AnyLog) {
         let t = now.0.saturating_sub(self.origin.0);
         self.last = t;
         let n = self.member;
         match input {
-            Some(Input::Message { from, message }) if from.0 != u64::from(n.0) => {
+            Some(LogInput::Message { from, message }) if from.0 != u64::from(n.0) => {
                 self.message(t, Member(from.0 as u8), n, message, false);
             }
-            Some(Input::Timeout) => self.sink.event(t, &Event::Timeout { n }),
-            Some(Input::LinkUp { peer, .. }) => {
+            Some(LogInput::Timeout) => self.sink.event(t, &Event::Timeout { n }),
+            Some(LogInput::LinkUp { peer, .. }) => {
                 self.sink.event(t, &Event::Link { n, to: Member(peer.0 as u8), up: true })
             }
-            Some(Input::LinkDown { peer }) => {
+            Some(LogInput::LinkDown { peer }) => {
                 self.sink.event(t, &Event::Link { n, to: Member(peer.0 as u8), up: false })
             }
             _ => {}
@@ -164,39 +156,42 @@ impl Player<'_> {
             );
         }
         for emit in &effects.events {
-            self.event(t, P::NAME, &emit.event);
+            self.event(t, &emit.event);
         }
         process.fingerprint(now, &mut self.digest);
         self.state(t, now, process);
     }
 
     /// Shows a message with zero latency, because a recording contains only one end of its way.
-    fn message(&mut self, t: u64, from: Member, to: Member, message: &(impl Describe + Wire), early: bool) {
+    fn message(&mut self, t: u64, from: Member, to: Member, message: &AnyMessage, early: bool) {
         self.messages += 1;
         let m = self.messages;
         let (name, detail) = (message.name(), message.detail());
-        let bytes = message.to_bytes().len() as u64;
+        let mut encoded = Vec::new();
+        message.encode(&mut encoded);
+        let bytes = encoded.len() as u64;
         let (copy_of, at, lost) = (None, Some(t), None);
         let event = Event::Send { m, copy_of, from, to, name, detail, bytes, early, at, lost };
         self.sink.event(t, &event);
         self.sink.event(t, &Event::Recv { m });
     }
 
-    fn event(&mut self, t: u64, protocol: &str, event: &LogEvent) {
+    fn event(&mut self, t: u64, event: &LogEvent) {
         match event {
             LogEvent::Committed { entries } => {
                 let (from, to) = (entries[0].index.0, entries[entries.len() - 1].index.0);
                 self.sink.event(t, &Event::Commit { n: self.member, from, to });
             }
             LogEvent::Role { role: Role::Leader, epoch, .. } => {
-                let label = format!("{} leads {}", self.member, show::epoch_words(protocol, epoch.0));
+                let label =
+                    format!("{} leads {}", self.member, show::epoch_words(self.protocol.name(), epoch.0));
                 self.marks.push(Mark { t, label, kind: "leader" });
             }
             _ => {}
         }
     }
 
-    fn state<P: ReplicatedLog>(&mut self, t: u64, now: Time, process: &P) {
+    fn state(&mut self, t: u64, now: Time, process: &dyn AnyLog) {
         let deadline = process.deadline();
         if self.deadline.0 != deadline {
             self.deadline = (deadline, t);

@@ -7,8 +7,8 @@ use crate::store::draft::{Draft, Persisted, close_state};
 use std::path::{Path, PathBuf};
 use synod_node::identity::{Admission, Charter, Identity, LogState, MemberRecord};
 use synod_node::metadata::Metadata;
-use synod_node::{ClusterId, found_alone};
-use synod_protocols::{NodeId, with_replicated_log};
+use synod_node::{ClusterId, LogProtocol, found_alone};
+use synod_protocols::NodeId;
 
 /// Id of the new cluster's first member.
 pub(super) const MEMBER: NodeId = NodeId(1);
@@ -74,10 +74,9 @@ impl NewCluster {
         (name, protocol): (&str, &str),
     ) -> Result<Charter, Error> {
         let context = self.record.to_context();
-        let founded = with_replicated_log!(protocol, P => {
-            found_alone::<P, _>(&mut machine, metadata, founders, (MEMBER, context))
-        });
-        founded.expect("the protocol is known").map_err(|error| self.failed(error.to_string()))?;
+        let log = LogProtocol::named(protocol).expect("the protocol is known");
+        found_alone(log, &mut machine, metadata, founders, (MEMBER, context))
+            .map_err(|error| self.failed(error.to_string()))?;
         close_state(machine, &persisted).map_err(|why| self.failed(why))?;
         let id = keys::random().map_err(|error| Error::System { what: "random numbers", error })?;
         let charter = Charter {

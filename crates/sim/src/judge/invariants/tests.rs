@@ -29,7 +29,7 @@ fn status(role: Role, epoch: u64) -> LogStatus {
 
 /// Creates three members that hold and have synced two entries of epoch 1.
 fn checkers() -> Checkers {
-    let mut checkers = Checkers::new::<Raft>(3, 3, 16);
+    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 3, 3, 16);
     for member in 0..3 {
         checkers.members[usize::from(member)].log = vec![1, 1];
         checkers.on_synced(member, 2, true);
@@ -64,7 +64,7 @@ fn a_leader_without_a_committed_entry_is_found_but_an_old_one_may_lack_it() {
 
 #[test]
 fn a_commit_without_a_majority_of_disks_is_found() {
-    let mut checkers = Checkers::new::<Raft>(3, 3, 16);
+    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 3, 3, 16);
     for member in 0..3 {
         checkers.members[usize::from(member)].log = vec![1];
         checkers.on_synced(member, 1, member == 0);
@@ -90,9 +90,9 @@ fn only_multi_paxos_counts_equal_entries_of_different_epochs_as_one() {
         promises(&checkers)
     };
     let same = payload_digest(&Payload::Command("a".into()));
-    assert_eq!(with(Checkers::new::<MultiPaxos>(3, 3, 16), same), [""; 0]);
-    assert_eq!(with(Checkers::new::<MultiPaxos>(3, 3, 16), same + 1), ["durability"]);
-    assert_eq!(with(Checkers::new::<Raft>(3, 3, 16), same), ["durability"]);
+    assert_eq!(with(Checkers::new(LogProtocol::of::<MultiPaxos>(), 3, 3, 16), same), [""; 0]);
+    assert_eq!(with(Checkers::new(LogProtocol::of::<MultiPaxos>(), 3, 3, 16), same + 1), ["durability"]);
+    assert_eq!(with(Checkers::new(LogProtocol::of::<Raft>(), 3, 3, 16), same), ["durability"]);
 }
 
 /// Commits entries during a membership change, and returns the violations.
@@ -100,7 +100,7 @@ fn only_multi_paxos_counts_equal_entries_of_different_epochs_as_one() {
 /// members whose disks hold them when the first member learns of the change. After the change, the members
 /// are the first, fourth and fifth. Later the entries reach the second member's disk.
 fn commit_across_a_change(on_disk: &[u8]) -> Vec<&'static str> {
-    let mut checkers = Checkers::new::<Raft>(3, 5, 16);
+    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 3, 5, 16);
     for member in 0..3 {
         checkers.members[usize::from(member)].log = vec![1, 1];
         checkers.on_synced(member, 2, on_disk.contains(&member));
@@ -131,7 +131,7 @@ fn a_truncated_log_is_checked_again() {
     let mut checkers = checkers();
     (checkers.members[0].settled, checkers.members[0].last) = (2, 2);
     let taken_back = LogStatus { last: Index(0), ..status(Role::Follower, 2) };
-    checkers.observe(1, 0, &founder(), &taken_back);
+    checkers.observe(1, 0, &*founder(), &taken_back);
     assert_eq!(checkers.members[0].settled, 0);
 }
 
@@ -182,20 +182,20 @@ fn a_crash_may_lose_only_entries_that_were_being_written() {
     let raft = founder();
     let mut checkers = checkers();
     checkers.on_writing(0, 0);
-    checkers.on_start(1, 0, &raft, &raft.status(), Index(0));
+    checkers.on_start(1, 0, &*raft, &raft.status(), Index(0));
     assert_eq!(promises(&checkers), [""; 0]);
-    checkers.on_start(1, 1, &raft, &raft.status(), Index(0));
+    checkers.on_start(1, 1, &*raft, &raft.status(), Index(0));
     assert_eq!(promises(&checkers), ["durability"]);
 }
 
 /// Creates a member that has just started, with an empty log.
-fn founder() -> Raft {
+fn founder() -> Box<dyn AnyLog> {
     use synod_protocols::log::{LogConfig, LogLimits, Timing};
-    use synod_protocols::{Effects, NodeId, Process, Recovery, Time};
+    use synod_protocols::{NodeId, Recovery, Time};
     let (timing, limits) = (Timing::default(), LogLimits::default());
     let common = LogConfig { timing, limits, ..LogConfig::new(NodeId(1), vec![NodeId(1)], 1) };
     let base = Default::default();
-    Raft::recover(Raft::config(common), Recovery::First, base, Time(0), &mut Effects::new())
+    LogProtocol::of::<Raft>().recover(common, Recovery::First, base, Time(0), &mut Default::default())
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub(super) enum BankRequest {
 /// An encoded message of any protocol.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     name: &'static str,
     /// Text for the trace; empty if no trace is recorded.
     detail: String,
@@ -53,8 +53,13 @@ pub(super) struct Packet {
 impl Packet {
     /// Encodes a message.
     pub(super) fn new<M: Wire + Describe>(message: &M, is_watched: bool) -> Packet {
+        Packet::encoded(message.to_bytes(), message, is_watched)
+    }
+
+    /// Creates the packet of a message whose encoding is `bytes`.
+    pub(super) fn encoded(bytes: Bytes, message: &dyn Describe, is_watched: bool) -> Packet {
         let detail = if is_watched { message.detail() } else { String::new() };
-        Packet { bytes: message.to_bytes(), name: message.name(), detail }
+        Packet { bytes, name: message.name(), detail }
     }
 
     /// Decodes the message. Returns `None` if it belongs to another type of process.

@@ -20,11 +20,11 @@ use synod_node::processes::{
 };
 use synod_node::spaces::{Command, Model, Response, Secret, SpacesMachine};
 use synod_node::{
-    Bootstrap, ClusterId, Disk, DiskCommand, DiskFault, DiskReply, Input, Introduction, Node, NodeConfig,
-    NodeLimits, Outbox, PeerMessage, Reply, Request, SegmentId,
+    Bootstrap, ClusterId, Disk, DiskCommand, DiskFault, DiskReply, Input, Introduction, LogProtocol, Node,
+    NodeConfig, NodeLimits, Outbox, PeerMessage, Reply, Request, SegmentId,
 };
 use synod_protocols::commit::{self, ByParticipant, Decision, KeyOp, ParticipantEvent};
-use synod_protocols::log::{LogLimits, ReplicatedLog, Role, Ticket, Timing};
+use synod_protocols::log::{LogLimits, Role, Ticket, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{DecodeError, Describe, LinkSession, NodeId, Reader, Rng, Time, Wire};
 
@@ -51,7 +51,8 @@ pub(super) enum Work {
 }
 
 /// A member, with its disk.
-pub(super) struct LogMember<L: ReplicatedLog> {
+pub(super) struct LogMember {
+    protocol: LogProtocol,
     id: NodeId,
     members: Vec<NodeId>,
     seed: u64,
@@ -61,12 +62,12 @@ pub(super) struct LogMember<L: ReplicatedLog> {
     /// True after the first sync. An empty disk then means lost data.
     has_lived: bool,
     steps: u64,
-    running: Option<Running<L>>,
+    running: Option<Running>,
 }
 
 /// State that a crash loses.
-struct Running<L: ReplicatedLog> {
-    node: Node<L, State>,
+struct Running {
+    node: Node<State>,
     processes: ProcessHost,
     /// The append that waits for its sync, and the result of its write.
     append: Option<(Ticket, SegmentId, Result<(), DiskFault>)>,
@@ -81,50 +82,38 @@ struct Running<L: ReplicatedLog> {
     is_preparing: bool,
 }
 
-/// A message between members, with the introduction of the sender. The server sends an introduction once for
-/// each connection; here every message is independent.
-struct Introduced<M> {
-    introduction: Introduction,
-    message: PeerMessage<M>,
+/// Encodes a message to a member, after the introduction of the sender. The server sends an introduction once
+/// for each connection; here every message is independent.
+fn pack(introduction: &Introduction, message: &PeerMessage, is_watched: bool) -> Packet {
+    let mut bytes = Vec::new();
+    introduction.encode(&mut bytes);
+    message.encode(&mut bytes);
+    Packet::encoded(bytes.into(), message, is_watched)
 }
 
-impl<M: Wire> Wire for Introduced<M> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.introduction.encode(out);
-        self.message.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Introduced { introduction: Introduction::decode(input)?, message: Wire::decode(input)? })
-    }
-}
-
-impl<M: Describe> Describe for Introduced<M> {
-    fn name(&self) -> &'static str {
-        self.message.name()
-    }
-
-    fn detail(&self) -> String {
-        self.message.detail()
-    }
+/// Decodes a packet of [`pack`].
+fn unpack(protocol: LogProtocol, packet: Packet) -> Result<(Introduction, PeerMessage), DecodeError> {
+    let mut input = Reader::new(packet.bytes);
+    Ok((Introduction::decode(&mut input)?, PeerMessage::from_bytes(protocol, input.into_rest())?))
 }
 
 /// Inputs that wait for the next round of [`LogMember::turn`].
-struct Waiting<L: ReplicatedLog> {
-    node: Vec<Input<L, State>>,
+#[derive(Default)]
+struct Waiting {
+    node: Vec<Input<State>>,
     processes: Vec<processes::Input>,
 }
 
-impl<L: ReplicatedLog> Default for Waiting<L> {
-    fn default() -> Self {
-        Waiting { node: Vec::new(), processes: Vec::new() }
-    }
-}
-
-impl<L: ReplicatedLog> LogMember<L> {
-    pub(super) fn new(id: NodeId, members: Vec<NodeId>, seed: u64, work: Work) -> LogMember<L> {
+impl LogMember {
+    pub(super) fn new(
+        protocol: LogProtocol,
+        id: NodeId,
+        members: Vec<NodeId>,
+        seed: u64,
+        work: Work,
+    ) -> LogMember {
         let (disk, map) = (SimDisk::new(), SimMap::new());
-        LogMember { id, members, seed, work, disk, map, has_lived: false, steps: 0, running: None }
+        LogMember { protocol, id, members, seed, work, disk, map, has_lived: false, steps: 0, running: None }
     }
 
     fn node_config(&self, incarnation: u32) -> NodeConfig {
@@ -161,13 +150,13 @@ impl<L: ReplicatedLog> LogMember<L> {
         }
     }
 
-    fn leader(&self) -> Option<&Running<L>> {
+    fn leader(&self) -> Option<&Running> {
         self.running.as_ref().filter(|running| running.processes.leads())
     }
 
     /// Passes all waiting inputs to the node and the processes, and carries out the effects until there are
     /// no more inputs.
-    fn turn(&mut self, now: Time, mut waiting: Waiting<L>, out: &mut OutboxOf<Self>) {
+    fn turn(&mut self, now: Time, mut waiting: Waiting, out: &mut OutboxOf<Self>) {
         self.prepare(&mut waiting);
         loop {
             let Some(running) = &mut self.running else { return };
@@ -195,7 +184,7 @@ impl<L: ReplicatedLog> LogMember<L> {
     }
 
     /// Carries out the effects of the node.
-    fn take_node(&mut self, outbox: Outbox<L, State>, waiting: &mut Waiting<L>, out: &mut OutboxOf<Self>) {
+    fn take_node(&mut self, outbox: Outbox<State>, waiting: &mut Waiting, out: &mut OutboxOf<Self>) {
         let Some(running) = &mut self.running else { return };
         for command in outbox.disk {
             match command {
@@ -205,7 +194,7 @@ impl<L: ReplicatedLog> LogMember<L> {
                     running.append = Some((ticket, segment, written));
                     running.writes += 1;
                     let records = match out.is_watched {
-                        true => records_in::<L>(&bytes, offset == 0).map(described).collect(),
+                        true => records_in(self.protocol, &bytes, offset == 0).map(described).collect(),
                         false => Vec::new(),
                     };
                     out.writes.push(Write { number: running.writes, bytes: bytes.len() as u64, records });
@@ -218,8 +207,7 @@ impl<L: ReplicatedLog> LogMember<L> {
         waiting.node.extend(persisted);
         if let Some(introduction) = running.node.introduction() {
             for sent in outbox.sends {
-                let message = Introduced { introduction: introduction.clone(), message: sent.message };
-                out.sends.push((sent.to, Packet::new(&message, out.is_watched), sent.early));
+                out.sends.push((sent.to, pack(&introduction, &sent.message, out.is_watched), sent.early));
             }
         }
         for notice in outbox.notices {
@@ -244,12 +232,7 @@ impl<L: ReplicatedLog> LogMember<L> {
     }
 
     /// Carries out the effects of the processes.
-    fn take_processes(
-        &mut self,
-        outbox: processes::Outbox,
-        waiting: &mut Waiting<L>,
-        out: &mut OutboxOf<Self>,
-    ) {
+    fn take_processes(&mut self, outbox: processes::Outbox, waiting: &mut Waiting, out: &mut OutboxOf<Self>) {
         let Some(running) = &mut self.running else { return };
         for proposal in outbox.proposals {
             let ticket = running.ticket();
@@ -286,7 +269,7 @@ impl<L: ReplicatedLog> LogMember<L> {
     }
 }
 
-impl<L: ReplicatedLog> Running<L> {
+impl Running {
     fn ticket(&mut self) -> Ticket {
         self.tickets += 1;
         Ticket(self.tickets)
@@ -294,10 +277,10 @@ impl<L: ReplicatedLog> Running<L> {
 }
 
 /// Preparation for the clients.
-impl<L: ReplicatedLog> LogMember<L> {
+impl LogMember {
     /// Creates the accounts, and starts the process that clients ask. Measurements of the first transfer
     /// therefore do not include this. Each call makes at most one request.
-    fn prepare(&mut self, waiting: &mut Waiting<L>) {
+    fn prepare(&mut self, waiting: &mut Waiting) {
         let Some(running) = self.running.as_mut().filter(|running| running.processes.leads()) else { return };
         if running.is_preparing || is_prepared(self.work, running.node.machine()) {
             return;
@@ -329,8 +312,6 @@ impl<L: ReplicatedLog> LogMember<L> {
         request(self.work, self.leader()?.node.machine(), ticket, asked)
     }
 }
-
-// The functions below do not depend on the log's protocol, so they are compiled once and not for each.
 
 fn request(work: Work, state: &State, ticket: Ticket, asked: &BankRequest) -> Option<processes::Input> {
     let run = |branches| processes::Input::Run { ticket, branches, timeout: CLIENT_TIMEOUT };
@@ -434,17 +415,16 @@ fn described(record: impl Describe) -> (&'static str, String) {
     (record.name(), record.detail())
 }
 
-impl<L: ReplicatedLog> Machine for LogMember<L> {
+impl Machine for LogMember {
     type Message = Packet;
     type Request = (Ticket, BankRequest);
     type Event = Told;
 
     fn start(&mut self, incarnation: u32, now: Time, out: &mut OutboxOf<Self>) {
         let Ok(state) = State::open(self.map.clone()) else { return };
-        let mut outbox = Outbox::default();
+        let (config, mut outbox) = (self.node_config(incarnation), Outbox::default());
         // A member whose log cannot be recovered stays down. The others replace it.
-        let Ok(node) = Node::start(self.node_config(incarnation), &mut self.disk, state, now, &mut outbox)
-        else {
+        let Ok(node) = Node::start(self.protocol, config, &mut self.disk, state, now, &mut outbox) else {
             return;
         };
         self.running = Some(Running {
@@ -485,7 +465,7 @@ impl<L: ReplicatedLog> Machine for LogMember<L> {
         let Some(running) = &mut self.running else { return };
         match input {
             MachineInput::Message { from, message } if self.members.contains(&from) => {
-                let Some(Introduced { introduction, message }) = message.open() else { return };
+                let Ok((introduction, message)) = unpack(self.protocol, message) else { return };
                 // The network may deliver messages of an earlier start. A connection would not.
                 if running.node.judge(from, &introduction).is_err() {
                     return;
@@ -567,9 +547,9 @@ impl<L: ReplicatedLog> Machine for LogMember<L> {
     }
 }
 
-impl<L: ReplicatedLog> Actor for LogMember<L> {
+impl Actor for LogMember {
     fn takes(&self, asked: &BankRequest) -> bool {
-        let is_ready = |running: &Running<L>| is_prepared(self.work, running.node.machine());
+        let is_ready = |running: &Running| is_prepared(self.work, running.node.machine());
         self.leader().is_some_and(is_ready) && self.request(OWN, asked).is_some()
     }
 

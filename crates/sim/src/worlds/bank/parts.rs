@@ -6,6 +6,7 @@ use super::naive::Naive;
 use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
 use crate::engine::Host;
+use synod_node::LogProtocol;
 use synod_protocols::Wire;
 use synod_protocols::commit::three_phase::{self, Site};
 use synod_protocols::commit::{
@@ -15,7 +16,6 @@ use synod_protocols::commit::{
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::{self, Orchestrator, Plan, Step};
 use synod_protocols::types::NodeId;
-use synod_protocols::with_replicated_log;
 
 /// Maximum number of requests for a saga step before the saga is compensated. It is low enough that faults of
 /// a few seconds cause compensation.
@@ -142,13 +142,8 @@ fn site(id: NodeId, accounts: &[NodeId]) -> Player<Site<Bank>> {
 /// Creates the members of a log. Their ids begin with `first`.
 fn log_members(first: NodeId, log: Log, seed: u64, work: Work) -> Vec<Box<dyn Actor>> {
     let members: Vec<NodeId> = (0..LOG_MEMBERS).map(|i| NodeId(first.0 + i)).collect();
-    let member = |id: &NodeId| {
-        let members = members.clone();
-        let member = with_replicated_log!(log.name(), L => {
-            Box::new(LogMember::<L>::new(*id, members, seed, work)) as Box<dyn Actor>
-        });
-        member.expect("a log's name is that of a protocol")
-    };
+    let protocol = LogProtocol::named(log.name()).expect("a log's name is that of a protocol");
+    let member = |id: &NodeId| Box::new(LogMember::new(protocol, *id, members.clone(), seed, work)) as _;
     members.iter().map(member).collect()
 }
 

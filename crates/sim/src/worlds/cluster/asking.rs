@@ -7,7 +7,6 @@ use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
 use synod_node::Input;
-use synod_protocols::log::ReplicatedLog;
 
 /// Timeout of a client operation, in election timeouts.
 const CLIENT_ELECTIONS: u64 = 15;
@@ -33,7 +32,7 @@ impl Progress {
     }
 }
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     pub(super) fn on_client(&mut self, client: u16) {
         let nodes = self.run.script.nodes;
         let Some((what, key, wanted)) = self.clients.next(client, nodes) else { return };
@@ -64,7 +63,7 @@ impl<P: ReplicatedLog> World<'_, P> {
 
     /// Returns the first suitable member from `wanted` on. Clients try the next member if a connection is
     /// refused, and skip removed members.
-    fn next_after(&self, wanted: u8, is_fit: impl Fn(&Member<P>) -> bool) -> Option<u8> {
+    fn next_after(&self, wanted: u8, is_fit: impl Fn(&Member) -> bool) -> Option<u8> {
         let size = self.members.len() as u8;
         (0..size).map(|i| (wanted + i) % size).find(|index| {
             let member = &self.members[usize::from(*index)];

@@ -8,9 +8,9 @@ use crate::script::dice::{Purpose, dice};
 use crate::script::{DiskAction, HandOperation, Member, OperatorChange};
 use synod_node::Input;
 use synod_protocols::Time;
-use synod_protocols::log::{ReplicatedLog, Role};
+use synod_protocols::log::Role;
 
-impl<'a, P: ReplicatedLog> Machines<'a> for World<'a, P> {
+impl<'a> Machines<'a> for World<'a> {
     fn as_machines(&mut self) -> &mut (dyn Machines<'a> + '_) {
         self
     }

@@ -5,7 +5,6 @@
 //! time. The tests of `founding` deliver them in every order.
 
 use super::World;
-use super::clients::Machine;
 use crate::engine::queue::Due;
 use crate::engine::{Machines, NEVER, member};
 use crate::report::event::Event;
@@ -13,13 +12,13 @@ use crate::script::dice::{Purpose, dice};
 use synod_node::founding::{AdmissionDecision, Answer, Decision, answer_blank, decide, decide_admission};
 use synod_node::identity::{Charter, Identity, LogState};
 use synod_node::{Change, ClusterId, Input, Introduction, Request, Start};
-use synod_protocols::log::{MembershipChange, ReplicatedLog, Ticket};
+use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::{Incarnation, NodeId};
 
 /// Ticket of requests whose reply is ignored. It is above those of clients and the operator.
 pub(super) const UNAWAITED: Ticket = Ticket(1 << 63);
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     /// Determines the identity of a machine with a blank data directory, by asking the other members.
     pub(super) fn seek(&mut self, index: u8) {
         let at = usize::from(index);
@@ -186,7 +185,7 @@ impl<P: ReplicatedLog> World<'_, P> {
             let status = node.status();
             self.checkers.on_start(self.run.now, index, node.process(), &status.log, status.applied);
             for peer in self.all().filter(|peer| *peer != index) {
-                self.feed(index, Input::<P, Machine>::LinkDown { peer: NodeId(u64::from(peer) + 1) });
+                self.feed(index, Input::LinkDown { peer: NodeId(u64::from(peer) + 1) });
             }
             if self.members[at].takes_part {
                 self.introduce(index);

@@ -6,14 +6,14 @@ use crate::engine::queue::Due;
 use crate::report::event::Event;
 use crate::script::dice::{Purpose, dice, draw};
 use synod_node::{DiskCommand, Input, PeerSend};
-use synod_protocols::log::{ReplicatedLog, Ticket};
+use synod_protocols::log::Ticket;
 use synod_protocols::{Describe, NodeId};
 
 /// Duration of a write without a sync, in nanoseconds.
 const WRITE_NANOS: u64 = 50_000;
 
-impl<P: ReplicatedLog> World<'_, P> {
-    pub(super) fn send(&mut self, from: u8, PeerSend { to, message, early }: PeerSend<P::Message>) {
+impl World<'_> {
+    pub(super) fn send(&mut self, from: u8, PeerSend { to, message, early }: PeerSend) {
         self.run.send(&mut self.flight, from, (to.0 - 1) as u8, message, early);
     }
 

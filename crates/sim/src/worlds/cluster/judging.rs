@@ -5,9 +5,9 @@ use super::{World, coordination, watching};
 use crate::engine::Machines;
 use crate::judge::histories::{miscounted_put, outcome};
 use crate::report::outcome::Outcome;
-use synod_protocols::log::{ReplicatedLog, Role};
+use synod_protocols::log::Role;
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     /// Evaluates the run and returns its outcome.
     pub(super) fn finish(mut self) -> Outcome {
         for member in &self.members {

@@ -12,7 +12,7 @@ use crate::script::{Action, ClockFault, Script};
 use synod_check::history::{Call, Handle, Nanos};
 use synod_node::expiry::DRIFT_PPM;
 use synod_node::{Input, Outcome, Request, spaces};
-use synod_protocols::log::{ReplicatedLog, Ticket};
+use synod_protocols::log::Ticket;
 use synod_store::proto::etcdserverpb::LeaseGrantRequest;
 use synod_store::{Command, Response};
 
@@ -99,7 +99,7 @@ fn holder(number: u64) -> String {
     format!("holder{number}")
 }
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     pub(super) fn begin_leases(&mut self) {
         for client in 0..self.run.script.leases {
             self.run.queue.push(u64::from(client) * 1_000_000 + 1, Due::Lease { client });

@@ -16,11 +16,11 @@ use synod_node::frame::{
 };
 use synod_node::identity::{Admission, Digits, Identity, MemberRecord};
 use synod_node::{
-    Disk, DiskCommand, DiskFault, DiskReply, Input, Node, NodeConfig, NodeLimits, Outbox, SegmentId,
-    StartError,
+    AnyRecord, Disk, DiskCommand, DiskFault, DiskReply, Input, LogProtocol, Node, NodeConfig, NodeLimits,
+    Outbox, SegmentId, StartError,
 };
-use synod_protocols::log::{Lease, LogLimits, ReplicatedLog, Timing};
-use synod_protocols::{Reader, Time, Wire};
+use synod_protocols::log::{Lease, LogLimits, Timing};
+use synod_protocols::{DecodeError, Reader, Time};
 
 /// Maximum time that a client's request waits inside a member, in election timeouts.
 pub(super) const REQUEST_ELECTIONS: u32 = 10;
@@ -39,16 +39,17 @@ pub(crate) enum Membership {
 }
 
 /// A simulated member.
-pub(crate) struct Member<P: ReplicatedLog> {
+pub(crate) struct Member {
+    protocol: LogProtocol,
     /// `None` while the member is down.
-    pub(crate) node: Option<Node<P, Machine>>,
+    pub(crate) node: Option<Node<Machine>>,
     pub(crate) membership: Membership,
     /// Storage of the state machine.
     map: SimMap,
     pub(crate) disk: SimDisk,
     pub(crate) state: MachineState,
     /// Inputs that arrived while the member was paused.
-    pub(crate) inbox: VecDeque<Input<P, Machine>>,
+    pub(crate) inbox: VecDeque<Input<Machine>>,
     /// Disk commands in progress, by slot.
     io: Vec<Option<Io>>,
     /// Number of disk commands so far.
@@ -112,12 +113,13 @@ pub(crate) struct IoDone {
     pub(crate) last: Option<u64>,
 }
 
-impl<P: ReplicatedLog> Member<P> {
-    pub(crate) fn new(script: &Script, index: u8) -> Member<P> {
+impl Member {
+    pub(crate) fn new(protocol: LogProtocol, script: &Script, index: u8) -> Member {
         // Clocks start up to an hour apart, like those of machines started within an hour.
         let origin = dice(script.seed, Purpose::ClockOrigin, index.into(), 0, 0)
             .below(3600 * crate::script::units::SECOND);
         Member {
+            protocol,
             node: None,
             membership: if index < script.nodes { Membership::Founder } else { Membership::Absent },
             map: SimMap::new(),
@@ -188,10 +190,16 @@ impl<P: ReplicatedLog> Member<P> {
     }
 
     /// Creates a second machine with a copy of the files. It is not started.
-    pub(crate) fn twin(&self, script: &Script, index: u8) -> Member<P> {
+    pub(crate) fn twin(&self, script: &Script, index: u8) -> Member {
         let Files { disk, map, identity, key } = self.files();
-        let mut twin =
-            Member { disk, map, identity, key, membership: self.membership, ..Member::new(script, index) };
+        let mut twin = Member {
+            disk,
+            map,
+            identity,
+            key,
+            membership: self.membership,
+            ..Member::new(self.protocol, script, index)
+        };
         twin.state.clock = self.state.clock;
         // Its incarnations have separate numbers, so that events scheduled for one process never reach the
         // other.
@@ -211,7 +219,7 @@ impl<P: ReplicatedLog> Member<P> {
         script: &Script,
         index: u8,
         now: u64,
-        out: &mut Outbox<P, Machine>,
+        out: &mut Outbox<Machine>,
     ) -> Result<(), StartError> {
         assert!(self.node.is_none(), "a member is started while it runs");
         self.state.incarnation += 1;
@@ -251,7 +259,8 @@ impl<P: ReplicatedLog> Member<P> {
         };
         let machine =
             Machine::open(self.map.clone()).map_err(|error| StartError::Machine(error.to_string()))?;
-        self.node = Some(Node::start(config, &mut self.disk, machine, self.state.clock.at(now), out)?);
+        self.node =
+            Some(Node::start(self.protocol, config, &mut self.disk, machine, self.state.clock.at(now), out)?);
         Ok(())
     }
 
@@ -289,12 +298,12 @@ impl<P: ReplicatedLog> Member<P> {
 
     /// Starts a disk command and performs its write. Returns the command's slot and the last log index in its
     /// records. Calls `each` for every record.
-    pub(crate) fn issue(&mut self, command: DiskCommand, each: impl FnMut(P::Record)) -> (u32, Option<u64>) {
+    pub(crate) fn issue(&mut self, command: DiskCommand, each: impl FnMut(AnyRecord)) -> (u32, Option<u64>) {
         self.io_count += 1;
         let (written, last) = match &command {
             DiskCommand::Append { segment, create, offset, bytes, .. } => {
                 let created = create.map_or(Ok(()), |size| self.disk.create(*segment, size));
-                let last = last_position::<P>(bytes, *offset == 0, each);
+                let last = last_position(self.protocol, bytes, *offset == 0, each);
                 (created.and_then(|()| self.disk.write(*segment, *offset, bytes)), last)
             }
             DiskCommand::Read { .. } | DiskCommand::Remove { .. } => (Ok(()), None),
@@ -366,30 +375,38 @@ pub(crate) fn frames_in(bytes: &Bytes, header: bool) -> impl Iterator<Item = (Fr
 }
 
 /// Decodes the records in appended bytes. `header` is true if the bytes begin with a segment header.
-pub(crate) fn records_in<P: ReplicatedLog>(bytes: &Bytes, header: bool) -> impl Iterator<Item = P::Record> {
+pub(crate) fn records_in(
+    protocol: LogProtocol,
+    bytes: &Bytes,
+    header: bool,
+) -> impl Iterator<Item = AnyRecord> {
     let frames = frames_in(bytes, header).filter(|(kind, _)| *kind == FrameKind::Records);
-    frames.flat_map(|(_, body)| decoded::<P::Record>(body))
+    frames.flat_map(move |(_, body)| decoded(body, move |input| protocol.decode_record(input)))
 }
 
 /// Decodes the records in the body of a frame.
-pub(crate) fn decoded<Record: Wire>(body: Bytes) -> impl Iterator<Item = Record> {
+pub(crate) fn decoded<Record>(
+    body: Bytes,
+    decode: impl Fn(&mut Reader) -> Result<Record, DecodeError>,
+) -> impl Iterator<Item = Record> {
     let mut reader = Reader::new(body);
     std::iter::from_fn(move || {
         let is_left = reader.remaining() > 0;
-        is_left.then(|| Record::decode(&mut reader).expect("a node writes whole records"))
+        is_left.then(|| decode(&mut reader).expect("a node writes whole records"))
     })
 }
 
 /// Decodes the records in appended bytes and returns their last log index.
 /// The checkers rely on what was really written, not on what the member reports.
-fn last_position<P: ReplicatedLog>(
+fn last_position(
+    protocol: LogProtocol,
     bytes: &Bytes,
     header: bool,
-    mut each: impl FnMut(P::Record),
+    mut each: impl FnMut(AnyRecord),
 ) -> Option<u64> {
     let mut last = None;
-    for record in records_in::<P>(bytes, header) {
-        if let Some((_, end)) = P::span(&record) {
+    for record in records_in(protocol, bytes, header) {
+        if let Some((_, end)) = record.span() {
             last = Some(end.0);
         }
         each(record);
@@ -405,7 +422,7 @@ mod tests {
 
     #[test]
     fn a_read_succeeds_if_its_segment_is_removed_before_it_completes() {
-        let mut member = Member::<Raft>::new(&Script::default(), 0);
+        let mut member = Member::new(LogProtocol::of::<Raft>(), &Script::default(), 0);
         let (segment, bytes) = (SegmentId(1), Bytes::from_static(b"entries"));
         let append = DiskCommand::Append {
             ticket: Ticket(1),

@@ -33,19 +33,20 @@ use leases::Leases;
 use member::Member;
 use operator::Operator;
 use synod_check::history::Recorder;
-use synod_node::{Distrust, Input, Notice, Outbox, PeerMessage};
-use synod_protocols::log::{LogStatus, ReplicatedLog, Role, Ticket};
+use synod_node::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage};
+use synod_protocols::log::{LogStatus, Role, Ticket};
 use synod_protocols::{LinkSession, NodeId};
 use watching::Watching;
 
 /// The complete state of a simulated cluster.
-pub(crate) struct World<'a, P: ReplicatedLog> {
+pub(crate) struct World<'a> {
     pub(crate) run: Run<'a>,
-    flight: Flight<PeerMessage<P::Message>>,
-    pub(crate) members: Vec<Member<P>>,
+    protocol: LogProtocol,
+    flight: Flight<PeerMessage>,
+    pub(crate) members: Vec<Member>,
     operator: Operator,
     /// The second of two processes with the same identity, while it has no connections.
-    twin: Option<(u8, Member<P>)>,
+    twin: Option<(u8, Member)>,
     /// Members that a peer has proved to have lost data, with the proof.
     distrusted: Vec<(u8, Distrust)>,
     pub(crate) clients: Clients,
@@ -56,21 +57,22 @@ pub(crate) struct World<'a, P: ReplicatedLog> {
     pub(crate) checkers: Checkers,
     /// Number of violations already written to the trace.
     reported: usize,
-    outbox: Outbox<P, Machine>,
+    outbox: Outbox<Machine>,
     progress: Progress,
 }
 
-/// Runs a script with the protocol `P`.
-pub(crate) fn run_world<P: ReplicatedLog>(script: &Script, sink: &mut dyn Sink) -> Outcome {
-    World::<P>::play(script, sink).finish()
+/// Runs a script with `protocol`.
+pub(crate) fn run_world(protocol: LogProtocol, script: &Script, sink: &mut dyn Sink) -> Outcome {
+    World::play(protocol, script, sink).finish()
 }
 
-impl<'a, P: ReplicatedLog> World<'a, P> {
-    fn new(script: &'a Script, sink: &'a mut dyn Sink) -> Self {
+impl<'a> World<'a> {
+    fn new(protocol: LogProtocol, script: &'a Script, sink: &'a mut dyn Sink) -> Self {
         World {
             run: Run::new(script, script.size(), sink),
-            flight: Flight::default(),
-            members: (0..script.size()).map(|index| Member::new(script, index)).collect(),
+            protocol,
+            flight: Flight::new(PeerMessage::encode),
+            members: (0..script.size()).map(|index| Member::new(protocol, script, index)).collect(),
             operator: Operator::default(),
             twin: None,
             distrusted: Vec::new(),
@@ -78,7 +80,7 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
             leases: Leases::new(script),
             watching: Watching::new(script.watchers, script.size().into()),
             coordination: coordination::recorder(script),
-            checkers: Checkers::new::<P>(script.nodes, script.size(), script.limits.alpha),
+            checkers: Checkers::new(protocol, script.nodes, script.size(), script.limits.alpha),
             reported: 0,
             outbox: Outbox::default(),
             progress: Progress::default(),
@@ -86,8 +88,8 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
     }
 
     /// Runs a script to its end.
-    fn play(script: &'a Script, sink: &'a mut dyn Sink) -> Self {
-        let mut world = World::new(script, sink);
+    fn play(protocol: LogProtocol, script: &'a Script, sink: &'a mut dyn Sink) -> Self {
+        let mut world = World::new(protocol, script, sink);
         world.begin();
         while !world.run.is_over()
             && let Some((at, due)) = world.run.queue.pop(script.until.0)
@@ -248,7 +250,7 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
 
     /// Passes an input to a member, or queues it while the member is paused.
     #[inline]
-    pub(crate) fn feed(&mut self, index: u8, input: Input<P, Machine>) {
+    pub(crate) fn feed(&mut self, index: u8, input: Input<Machine>) {
         let member = &mut self.members[usize::from(index)];
         if member.state.paused {
             member.inbox.push_back(input);
@@ -389,7 +391,9 @@ impl<'a, P: ReplicatedLog> World<'a, P> {
                 coordination::record_leader(&mut self.coordination, self.run.now, self.checkers.elections);
             }
             debug_assert_eq!(role, Role::Leader);
-            self.run.mark("leader", || format!("n{} leads {}", index + 1, show::epoch_words(P::NAME, epoch)));
+            self.run.mark("leader", || {
+                format!("n{} leads {}", index + 1, show::epoch_words(self.protocol.name(), epoch))
+            });
         }
     }
 

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use synod_node::identity::Admission;
 use synod_node::{Change, ClientError, Input, Outcome, Request};
 use synod_protocols::NodeId;
-use synod_protocols::log::{ChangeRefusal, MembershipChange, ReplicatedLog, Ticket};
+use synod_protocols::log::{ChangeRefusal, MembershipChange, Ticket};
 
 /// Time that the operator waits for an answer, in election timeouts. It is slightly longer than a member
 /// keeps a request.
@@ -50,7 +50,7 @@ pub(super) fn attempt_of(ticket: Ticket) -> Option<u32> {
     ticket.0.checked_sub(TICKETS_FROM).map(|attempt| attempt as u32)
 }
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     /// Queues a change. A new machine starts at once and waits until it is admitted.
     pub(super) fn ask_operator(&mut self, change: OperatorChange) {
         if let OperatorChange::Add { member, .. } = change {

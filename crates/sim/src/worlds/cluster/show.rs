@@ -3,13 +3,13 @@
 use super::World;
 use crate::engine::member;
 use crate::report::event::{Event, LOG_SHOWN, NodeState};
-use synod_node::sessions;
+use synod_node::{AnyLog, sessions};
 use synod_protocols::ballot::ID_BOUND;
-use synod_protocols::log::{Index, LogStatus, Payload, ReplicatedLog, Role};
+use synod_protocols::log::{Index, LogStatus, Payload, Role};
 use synod_protocols::viewstamped::ViewNumber;
 use synod_store::Command;
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     /// Writes a member's state to the trace if it has changed.
     pub(crate) fn show_state(&mut self, index: u8) {
         if !self.run.shows {
@@ -91,7 +91,7 @@ impl<P: ReplicatedLog> World<'_, P> {
 }
 
 /// Returns the parts of a member's state that the protocol reports.
-pub(crate) fn log_state<P: ReplicatedLog>(process: &P, status: &LogStatus) -> NodeState {
+pub(crate) fn log_state(process: &dyn AnyLog, status: &LogStatus) -> NodeState {
     let last = status.last.0;
     let log = (last.saturating_sub(LOG_SHOWN) + 1..=last).filter_map(|index| {
         let (epoch, payload) = process.entry(Index(index))?;

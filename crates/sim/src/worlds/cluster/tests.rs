@@ -4,15 +4,13 @@ use super::World;
 use crate::script::{Action, Member, Target, Timed};
 use crate::{NoTrace, Span, Swarm, swarm};
 use std::hash::Hasher;
-use synod_node::tape;
-use synod_protocols::log::ReplicatedLog;
-use synod_protocols::raft::Raft;
-use synod_protocols::{Fingerprint, Process, Rng, Time};
+use synod_node::{AnyLog, LogProtocol, tape};
+use synod_protocols::{Fingerprint, Rng, Time};
 
 /// Members pause often, so that they handle many batches of several inputs, as under load.
 #[test]
 fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
-    let mut replayed = 0;
+    let (raft, mut replayed) = (LogProtocol::named("raft").expect("it is known"), 0);
     for seed in 0..30 {
         let mut script = swarm(seed, &Swarm { nodes: 3, until: Span::secs(4), ..Swarm::default() });
         let mut rng = Rng::new(seed);
@@ -24,8 +22,8 @@ fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
         }
         script.actions.sort_by_key(|timed| timed.at);
         let mut sink = NoTrace;
-        let world = World::<Raft>::play(&script, &mut sink);
-        let state = |process: &Raft| {
+        let world = World::play(raft, &script, &mut sink);
+        let state = |process: &dyn AnyLog| {
             let mut digest = Fingerprint::new();
             process.fingerprint(Time::ZERO, &mut digest);
             (process.status(), digest.finish())
@@ -34,7 +32,7 @@ fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
             let Some(node) = &member.node else { continue };
             let mut last = None;
             let recording = member.tape.clone().into();
-            let inputs = tape::replay::<Raft>(recording, |_, _, _, process| last = Some(state(process)));
+            let inputs = tape::replay(raft, recording, &mut |_, _, _, process| last = Some(state(process)));
             assert_eq!(inputs, Ok(node.status().steps), "{script}");
             assert_eq!(last, Some(state(node.process())), "{script}");
             replayed += 1;

@@ -5,7 +5,6 @@
 use super::machine::SimMap;
 use super::{World, coordination};
 use bytes::Bytes;
-use synod_protocols::log::ReplicatedLog;
 use synod_store::proto::etcdserverpb::WatchCreateRequest;
 use synod_store::proto::mvccpb::Event;
 use synod_store::{Revision, Store, Watched, WatcherId, Watchers};
@@ -44,7 +43,7 @@ impl Watching {
     }
 }
 
-impl<P: ReplicatedLog> World<'_, P> {
+impl World<'_> {
     /// Connects clients without a member to this one, and checks the changes that its clients receive.
     pub(super) fn observe_watchers(&mut self, index: u8) {
         let Watching { clients, members } = &mut self.watching;

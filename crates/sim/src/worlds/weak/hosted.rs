@@ -16,7 +16,7 @@ use synod_node::{
 };
 use synod_protocols::log::Ticket;
 use synod_protocols::weak::{Event, Message, Record, Request, WeakReplica};
-use synod_protocols::{Describe, Input, Rng, Time};
+use synod_protocols::{Describe, Input, Rng, Time, Wire};
 
 /// Size of a segment in bytes. It is small, so that a run creates many segments and notices a full disk.
 const SEGMENT_BYTES: u64 = 1024;
@@ -51,7 +51,7 @@ fn described(bytes: &Bytes, is_first: bool) -> Vec<(&'static str, String)> {
             FrameKind::Restated => restated_record(body).expect("a node writes whole frames"),
             _ => continue,
         };
-        all.extend(decoded(records).map(|record: Record| (record.name(), record.detail())));
+        all.extend(decoded(records, Record::decode).map(|record| (record.name(), record.detail())));
     }
     all
 }
