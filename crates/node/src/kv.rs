@@ -1,12 +1,13 @@
 //! The key-value store as a state machine, used by the simulator and the server.
 
+mod any_map;
 mod memory;
 
+pub use any_map::{AnyMap, AnyView, MapError};
 pub use memory::MemoryState;
 
 use crate::machine::{Part, StateMachine, Stored};
 use bytes::Bytes;
-use std::fmt;
 use std::ops::ControlFlow;
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
@@ -14,19 +15,20 @@ use synod_protocols::wire::put_bytes;
 use synod_store::proto::etcdserverpb::{
     LeaseLeasesResponse, LeaseStatus, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use synod_store::{
-    Error, Leases, MemoryMap, OrderedMap, Outcome, Refusal, Response, Store, WriteBatch, message_len,
-};
+use synod_store::{Error, Leases, OrderedMap, Outcome, Refusal, Response, Store, WriteBatch, message_len};
 
 /// Key of the node's replicated metadata in the store.
 const METADATA_KEY: &[u8] = b"node";
 /// Key of the metadata that belongs to this member alone.
 const OWN_KEY: &[u8] = b"log";
 
+/// Error of a state machine on an [`AnyMap`].
+pub type KvError = Error<MapError>;
+
 /// An ordered map with views for snapshots, explicit persistence, and replacement as a whole.
-pub trait StateMap: OrderedMap {
+pub trait StateMap: OrderedMap + 'static {
     /// The pairs as of one commit.
-    type View;
+    type View: 'static;
 
     /// Returns the pairs as of the last commit. Later commits do not change the view.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
@@ -89,9 +91,9 @@ pub enum Answer {
 }
 
 /// The store of `synod-store`, driven by a replicated log.
-#[derive(Clone, Debug)]
-pub struct KvMachine<M> {
-    store: Store<M>,
+#[derive(Debug)]
+pub struct KvMachine {
+    store: Store<AnyMap>,
     /// Stored metadata of this member alone, kept so that it is written only on change.
     own: Bytes,
     /// Last staged key.
@@ -100,29 +102,29 @@ pub struct KvMachine<M> {
     metadata_key: Bytes,
 }
 
-impl<M: OrderedMap> KvMachine<M> {
+impl KvMachine {
     /// Opens the store in `map`. An empty map is an empty store.
     ///
     /// # Errors
     /// Errors of the map, and a map that does not contain a store.
-    pub fn open(map: M) -> Result<Self, Error<M::Error>> {
-        let metadata_key = Store::<M>::node_map_key(METADATA_KEY);
+    pub fn open(map: AnyMap) -> Result<Self, KvError> {
+        let metadata_key = Store::<AnyMap>::node_map_key(METADATA_KEY);
         Ok(KvMachine { store: Store::open(map)?, own: Bytes::new(), staged: None, metadata_key })
     }
 
     /// The store with all applied commands.
-    pub fn store(&self) -> &Store<M> {
+    pub fn store(&self) -> &Store<AnyMap> {
         &self.store
     }
 
     /// Mutable access to the store, for key-value pairs of the node itself, and for recorded changes. Do not
     /// apply commands to it.
-    pub fn store_mut(&mut self) -> &mut Store<M> {
+    pub fn store_mut(&mut self) -> &mut Store<AnyMap> {
         &mut self.store
     }
 
     /// Returns the underlying map without uncommitted changes, as after a crash.
-    pub fn into_map(self) -> M {
+    pub fn into_map(self) -> AnyMap {
         self.store.into_map()
     }
 }
@@ -136,15 +138,12 @@ fn settle<T, E>(result: Result<T, Error<E>>) -> Result<Result<T, Refusal>, Error
     }
 }
 
-impl<M: StateMap> StateMachine for KvMachine<M>
-where
-    Error<M::Error>: fmt::Display,
-{
+impl StateMachine for KvMachine {
     type Query = Query;
     type Answer = Result<Answer, Refusal>;
     type Response = Outcome;
-    type Error = Error<M::Error>;
-    type View = M::View;
+    type Error = KvError;
+    type View = AnyView;
 
     fn apply(&mut self, _index: Index, command: Bytes) -> Result<Outcome, Self::Error> {
         settle(self.store.apply_entry(command))
@@ -183,7 +182,7 @@ where
     }
 
     fn room_bytes(&self) -> usize {
-        self.store.map().room_bytes()
+        self.store.map().0.room_bytes()
     }
 
     fn metadata(&self) -> Result<Option<Stored>, Self::Error> {
@@ -204,19 +203,19 @@ where
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error> {
-        self.store.map_mut().persist(ticket).map_err(Error::Map)
+        self.store.map_mut().0.persist(ticket).map_err(Error::Map)
     }
 
     fn persisted(&mut self, ticket: Ticket) {
-        self.store.map_mut().persisted(ticket);
+        self.store.map_mut().0.persisted(ticket);
     }
 
-    fn view(&mut self) -> Result<M::View, Self::Error> {
-        self.store.map_mut().view().map_err(Error::Map)
+    fn view(&mut self) -> Result<AnyView, Self::Error> {
+        self.store.map_mut().0.view().map_err(Error::Map)
     }
 
     /// Reads a part: key and value of each pair in turn. The next part begins after the last key.
-    fn read(&self, view: &M::View, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error> {
+    fn read(&self, view: &AnyView, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error> {
         let mut bytes = Vec::new();
         let mut last: Option<Bytes> = None;
         let mut more = false;
@@ -233,7 +232,7 @@ where
             last = Some(Bytes::copy_from_slice(key));
             ControlFlow::Continue(())
         };
-        self.store.map().scan_view(view, from, &mut visit).map_err(Error::Map)?;
+        self.store.map().0.scan_view(view, from, &mut visit).map_err(Error::Map)?;
         Ok(Part { bytes: bytes.into(), next: last.filter(|_| more) })
     }
 
@@ -246,13 +245,13 @@ where
             Err(why) => return Ok(Err(why)),
         };
         self.staged = pairs.last().map(|(key, _)| key.clone()).or(self.staged.take());
-        self.store.map_mut().stage(first, pairs).map_err(Error::Map)?;
+        self.store.map_mut().0.stage(first, pairs).map_err(Error::Map)?;
         Ok(Ok(()))
     }
 
     fn unstage(&mut self) {
         self.staged = None;
-        self.store.map_mut().unstage();
+        self.store.map_mut().0.unstage();
     }
 
     fn install(&mut self, stored: Stored) -> Result<(), Self::Error> {
@@ -260,16 +259,14 @@ where
         self.own = stored.own.clone();
         let mut writes = WriteBatch::default();
         writes.put(self.metadata_key.clone(), stored.replicated);
-        writes.put(Store::<M>::node_map_key(OWN_KEY), stored.own);
-        self.store.replace(|map| map.install(writes))
+        writes.put(Store::<AnyMap>::node_map_key(OWN_KEY), stored.own);
+        self.store.replace(|map| map.0.install(writes))
     }
 }
 
 /// True if a pair of the map belongs to this member alone, so that it differs between replicas.
 pub fn is_own(key: &[u8]) -> bool {
-    key.len() == OWN_KEY.len() + 1
-        && key.ends_with(OWN_KEY)
-        && *key == Store::<MemoryMap>::node_map_key(OWN_KEY)
+    key.len() == OWN_KEY.len() + 1 && key.ends_with(OWN_KEY) && *key == Store::<AnyMap>::node_map_key(OWN_KEY)
 }
 
 /// Reads the pairs in a part of a snapshot. Keys must ascend from part to part: `after` is the last one of
@@ -296,20 +293,21 @@ pub fn read_pairs(part: Bytes, after: Option<Bytes>) -> Result<Vec<(Bytes, Bytes
 mod tests {
     use super::*;
     use synod_store::Command;
+    use synod_store::MemoryMap;
     use synod_store::proto::etcdserverpb::PutRequest;
 
     fn stored(text: &'static str) -> Stored {
         Stored { replicated: Bytes::from(text), own: Bytes::from_static(b"own") }
     }
 
-    fn put(machine: &mut KvMachine<MemoryState>, value: &'static [u8]) {
+    fn put(machine: &mut KvMachine, value: &'static [u8]) {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(value));
         let command = Command::Put(PutRequest { key, value, ..PutRequest::default() });
         let outcome = machine.apply(Index(1), command.encode()).expect("memory does not fail");
         outcome.expect("a put is fine");
     }
 
-    fn value(machine: &mut KvMachine<MemoryState>) -> Option<Bytes> {
+    fn value(machine: &mut KvMachine) -> Option<Bytes> {
         let range = RangeRequest { key: Bytes::from_static(b"k"), ..RangeRequest::default() };
         let Ok(Ok(Answer::Range(mut response))) = machine.query(Query::Range(range)) else {
             panic!("a range is fine")
@@ -319,7 +317,7 @@ mod tests {
 
     #[test]
     fn applied_commands_are_visible_at_once_and_stored_with_the_metadata() {
-        let mut machine = KvMachine::open(MemoryState::default()).expect("empty");
+        let mut machine = KvMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
         put(&mut machine, b"one");
         machine.commit(stored("meta")).expect("memory does not fail");
         put(&mut machine, b"two");
@@ -330,7 +328,7 @@ mod tests {
         assert_eq!(crashed.metadata().expect("memory does not fail"), Some(stored("meta")));
     }
 
-    fn numbered(machine: &mut KvMachine<MemoryState>, count: u64) {
+    fn numbered(machine: &mut KvMachine, count: u64) {
         for i in 0..count {
             let (key, value) = (Bytes::from(format!("{i:04}")), Bytes::from(vec![b'.'; i as usize % 50]));
             let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
@@ -340,7 +338,7 @@ mod tests {
     }
 
     /// Returns all parts of a view.
-    fn parts(machine: &KvMachine<MemoryState>, view: &MemoryMap, bytes_max: usize) -> Vec<Bytes> {
+    fn parts(machine: &KvMachine, view: &MemoryMap, bytes_max: usize) -> Vec<Bytes> {
         let (mut parts, mut from) = (Vec::new(), Bytes::new());
         loop {
             let part = machine.read(view, &from, bytes_max).expect("memory does not fail");
@@ -359,14 +357,14 @@ mod tests {
 
     #[test]
     fn a_view_that_was_sent_in_parts_becomes_the_state_of_another() {
-        let mut source = KvMachine::open(MemoryState::default()).expect("empty");
+        let mut source = KvMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
         numbered(&mut source, 300);
         let view = source.view().expect("memory does not fail");
         let hash = source.store().hash_at(source.store().revision()).expect("it is not compacted");
         put(&mut source, b"later");
         source.commit(stored("later")).expect("memory does not fail");
         for bytes_max in [1, 1000, 1 << 20] {
-            let mut target = KvMachine::open(MemoryState::default()).expect("empty");
+            let mut target = KvMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
             put(&mut target, b"mine");
             target.commit(stored("mine")).expect("memory does not fail");
             let parts = parts(&source, &view, bytes_max);
@@ -384,12 +382,12 @@ mod tests {
 
     #[test]
     fn a_part_that_is_garbage_or_out_of_order_is_refused() {
-        let mut source = KvMachine::open(MemoryState::default()).expect("empty");
+        let mut source = KvMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
         numbered(&mut source, 20);
         let view = source.view().expect("memory does not fail");
         let parts = parts(&source, &view, 100);
         let refused = |parts: &[Bytes]| {
-            let mut target = KvMachine::open(MemoryState::default()).expect("empty");
+            let mut target = KvMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
             parts.iter().enumerate().any(|(i, part)| matches!(target.stage(i == 0, part.clone()), Ok(Err(_))))
         };
         assert!(!refused(&parts));
@@ -400,7 +398,7 @@ mod tests {
 
     #[test]
     fn a_command_that_does_not_decode_is_answered_by_a_refusal() {
-        let mut machine = KvMachine::open(MemoryState::default()).expect("empty");
+        let mut machine = KvMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
         for garbage in [&b""[..], b"\xFF", b"\x01\xFF\xFF"] {
             let outcome =
                 machine.apply(Index(1), Bytes::copy_from_slice(garbage)).expect("no failure of storage");

@@ -9,18 +9,15 @@
 //! instead.
 
 use super::{HostConfig, Input, Notice, Outbox, ProcessHost, Proposal};
-use crate::kv::StateMap;
 use crate::machine::StateMachine;
 use crate::node::ClusterId;
 use crate::spaces::{Command, Entry, ProcessId, Response, SpacesMachine, Step, Verdict};
 use std::collections::VecDeque;
-use std::fmt;
 use std::time::Duration;
 use synod_protocols::commit::{self, Phase, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::saga::{self, Orchestrator, SagaId, SagaRecord, StepState};
 use synod_protocols::{Checkpoint, Effects, NodeId, Process, Recovery, Time, Wire};
-use synod_store::Error;
 
 /// Lowest id of a coordinator. Ids of keyspaces and other participants start at 1 and never reach it.
 pub const COORDINATOR_MIN: u64 = 1 << 40;
@@ -55,15 +52,12 @@ pub struct Unfinished {
 ///
 /// # Errors
 /// The reason why a process cannot finish. The state must then be dropped.
-pub fn detach<M: StateMap>(
-    state: &mut SpacesMachine<M>,
+pub fn detach(
+    state: &mut SpacesMachine,
     old: ClusterId,
     member: NodeId,
     mut applied: Index,
-) -> Result<(Unfinished, Index), String>
-where
-    Error<M::Error>: fmt::Display,
-{
+) -> Result<(Unfinished, Index), String> {
     let (sagas, counted) = sagas(state)?;
     state.forget_journal(ProcessId::Orchestrator).map_err(|error| error.to_string())?;
     let coordinator = commit::Config::new(coordinator_of(old));
@@ -88,10 +82,7 @@ where
 type Sagas = Vec<(SagaId, Vec<String>)>;
 
 /// Returns the unfinished sagas, and the record with the latest saga's number if there was one.
-fn sagas<M: StateMap>(state: &SpacesMachine<M>) -> Result<(Sagas, Option<SagaRecord>), String>
-where
-    Error<M::Error>: fmt::Display,
-{
+fn sagas(state: &SpacesMachine) -> Result<(Sagas, Option<SagaRecord>), String> {
     let records = state.records(ProcessId::Orchestrator).map_err(|error| error.to_string())?;
     if records.is_empty() {
         return Ok(Default::default());
@@ -112,14 +103,7 @@ where
 }
 
 /// Runs the processes until they only wait for somebody who is not on the log. Drops all other messages.
-fn settle<M: StateMap>(
-    host: &mut ProcessHost,
-    state: &mut SpacesMachine<M>,
-    applied: &mut Index,
-) -> Result<(), String>
-where
-    Error<M::Error>: fmt::Display,
-{
+fn settle(host: &mut ProcessHost, state: &mut SpacesMachine, applied: &mut Index) -> Result<(), String> {
     let (mut now, mut first) = (Time(1), Input::Role { leads: true });
     for _ in 0..ROUNDS_MAX {
         let (mut proposals, mut next) = (VecDeque::new(), Some(first));
@@ -149,14 +133,7 @@ where
     Ok(())
 }
 
-fn apply<M: StateMap>(
-    state: &mut SpacesMachine<M>,
-    applied: &mut Index,
-    step: Step,
-) -> Result<(Index, Verdict), String>
-where
-    Error<M::Error>: fmt::Display,
-{
+fn apply(state: &mut SpacesMachine, applied: &mut Index, step: Step) -> Result<(Index, Verdict), String> {
     *applied = applied.next();
     match state.apply(*applied, Command::Process { step }.to_log()) {
         Ok(Response::Process(verdict)) => Ok((*applied, verdict)),
@@ -166,10 +143,7 @@ where
 }
 
 /// Returns the transactions that the processes could not finish.
-fn remaining<M: StateMap>(host: &ProcessHost, state: &SpacesMachine<M>) -> Result<Unfinished, String>
-where
-    Error<M::Error>: fmt::Display,
-{
+fn remaining(host: &ProcessHost, state: &SpacesMachine) -> Result<Unfinished, String> {
     let (registry, mut unfinished) = (state.registry(), Unfinished::default());
     for txn in host.coordinator().into_iter().flat_map(|coordinator| coordinator.transactions()) {
         for id in txn.waits_for.into_iter().filter(|_| txn.phase == Phase::Committing) {

@@ -2,15 +2,12 @@
 
 use super::instance::{Instance, Output};
 use super::interface::{Notice, Outbox, Proposal, ProposalId};
-use crate::kv::StateMap;
 use crate::node::ClientError;
 use crate::spaces::{ProcessId, Registry, SpacesMachine, Verdict};
-use std::fmt;
 use std::mem;
 use std::time::Duration;
 use synod_protocols::log::Index;
 use synod_protocols::{Checkpoint, Input, NodeId, Process, Time, Wire};
-use synod_store::Error;
 
 /// Maximum number of inputs held until a process is running. More are dropped like lost messages, and
 /// repeated by their senders. Requests about sagas are refused instead.
@@ -144,17 +141,14 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
     }
 
     /// Determines the meaning of a proposal's outcome. Ends the incarnation if it cannot continue.
-    pub(super) fn on_proposed<M: StateMap>(
+    pub(super) fn on_proposed(
         &mut self,
         now: Time,
         proposal: ProposalId,
         outcome: Result<(Index, Verdict), ClientError>,
-        state: &SpacesMachine<M>,
+        state: &SpacesMachine,
         out: &mut Outbox,
-    ) -> Heard<P>
-    where
-        Error<M::Error>: fmt::Display,
-    {
+    ) -> Heard<P> {
         let is_current = match (proposal.incarnation, &self.stage) {
             (None, Stage::Beginning { number }) => *number == proposal.number,
             (incarnation, _) => incarnation.is_some() && self.incarnation() == incarnation,
@@ -185,10 +179,7 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
 
     /// Returns all records, or an error if one cannot be read. A process that recovers without some of its
     /// records could take back a decision.
-    fn read_records<M: StateMap>(&self, state: &SpacesMachine<M>) -> Result<Vec<P::Record>, String>
-    where
-        Error<M::Error>: fmt::Display,
-    {
+    fn read_records(&self, state: &SpacesMachine) -> Result<Vec<P::Record>, String> {
         let records = state.records(self.process).map_err(|error| error.to_string())?;
         let read = |record| {
             let record = P::Record::from_bytes(record);

@@ -74,7 +74,6 @@ pub use interface::{
     Failure, HostConfig, Input, Notice, Outbox, Outcome, ProcessMessage, Proposal, ProposalId, Reply,
 };
 
-use crate::kv::StateMap;
 use crate::node::ClientError;
 use crate::spaces::{Entry, MustRun, ProcessId, Registry, SpaceId, SpacesMachine, Step, Verdict};
 use clients::Clients;
@@ -82,7 +81,6 @@ use hosted::{Hosted, Wanted};
 use litemap::LiteMap;
 use orchestrator::SagaClients;
 use std::collections::VecDeque;
-use std::fmt;
 use std::time::Duration;
 use synod_protocols::commit::{Coordinator, Keyspace, Participant, TxnId};
 use synod_protocols::log::Index;
@@ -90,7 +88,6 @@ use synod_protocols::saga::Orchestrator;
 #[cfg(doc)]
 use synod_protocols::{Checkpoint, Process};
 use synod_protocols::{Input as ProcessInput, NodeId, Time};
-use synod_store::Error;
 
 /// Id of the orchestrator in messages. It is not visible outside of this member.
 const ORCHESTRATOR: NodeId = NodeId(u64::MAX);
@@ -129,10 +126,7 @@ impl ProcessHost {
     }
 
     /// Handles one input. `state` is the member's applied state. `now` must not decrease.
-    pub fn step<M: StateMap>(&mut self, now: Time, input: Input, state: &SpacesMachine<M>, out: &mut Outbox)
-    where
-        Error<M::Error>: fmt::Display,
-    {
+    pub fn step(&mut self, now: Time, input: Input, state: &SpacesMachine, out: &mut Outbox) {
         match input {
             Input::Role { leads } => self.on_role(leads, out),
             _ if !self.leads => refuse(input, out),
@@ -282,16 +276,14 @@ impl ProcessHost {
         out.proposals.push(Proposal { id, step });
     }
 
-    fn on_proposed<M: StateMap>(
+    fn on_proposed(
         &mut self,
         now: Time,
         proposal: ProposalId,
         outcome: Result<(Index, Verdict), ClientError>,
-        state: &SpacesMachine<M>,
+        state: &SpacesMachine,
         out: &mut Outbox,
-    ) where
-        Error<M::Error>: fmt::Display,
-    {
+    ) {
         match proposal.process {
             ProcessId::Coordinator => {
                 let heard = self.coordinator.on_proposed(now, proposal, outcome, state, out);

@@ -3,14 +3,12 @@
 use super::hosted::{Heard, Hosted};
 use super::instance::Output;
 use super::{Notice, Outbox, ProcessHost, ProcessMessage};
-use crate::kv::StateMap;
+use crate::kv::KvError;
 use crate::spaces::{ProcessId, Resolution, SpaceId, SpacesMachine, Step, Verdict};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::fmt;
 use synod_protocols::commit::{Changes, Keyspace, Participant, ParticipantConfig};
 use synod_protocols::{Input, NodeId, Time};
-use synod_store::Error;
 
 /// Number of values read from the state at a time.
 const LOADED_AT_A_TIME: usize = 10_000;
@@ -64,16 +62,14 @@ impl ProcessHost {
         out.notices.extend(output.events.into_iter().map(|event| Notice::Participant(space, event)));
     }
 
-    pub(super) fn on_keyspace_heard<M: StateMap>(
+    pub(super) fn on_keyspace_heard(
         &mut self,
         now: Time,
         space: SpaceId,
         heard: Heard<Participant<Keyspace>>,
-        state: &SpacesMachine<M>,
+        state: &SpacesMachine,
         out: &mut Outbox,
-    ) where
-        Error<M::Error>: fmt::Display,
-    {
+    ) {
         match heard {
             Heard::Accepted => {
                 let output = self.keyspace(space).accepted(now);
@@ -105,13 +101,7 @@ impl ProcessHost {
 }
 
 /// Loads all values of a keyspace, including Synod's internal ones.
-fn load<M: StateMap>(
-    state: &SpacesMachine<M>,
-    space: SpaceId,
-) -> Result<BTreeMap<String, Bytes>, Error<M::Error>>
-where
-    Error<M::Error>: fmt::Display,
-{
+fn load(state: &SpacesMachine, space: SpaceId) -> Result<BTreeMap<String, Bytes>, KvError> {
     let mut values = BTreeMap::new();
     for prefix in [&b"\0"[..], b""] {
         let mut after = Bytes::new();

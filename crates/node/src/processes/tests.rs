@@ -1,5 +1,5 @@
 use super::*;
-use crate::kv::MemoryState;
+use crate::kv::{AnyMap, MemoryState};
 use crate::machine::StateMachine;
 use crate::node::ClusterId;
 use crate::spaces::{Command, Journal, Model, Resolution, Response, Secret};
@@ -17,7 +17,7 @@ const BALANCE: u64 = 100;
 
 /// A log whose entries are applied at once, and the clock of its members.
 struct Log {
-    state: SpacesMachine<MemoryState>,
+    state: SpacesMachine,
     index: Index,
     now: Time,
     /// All notices of the hosts.
@@ -40,7 +40,7 @@ fn host_of(cluster: ClusterId, member: u64) -> ProcessHost {
 impl Log {
     /// Creates a log with an account in each keyspace. Also returns the leader.
     fn new() -> (Log, ProcessHost) {
-        let state = SpacesMachine::open(MemoryState::default()).expect("empty");
+        let state = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
         let mut log = Log { state, index: Index::ZERO, now: Time::from_millis(1), notices: Vec::new() };
         for name in ["one", "two"] {
             let (model, secret) = (Model::Linearizable, Secret([1, 2]));

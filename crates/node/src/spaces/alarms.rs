@@ -4,9 +4,8 @@
 //! a client disarms it, as in etcd.
 
 use super::SpacesMachine;
-use crate::kv::StateMap;
+use crate::kv::KvError;
 use std::collections::BTreeSet;
-use std::fmt;
 use synod_protocols::{NodeId, Wire};
 use synod_store::Error;
 
@@ -19,10 +18,7 @@ const LASTING_ALARMS_KEY: &[u8] = b"m";
 /// while. Further alarms are ignored.
 const ALARMS_MAX: usize = 1_000;
 
-impl<M: StateMap> SpacesMachine<M>
-where
-    Error<M::Error>: fmt::Display,
-{
+impl SpacesMachine {
     /// Members with too little free disk space, as they have reported in the log.
     pub fn alarms(&self) -> &BTreeSet<NodeId> {
         &self.alarms
@@ -33,13 +29,13 @@ where
         &self.lasting_alarms
     }
 
-    pub(super) fn load_alarms(&mut self) -> Result<(), Error<M::Error>> {
+    pub(super) fn load_alarms(&mut self) -> Result<(), KvError> {
         self.alarms = self.stored_alarms(ALARMS_KEY)?;
         self.lasting_alarms = self.stored_alarms(LASTING_ALARMS_KEY)?;
         Ok(())
     }
 
-    fn stored_alarms(&self, key: &[u8]) -> Result<BTreeSet<NodeId>, Error<M::Error>> {
+    fn stored_alarms(&self, key: &[u8]) -> Result<BTreeSet<NodeId>, KvError> {
         let stored = self.kv.store().node_get(key).map_err(Error::Map)?;
         let members: Vec<NodeId> = match stored {
             Some(bytes) => Vec::from_bytes(bytes)

@@ -5,8 +5,7 @@
 //! incarnations for ever, because it must never obey an earlier one again.
 
 use super::{Refusal, SpaceId, SpacesMachine};
-use crate::kv::StateMap;
-use std::fmt;
+use crate::kv::KvError;
 use std::ops::ControlFlow;
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_store::Error;
@@ -42,15 +41,12 @@ fn contact_key(space: SpaceId, coordinator: NodeId) -> Vec<u8> {
     key
 }
 
-impl<M: StateMap> SpacesMachine<M>
-where
-    Error<M::Error>: fmt::Display,
-{
+impl SpacesMachine {
     /// Returns the address of a coordinator in another cluster, if it has ever contacted the keyspace.
     ///
     /// # Errors
     /// Errors of the map, and [`Error::Corrupt`] if the contact cannot be decoded.
-    pub fn contact(&self, space: SpaceId, coordinator: NodeId) -> Result<Option<Contact>, Error<M::Error>> {
+    pub fn contact(&self, space: SpaceId, coordinator: NodeId) -> Result<Option<Contact>, KvError> {
         let stored = self.kv.store().node_get(&contact_key(space, coordinator)).map_err(Error::Map)?;
         let read = |bytes| {
             Contact::from_bytes(bytes)
@@ -65,7 +61,7 @@ where
         space: SpaceId,
         coordinator: NodeId,
         contact: &Contact,
-    ) -> Result<Result<(), Refusal>, Error<M::Error>> {
+    ) -> Result<Result<(), Refusal>, KvError> {
         if self.registry().space_on_log(space).is_none() {
             return Ok(Err(Refusal::Unknown(format!("keyspace {}", space.0))));
         }
@@ -85,7 +81,7 @@ where
         Ok(Ok(()))
     }
 
-    fn count_contacts(&self, space: SpaceId) -> Result<usize, Error<M::Error>> {
+    fn count_contacts(&self, space: SpaceId) -> Result<usize, KvError> {
         let mut count = 0;
         let mut visit = |_, _: &_| {
             count += 1;
@@ -96,7 +92,7 @@ where
     }
 
     /// Removes all contacts of a dropped keyspace.
-    pub(super) fn forget_contacts(&mut self, space: SpaceId) -> Result<(), Error<M::Error>> {
+    pub(super) fn forget_contacts(&mut self, space: SpaceId) -> Result<(), KvError> {
         self.remove_all(&contacts_prefix(space))
     }
 }

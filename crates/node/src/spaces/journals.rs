@@ -6,10 +6,9 @@
 //! [`crate::processes`].
 
 use super::{Entry, Journal, SpaceId, SpacesMachine, Verdict, value_key};
-use crate::kv::StateMap;
+use crate::kv::KvError;
 use bytes::Bytes;
 use litemap::LiteMap;
-use std::fmt;
 use std::ops::ControlFlow;
 use synod_protocols::commit::Changes;
 use synod_protocols::log::Index;
@@ -144,15 +143,12 @@ fn records_prefix(process: ProcessId) -> Vec<u8> {
     key
 }
 
-impl<M: StateMap> SpacesMachine<M>
-where
-    Error<M::Error>: fmt::Display,
-{
+impl SpacesMachine {
     /// Returns the state of a process's journal: its current incarnation and number of entries.
     ///
     /// # Errors
     /// Errors of the map.
-    pub fn journal(&self, process: ProcessId) -> Result<Journal, Error<M::Error>> {
+    pub fn journal(&self, process: ProcessId) -> Result<Journal, KvError> {
         Ok(self.head(process)?.journal)
     }
 
@@ -160,7 +156,7 @@ where
     ///
     /// # Errors
     /// Errors of the map, and [`Error::Corrupt`] if a record cannot be decoded.
-    pub fn records(&self, process: ProcessId) -> Result<Vec<Bytes>, Error<M::Error>> {
+    pub fn records(&self, process: ProcessId) -> Result<Vec<Bytes>, KvError> {
         let (mut records, mut is_readable) = (Vec::new(), true);
         let mut visit = |_: Bytes, value: &Bytes| {
             match Vec::<Bytes>::from_bytes(value.clone()) {
@@ -181,7 +177,7 @@ where
     ///
     /// # Errors
     /// Errors of the map.
-    pub fn journals_size(&self) -> Result<(u64, u64), Error<M::Error>> {
+    pub fn journals_size(&self) -> Result<(u64, u64), KvError> {
         let (mut entries, mut bytes) = (0, 0);
         let mut visit = |key: Bytes, value: &Bytes| {
             entries += 1;
@@ -196,7 +192,7 @@ where
     ///
     /// # Errors
     /// Errors of the map.
-    pub fn resolution(&self, space: SpaceId) -> Result<Resolution, Error<M::Error>> {
+    pub fn resolution(&self, space: SpaceId) -> Result<Resolution, KvError> {
         Ok(self.head(ProcessId::Keyspace(space))?.resolution)
     }
 
@@ -208,7 +204,7 @@ where
     }
 
     /// Finds the processes that must run, after the state was loaded or installed.
-    pub(super) fn load_must_run(&mut self) -> Result<(), Error<M::Error>> {
+    pub(super) fn load_must_run(&mut self) -> Result<(), KvError> {
         let (mut must_run, mut is_readable) = (MustRun::new(), true);
         let mut visit = |key: Bytes, value: &Bytes| {
             match (process_of(&key), Head::from_bytes(value.clone())) {
@@ -228,14 +224,14 @@ where
         Ok(())
     }
 
-    fn head(&self, process: ProcessId) -> Result<Head, Error<M::Error>> {
+    fn head(&self, process: ProcessId) -> Result<Head, KvError> {
         let stored = self.kv.store().node_get(&head_key(process)).map_err(Error::Map)?;
         let corrupt = |_| Error::Corrupt { table: "journals", what: "a journal's head cannot be read" };
         stored.map_or(Ok(Head::default()), |bytes| Head::from_bytes(bytes).map_err(corrupt))
     }
 
     /// Applies an entry of a hosted process. All members make the same decision on whether it counts.
-    pub(super) fn take_step(&mut self, index: Index, step: Step) -> Result<Verdict, Error<M::Error>> {
+    pub(super) fn take_step(&mut self, index: Index, step: Step) -> Result<Verdict, KvError> {
         let Step { process, entry, writes, resolution } = step;
         if let ProcessId::Keyspace(space) = process
             && self.registry().space_on_log(space).is_none()
@@ -270,25 +266,25 @@ where
     }
 
     /// Removes a keyspace's values, including those of the host, and its journal.
-    pub(super) fn forget_space(&mut self, space: SpaceId) -> Result<(), Error<M::Error>> {
+    pub(super) fn forget_space(&mut self, space: SpaceId) -> Result<(), KvError> {
         self.forget_journal(ProcessId::Keyspace(space))?;
         self.forget_contacts(space)?;
         self.remove_all(&value_key(space, b""))
     }
 
     /// Removes the journal of a process, as if the process had never run.
-    pub(crate) fn forget_journal(&mut self, process: ProcessId) -> Result<(), Error<M::Error>> {
+    pub(crate) fn forget_journal(&mut self, process: ProcessId) -> Result<(), KvError> {
         self.forget_records(process)?;
         self.kv.store_mut().node_remove(&head_key(process));
         self.must_run.remove(&process);
         Ok(())
     }
 
-    fn forget_records(&mut self, process: ProcessId) -> Result<(), Error<M::Error>> {
+    fn forget_records(&mut self, process: ProcessId) -> Result<(), KvError> {
         self.remove_all(&records_prefix(process))
     }
 
-    pub(super) fn remove_all(&mut self, prefix: &[u8]) -> Result<(), Error<M::Error>> {
+    pub(super) fn remove_all(&mut self, prefix: &[u8]) -> Result<(), KvError> {
         let mut keys = Vec::new();
         let mut visit = |key: Bytes, _: &Bytes| {
             keys.push(key);

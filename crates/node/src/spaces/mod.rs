@@ -33,11 +33,10 @@ pub use registry::{
     Space, SpaceId,
 };
 
-use crate::kv::{self, KvMachine, StateMap};
+use crate::kv::{self, AnyMap, AnyView, KvError, KvMachine};
 use crate::machine::{Part, StateMachine, Stored};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::ControlFlow;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::{NodeId, Wire, wire_format};
@@ -206,9 +205,9 @@ pub enum Response {
 }
 
 /// State machine of the server. See [the module](self).
-#[derive(Clone, Debug)]
-pub struct SpacesMachine<M> {
-    kv: KvMachine<M>,
+#[derive(Debug)]
+pub struct SpacesMachine {
+    kv: KvMachine,
     registry: Registry,
     /// Number of changes of the registry in this incarnation, so that a host notices them.
     generation: u64,
@@ -220,15 +219,12 @@ pub struct SpacesMachine<M> {
     lasting_alarms: BTreeSet<NodeId>,
 }
 
-impl<M: StateMap> SpacesMachine<M>
-where
-    Error<M::Error>: fmt::Display,
-{
+impl SpacesMachine {
     /// Opens the state in `map`. An empty map is an empty state.
     ///
     /// # Errors
     /// Errors of the map, and a map with other contents.
-    pub fn open(map: M) -> Result<Self, Error<M::Error>> {
+    pub fn open(map: AnyMap) -> Result<Self, KvError> {
         let (kv, registry) = (KvMachine::open(map)?, Registry::default());
         let (must_run, alarms, lasting_alarms) = (MustRun::new(), BTreeSet::new(), BTreeSet::new());
         let mut machine = SpacesMachine { kv, registry, generation: 0, must_run, alarms, lasting_alarms };
@@ -237,17 +233,17 @@ where
     }
 
     /// The etcd store with all applied commands.
-    pub fn store(&self) -> &synod_store::Store<M> {
+    pub fn store(&self) -> &synod_store::Store<AnyMap> {
         self.kv.store()
     }
 
     /// Mutable access to the etcd store, for its recorded changes. Do not apply commands to it.
-    pub fn store_mut(&mut self) -> &mut synod_store::Store<M> {
+    pub fn store_mut(&mut self) -> &mut synod_store::Store<AnyMap> {
         self.kv.store_mut()
     }
 
     /// Returns the underlying map without uncommitted changes, as after a crash.
-    pub fn into_map(self) -> M {
+    pub fn into_map(self) -> AnyMap {
         self.kv.into_map()
     }
 
@@ -265,7 +261,7 @@ where
     ///
     /// # Errors
     /// Errors of the map.
-    pub fn value(&self, space: SpaceId, key: &[u8]) -> Result<Option<Bytes>, Error<M::Error>> {
+    pub fn value(&self, space: SpaceId, key: &[u8]) -> Result<Option<Bytes>, KvError> {
         self.kv.store().node_get(&value_key(space, key)).map_err(Error::Map)
     }
 
@@ -282,7 +278,7 @@ where
         prefix: &[u8],
         after: &[u8],
         max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error<M::Error>> {
+    ) -> Result<Vec<(Bytes, Bytes)>, KvError> {
         let mut found = Vec::new();
         let mut visit = |stored: Bytes, value: &Bytes| {
             let key = stored.slice(VALUE_PREFIX_BYTES..);
@@ -310,7 +306,7 @@ where
 
     /// Removes what connects the state to the members of its cluster and to other clusters: the journals of
     /// all processes, and the addresses of coordinators elsewhere. `member` is the only member from now on.
-    pub(crate) fn detach(&mut self, member: NodeId) -> Result<(), Error<M::Error>> {
+    pub(crate) fn detach(&mut self, member: NodeId) -> Result<(), KvError> {
         let spaces: Vec<SpaceId> = self.registry.spaces().map(|space| space.id).collect();
         for space in spaces {
             self.forget_journal(ProcessId::Keyspace(space))?;
@@ -324,7 +320,7 @@ where
         Ok(())
     }
 
-    fn load(&mut self) -> Result<(), Error<M::Error>> {
+    fn load(&mut self) -> Result<(), KvError> {
         let stored = self.kv.store().node_get(REGISTRY_KEY).map_err(Error::Map)?;
         self.registry = match stored {
             Some(bytes) => Registry::from_bytes(bytes)
@@ -336,11 +332,7 @@ where
         self.load_must_run()
     }
 
-    fn apply_own(
-        &mut self,
-        index: Index,
-        command: Command,
-    ) -> Result<Result<Done, Refusal>, Error<M::Error>> {
+    fn apply_own(&mut self, index: Index, command: Command) -> Result<Result<Done, Refusal>, KvError> {
         if let Command::Drop { name, force } = &command
             && let Some(space) = self.registry.space(name)
         {
@@ -398,15 +390,12 @@ where
     }
 }
 
-impl<M: StateMap> StateMachine for SpacesMachine<M>
-where
-    Error<M::Error>: fmt::Display,
-{
+impl StateMachine for SpacesMachine {
     type Query = Query;
     type Answer = Answer;
     type Response = Response;
-    type Error = Error<M::Error>;
-    type View = M::View;
+    type Error = KvError;
+    type View = AnyView;
 
     fn apply(&mut self, index: Index, command: Bytes) -> Result<Response, Self::Error> {
         Ok(match Command::from_log(&command) {
@@ -430,14 +419,14 @@ where
 
     fn answer_bytes(answer: &Answer) -> usize {
         match answer {
-            Answer::Store(answer) => KvMachine::<M>::answer_bytes(answer),
+            Answer::Store(answer) => KvMachine::answer_bytes(answer),
             Answer::Reached => 0,
         }
     }
 
     fn response_bytes(response: &Response) -> usize {
         match response {
-            Response::Store(outcome) => KvMachine::<M>::response_bytes(outcome),
+            Response::Store(outcome) => KvMachine::response_bytes(outcome),
             Response::Spaces(_) | Response::Process(_) => 0,
         }
     }
@@ -462,11 +451,11 @@ where
         self.kv.persisted(ticket);
     }
 
-    fn view(&mut self) -> Result<M::View, Self::Error> {
+    fn view(&mut self) -> Result<AnyView, Self::Error> {
         self.kv.view()
     }
 
-    fn read(&self, view: &M::View, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error> {
+    fn read(&self, view: &AnyView, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error> {
         self.kv.read(view, from, bytes_max)
     }
 

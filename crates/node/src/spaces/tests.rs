@@ -1,12 +1,12 @@
 use super::*;
-use crate::kv::MemoryState;
+use crate::kv::{AnyMap, MemoryState};
 
 fn create(name: &str, model: Model) -> Command {
     let founders = vec![NodeId(2), NodeId(1)];
     Command::Create { name: name.to_owned(), model, founders, secret: Secret([1, 2]) }
 }
 
-fn apply(machine: &mut SpacesMachine<MemoryState>, index: u64, command: &Command) -> Result<Done, Refusal> {
+fn apply(machine: &mut SpacesMachine, index: u64, command: &Command) -> Result<Done, Refusal> {
     match machine.apply(Index(index), command.to_log()).expect("a map in memory does not fail") {
         Response::Spaces(done) => done,
         Response::Store(_) | Response::Process(_) => panic!("a command about keyspaces is answered in kind"),
@@ -15,7 +15,7 @@ fn apply(machine: &mut SpacesMachine<MemoryState>, index: u64, command: &Command
 
 #[test]
 fn a_keyspace_is_named_by_its_entry_and_is_made_once() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     let made = apply(&mut machine, 7, &create("feed", Model::Causal));
     let space = Space {
         id: SpaceId(7),
@@ -34,7 +34,7 @@ fn a_keyspace_is_named_by_its_entry_and_is_made_once() {
 
 #[test]
 fn names_are_checked_and_shared_by_keyspaces_and_participants_outside() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     for name in ["", "Feed", "9", "a/b", "a b", &"a".repeat(65)] {
         let refused = apply(&mut machine, 1, &create(name, Model::Causal));
         assert!(matches!(refused, Err(Refusal::Name(_))), "{name:?}");
@@ -54,7 +54,7 @@ fn names_are_checked_and_shared_by_keyspaces_and_participants_outside() {
 
 #[test]
 fn the_registry_survives_a_restart_and_unreadable_commands_are_refused() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     apply(&mut machine, 1, &create("feed", Model::Causal)).expect("made");
     machine.commit(Stored::default()).expect("committed");
     apply(&mut machine, 2, &create("lost", Model::Causal)).expect("made");
@@ -70,14 +70,14 @@ fn the_registry_survives_a_restart_and_unreadable_commands_are_refused() {
 
 #[test]
 fn a_keyspace_that_holds_keys_is_dropped_with_force_alone_and_leaves_nothing() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     for (index, name) in [(1, "one"), (2, "two")] {
         apply(&mut machine, index, &create(name, Model::Linearizable)).expect("made");
         for key in ["a", "ab", "b"] {
             machine.put_value(SpaceId(index), key.as_bytes(), Some(Bytes::from_static(b"x")));
         }
     }
-    let keys = |machine: &SpacesMachine<MemoryState>, space, prefix: &[u8], after: &[u8], max| {
+    let keys = |machine: &SpacesMachine, space, prefix: &[u8], after: &[u8], max| {
         let values =
             machine.values(SpaceId(space), prefix, after, max).expect("a map in memory does not fail");
         values.into_iter().map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect::<Vec<_>>()
@@ -93,7 +93,7 @@ fn a_keyspace_that_holds_keys_is_dropped_with_force_alone_and_leaves_nothing() {
 
 #[test]
 fn the_first_secret_is_never_replaced() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     let seal = |secret| Command::Seal { secret: Secret(secret) };
     assert_eq!(apply(&mut machine, 1, &seal([7, 8])), Ok(Done::Sealed));
     assert_eq!(apply(&mut machine, 2, &seal([9, 9])), Ok(Done::Sealed));
@@ -101,7 +101,7 @@ fn the_first_secret_is_never_replaced() {
     assert_eq!(machine.registry().secret(), Some(Secret([7, 8])));
 }
 
-fn step(machine: &mut SpacesMachine<MemoryState>, index: u64, step: Step) -> Verdict {
+fn step(machine: &mut SpacesMachine, index: u64, step: Step) -> Verdict {
     match machine
         .apply(Index(index), Command::Process { step }.to_log())
         .expect("a map in memory does not fail")
@@ -111,7 +111,7 @@ fn step(machine: &mut SpacesMachine<MemoryState>, index: u64, step: Step) -> Ver
     }
 }
 
-fn begin(machine: &mut SpacesMachine<MemoryState>, index: u64, process: ProcessId) -> Verdict {
+fn begin(machine: &mut SpacesMachine, index: u64, process: ProcessId) -> Verdict {
     step(machine, index, Step::new(process, Entry::Begin { member: NodeId(1), nonce: 1 }))
 }
 
@@ -120,14 +120,14 @@ fn records(incarnation: u64, sequence: u64, replaces: bool, records: &[&'static 
     Entry::Records { incarnation, sequence, replaces, records }
 }
 
-fn texts(machine: &SpacesMachine<MemoryState>, process: ProcessId) -> Vec<String> {
+fn texts(machine: &SpacesMachine, process: ProcessId) -> Vec<String> {
     let records = machine.records(process).expect("a map in memory does not fail");
     records.iter().map(|record| String::from_utf8_lossy(record).into_owned()).collect()
 }
 
 #[test]
 fn only_records_of_the_current_incarnation_are_added_and_they_survive_a_restart() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     let process = ProcessId::Coordinator;
     assert_eq!(begin(&mut machine, 3, process), Verdict::Began);
     let one = step(&mut machine, 4, Step::new(process, records(3, 0, false, &["a", "b"])));
@@ -156,15 +156,14 @@ fn only_records_of_the_current_incarnation_are_added_and_they_survive_a_restart(
 
 #[test]
 fn values_are_written_with_the_records_that_count_and_with_no_others() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
     let (space, process) = (SpaceId(1), ProcessId::Keyspace(SpaceId(1)));
-    let put =
-        |machine: &mut SpacesMachine<MemoryState>, index, incarnation, sequence, value: &'static str| {
-            let writes = vec![("k".to_owned(), Some(Bytes::from(value)))];
-            let entry = records(incarnation, sequence, false, &["r"]);
-            step(machine, index, Step { process, entry, writes, resolution: Resolution::InDoubt })
-        };
+    let put = |machine: &mut SpacesMachine, index, incarnation, sequence, value: &'static str| {
+        let writes = vec![("k".to_owned(), Some(Bytes::from(value)))];
+        let entry = records(incarnation, sequence, false, &["r"]);
+        step(machine, index, Step { process, entry, writes, resolution: Resolution::InDoubt })
+    };
     begin(&mut machine, 2, process);
     assert_eq!(put(&mut machine, 3, 2, 0, "one"), Verdict::Accepted);
     begin(&mut machine, 4, process);
@@ -185,13 +184,13 @@ fn values_are_written_with_the_records_that_count_and_with_no_others() {
 
 #[test]
 fn processes_that_must_run_are_known_as_soon_as_the_log_says_so_and_after_a_restart() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
     let bank = ProcessId::Keyspace(SpaceId(1));
     begin(&mut machine, 2, bank);
     assert!(machine.must_run().is_empty(), "it has promised nothing");
     begin(&mut machine, 3, ProcessId::Coordinator);
-    let stands = |machine: &mut SpacesMachine<MemoryState>, index, sequence, resolution| {
+    let stands = |machine: &mut SpacesMachine, index, sequence, resolution| {
         let entry = records(2, sequence, true, &["r"]);
         step(machine, index, Step { process: bank, entry, writes: Vec::new(), resolution })
     };
@@ -208,11 +207,11 @@ fn processes_that_must_run_are_known_as_soon_as_the_log_says_so_and_after_a_rest
 
 #[test]
 fn keys_of_the_host_are_not_listed_and_do_not_keep_a_keyspace() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
     machine.put_value(SpaceId(1), b"\0mark", Some(Bytes::from_static(b"x")));
     machine.put_value(SpaceId(1), b"k", Some(Bytes::from_static(b"x")));
-    let keys = |machine: &SpacesMachine<MemoryState>, prefix: &[u8]| {
+    let keys = |machine: &SpacesMachine, prefix: &[u8]| {
         machine.values(SpaceId(1), prefix, b"", 9).expect("a map in memory does not fail").len()
     };
     assert_eq!((keys(&machine, b""), keys(&machine, b"\0")), (1, 1));
@@ -223,7 +222,7 @@ fn keys_of_the_host_are_not_listed_and_do_not_keep_a_keyspace() {
 
 #[test]
 fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
     apply(&mut machine, 2, &create("feed", Model::Causal)).expect("made");
     let contact = |endpoints: &[&str]| Contact {
@@ -263,7 +262,7 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
 
 #[test]
 fn alarms_are_raised_and_cleared_in_the_log_and_survive_a_restart() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     let alarm = |member, is_raised| Command::Alarm { member: NodeId(member), is_raised };
     for (index, command) in (1..).zip([alarm(1, true), alarm(2, true), alarm(2, true), alarm(1, false)]) {
         assert_eq!(apply(&mut machine, index, &command), Ok(Done::Alarm));
@@ -278,7 +277,7 @@ fn alarms_are_raised_and_cleared_in_the_log_and_survive_a_restart() {
 
 #[test]
 fn lasting_alarms_are_separate_from_those_that_members_clear() {
-    let mut machine = SpacesMachine::open(MemoryState::default()).expect("empty");
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
     let lasting = |member, is_raised| Command::LastingAlarm { member: NodeId(member), is_raised };
     let cleared = Command::Alarm { member: NodeId(1), is_raised: false };
     for (index, command) in (1..).zip([lasting(0, true), lasting(1, true), cleared, lasting(0, false)]) {

@@ -20,7 +20,7 @@ use cluster::Cluster;
 use record::Record;
 use std::rc::Rc;
 use storage::{Counters, CountingDisk};
-use synod_node::kv::MemoryState;
+use synod_node::kv::{AnyMap, MemoryState};
 use synod_node::{KvMachine, LogProtocol, PeerMessage};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_store::Command;
@@ -61,7 +61,7 @@ fn measure(protocol: &str, outstanding: u64, puts: u64) -> Vec<f64> {
     let counters = Rc::new(Counters::default());
     let storage = || {
         let map = MemoryState::counting(Rc::clone(&counters.state_bytes));
-        (CountingDisk(Rc::clone(&counters)), KvMachine::open(map).expect("an empty map"))
+        (CountingDisk(Rc::clone(&counters)), KvMachine::open(AnyMap::new(map)).expect("an empty map"))
     };
     let mut encoded = Vec::new();
     let watch = |message: &PeerMessage| {

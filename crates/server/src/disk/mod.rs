@@ -10,4 +10,4 @@ pub(crate) use directory::{Directory, create_private, hold, sync_directory, writ
 pub(crate) use log::{DiskThread, FileDisk, fault};
 pub(crate) use recorder::Recorder;
 pub(crate) use space::{free_and_total, measure};
-pub(crate) use state::{FileMap, Turn};
+pub(crate) use state::{FileMap, InFiles, Turn};

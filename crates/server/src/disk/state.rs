@@ -43,8 +43,9 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 use storer::{Storer, Work};
+use synod_node::kv::AnyMap;
 use synod_protocols::log::Ticket;
-use synod_store::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
+use synod_store::{OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 
 pub(crate) use error::StateError;
@@ -95,6 +96,22 @@ pub(crate) struct FileMap {
     hurry: Arc<AtomicBool>,
     /// True after a call has met damaged data.
     is_damaged: Cell<bool>,
+}
+
+/// Access to the [`FileMap`] below a member's store.
+pub(crate) trait InFiles {
+    fn files(&self) -> &FileMap;
+    fn files_mut(&mut self) -> &mut FileMap;
+}
+
+impl InFiles for Store<AnyMap> {
+    fn files(&self) -> &FileMap {
+        self.map().downcast_ref().expect("a member's state is in files")
+    }
+
+    fn files_mut(&mut self) -> &mut FileMap {
+        self.map_mut().downcast_mut().expect("a member's state is in files")
+    }
 }
 
 /// Creates an empty state. Writes it under a temporary name and renames it at the end, because the engine

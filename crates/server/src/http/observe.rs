@@ -3,6 +3,7 @@
 #[cfg(test)]
 use super::openapi::{answer, operation, page};
 use crate::base::clock;
+use crate::disk::InFiles;
 use crate::member::{WATCHERS_MAX, role_name};
 use crate::store::Member;
 use crate::transport::http1::{Content, text};
@@ -216,14 +217,14 @@ pub(super) fn metrics(member: &Member) -> String {
     figure("disk_alarm", "gauge", "1 if this member has too little free disk space.", u64::from(disk.is_low));
     let recent = (member.calls.borrow().recent_bytes(), RECENT_BYTES_MAX);
     let core = member.core.borrow();
-    let (size, _) = core.node.machine().store().map().disk_bytes();
+    let (size, _) = core.node.machine().store().files().disk_bytes();
     // Ignore the error: a state that cannot be read also fails requests.
     let (entries, bytes) = core.node.machine().journals_size().unwrap_or_default();
     figure("journal_entries", "gauge", "Records of transactions and sagas in the state.", entries);
     figure("journal_bytes", "gauge", "Size of the records of transactions and sagas.", bytes);
     figure("state_disk_bytes", "gauge", "Size of the state on disk.", size);
     let store = core.node.machine().store();
-    let (running, completed, time) = store.map().merges();
+    let (running, completed, time) = store.files().merges();
     figure("state_merges", "gauge", "Merges of the state's tables that are running.", running);
     figure("state_merges_total", "counter", "Merges of the state's tables since the start.", completed);
     figure(
@@ -236,7 +237,7 @@ pub(super) fn metrics(member: &Member) -> String {
         "state_stalled_seconds",
         "gauge",
         "Time for which storing the state has made no progress.",
-        store.map().stalled().as_secs(),
+        store.files().stalled().as_secs(),
     );
     // Everything that can use much memory, with its limit. docs/configuration.md has the same list.
     let log = LogLimits::default();
@@ -244,7 +245,7 @@ pub(super) fn metrics(member: &Member) -> String {
         (
             "state_unstored_bytes",
             "Size of the newest changes of the state, which are only in memory and in the log.",
-            store.map().memory_bytes(),
+            store.files().memory_bytes(),
         ),
         (
             "log_memory_bytes",

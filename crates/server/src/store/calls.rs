@@ -10,7 +10,6 @@ use super::session::Session;
 use super::txn_work::TxnWork;
 use super::watch::Watches;
 use crate::base::Config;
-use crate::disk::FileMap;
 use crate::member::{Event, MemberInfo};
 use crate::transport::Clients;
 use crate::transport::grpc::Responder;
@@ -31,7 +30,7 @@ use synod_store::{Code, Refusal};
 use tokio::sync::{Semaphore, oneshot};
 
 /// The replicated state machine: the etcd store and the keyspaces, stored in files.
-pub(crate) type Machine = SpacesMachine<FileMap>;
+pub(crate) type Machine = SpacesMachine;
 
 /// Response of a stopping member. Clients retry with another one.
 pub(crate) const STOPPED: Refusal =

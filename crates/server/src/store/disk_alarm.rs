@@ -10,7 +10,7 @@
 
 use super::{Calls, Member};
 use crate::base::spawn_local;
-use crate::disk::{self, Turn};
+use crate::disk::{self, InFiles, Turn};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -57,8 +57,8 @@ pub(crate) async fn watch(member: Rc<Member>) {
         let in_memory = {
             let core = member.core.borrow();
             let voters = core.node.process().members().into_iter().filter(votes).map(|member| member.id);
-            core.node.machine().store().map().set_turn(Turn::of(member.id, voters.collect()));
-            core.node.machine().store().map().memory_bytes().0 as u64
+            core.node.machine().store().files().set_turn(Turn::of(member.id, voters.collect()));
+            core.node.machine().store().files().memory_bytes().0 as u64
         };
         let unstored = 2 * (in_memory + member.config.segment_size);
         let directory = member.config.data_dir.clone();
@@ -108,13 +108,13 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
         // With too little space, storing the state could fail, and would stop the member.
         if !(is_low || exceeds_quota) || space.free < space.needed {
             alarm.reclaims = 0;
-        } else if is_sweeping || machine.store().map().unstored_bytes() > worth_max.min(RECLAIM_BYTES) {
+        } else if is_sweeping || machine.store().files().unstored_bytes() > worth_max.min(RECLAIM_BYTES) {
             alarm.reclaims = RECLAIM_INTERVALS;
         }
         let repeats = alarm.reclaims > 0;
         if repeats {
             alarm.reclaims -= 1;
-            machine.store().map().store_soon();
+            machine.store().files().store_soon();
         }
         let members: Vec<NodeId> = core.node.process().members().iter().map(|member| member.id).collect();
         let mut commands = changes(machine.alarms(), &members, member.id, is_low, repeats);
@@ -143,7 +143,7 @@ fn exceeds_quota(member: &Member) -> bool {
     let (used, has_alarm) = {
         let core = member.core.borrow();
         let machine = core.node.machine();
-        (machine.store().map().used_bytes(), machine.lasting_alarms().contains(&member.id))
+        (machine.store().files().used_bytes(), machine.lasting_alarms().contains(&member.id))
     };
     let exceeds = quota > 0 && used > quota;
     if exceeds && !has_alarm && !member.calls.borrow().disk_alarm.is_telling {
@@ -198,7 +198,7 @@ impl Member {
             return alarm.is_low;
         }
         let Ok((free, _)) = disk::free_and_total(&self.config.data_dir) else { return false };
-        let in_memory = self.core.borrow().node.machine().store().map().memory_bytes().0 as u64;
+        let in_memory = self.core.borrow().node.machine().store().files().memory_bytes().0 as u64;
         let mut space = alarm.space.with_free(free);
         space.needed = space.needed.saturating_add(2 * in_memory.saturating_sub(alarm.in_memory));
         space.is_low(self.config.disk_reserve, false)

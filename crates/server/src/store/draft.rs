@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use synod_node::identity::Identity;
+use synod_node::kv::AnyMap;
 use synod_node::spaces::SpacesMachine;
 use synod_node::{Salvaged, StateMachine};
 use synod_protocols::log::Ticket;
@@ -96,14 +97,14 @@ pub(super) fn open_state(path: &Path) -> Result<(Machine, Persisted), String> {
 }
 
 /// Opens the map below the state in a data directory.
-pub(super) fn open_map(path: &Path) -> Result<(FileMap, Persisted), String> {
+pub(super) fn open_map(path: &Path) -> Result<(AnyMap, Persisted), String> {
     let (tell, told) = mpsc::channel();
     let persisted = move |ticket| {
         // Ignore send errors: the draft was given up.
         let _ = tell.send(ticket);
     };
     let map = FileMap::open(path, &Config::default(), persisted);
-    Ok((map.map_err(|error| error.to_string())?, told))
+    Ok((AnyMap::new(map.map_err(|error| error.to_string())?), told))
 }
 
 /// Closes the state after it has persisted [`Salvaged::TICKET`].

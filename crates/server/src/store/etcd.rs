@@ -10,6 +10,7 @@ use super::streams::{self, Streamed};
 use super::{Member, alarms, audit, backup, lease};
 use crate::base::clock;
 use crate::base::spawn_local;
+use crate::disk::InFiles;
 use crate::member::Event;
 use crate::transport::grpc::{self, Accepted, Bounds, Call, Responder};
 use crate::transport::{Caller, policy};
@@ -556,7 +557,7 @@ fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Reque
 
 /// Returns the size of the state on disk in bytes, and how many of them hold data.
 pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
-    let (size, in_use) = member.core.borrow().node.machine().store().map().disk_bytes();
+    let (size, in_use) = member.core.borrow().node.machine().store().files().disk_bytes();
     // Until the first table is stored, all data are in the journal.
     (size, if in_use == 0 { size } else { in_use.min(size) })
 }

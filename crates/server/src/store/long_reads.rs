@@ -10,9 +10,9 @@ use super::session::Session;
 use super::{Member, auth};
 use crate::base::spawn_local;
 use crate::base::{Error, clock};
-use crate::disk::FileMap;
 use crate::transport::grpc::Responder;
 use std::rc::Rc;
+use synod_node::kv::AnyMap;
 use synod_node::spaces::Query;
 use synod_node::{ClientError, Request, StateMachine};
 use synod_protocols::Time;
@@ -150,7 +150,7 @@ async fn answer(
 async fn in_parts(
     member: &Member,
     mut responder: Option<&mut Responder>,
-    mut read_part: impl FnMut(&Store<FileMap>) -> Result<bool, <Machine as StateMachine>::Error>,
+    mut read_part: impl FnMut(&Store<AnyMap>) -> Result<bool, <Machine as StateMachine>::Error>,
 ) -> Result<bool, Refusal> {
     loop {
         if member.is_stopping() {

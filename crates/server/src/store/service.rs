@@ -2,11 +2,12 @@
 
 use super::{Calls, Core, Machine, Member, label, roster, watch};
 use crate::base::{Config, Error, Settings};
-use crate::disk::{Directory, FileMap};
+use crate::disk::{Directory, FileMap, InFiles};
 use crate::member::{Persisted, Service};
 use bytes::Bytes;
 use std::rc::Rc;
 use synod_node::Reply;
+use synod_node::kv::AnyMap;
 use synod_node::spaces::SpacesMachine;
 use synod_protocols::log::{Epoch, Role};
 use synod_protocols::{NodeId, Time};
@@ -35,11 +36,11 @@ impl Service for Calls {
                 true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
                 false => refused(error.to_string()),
             })?;
-        SpacesMachine::open(map).map_err(|error| refused(error.to_string()))
+        SpacesMachine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
     }
 
     fn is_damaged(machine: &Machine) -> bool {
-        machine.store().map().is_damaged()
+        machine.store().files().is_damaged()
     }
 
     fn clients_at(config: &Config) -> Option<String> {

@@ -4,6 +4,7 @@
 //! more room in memory, it waits, and finally stops with an error.
 
 use super::Member;
+use crate::disk::InFiles;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -31,7 +32,7 @@ pub(crate) async fn watch(member: Rc<Member>) {
 impl Member {
     /// Returns the reason why the state is not being stored, if there is one.
     pub(crate) fn stall(&self) -> Option<String> {
-        describe(self.core.borrow().node.machine().store().map().stalled())
+        describe(self.core.borrow().node.machine().store().files().stalled())
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::Member;
 use crate::base::Error;
+use crate::disk::InFiles;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -24,7 +25,7 @@ const IDLE_REVISIONS_MAX: i64 = 100;
 pub(crate) async fn run(member: Rc<Member>) {
     let mut seen = Seen { revision: 0, flushed: -1 };
     while !member.is_stopping() {
-        let stored = member.core.borrow().node.machine().store().map().check();
+        let stored = member.core.borrow().node.machine().store().files().check();
         if let Err(why) = stored {
             return member.fail(Error::Fatal(format!("the state cannot be stored: {why}")));
         }
@@ -61,7 +62,7 @@ fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
         return Ok(if written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE });
     }
     let is_idle = written <= IDLE_REVISIONS_MAX;
-    if is_idle && compacted > seen.flushed && store.map_mut().flush().map_err(|error| error.to_string())? {
+    if is_idle && compacted > seen.flushed && store.files_mut().flush().map_err(|error| error.to_string())? {
         seen.flushed = compacted;
     }
     Ok(INTERVAL)

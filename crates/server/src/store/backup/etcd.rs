@@ -15,7 +15,6 @@ use super::bolt::{Database, Pairs};
 use super::format::damaged;
 use super::new_cluster::{MEMBER, NewCluster};
 use crate::base::{Error, MemberAddress, PROTOCOLS};
-use crate::disk::FileMap;
 use crate::store::draft::{Persisted, open_map};
 use bytes::Buf;
 use prost::Message;
@@ -25,13 +24,14 @@ use std::fs::File;
 use std::io::{self, Cursor, Read, Seek};
 use std::path::Path;
 use synod_node::identity::Digits;
+use synod_node::kv::{AnyMap, MemoryState};
 use synod_node::metadata::Metadata;
 use synod_node::spaces::SpacesMachine;
 use synod_protocols::catalogue::replicated_log;
 use synod_protocols::log::{Epoch, Index};
 use synod_store::proto::etcdserverpb::LeaseGrantRequest;
 use synod_store::proto::mvccpb::KeyValue;
-use synod_store::{Command, MemoryMap, OrderedMap, Revision, Store};
+use synod_store::{Command, Revision, Store};
 
 const SECTOR_BYTES: u64 = 512;
 pub(super) const HASH_BYTES: u64 = 32;
@@ -109,7 +109,7 @@ pub(super) fn import_into(
     new: &NewCluster,
     file: &Path,
     (input, bytes): (&File, u64),
-) -> Result<(Store<FileMap>, Persisted, Rest), Error> {
+) -> Result<(Store<AnyMap>, Persisted, Rest), Error> {
     let (map, persisted) = open_map(new.state()).map_err(|why| new.failed(why))?;
     let mut store = Store::open(map).map_err(|error| new.failed(error.to_string()))?;
     let rest = import(input, bytes, &mut store).map_err(|error| match error {
@@ -121,7 +121,7 @@ pub(super) fn import_into(
 
 /// True if these bytes are a database of etcd that can be restored. They are a snapshot without its hash.
 pub(crate) fn is_etcd_database(bytes: &[u8]) -> bool {
-    let store = Store::open(MemoryMap::new());
+    let store = Store::open(AnyMap::new(MemoryState::default()));
     store.is_ok_and(|mut store| import(Cursor::new(bytes), bytes.len() as u64, &mut store).is_ok())
 }
 
@@ -182,11 +182,7 @@ pub(super) fn verify(file: &mut File) -> Result<(u64, Digits), String> {
 
 /// Imports the keys of a database of etcd, with their whole history, into an empty store, and commits them.
 /// `bytes` is the length of the database.
-fn import<F: Read + Seek, M: OrderedMap>(
-    database: F,
-    bytes: u64,
-    store: &mut Store<M>,
-) -> Result<Rest, ImportError> {
+fn import<F: Read + Seek>(database: F, bytes: u64, store: &mut Store<AnyMap>) -> Result<Rest, ImportError> {
     let file = |why: String| ImportError::File(damaged(&why));
     let mut database = Database::open(database, bytes).map_err(file)?;
     let compacted = compacted(&mut database.bucket(b"meta").map_err(file)?).map_err(file)?;
@@ -214,9 +210,9 @@ pub(super) struct Lease {
     pub(super) ttl: i64,
 }
 
-fn import_leases<F: Read + Seek, M: OrderedMap>(
+fn import_leases<F: Read + Seek>(
     pairs: &mut Pairs<'_, F>,
-    store: &mut Store<M>,
+    store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
     let file = |why: &str| ImportError::File(damaged(why));
     while let Some(pair) = pairs.next_pair().map_err(|why| file(&why))? {
@@ -226,9 +222,9 @@ fn import_leases<F: Read + Seek, M: OrderedMap>(
     Ok(())
 }
 
-fn import_keys<F: Read + Seek, M: OrderedMap>(
+fn import_keys<F: Read + Seek>(
     pairs: &mut Pairs<'_, F>,
-    store: &mut Store<M>,
+    store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
     let file = |why: &str| ImportError::File(damaged(why));
     let (mut last, mut uncommitted) = (None, 0);

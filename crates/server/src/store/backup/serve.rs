@@ -8,7 +8,7 @@ use super::etcd::HASH_BYTES;
 use super::format::Header;
 use super::write::{Context, write};
 use crate::base::spawn_local;
-use crate::disk;
+use crate::disk::{self, InFiles};
 use crate::store::Member;
 use crate::store::calls::{AskError, Machine, STOPPED, failure};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
@@ -133,7 +133,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         leases: store.leases().clone(),
         auth: store.auth().clone(),
     };
-    let (_, estimate) = store.map().disk_bytes();
+    let (_, estimate) = store.files().disk_bytes();
     Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
 }
 

@@ -15,6 +15,7 @@ use crate::worlds::cluster::member::records_in;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::time::Duration;
+use synod_node::kv::AnyMap;
 use synod_node::processes::{
     self, Failure, HostConfig, Notice, Outcome, ProcessHost, ProcessMessage, ProposalId,
 };
@@ -36,8 +37,6 @@ const SEGMENT_BYTES: u64 = 4 << 10;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Ticket of the member's own requests. Those of clients are higher.
 const OWN: Ticket = Ticket(0);
-
-type State = SpacesMachine<SimMap>;
 
 /// Work of the processes on the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +66,7 @@ pub(super) struct LogMember {
 
 /// State that a crash loses.
 struct Running {
-    node: Node<State>,
+    node: Node<SpacesMachine>,
     processes: ProcessHost,
     /// The append that waits for its sync, and the result of its write.
     append: Option<(Ticket, SegmentId, Result<(), DiskFault>)>,
@@ -100,7 +99,7 @@ fn unpack(protocol: LogProtocol, packet: Packet) -> Result<(Introduction, PeerMe
 /// Inputs that wait for the next round of [`LogMember::turn`].
 #[derive(Default)]
 struct Waiting {
-    node: Vec<Input<State>>,
+    node: Vec<Input<SpacesMachine>>,
     processes: Vec<processes::Input>,
 }
 
@@ -184,7 +183,7 @@ impl LogMember {
     }
 
     /// Carries out the effects of the node.
-    fn take_node(&mut self, outbox: Outbox<State>, waiting: &mut Waiting, out: &mut OutboxOf<Self>) {
+    fn take_node(&mut self, outbox: Outbox<SpacesMachine>, waiting: &mut Waiting, out: &mut OutboxOf<Self>) {
         let Some(running) = &mut self.running else { return };
         for command in outbox.disk {
             match command {
@@ -313,7 +312,12 @@ impl LogMember {
     }
 }
 
-fn request(work: Work, state: &State, ticket: Ticket, asked: &BankRequest) -> Option<processes::Input> {
+fn request(
+    work: Work,
+    state: &SpacesMachine,
+    ticket: Ticket,
+    asked: &BankRequest,
+) -> Option<processes::Input> {
     let run = |branches| processes::Input::Run { ticket, branches, timeout: CLIENT_TIMEOUT };
     Some(match (work, asked) {
         (Work::Transactions, BankRequest::Run(branches)) => {
@@ -338,7 +342,7 @@ fn request(work: Work, state: &State, ticket: Ticket, asked: &BankRequest) -> Op
 }
 
 /// Returns the branches of the transaction that creates all accounts in their keyspaces.
-fn first_balances(state: &State, accounts: u64) -> ByParticipant {
+fn first_balances(state: &SpacesMachine, accounts: u64) -> ByParticipant {
     let branch = |key: String| {
         let space = state.registry().space(&key)?;
         let value = Some(Bytes::from(BALANCE.to_string()));
@@ -348,7 +352,7 @@ fn first_balances(state: &State, accounts: u64) -> ByParticipant {
     accounts_of(accounts).filter_map(branch).collect()
 }
 
-fn balances(state: &State, accounts: u64) -> Balances {
+fn balances(state: &SpacesMachine, accounts: u64) -> Balances {
     accounts_of(accounts).filter_map(|name| Some((name.clone(), balance(state, &name)?))).collect()
 }
 
@@ -357,7 +361,7 @@ fn accounts_of(accounts: u64) -> impl Iterator<Item = String> {
 }
 
 /// True if all accounts exist, and the process that clients ask has run.
-fn is_prepared(work: Work, state: &State) -> bool {
+fn is_prepared(work: Work, state: &SpacesMachine) -> bool {
     match work {
         Work::Transactions | Work::Sagas => !state.must_run().is_empty(),
         Work::Keyspaces(accounts) => accounts_of(accounts).all(|name| balance(state, &name).is_some()),
@@ -365,7 +369,7 @@ fn is_prepared(work: Work, state: &State) -> bool {
 }
 
 /// Returns the balance of an account in a keyspace.
-fn balance(state: &State, name: &str) -> Option<u64> {
+fn balance(state: &SpacesMachine, name: &str) -> Option<u64> {
     let space = state.registry().space(name)?;
     let value = state.value(space.id, name.as_bytes()).ok()??;
     std::str::from_utf8(&value).ok()?.parse().ok()
@@ -384,7 +388,7 @@ fn key_op(op: &BankOp) -> KeyOp {
 }
 
 /// Converts the values that keyspaces have read to the balances that banks would have read.
-fn balances_read(state: &State, accounts: u64, answers: ByParticipant) -> ByParticipant {
+fn balances_read(state: &SpacesMachine, accounts: u64, answers: ByParticipant) -> ByParticipant {
     let read = |id: u64| {
         let space = state.registry().space(&account(NodeId(id)))?;
         let values = Vec::<Option<Bytes>>::from_bytes(answers.get(&NodeId(space.id.0))?.clone()).ok()?;
@@ -421,7 +425,7 @@ impl Machine for LogMember {
     type Event = Told;
 
     fn start(&mut self, incarnation: u32, now: Time, out: &mut OutboxOf<Self>) {
-        let Ok(state) = State::open(self.map.clone()) else { return };
+        let Ok(state) = SpacesMachine::open(AnyMap::new(self.map.clone())) else { return };
         let (config, mut outbox) = (self.node_config(incarnation), Outbox::default());
         // A member whose log cannot be recovered stays down. The others replace it.
         let Ok(node) = Node::start(self.protocol, config, &mut self.disk, state, now, &mut outbox) else {

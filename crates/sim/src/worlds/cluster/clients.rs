@@ -1,6 +1,5 @@
 //! Simulated clients: their operations, the responses, and the recorded history.
 
-use super::machine::SimMap;
 use crate::script::dice::{Purpose, dice};
 use crate::script::{HandOperation, Script, Workload};
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use synod_store::proto::etcdserverpb::{
 use synod_store::{Command, Response};
 
 /// State machine of a simulated member: the one of the server.
-pub(crate) type Machine = SpacesMachine<SimMap>;
+pub(crate) type Machine = SpacesMachine;
 /// Request of a client to a member.
 pub(crate) type Ask = Request<<Machine as synod_node::StateMachine>::Query>;
 

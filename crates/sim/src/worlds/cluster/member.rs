@@ -15,6 +15,7 @@ use synod_node::frame::{
     FRAME_HEADER_BYTES, FrameKind, SEGMENT_HEADER_BYTES, has_frame_magic, peek_frame_header,
 };
 use synod_node::identity::{Admission, Digits, Identity, MemberRecord};
+use synod_node::kv::AnyMap;
 use synod_node::{
     AnyRecord, Disk, DiskCommand, DiskFault, DiskReply, Input, LogProtocol, Node, NodeConfig, NodeLimits,
     Outbox, SegmentId, StartError,
@@ -45,7 +46,7 @@ pub(crate) struct Member {
     pub(crate) node: Option<Node<Machine>>,
     pub(crate) membership: Membership,
     /// Storage of the state machine.
-    map: SimMap,
+    pub(crate) map: SimMap,
     pub(crate) disk: SimDisk,
     pub(crate) state: MachineState,
     /// Inputs that arrived while the member was paused.
@@ -257,8 +258,8 @@ impl Member {
                 .next(),
             record: cfg!(test),
         };
-        let machine =
-            Machine::open(self.map.clone()).map_err(|error| StartError::Machine(error.to_string()))?;
+        let machine = Machine::open(AnyMap::new(self.map.clone()))
+            .map_err(|error| StartError::Machine(error.to_string()))?;
         self.node =
             Some(Node::start(self.protocol, config, &mut self.disk, machine, self.state.clock.at(now), out)?);
         Ok(())

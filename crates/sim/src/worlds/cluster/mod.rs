@@ -196,7 +196,7 @@ impl<'a> World<'a> {
                     _ => None,
                 });
                 let applied = delivered.unwrap_or(status.applied);
-                let digest = node.machine().store().map().digest();
+                let digest = member.map.digest();
                 node.flush(member.state.clock.at(self.run.now), &mut self.outbox);
                 let node = self.members[at].node.as_ref().expect("it was started");
                 if status.damaged {
@@ -312,9 +312,7 @@ impl<'a> World<'a> {
             fatal = self.heed(index, &mut notices, &status.log);
             self.outbox.notices = notices;
         }
-        let node = self.members[at].node.as_ref().expect("it has just made a step");
-        let digest = node.machine().store().map().digest();
-        self.checkers.on_state(self.run.now, index, status.applied.0, digest);
+        self.checkers.on_state(self.run.now, index, status.applied.0, self.members[at].map.digest());
         if !self.outbox.replies.is_empty() {
             let mut replies = std::mem::take(&mut self.outbox.replies);
             replies.drain(..).for_each(|reply| self.on_reply(index, reply));

@@ -2,9 +2,9 @@
 //! together. They reconnect to another member now and then, and when their member crashes. The checker judges
 //! what they received, see [`coordination`].
 
-use super::machine::SimMap;
 use super::{World, coordination};
 use bytes::Bytes;
+use synod_node::kv::AnyMap;
 use synod_store::proto::etcdserverpb::WatchCreateRequest;
 use synod_store::proto::mvccpb::Event;
 use synod_store::{Revision, Store, Watched, WatcherId, Watchers};
@@ -112,7 +112,7 @@ impl World<'_> {
 }
 
 /// Returns all changes that a store has applied.
-pub(super) fn all_changes(store: &mut Store<SimMap>) -> Vec<Event> {
+pub(super) fn all_changes(store: &mut Store<AnyMap>) -> Vec<Event> {
     let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
     watchers.add(id, &all_keys_from(2), store).expect("no simulated client compacts the history");
     let mut changes = Vec::new();
