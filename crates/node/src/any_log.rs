@@ -362,12 +362,17 @@ impl<P: ReplicatedLog> Adapter<P> {
                 |Send { to, message, release }| Send { to, message: AnyMessage::new(message), release };
             out.sends.extend(sends.drain(..).map(wrap));
         }
-        if !events.is_empty() {
-            out.events.append(events);
-        }
-        if !asks.is_empty() {
-            out.asks.append(asks);
-        }
+        move_all(events, &mut out.events);
+        move_all(asks, &mut out.asks);
+    }
+}
+
+/// Appends all items of `from` to `to`. Usually that is empty, and nothing is copied.
+fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    match (from.is_empty(), to.is_empty()) {
+        (true, _) => {}
+        (false, true) => std::mem::swap(from, to),
+        (false, false) => to.append(from),
     }
 }
 

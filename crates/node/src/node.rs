@@ -36,7 +36,7 @@ pub use salvage::{Salvaged, found_alone, salvage};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;
-use synod_protocols::log::{LogAsk, LogEvent, Role, Ticket};
+use synod_protocols::log::{Index, LogAsk, LogEvent, Role, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// A member of a cluster.
@@ -221,8 +221,6 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Returns the member's status.
-    // Hosts call this after every input, and mostly use only some fields.
-    #[inline]
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
             log: self.process.status(),
@@ -238,6 +236,11 @@ impl<S: StateMachine> Node<S> {
             log_memory_bytes: self.process.memory_bytes(),
             version: self.state.metadata.version,
         }
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> Index {
+        self.state.metadata.applied
     }
 
     /// Returns the member's protocol.

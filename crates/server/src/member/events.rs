@@ -291,7 +291,7 @@ impl Events {
             "lastEpoch": status.last_epoch.0,
             "durable": status.durable.0,
             "committed": status.committed.0,
-            "applied": node.status().applied.0,
+            "applied": node.applied().0,
             "deadline": self.timer.map(|(at, _)| at.0),
             "deadlineFrom": self.timer.map_or(now.0, |(_, from)| from.0),
             "log": entries,

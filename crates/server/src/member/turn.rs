@@ -192,7 +192,7 @@ impl<S: Service> Member<S> {
         let sends = self.carry_out(core, now)?;
         // Only after the notices: the committed entry may differ from the one that changed the membership.
         core.members.settle(core.node.status().log.committed);
-        self.applied.reach(core.node.status().applied);
+        self.applied.reach(core.node.applied());
         if !self.has_begun.get() && core.node.introduction().is_some() {
             self.has_begun.set(true);
             self.begun.notify_one();

@@ -149,7 +149,7 @@ impl Member {
 
     /// Returns the last log index that this member has applied.
     pub(crate) fn applied_index(&self) -> Index {
-        self.core.borrow().node.status().applied
+        self.core.borrow().node.applied()
     }
 
     /// Waits until this member has applied the log up to `wanted`, at most for `span`.

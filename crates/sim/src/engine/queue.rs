@@ -39,7 +39,7 @@ pub(crate) enum Due {
 }
 
 /// Maximum number of events in [`Queue::next`].
-const NEXT_MAX: usize = 32;
+const NEXT_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
@@ -114,8 +114,10 @@ impl Queue {
 
     /// Removes the next event due at or before `until`, and returns it with its time.
     pub(crate) fn pop(&mut self, until: u64) -> Option<(u64, Due)> {
-        let next = self.next.last().or_else(|| self.heap.peek().map(|Reverse(first)| first));
-        let (Item { key, due }, in_line) = match (next, self.lane.front()) {
+        if self.next.is_empty() {
+            self.refill();
+        }
+        let (Item { key, due }, in_line) = match (self.next.last(), self.lane.front()) {
             (Some(next), Some(waiting)) if waiting < next => (*waiting, true),
             (Some(next), _) => (*next, false),
             (None, waiting) => (*waiting?, true),
@@ -126,10 +128,22 @@ impl Queue {
         }
         if in_line {
             self.lane.pop_front();
-        } else if self.next.pop().is_none() {
-            self.heap.pop();
+        } else {
+            self.next.pop();
         }
         Some((at, due))
+    }
+
+    /// Moves the first events of the heap to the empty list. Otherwise the heap's first event would always be
+    /// due soon, and nearly all new ones would have to follow it there.
+    #[cold]
+    fn refill(&mut self) {
+        while self.next.len() < NEXT_MAX / 2
+            && let Some(Reverse(first)) = self.heap.pop()
+        {
+            self.next.push(first);
+        }
+        self.next.reverse();
     }
 }
 

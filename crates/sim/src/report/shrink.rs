@@ -231,7 +231,7 @@ impl Search<'_> {
         self.attempt(|script| {
             script.clients = None;
             script.actions.extend(lines);
-            script.actions.sort_by_key(|timed| timed.at);
+            Timed::sort(&mut script.actions);
         });
     }
 
@@ -274,7 +274,7 @@ impl Search<'_> {
                 self.attempt(|script| {
                     let time = &mut script.actions[at].at;
                     time.0 = (time.0 + unit / 2) / unit * unit;
-                    script.actions.sort_by_key(|timed| timed.at);
+                    Timed::sort(&mut script.actions);
                 });
             }
         }

@@ -233,6 +233,13 @@ pub struct Timed {
     pub action: Action,
 }
 
+impl Timed {
+    /// Sorts actions by time. Those of the same time keep their order.
+    pub(crate) fn sort(actions: &mut [Timed]) {
+        actions.sort_by_key(|timed| timed.at);
+    }
+}
+
 /// A member's number, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member(pub u8);

@@ -84,7 +84,7 @@ impl FromStr for Script {
         if seen.is_empty() {
             return Err(at(1)("the script is empty; it begins with `synod-script 1`".into()));
         }
-        script.actions.sort_by_key(|timed| timed.at);
+        Timed::sort(&mut script.actions);
         check(&script).map_err(at(last))?;
         if let (Some(line), Transport::Streams) = (datagram_line, script.transport) {
             return Err(at(line)(NEED_DATAGRAMS.into()));

@@ -97,7 +97,7 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
     actions.push(Timed { at: Span(end), action: Action::Recover });
     // Faults that last to the end begin after recovery, when the cluster works again.
     actions.extend(lasting);
-    actions.sort_by_key(|timed| timed.at);
+    Timed::sort(&mut actions);
     script.actions = actions;
     // If entries are sent one by one, clearing a backlog takes too long for a useful liveness bound.
     let slow = script.limits.message_bytes < 100 || script.limits.window < 3;
@@ -120,7 +120,7 @@ pub(crate) fn faults(script: &Script, kinds: &[Fault], victim: Member, end: Span
     let wipes: Vec<Span> = faults.actions.iter().filter(wiped).map(|timed| timed.at).collect();
     wipes.into_iter().for_each(|at| faults.push(at.0 + script.election.0, Action::Restart(Target::All)));
     let mut actions = faults.actions;
-    actions.sort_by_key(|timed| timed.at);
+    Timed::sort(&mut actions);
     actions
 }
 

@@ -53,7 +53,7 @@ pub(super) async fn read(
     let (value, applied) = {
         let core = member.core.borrow();
         let value = core.node.machine().value(space.id, &key).map_err(|error| disk(&error))?;
-        (value, core.node.status().applied)
+        (value, core.node.applied())
     };
     let value = value.map_or(Value::Null, |value| text::shown(&value));
     let answer = json!({"key": text::shown(&key), "value": value, "consistency": level.to_string()});
@@ -72,7 +72,7 @@ pub(super) async fn list(
         let core = member.core.borrow();
         let after = list.after.clone().unwrap_or_default();
         let found = core.node.machine().values(space.id, &list.prefix, &after, list.limit + 1);
-        (found.map_err(|error| disk(&error))?, core.node.status().applied)
+        (found.map_err(|error| disk(&error))?, core.node.applied())
     };
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
     let count = found.len();

@@ -29,8 +29,8 @@ impl World<'_> {
         }
         let (names, history) = (self.clients.names().to_vec(), self.clients.finish());
         let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
-        if let Some(newest) = nodes.max_by_key(|node| node.status().applied) {
-            let is_complete = newest.status().applied.0 >= self.checkers.committed();
+        if let Some(newest) = nodes.max_by_key(|node| node.applied()) {
+            let is_complete = newest.applied().0 >= self.checkers.committed();
             let changes = watching::all_changes(newest.machine_mut().store_mut());
             if let Some(why) = miscounted_put(&history, &changes, is_complete) {
                 self.checkers.violation(self.run.now, "exactly once", why);

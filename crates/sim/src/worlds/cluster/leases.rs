@@ -190,7 +190,7 @@ impl World<'_> {
             return;
         }
         let Some(node) = &self.members[usize::from(index)].node else { return };
-        let (applied, known) = (node.status().applied.0, node.machine().store().leases());
+        let (applied, known) = (node.applied().0, node.machine().store().leases());
         let now = self.run.now;
         for of in &mut self.leases.clients {
             if of.granted.is_none_or(|granted| applied < granted) || known.ttl(of.lease).is_some() {

@@ -298,21 +298,21 @@ impl<'a> World<'a> {
             self.outbox.sends = sends;
         }
         let node = self.members[at].node.as_ref().expect("it has just made a step");
-        let status = node.status();
+        let (status, applied) = (node.process().status(), node.applied());
         // A member may become leader in the step in which a snapshot replaces its log.
         for notice in &self.outbox.notices {
             if let Notice::Installed { point, .. } = notice {
                 self.checkers.on_log_replaced(index, point.index.0);
             }
         }
-        self.checkers.observe(self.run.now, index, node.process(), &status.log);
+        self.checkers.observe(self.run.now, index, node.process(), &status);
         let mut fatal = None;
         if !self.outbox.notices.is_empty() {
             let mut notices = std::mem::take(&mut self.outbox.notices);
-            fatal = self.heed(index, &mut notices, &status.log);
+            fatal = self.heed(index, &mut notices, &status);
             self.outbox.notices = notices;
         }
-        self.checkers.on_state(self.run.now, index, status.applied.0, self.members[at].map.digest());
+        self.checkers.on_state(self.run.now, index, applied.0, self.members[at].map.digest());
         if !self.outbox.replies.is_empty() {
             let mut replies = std::mem::take(&mut self.outbox.replies);
             replies.drain(..).for_each(|reply| self.on_reply(index, reply));
@@ -320,7 +320,7 @@ impl<'a> World<'a> {
         }
         self.observe_leases(index);
         self.observe_watchers(index);
-        self.look_for_leader(index, status.log.role, status.log.epoch.0);
+        self.look_for_leader(index, status.role, status.epoch.0);
         self.report_violations();
         if let Some(why) = fatal {
             let text = format!("n{} stops: {why}", index + 1);

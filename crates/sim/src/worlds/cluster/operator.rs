@@ -140,8 +140,7 @@ impl World<'_> {
     /// Returns all members, including learners and those being removed. The leader's membership counts, or
     /// without a leader, that of the member that has applied most.
     pub(super) fn known_members(&self) -> Vec<u8> {
-        let applied =
-            |index: &u8| self.members[usize::from(*index)].node.as_ref().map(|node| node.status().applied);
+        let applied = |index: &u8| self.members[usize::from(*index)].node.as_ref().map(|node| node.applied());
         let best = self.leader().or_else(|| self.all().max_by_key(applied));
         let node = best.and_then(|index| self.members[usize::from(index)].node.as_ref());
         let members = node.map(|node| node.process().members()).unwrap_or_default();

@@ -229,7 +229,7 @@ impl<P: Process<Base = ()>> Simulation<P> {
             let action = Action::Client(Some(on), HandOperation::Put(crate::script::MANUAL_KEY.into(), word));
             script.actions.push(Timed { at: Span(rng.below(script.until.0)), action });
         }
-        script.actions.sort_by_key(|timed| timed.at);
+        Timed::sort(&mut script.actions);
         script
     }
 
