@@ -168,12 +168,22 @@ impl Reader {
 
 /// Appends a varint.
 #[inline]
-pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
+pub fn put_varint(out: &mut Vec<u8>, value: u64) {
+    if value < 0x80 { out.push(value as u8) } else { put_long_varint(out, value) }
+}
+
+fn put_long_varint(out: &mut Vec<u8>, mut value: u64) {
+    // Appending the maximum length at once is faster than appending single bytes.
+    let start = out.len();
+    out.extend_from_slice(&[0; 10]);
+    for (at, byte) in out[start..start + 10].iter_mut().enumerate() {
+        if value < 0x80 {
+            *byte = value as u8;
+            return out.truncate(start + at + 1);
+        }
+        *byte = value as u8 | 0x80;
         value >>= 7;
     }
-    out.push(value as u8);
 }
 
 /// Appends a byte string with its length before it.
