@@ -36,7 +36,7 @@ pub use salvage::{Salvaged, found_alone, salvage};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;
-use synod_protocols::log::{Index, LogAsk, LogEvent, Role, Ticket};
+use synod_protocols::log::{Index, LogAsk, LogEvent, LogStatus, Role, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// A member of a cluster.
@@ -44,6 +44,8 @@ pub struct Node<S: StateMachine> {
     config: NodeConfig,
     protocol: LogProtocol,
     process: Box<dyn AnyLog>,
+    /// Status of the protocol after its last step.
+    log_status: LogStatus,
     /// Number of protocol steps in this incarnation.
     steps: u64,
     /// Effects of the last step. The memory is reused from step to step.
@@ -96,6 +98,7 @@ impl<S: StateMachine> Node<S> {
         writer.push_started(start);
         let mut node = Node {
             protocol,
+            log_status: process.status(),
             process,
             steps: 0,
             effects,
@@ -169,7 +172,7 @@ impl<S: StateMachine> Node<S> {
             if self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.retry_at <= now) {
                 self.ask_for_part(now, out);
             }
-            let status = self.process.status();
+            let status = self.log_status;
             self.expire(now, status.leader, out);
             self.follow_leader(&status);
             self.keep_leases(now, &status, out);
@@ -223,7 +226,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the member's status.
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
-            log: self.process.status(),
+            log: self.log_status,
             applied: self.state.metadata.applied,
             incarnation: self.start.incarnation,
             damaged: self.log.damaged,
@@ -236,6 +239,11 @@ impl<S: StateMachine> Node<S> {
             log_memory_bytes: self.process.memory_bytes(),
             version: self.state.metadata.version,
         }
+    }
+
+    /// Returns the protocol's status. Unlike [`Node::status`], this computes nothing.
+    pub fn log_status(&self) -> LogStatus {
+        self.log_status
     }
 
     /// Returns the index of the last applied entry.
@@ -287,6 +295,7 @@ impl<S: StateMachine> Node<S> {
         }
         self.steps += 1;
         self.process.step(now, input, &mut self.effects);
+        self.log_status = self.process.status();
         self.absorb(now, out);
     }
 

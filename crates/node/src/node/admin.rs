@@ -90,7 +90,7 @@ fn may_pass(why: Refusal) -> bool {
 
 impl<S: StateMachine> Node<S> {
     pub(super) fn on_change(&mut self, now: Time, ticket: Ticket, change: Change, out: &mut Outbox<S>) {
-        let leader = self.process.status().leader;
+        let leader = self.log_status.leader;
         match leader {
             Some(leader) if leader != self.config.id => {
                 if !self.links.contains(&leader) {

@@ -130,7 +130,7 @@ impl<S: StateMachine> Node<S> {
         incarnation: Incarnation,
         asks: Vec<LeaseAsk>,
     ) {
-        if self.process.status().role == Role::Leader {
+        if self.log_status.role == Role::Leader {
             for ask in asks {
                 let request = Received { from, incarnation, ask };
                 self.leases.receive(now, request, self.config.limits.request_timeout);

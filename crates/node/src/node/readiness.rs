@@ -32,7 +32,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.
     pub fn readiness(&self) -> Readiness {
-        let (status, applied) = (self.process.status(), self.state.metadata.applied);
+        let (status, applied) = (self.log_status, self.state.metadata.applied);
         if status.promise_lost {
             Readiness::Abstaining
         } else if self.log.is_full {

@@ -58,7 +58,7 @@ pub fn salvage<S: StateMachine>(
     let (id, founders) = (config.id, config.members.clone());
     let (now, mut out) = (Time(1), Outbox::default());
     let mut node = Node::start(protocol, config, disk, machine, now, &mut out)?;
-    let committed = node.process.status().committed.max(node.state.metadata.applied);
+    let committed = node.log_status.committed.max(node.state.metadata.applied);
     let mut entries = Vec::new();
     let mut index = node.state.metadata.applied.next();
     while let Some((epoch, payload)) = node.process.entry(index) {

@@ -14,7 +14,7 @@ use synod_protocols::log::Role;
 /// The redirect, or an error if no leader or no address of it is known.
 pub(super) fn redirect(member: &Member, call: &Call) -> Result<(), ApiError> {
     let core = member.core.borrow();
-    let status = core.node.status().log;
+    let status = core.node.log_status();
     if status.role == Role::Leader {
         return Ok(());
     }

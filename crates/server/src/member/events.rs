@@ -244,7 +244,7 @@ impl Events {
         if self.timer.map(|(at, _)| at) != deadline {
             self.timer = deadline.map(|at| (at, now));
         }
-        let status = node.status().log;
+        let status = node.log_status();
         let known = self.state;
         if known == Some(status) && !self.state_due {
             return;

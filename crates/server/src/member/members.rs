@@ -208,7 +208,7 @@ impl<S: Service> Member<S> {
             all.join(", ")
         };
         let before = named(&core.members);
-        core.members.take(now, members, core.node.status().log.last);
+        core.members.take(now, members, core.node.log_status().last);
         let after = named(&core.members);
         if before != after {
             self.log(&format!("members: {after}"));

@@ -114,7 +114,7 @@ impl<S: Service> Member<S> {
     /// True if the leader is heard, although its latest message has not reached the node: the message waits
     /// for the next turn, or only a part of it has arrived.
     fn hears_leader(&self, core: &Core<S>, now: Time) -> bool {
-        let Some(leader) = core.node.status().log.leader else { return false };
+        let Some(leader) = core.node.log_status().leader else { return false };
         let timeout = self.config.election_timeout;
         let is_from_leader = |event: &Event<S>| matches!(event, Event::Peer { peer, .. } if *peer == leader);
         core.links.get(&leader).is_some_and(|link| link.is_frame_arriving(now, timeout))
@@ -191,7 +191,7 @@ impl<S: Service> Member<S> {
         core.weak.flush(now, &mut core.events)?;
         let sends = self.carry_out(core, now)?;
         // Only after the notices: the committed entry may differ from the one that changed the membership.
-        core.members.settle(core.node.status().log.committed);
+        core.members.settle(core.node.log_status().committed);
         self.applied.reach(core.node.applied());
         if !self.has_begun.get() && core.node.introduction().is_some() {
             self.has_begun.set(true);

@@ -509,7 +509,7 @@ pub(super) fn header(member: &Member) -> ResponseHeader {
         cluster_id: member.config.cluster_id().0,
         member_id: member.id.0,
         revision: core.node.machine().store().revision().0,
-        raft_term: core.node.status().log.epoch.0,
+        raft_term: core.node.log_status().epoch.0,
     }
 }
 

@@ -55,7 +55,7 @@ fn members(core: &Core) -> Vec<NodeId> {
 
 /// Reads the membership and the rosters if this member is the leader.
 fn look(core: &Core) -> Option<Seen> {
-    let log = core.node.status().log;
+    let log = core.node.log_status();
     (log.role == Role::Leader).then(|| Seen {
         epoch: log.epoch,
         last: log.last,
@@ -106,7 +106,7 @@ async fn mend(member: &Member, seen: Seen) {
 /// True if the membership in `seen` is committed. `None` if it has changed since, or if this member is no
 /// longer the leader of that term.
 fn is_committed(core: &Core, seen: &Seen) -> Option<bool> {
-    let log = core.node.status().log;
+    let log = core.node.log_status();
     let holds = log.role == Role::Leader && log.epoch == seen.epoch && members(core) == seen.members;
     holds.then_some(log.committed >= seen.last)
 }

@@ -109,7 +109,7 @@ async fn end_of_wait(deadline: Option<Time>) {
 /// Waits until the member has no leader: at once if there is none now, later only if none is found for some
 /// time. A client that reconnects costs more than an election.
 async fn leader_lost(member: &Member) {
-    let has_leader = || member.core.borrow().node.status().log.leader.is_some();
+    let has_leader = || member.core.borrow().node.log_status().leader.is_some();
     let mut missed = if has_leader() { 0 } else { LEADER_MISSED_MAX };
     while missed < LEADER_MISSED_MAX {
         sleep(LEADER_LOOK_EVERY).await;

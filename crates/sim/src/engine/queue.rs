@@ -100,8 +100,14 @@ impl Queue {
         if self.heap.peek().is_some_and(|Reverse(first)| *first < item) {
             return self.heap.push(Reverse(item));
         }
-        let place = self.next.partition_point(|other| *other > item);
-        self.next.insert(place, item);
+        // The place is usually near the end.
+        let mut place = self.next.len();
+        self.next.push(item);
+        while place > 0 && self.next[place - 1] < item {
+            self.next[place] = self.next[place - 1];
+            place -= 1;
+        }
+        self.next[place] = item;
         if self.next.len() > NEXT_MAX {
             self.heap.push(Reverse(self.next.remove(0)));
         }

@@ -298,7 +298,7 @@ impl<'a> World<'a> {
             self.outbox.sends = sends;
         }
         let node = self.members[at].node.as_ref().expect("it has just made a step");
-        let (status, applied) = (node.process().status(), node.applied());
+        let (status, applied) = (node.log_status(), node.applied());
         // A member may become leader in the step in which a snapshot replaces its log.
         for notice in &self.outbox.notices {
             if let Notice::Installed { point, .. } = notice {
