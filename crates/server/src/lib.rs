@@ -1,18 +1,15 @@
 #![doc = include_str!("../README.md")]
 
-mod base;
 #[doc(hidden)]
 pub mod decoders;
-mod disk;
 mod embed;
 mod http;
-mod member;
 pub mod outputs;
 pub mod outside;
 mod server;
-mod store;
 mod transactions;
-mod transport;
+
+use synod_member::{base, disk, member, port, store, transport};
 
 pub use base::clock;
 pub use base::keys::new_token;

@@ -2,7 +2,6 @@
 mod damage;
 
 use super::*;
-use crate::store::snapshot_sample;
 use crate::transport::{CHALLENGE_BYTES, Kind, put_frame};
 use std::time::Duration;
 use synod_node::identity::{Admission, Digits, LogState, MemberRecord};
@@ -191,6 +190,11 @@ fn recording() -> Vec<u8> {
     out
 }
 
+/// Returns a snapshot file without its hash, which would hide all damage.
+fn database(snapshot: &[u8]) -> Vec<u8> {
+    snapshot[..snapshot.len() - 32].to_vec()
+}
+
 fn samples(decoder: &str) -> Vec<Vec<u8>> {
     match decoder {
         "client requests" => client_requests(),
@@ -210,12 +214,8 @@ fn samples(decoder: &str) -> Vec<Vec<u8>> {
             commands.iter().map(|command| sessions::seal(sender, &command.to_log()).to_vec()).collect()
         }
         "data directories" => data_directories(),
-        "snapshot files" => vec![snapshot_sample()],
-        "databases of etcd" => {
-            let snapshot = include_bytes!("../../tests/it/etcd/sample.snapshot");
-            // The hash would hide all damage.
-            vec![snapshot[..snapshot.len() - 32].to_vec()]
-        }
+        "snapshot files" => vec![database(include_bytes!("../../tests/it/etcd/synod.snapshot"))],
+        "databases of etcd" => vec![database(include_bytes!("../../tests/it/etcd/sample.snapshot"))],
         "recordings" => vec![recording()],
         "session tokens" => {
             let seal = Seal { secret: Secret([1, 2]), cluster: weak::ClusterId(3) };

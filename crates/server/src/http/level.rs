@@ -58,18 +58,6 @@ pub(super) fn seen_on_log(member: &Member, call: &Call, space: &Space) -> Result
     Ok(member.seal_of_shown()?.open_log_token(space.id, text)?)
 }
 
-impl From<SessionError> for ApiError {
-    fn from(error: SessionError) -> ApiError {
-        let status = match &error {
-            SessionError::TooLong => StatusCode::PAYLOAD_TOO_LARGE,
-            SessionError::Token(_) => StatusCode::BAD_REQUEST,
-            SessionError::Behind { .. } => StatusCode::SERVICE_UNAVAILABLE,
-            SessionError::Busy => StatusCode::TOO_MANY_REQUESTS,
-        };
-        ApiError::new(status, error.code(), error.to_string())
-    }
-}
-
 /// Creates a response with the session's next token, both in the header and in the body.
 pub(super) fn in_session(mut answer: Value, token: Option<String>) -> Response<Content> {
     let header = token.as_ref().and_then(|token| HeaderValue::from_str(token).ok());

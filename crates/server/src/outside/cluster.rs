@@ -8,8 +8,8 @@
 //! to one of the endpoints in `reply`. A participant stores these endpoints durably with its promise, because
 //! it must find its coordinator when in doubt. The protocol tolerates lost, repeated and late messages.
 
+use super::client::{BadUrl, Base, Client};
 use super::{from_base64, to_base64};
-use crate::transport::{BadUrl, Base, Client};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Descriptions of external participants, as stored in the registry.
 
+use super::client::Base;
 use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
 use super::database;
-use crate::transport::Base;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use synod_node::spaces::NAME_BYTES_MAX;

@@ -13,6 +13,7 @@
 //! **Unknown outcomes are not reported.** If an adapter does not know an outcome, it sends no answer. The
 //! coordinator or orchestrator asks again. An adapter never guesses, and never treats "not found" as "done".
 
+mod client;
 mod cluster;
 mod description;
 mod neighbour;
@@ -26,7 +27,7 @@ pub(crate) use neighbour::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
-pub use crate::transport::BadUrl;
+pub use client::BadUrl;
 pub use cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, KeyspaceThere, MESSAGES_MAX,
     MESSAGES_PATH, PeerError, To,

@@ -1,7 +1,7 @@
 //! Identification of another cluster and its keyspace, for registration.
 
+use super::client::{Base, Client};
 use super::cluster::KeyspaceThere;
-use crate::transport::{Base, Client};
 use http::StatusCode;
 use serde_json::Value;
 use std::time::Duration;

@@ -22,8 +22,8 @@
 //! A gateway in front of the service may respond with 401 or 403 even if the service has acted. Therefore
 //! these do not count as a refusal. If such a step is given up, it is compensated.
 
+use super::client::{BadUrl, Base, Client};
 use crate::outputs::readable;
-use crate::transport::{BadUrl, Base, Client};
 use bytes::Bytes;
 use http::StatusCode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -24,13 +24,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("synod-postgres", &["synod-protocols"]),
     ("synod-node", &["synod-protocols", "synod-store"]),
     ("synod-sim", &["synod-protocols", "synod-store", "synod-node", "synod-check"]),
+    ("synod-member", &["synod-protocols", "synod-store", "synod-node", "synod-origin", "synod-http-client"]),
     (
         "synod-server",
         &[
+            "synod-member",
             "synod-protocols",
             "synod-store",
             "synod-node",
-            "synod-origin",
             "synod-http-client",
             "synod-gateway",
             "synod-postgres",

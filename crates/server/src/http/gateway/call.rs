@@ -72,8 +72,7 @@ impl Responses {
         let room = enter(&ROOM, calls_max).await?;
         let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
         // As in etcd, calls of the JSON API need a token, also with a certificate.
-        let (member, caller) = (Rc::clone(member), caller.without_certificate());
-        spawn_local(async move { etcd::serve(&member, far, &caller).await });
+        etcd::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (client, connection) = builder.handshake::<_, Bytes>(near).await.map_err(stopped)?;

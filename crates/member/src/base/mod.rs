@@ -1,0 +1,33 @@
+//! Shared by all other layers: configuration, errors, clock, keys, TLS, addresses, limits, text conversion.
+
+pub mod clock;
+mod config;
+mod error;
+mod files;
+mod histogram;
+pub mod keys;
+mod log;
+mod memory;
+mod ports;
+mod retention;
+mod settings;
+mod silence;
+mod task;
+pub mod text;
+pub mod tls;
+
+pub use config::{
+    Config, MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start, check_form,
+    parse_duration, parse_size,
+};
+pub use error::Error;
+pub(crate) use files::{file_limit, raise_file_limit};
+pub(crate) use histogram::Histogram;
+pub use log::{Audit, Level, LogMessage};
+pub use memory::resident_bytes;
+pub use ports::local_addresses;
+pub use retention::CompactionMode;
+pub(crate) use retention::Retention;
+pub use settings::Settings;
+pub(crate) use silence::close_when_silent;
+pub use task::{run_others, spawn_local};

@@ -1,0 +1,13 @@
+//! Storage of a member: data directory, log files, state files, free space, flight recorder.
+
+mod directory;
+mod log;
+mod recorder;
+mod space;
+mod state;
+
+pub use directory::{Directory, create_private, hold, sync_directory, write_identity};
+pub(crate) use log::{DiskThread, FileDisk, fault};
+pub(crate) use recorder::Recorder;
+pub(crate) use space::{free_and_total, measure};
+pub use state::{FileMap, InFiles, Turn};

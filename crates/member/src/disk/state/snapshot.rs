@@ -1,0 +1,371 @@
+//! Snapshots for other members: views for sending the state, and staging for receiving it.
+//!
+//! A received state is staged in a second tree. Installing it makes that tree the current one. A pointer
+//! file, replaced by a rename, names the current tree. Opening the map removes all others.
+
+use super::StateError;
+use super::progress::{Progress, Stored, ended};
+use super::storer::Work;
+use super::tables::{TableList, Tree};
+use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, borrowed, merged};
+use crate::disk::sync_directory;
+use bytes::Bytes;
+use fjall::compaction::Leveled;
+use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
+use fjall::{KeyspaceCreateOptions, PersistMode};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use synod_node::kv::StateMap;
+use synod_protocols::log::Ticket;
+use synod_store::{WriteBatch, skip_removed};
+
+/// Name of the initial tree.
+const FIRST_TREE: &str = "pairs";
+/// Name of the pointer file, which contains the current tree's name.
+const POINTER: &str = "synod-tree";
+/// Size of the runs in which staged pairs are stored, in bytes. Each run becomes a table that is not merged
+/// later, and a start reads the end of every table.
+const STAGE_BYTES: usize = 16 << 20;
+/// Size of the newest layer up to which a view copies it, in bytes. A larger one is sealed, because copying
+/// it would delay the member.
+const VIEW_COPY_BYTES_MAX: usize = 1 << 20;
+
+/// An immutable view of the pairs after a commit.
+pub struct FileView {
+    /// `None` only while the view is being dropped.
+    pairs: Option<Frozen>,
+    work: mpsc::Sender<Work>,
+}
+
+/// The pairs of a view.
+struct Frozen {
+    /// Changes that are not in `tables` yet, newest first.
+    layers: Vec<Arc<Layer>>,
+    tables: Arc<TableList>,
+}
+
+impl Drop for FileView {
+    /// Drops the pairs on the storing thread. If that has ended, drops them here.
+    fn drop(&mut self) {
+        if let Some(pairs) = self.pairs.take() {
+            let _ = self.work.send(Work::Free(Box::new(pairs)));
+        }
+    }
+}
+
+/// A received state that is not installed yet.
+pub(super) struct Staging {
+    name: String,
+    tree: Tree,
+    layer: Layer,
+    /// The run that is being stored.
+    storing: Option<mpsc::Receiver<Stored>>,
+}
+
+impl Staging {
+    /// Waits until the current run is stored.
+    fn settle(&mut self, progress: &Progress) -> Stored {
+        self.storing.take().map_or(Ok(()), |stored| progress.wait_for(&stored))
+    }
+
+    /// Starts to store `layer` as the next run, after the current one.
+    fn store(&mut self, layer: Layer, progress: &Progress, work: &mpsc::Sender<Work>) -> Stored {
+        self.settle(progress)?;
+        let (tell, stored) = mpsc::channel();
+        self.storing = Some(stored);
+        work.send(Work::Stage(self.tree.clone(), layer, tell)).map_err(|_| ended())
+    }
+}
+
+/// Options of new trees. fjall stores them with the tree.
+fn options() -> KeyspaceCreateOptions {
+    let strategy = Leveled::default().with_l0_threshold(RUNS_MERGED).with_table_target_size(TABLE_BYTES);
+    // fjall's filters for new runs test twice as many bits. Each is a cache miss, for every put.
+    let filters = FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)));
+    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(strategy)).filter_policy(filters)
+}
+
+/// Opens the current tree and removes all others.
+pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree, StateError> {
+    let name = match fs::read_to_string(path.join(POINTER)) {
+        Ok(name) => name.trim().to_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => FIRST_TREE.to_owned(),
+        Err(error) => return Err(error.into()),
+    };
+    if name != FIRST_TREE && !database.keyspace_exists(&name) {
+        let why = format!("the tree {name:?} with the state is missing");
+        return Err(io::Error::other(why).into());
+    }
+    for other in database.list_keyspace_names() {
+        if *other != *name {
+            remove_tree(database, &other)?;
+        }
+    }
+    Tree::open(database, database.keyspace(&name, options)?)
+}
+
+fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), StateError> {
+    let tree = database.keyspace(name, KeyspaceCreateOptions::default)?;
+    Ok(database.delete_keyspace(tree)?)
+}
+
+fn point_at(path: &Path, name: &str) -> io::Result<()> {
+    let temporary = path.join(format!("{POINTER}.new"));
+    let mut file = File::create(&temporary)?;
+    writeln!(file, "{name}")?;
+    file.sync_all()?;
+    fs::rename(&temporary, path.join(POINTER))?;
+    sync_directory(path)
+}
+
+impl StateMap for FileMap {
+    type View = FileView;
+
+    fn view(&mut self) -> Result<FileView, StateError> {
+        self.settle(false)?;
+        if self.layer.bytes() > VIEW_COPY_BYTES_MAX {
+            self.seal(None);
+        }
+        let sealed = self.sealed.iter().rev().cloned();
+        // The tables may already contain the sealed layers. That does no harm: layers take precedence.
+        let layers = std::iter::once(Arc::new(self.layer.clone())).chain(sealed).collect();
+        let pairs = Frozen { layers, tables: self.tables.list() };
+        Ok(FileView { pairs: Some(pairs), work: self.work.clone() })
+    }
+
+    fn scan_view(
+        &self,
+        view: &FileView,
+        from: &[u8],
+        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), StateError> {
+        let Some(pairs) = &view.pairs else { return Ok(()) };
+        let layers = &mut pairs.layers.iter().map(|layer| &**layer);
+        self.noted(merged(layers, &pairs.tables, (from, None), &mut skip_removed(visit)))
+    }
+
+    fn room_bytes(&self) -> usize {
+        if self.sealed.is_empty() {
+            // The newest layer can be sealed when it is full.
+            return usize::MAX;
+        }
+        let (bytes, bytes_max) = self.memory_bytes();
+        self.layer_bytes_max().saturating_sub(self.layer.bytes()).min(bytes_max.saturating_sub(bytes))
+    }
+
+    fn persist(&mut self, ticket: Ticket) -> Result<(), StateError> {
+        self.persisting = Some(ticket);
+        self.settle(false)?;
+        self.go_on_persisting();
+        Ok(())
+    }
+
+    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), StateError> {
+        if first {
+            self.unstage();
+            let unused = |number: &u64| {
+                let name = format!("{FIRST_TREE}-{number}");
+                !self.database.keyspace_exists(&name)
+            };
+            let number = (1..).find(unused).unwrap_or_default();
+            let name = format!("{FIRST_TREE}-{number}");
+            let tree = Tree::open(&self.database, self.database.keyspace(&name, options)?)?;
+            self.staging = Some(Staging { name, tree, layer: Layer::default(), storing: None });
+            self.hurry.store(true, Ordering::Relaxed);
+        }
+        let Some(staging) = &mut self.staging else { return Ok(()) };
+        staging.layer.write(&mut pairs.iter().map(|(key, value)| (&key[..], Some(&value[..]))));
+        if staging.layer.bytes() < STAGE_BYTES {
+            return Ok(());
+        }
+        // Store one run while gathering the next. Wait here if storing is slower.
+        let layer = std::mem::take(&mut staging.layer);
+        staging.store(layer, &self.progress, &self.work)
+    }
+
+    fn unstage(&mut self) {
+        if let Some(mut staging) = self.staging.take() {
+            // If the removal fails, it happens when the map is opened again.
+            let _ = staging.settle(&self.progress);
+            let _ = self.database.delete_keyspace(staging.tree.keyspace.clone());
+            // The last user of a deleted tree removes its files.
+            self.free(staging.tree);
+        }
+    }
+
+    fn install(&mut self, writes: WriteBatch) -> Result<(), StateError> {
+        let Some(mut staging) = self.staging.take() else {
+            return Err(io::Error::other("there is no received state to install").into());
+        };
+        let layer = std::mem::take(&mut staging.layer);
+        staging.store(layer, &self.progress, &self.work)?;
+        let mut layer = Layer::default();
+        layer.write(&mut borrowed(&writes));
+        staging.store(layer, &self.progress, &self.work)?;
+        staging.settle(&self.progress)?;
+        self.database.persist(PersistMode::SyncAll)?;
+        // No write to the old state may still be in progress.
+        self.persisting = None;
+        self.settle(true)?;
+        point_at(&self.path, &staging.name)?;
+        self.layer = Layer::default();
+        let old = std::mem::replace(&mut self.tree, staging.tree);
+        let old_tables = self.tables.replace(&self.tree);
+        self.database.delete_keyspace(old.keyspace.clone())?;
+        // The last user of a deleted tree removes its files.
+        self.free((old, old_tables));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicU64;
+    use std::time::{Duration, Instant};
+    use synod_store::OrderedMap;
+
+    fn open(path: &Path) -> FileMap {
+        super::super::open_for_test(path).expect("opens")
+    }
+
+    fn batch(from: u32, to: u32, value: &str) -> WriteBatch {
+        let mut batch = WriteBatch::default();
+        (from..to).for_each(|i| batch.put(format!("k{i:05}").into(), value.to_owned().into()));
+        batch
+    }
+
+    fn pairs(map: &FileMap, view: Option<&FileView>) -> Vec<(Bytes, Bytes)> {
+        let mut pairs = Vec::new();
+        let mut visit = |key: &Bytes, value: &Bytes| {
+            pairs.push((key.clone(), value.clone()));
+            ControlFlow::Continue(())
+        };
+        match view {
+            Some(view) => map.scan_view(view, b"", &mut visit).expect("scans"),
+            None => map.scan(b"a", None, &mut visit).expect("scans"),
+        }
+        pairs
+    }
+
+    #[test]
+    fn a_view_is_unchanged_by_later_writes() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.commit(batch(0, 300, "old")).expect("commits");
+        map.store_all().expect("stores");
+        map.commit(batch(100, 200, "sealed")).expect("commits");
+        map.seal(None);
+        let mut removal = batch(150, 400, "layer");
+        removal.remove("k00000".into());
+        map.commit(removal).expect("commits");
+        let expected = pairs(&map, None);
+        let view = map.view().expect("a view");
+        map.commit(batch(0, 500, "new")).expect("commits");
+        map.store_all().expect("stores");
+        map.tree.keyspace.major_compact().expect("compacts");
+        assert_eq!(pairs(&map, Some(&view)), expected);
+        assert_ne!(pairs(&map, None), expected);
+    }
+
+    #[test]
+    fn room_for_changes_is_limited_only_while_a_layer_is_being_stored() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.commit(batch(0, 10, "stored")).expect("commits");
+        assert_eq!(map.room_bytes(), usize::MAX);
+        map.seal(None);
+        assert_eq!(map.room_bytes(), map.layer_bytes_max());
+        map.layer.write(&mut borrowed(&batch(0, 10, "new")));
+        assert_eq!(map.room_bytes(), map.layer_bytes_max() - map.layer.bytes());
+        map.settle(true).expect("stores");
+        assert_eq!(map.room_bytes(), usize::MAX);
+    }
+
+    #[test]
+    fn an_installed_state_replaces_the_old_one_and_survives_reopening() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.commit(batch(0, 100, "mine")).expect("commits");
+        map.store_all().expect("stores");
+        map.commit(batch(100, 200, "mine too")).expect("commits");
+        let theirs: Vec<_> =
+            (50..20_000).map(|i| (Bytes::from(format!("k{i:05}")), Bytes::from(vec![b'.'; 1000]))).collect();
+        for (i, part) in theirs.chunks(500).enumerate() {
+            map.stage(i == 0, part.to_vec()).expect("stages");
+        }
+        assert_eq!(pairs(&map, None).len(), 200, "it goes on serving");
+        map.install(batch(60, 61, "ours")).expect("installs");
+        let mut expected = theirs;
+        expected[10].1 = "ours".into();
+        assert_eq!(pairs(&map, None), expected);
+        map.commit(batch(0, 1, "later")).expect("commits");
+        drop(map);
+        let map = open(directory.path());
+        assert_eq!(pairs(&map, None).len(), expected.len() + 1);
+        assert_eq!(map.database.keyspace_count(), 1, "the old tree is gone");
+    }
+
+    #[test]
+    fn a_crash_before_the_pointer_moves_leaves_the_old_state() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.commit(batch(0, 100, "mine")).expect("commits");
+        map.store_all().expect("stores");
+        map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+        let mut staging = map.staging.take().expect("it is staged");
+        let layer = std::mem::take(&mut staging.layer);
+        staging.store(layer, &map.progress, &map.work).expect("begins");
+        staging.settle(&map.progress).expect("stores");
+        drop(staging);
+        drop(map);
+        let mut map = open(directory.path());
+        assert_eq!((pairs(&map, None).len(), map.database.keyspace_count()), (100, 1));
+        // It can be staged again.
+        map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+        map.install(WriteBatch::default()).expect("installs");
+        assert_eq!(pairs(&map, None), [("k".into(), "theirs".into())]);
+    }
+
+    #[test]
+    fn staging_again_discards_earlier_parts() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.stage(true, vec![("a".into(), "1".into())]).expect("stages");
+        map.stage(true, vec![("b".into(), "2".into())]).expect("stages");
+        map.install(WriteBatch::default()).expect("installs");
+        assert_eq!(pairs(&map, None), [("b".into(), "2".into())]);
+    }
+
+    #[test]
+    fn persisted_values_are_in_the_tree() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let told = Arc::new(AtomicU64::new(0));
+        let tell = Arc::clone(&told);
+        let mut map =
+            FileMap::open(directory.path(), &crate::base::Config::default(), move |ticket: Ticket| {
+                tell.store(ticket.0, Ordering::SeqCst)
+            })
+            .expect("opens");
+        let wait_for = |map: &mut FileMap, ticket| {
+            let begun = Instant::now();
+            while told.load(Ordering::SeqCst) < ticket {
+                assert!(begun.elapsed() < Duration::from_secs(60), "nobody told that {ticket} is done");
+                map.settle(false).expect("stores");
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        };
+        map.persist(Ticket(1)).expect("there is nothing to store");
+        wait_for(&mut map, 1);
+        map.commit(batch(0, 10, "sealed")).expect("commits");
+        map.seal(None);
+        map.commit(batch(10, 20, "layer")).expect("commits");
+        map.persist(Ticket(2)).expect("begins");
+        wait_for(&mut map, 2);
+        assert_eq!(map.tree.keyspace.len().expect("counts"), 20);
+    }
+}

@@ -1,0 +1,262 @@
+//! The alarm of a member with too little free disk space.
+//!
+//! The member measures its free space, and reports in the log when it is too little and when there is enough
+//! again. [`must_refuse_writes`] decides what follows from the alarms. Between two measurements, a fast
+//! client could fill the disk. With little space left, a member therefore looks before each write. While the
+//! alarm is raised, the member also keeps reclaiming the space of deleted keys. Otherwise nothing would,
+//! because there are no new writes.
+//!
+//! The same measurement raises the lasting alarm of a member whose state exceeds its quota.
+
+use super::{Calls, Member};
+use crate::base::spawn_local;
+use crate::disk::{self, InFiles, Turn};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_node::disk_space::{DiskSpace, must_refuse_writes};
+use synod_node::spaces::Command;
+use synod_node::{Readiness, Request};
+use synod_protocols::NodeId;
+use synod_protocols::log::MemberPart;
+use synod_store::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+/// Interval between two measurements.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two measurements while there is less than twice the space that is needed.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Number of intervals for which a member with an alarm reclaims space after it has removed old versions. The
+/// storage engine merges its tables only after several runs.
+const RECLAIM_INTERVALS: u32 = 20;
+/// Size of changes that are always worth storing to reclaim space, in bytes.
+const RECLAIM_BYTES: u64 = 256 << 10;
+
+/// Free space at the last measurement.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskAlarm {
+    pub space: DiskSpace,
+    /// True if this member has too little free space.
+    pub is_low: bool,
+    /// True if there is less than twice the space that is needed.
+    is_near: bool,
+    /// Size of the state in memory at the last measurement, in bytes.
+    in_memory: u64,
+    /// True while a command about alarms is on its way into the log.
+    is_telling: bool,
+    /// Remaining intervals in which space is reclaimed.
+    reclaims: u32,
+}
+
+/// Measures the free space for as long as the member runs. Also updates its turn for storing the state,
+/// because the voters may change.
+pub(crate) async fn watch(member: Rc<Member>) {
+    let mut interval = INTERVAL;
+    loop {
+        let in_memory = {
+            let core = member.core.borrow();
+            let voters = core.node.process().members().into_iter().filter(votes).map(|member| member.id);
+            core.node.machine().store().files().set_turn(Turn::of(member.id, voters.collect()));
+            core.node.machine().store().files().memory_bytes().0 as u64
+        };
+        let unstored = 2 * (in_memory + member.config.segment_size);
+        let directory = member.config.data_dir.clone();
+        // If the directory cannot be read, writing the log will report it.
+        if let Ok(Ok(space)) = spawn_blocking(move || disk::measure(&directory, unstored)).await {
+            let is_near = space.free / 2 < space.limit(member.config.disk_reserve);
+            {
+                let alarm = &mut member.calls.borrow_mut().disk_alarm;
+                (alarm.is_near, alarm.in_memory) = (is_near, in_memory);
+            }
+            on_measured(&member, space);
+            interval = if is_near { INTERVAL_MIN } else { INTERVAL };
+        }
+        sleep(interval).await;
+    }
+}
+
+fn votes(member: &synod_protocols::log::Member) -> bool {
+    matches!(member.part, MemberPart::Voter | MemberPart::Leaving)
+}
+
+fn on_measured(member: &Rc<Member>, space: DiskSpace) {
+    let reserve = member.config.disk_reserve;
+    let was_low = member.calls.borrow().disk_alarm.is_low;
+    let is_low = space.is_low(reserve, was_low);
+    if is_low != was_low {
+        let (free, limit) = (space.free >> 20, space.limit(reserve) >> 20);
+        match is_low {
+            true => member.warn(&format!(
+                "the disk is almost full: {free} MiB are free, but {limit} MiB are needed. The cluster \
+                 refuses writes unless a majority of its members has more. Free some space, or delete keys \
+                 and compact"
+            )),
+            false => member.log(&format!("the disk has free space again: {free} MiB")),
+        }
+    }
+    let exceeds_quota = exceeds_quota(member);
+    let commands = {
+        let calls = &mut *member.calls.borrow_mut();
+        let alarm = &mut calls.disk_alarm;
+        (alarm.space, alarm.is_low) = (space, is_low);
+        let core = member.core.borrow();
+        let machine = core.node.machine();
+        let is_sweeping = machine.store().is_sweeping();
+        // For a small quota, less is worth storing.
+        let worth_max = if exceeds_quota { member.config.quota_backend_bytes / 8 } else { u64::MAX };
+        // With too little space, storing the state could fail, and would stop the member.
+        if !(is_low || exceeds_quota) || space.free < space.needed {
+            alarm.reclaims = 0;
+        } else if is_sweeping || machine.store().files().unstored_bytes() > worth_max.min(RECLAIM_BYTES) {
+            alarm.reclaims = RECLAIM_INTERVALS;
+        }
+        let repeats = alarm.reclaims > 0;
+        if repeats {
+            alarm.reclaims -= 1;
+            machine.store().files().store_soon();
+        }
+        let members: Vec<NodeId> = core.node.process().members().iter().map(|member| member.id).collect();
+        let mut commands = changes(machine.alarms(), &members, member.id, is_low, repeats);
+        if exceeds_quota && !machine.lasting_alarms().contains(&member.id) {
+            commands.insert(0, Command::LastingAlarm { member: member.id, is_raised: true });
+        }
+        if alarm.is_telling || commands.is_empty() {
+            return;
+        }
+        alarm.is_telling = true;
+        commands
+    };
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        for command in commands {
+            // Ignore errors: the next measurement tries again.
+            let _ = member.ask(Request::Command(command.to_log())).await;
+        }
+        member.calls.borrow_mut().disk_alarm.is_telling = false;
+    });
+}
+
+/// True if the state of this member is larger than its quota. Logs a warning if there is no alarm yet.
+fn exceeds_quota(member: &Member) -> bool {
+    let quota = member.config.quota_backend_bytes;
+    let (used, has_alarm) = {
+        let core = member.core.borrow();
+        let machine = core.node.machine();
+        (machine.store().files().used_bytes(), machine.lasting_alarms().contains(&member.id))
+    };
+    let exceeds = quota > 0 && used > quota;
+    if exceeds && !has_alarm && !member.calls.borrow().disk_alarm.is_telling {
+        member.warn(&format!(
+            "the state has {used} bytes, but its quota is {quota}. The cluster refuses writes. Delete keys \
+             and compact, or raise quota-backend-bytes. Then run `etcdctl alarm disarm`"
+        ));
+    }
+    exceeds
+}
+
+/// Returns the changes of the alarms that a member has to make. To reclaim space, it repeats its own alarm.
+fn changes(
+    alarms: &BTreeSet<NodeId>,
+    members: &[NodeId],
+    me: NodeId,
+    is_low: bool,
+    repeats: bool,
+) -> Vec<Command> {
+    let is_changed = is_low != alarms.contains(&me);
+    let mut changes =
+        Vec::from_iter((repeats || is_changed).then_some(Command::Alarm { member: me, is_raised: is_low }));
+    if members.contains(&me) {
+        let removed = alarms.iter().filter(|member| !members.contains(member));
+        changes.extend(removed.map(|member| Command::Alarm { member: *member, is_raised: false }));
+    }
+    changes
+}
+
+impl Member {
+    /// True if writes must be refused, because too few members have free disk space, or because there is
+    /// a lasting alarm.
+    pub fn is_out_of_space(&self) -> bool {
+        let is_low = self.has_low_space();
+        let core = self.core.borrow();
+        if !core.node.machine().lasting_alarms().is_empty() {
+            return true;
+        }
+        let alarms = core.node.machine().alarms();
+        if !is_low && alarms.is_empty() {
+            return false;
+        }
+        let members = core.node.process().members();
+        let voters = members.iter().filter(|member| votes(member)).map(|member| member.id);
+        must_refuse_writes(voters, |id| if id == self.id { is_low } else { alarms.contains(&id) })
+    }
+
+    /// True if this member has too little free space, now or at the last measurement.
+    fn has_low_space(&self) -> bool {
+        let alarm = self.calls.borrow().disk_alarm;
+        if alarm.is_low || !alarm.is_near {
+            return alarm.is_low;
+        }
+        let Ok((free, _)) = disk::free_and_total(&self.config.data_dir) else { return false };
+        let in_memory = self.core.borrow().node.machine().store().files().memory_bytes().0 as u64;
+        let mut space = alarm.space.with_free(free);
+        space.needed = space.needed.saturating_add(2 * in_memory.saturating_sub(alarm.in_memory));
+        space.is_low(self.config.disk_reserve, false)
+    }
+
+    /// Returns the ability of the member to serve clients, including the alarms about disk space.
+    pub fn health(&self) -> Readiness {
+        match self.readiness() {
+            Readiness::Ready if self.is_out_of_space() => Readiness::DiskFull,
+            readiness => readiness,
+        }
+    }
+
+    /// Returns the reason why the member cannot serve all requests of clients, if there is one.
+    pub fn problem(&self) -> Option<String> {
+        let has_lasting_alarm = !self.core.borrow().node.machine().lasting_alarms().is_empty();
+        match self.health() {
+            Readiness::Ready => self.stall(),
+            Readiness::DiskFull if has_lasting_alarm => {
+                let text = "the alarm NOSPACE is raised: delete keys and compact, then disarm it with \
+                            `etcdctl alarm disarm`";
+                Some(text.to_owned())
+            }
+            why => Some(why.to_string()),
+        }
+    }
+}
+
+impl Calls {
+    /// Free space at the last measurement.
+    pub fn disk_alarm(&self) -> DiskAlarm {
+        self.disk_alarm
+    }
+}
+
+/// True if a transaction may put a key.
+pub(super) fn may_put(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|RequestOp { request }| match request {
+        Some(request_op::Request::RequestPut(_)) => true,
+        Some(request_op::Request::RequestTxn(nested)) => may_put(nested),
+        _ => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_reports_changes_of_its_own_alarm_and_clears_those_of_removed_members() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+        let alarm = |member, is_raised| Command::Alarm { member: NodeId(member), is_raised };
+        let members = [1, 2, 3].map(NodeId);
+        let told =
+            |alarms: &[u64], is_low, repeats| changes(&ids(alarms), &members, NodeId(1), is_low, repeats);
+        assert!(told(&[2], false, false).is_empty() && told(&[1], true, false).is_empty());
+        assert_eq!(told(&[2], true, false), [alarm(1, true)]);
+        assert_eq!(told(&[1], true, true), [alarm(1, true)]);
+        assert_eq!(told(&[1, 7], false, false), [alarm(1, false), alarm(7, false)]);
+    }
+}

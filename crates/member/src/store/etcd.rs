@@ -1,0 +1,618 @@
+//! The etcd v3 API. `docs/etcd-api.md` lists what is supported and where Synod differs.
+
+use super::auth::{self, AuthCall, Credentials, stamped};
+use super::calls::{AskError, ResponseKind, STOPPED, failure};
+use super::changes::{addition, is_learner, relocation};
+use super::disk_alarm::may_put;
+use super::long_reads::{self, LongRead};
+use super::session::{ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
+use super::streams::{self, Streamed};
+use super::{Member, alarms, audit, backup, lease};
+use crate::base::clock;
+use crate::base::spawn_local;
+use crate::disk::InFiles;
+use crate::member::Event;
+use crate::transport::grpc::{self, Accepted, Bounds, Call, Responder};
+use crate::transport::{Caller, policy};
+use bytes::Bytes;
+use http::HeaderValue;
+use prost::Message;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use synod_node::kv;
+use synod_node::spaces::{self, Query};
+use synod_node::{Change, ClientError, Readiness, Request};
+use synod_protocols::log::{Index, MembershipChange};
+use synod_protocols::weak::TokenError;
+use synod_protocols::{NodeId, Time};
+use synod_store::proto::etcdserverpb::{
+    DefragmentResponse, HashKvRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
+    RangeRequest, ResponseHeader, StatusResponse, TxnRequest, request_op,
+};
+use synod_store::{
+    Code, Command, CommandKind, Limits, Refusal, Revision, TXN_COST_MAX, validate, validate_range,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix. From this
+/// version on, Kubernetes requests the progress of watches.
+pub const VERSION: &str = "3.4.31";
+
+/// A supported gRPC method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    Range,
+    Write(CommandKind),
+    Members(ResponseKind),
+    Status,
+    Alarm,
+    Defragment,
+    HashKv,
+    Auth(AuthCall),
+    LeaseGrant,
+    Leases,
+    Streamed(Streamed),
+    Snapshot,
+}
+
+impl Method {
+    /// Returns the method for a gRPC path.
+    fn of(path: &str) -> Result<Method, Refusal> {
+        Ok(match path {
+            "/etcdserverpb.KV/Range" => Method::Range,
+            "/etcdserverpb.KV/Put" => Method::Write(CommandKind::Put),
+            "/etcdserverpb.KV/DeleteRange" => Method::Write(CommandKind::DeleteRange),
+            "/etcdserverpb.KV/Txn" => Method::Write(CommandKind::Txn),
+            "/etcdserverpb.KV/Compact" => Method::Write(CommandKind::Compact),
+            "/etcdserverpb.Cluster/MemberList" => Method::Members(ResponseKind::MemberList),
+            "/etcdserverpb.Cluster/MemberAdd" => Method::Members(ResponseKind::MemberAdd),
+            "/etcdserverpb.Cluster/MemberRemove" => Method::Members(ResponseKind::MemberRemove),
+            "/etcdserverpb.Cluster/MemberPromote" => Method::Members(ResponseKind::MemberPromote),
+            "/etcdserverpb.Cluster/MemberUpdate" => Method::Members(ResponseKind::MemberUpdate),
+            "/etcdserverpb.Maintenance/MoveLeader" => Method::Members(ResponseKind::MoveLeader),
+            "/etcdserverpb.Maintenance/Status" => Method::Status,
+            "/etcdserverpb.Maintenance/Alarm" => Method::Alarm,
+            "/etcdserverpb.Maintenance/Defragment" => Method::Defragment,
+            // The response to Hash has the same fields, and one less.
+            "/etcdserverpb.Maintenance/Hash" | "/etcdserverpb.Maintenance/HashKV" => Method::HashKv,
+            "/etcdserverpb.Maintenance/Snapshot" => Method::Snapshot,
+            "/etcdserverpb.Lease/LeaseGrant" => Method::LeaseGrant,
+            "/etcdserverpb.Lease/LeaseRevoke" => Method::Write(CommandKind::LeaseRevoke),
+            "/etcdserverpb.Lease/LeaseLeases" => Method::Leases,
+            _ => match path.strip_prefix("/etcdserverpb.Auth/").and_then(AuthCall::of) {
+                Some(call) => Method::Auth(call),
+                None => Method::Streamed(Streamed::of(path).ok_or_else(|| unknown(path))?),
+            },
+        })
+    }
+}
+
+fn unknown(path: &str) -> Refusal {
+    let path: String = path.chars().take(200).collect();
+    Refusal::new(Code::Unimplemented, format!("{path} is not supported by this version of Synod"))
+}
+
+/// Starts a task that serves gRPC on a connection in memory.
+// Inlined, the whole API would be compiled again in the caller's crate.
+#[inline(never)]
+pub fn serve_in_memory(member: Rc<Member>, stream: tokio::io::DuplexStream, caller: Caller) {
+    spawn_local(async move { serve(&member, stream, &caller).await });
+}
+
+/// Serves a client connection until it closes.
+pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWrite + Unpin, caller: &Caller) {
+    let config = &member.config;
+    let bounds = Bounds {
+        streams_max: config.client_streams_max,
+        message_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
+        answer_timeout: config.answer_timeout,
+    };
+    let take = |call: Accepted<Method>| {
+        let call = match call {
+            Accepted::Unary(call) => call,
+            Accepted::Streamed(call) => {
+                if let Method::Streamed(method) = call.method {
+                    streams::open(member, method, call, caller.common_name.clone());
+                }
+                return;
+            }
+        };
+        let (address, common_name) = (caller.address, caller.common_name.clone());
+        match auth::awaited(member, call.token.as_ref()) {
+            None => begin(member, call, address, common_name),
+            Some(index) => {
+                let member = Rc::clone(member);
+                spawn_local(async move {
+                    // If this member remains behind, it refuses the token, and the client gets a new one.
+                    let _ = member.catch_up(index, WAIT).await;
+                    begin(&member, call, address, common_name);
+                });
+            }
+        }
+    };
+    let methods = (Method::of, |method: &Method| matches!(method, Method::Streamed(_)));
+    let (connection, is_stopping) = (&caller.connection, || member.is_stopping());
+    grpc::serve(stream, connection, &policy(config), bounds, is_stopping, methods, take).await;
+}
+
+fn begin(member: &Rc<Member>, call: Call<Method>, address: Option<SocketAddr>, common_name: Option<Rc<str>>) {
+    let Call { method, message, mut responder, deadline, session, token } = call;
+    let credentials = Credentials::new(token, common_name);
+    let described = match method {
+        Method::Members(asked) => audit::of_members(asked, &message),
+        Method::Auth(AuthCall::Change(call)) => Some(audit::of_users(call, &message)),
+        _ => None,
+    };
+    if let Some(described) = described {
+        responder = audit::report(member, address, &credentials, described, responder);
+    }
+    match session {
+        None => dispatch(member, method, message, responder, deadline, None, credentials),
+        Some(session) => call_in_session(member, method, message, responder, deadline, session, credentials),
+    }
+}
+
+/// Handles a call that belongs to a session. A local read first waits until this member has caught up with
+/// the session.
+fn call_in_session(
+    member: &Rc<Member>,
+    method: Method,
+    message: Bytes,
+    responder: Responder,
+    deadline: Option<Time>,
+    shown: HeaderValue,
+    credentials: Credentials,
+) {
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        let session = async {
+            let session = session(&member, &shown).await?;
+            if is_local_read(&member, method, &message) {
+                let left = deadline.map_or(WAIT, |deadline| deadline.since(clock::now()).min(WAIT));
+                member.catch_up(session.seen, left).await.map_err(|error| not_in_session(&error))?;
+            }
+            Ok(session)
+        };
+        match session.await {
+            Ok(session) => {
+                // Token for an immediate response. A later response gets a newer one in `Calls::answer`.
+                let responder = responder.in_session(&session.token(member.applied_index()));
+                dispatch(&member, method, message, responder, deadline, Some(session), credentials);
+            }
+            Err(refusal) => refuse(&member, responder, &refusal),
+        }
+    });
+}
+
+/// Returns the session of a call's token, or a new session.
+async fn session(member: &Member, shown: &HeaderValue) -> Result<Session, Refusal> {
+    let text = shown.to_str().map_err(|_| not_in_session(&SessionError::Token(TokenError::Malformed)))?;
+    if text != NEW {
+        let opened =
+            member.seal_of_shown().and_then(|seal| Ok((seal.open_log_token(ETCD_STORE, text)?, seal)));
+        return opened.map(|(seen, seal)| Session { seen, seal }).map_err(|error| not_in_session(&error));
+    }
+    Ok(Session { seen: Index::ZERO, seal: seal(member).await? })
+}
+
+/// Returns the seal for tokens. Creates the cluster's secret if there is none yet.
+pub(super) async fn seal(member: &Member) -> Result<Seal, Refusal> {
+    if member.seal().is_none() {
+        let secret = draw_secret().map_err(|error| {
+            Refusal::new(
+                Code::Unavailable,
+                format!("the operating system did not provide random numbers ({error}): try again"),
+            )
+        })?;
+        let sealed = member.ask(Request::Command(spaces::Command::Seal { secret }.to_log())).await;
+        sealed.map_err(|error| match error {
+            AskError::Node(error) => failure(error),
+            AskError::Stopped => STOPPED,
+        })?;
+    }
+    member.seal().ok_or_else(|| not_in_session(&SessionError::Busy))
+}
+
+/// Converts a session error to a gRPC error. On `Unavailable`, clients retry with another member.
+fn not_in_session(error: &SessionError) -> Refusal {
+    let code = match error {
+        SessionError::TooLong | SessionError::Token(_) => Code::InvalidArgument,
+        SessionError::Behind { .. } => Code::Unavailable,
+        SessionError::Busy => Code::ResourceExhausted,
+    };
+    Refusal::new(code, error.to_string())
+}
+
+fn is_local_read(member: &Member, method: Method, message: &Bytes) -> bool {
+    let request = match method {
+        Method::Range => range(member, message.clone()),
+        Method::Write(kind) => write(member, kind, message.clone()),
+        _ => return false,
+    };
+    matches!(request, Ok(Request::LocalRead(_)))
+}
+
+/// Checks if the user of a call may make it now. As in etcd, everybody may ask for members, alarms and
+/// leases, grant leases, and transfer the leadership. A client that asks for a new token may still send its
+/// old one. `is_up_to_date` is true if this member has applied everything that was acknowledged before the
+/// call.
+fn permit(
+    member: &Member,
+    method: Method,
+    message: &Bytes,
+    credentials: &Credentials,
+    is_up_to_date: bool,
+) -> Result<(), Refusal> {
+    if let Method::Status
+    | Method::Leases
+    | Method::Auth(AuthCall::Authenticate)
+    | Method::Members(ResponseKind::MemberList | ResponseKind::MoveLeader) = method
+    {
+        return Ok(());
+    }
+    if method == Method::Alarm && alarms::is_list(message) {
+        return Ok(());
+    }
+    let user = auth::user(member, credentials)?;
+    let user = user.as_deref();
+    if let Method::Auth(call) = method {
+        return auth::permit(member, call, message, user);
+    }
+    let core = member.core.borrow();
+    let store = core.node.machine().store();
+    let auth = store.auth();
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    match method {
+        Method::LeaseGrant => Ok(()),
+        Method::Range => {
+            let range: RangeRequest = decode(message.clone())?;
+            validate_range(&range, &limits(member))?;
+            auth.check_read(user, &range.key, &range.range_end)
+        }
+        Method::Write(kind) => {
+            let command = Command::decode_request(kind, message.clone())?;
+            validate(&command, &limits(member))?;
+            auth.check_command(user, &command)?;
+            let lease = match &command {
+                Command::Put(put) => put.lease,
+                Command::LeaseRevoke(revoke) => revoke.id,
+                _ => 0,
+            };
+            if lease == 0 || auth.check_admin(user).is_ok() {
+                return Ok(());
+            }
+            // Before it is up to date, this member may not know all keys of the lease.
+            if !is_up_to_date {
+                return Err(Refusal::PERMISSION_DENIED);
+            }
+            let checked = store.check_lease_keys(user, lease);
+            checked.map_err(|error| error.refusal().cloned().unwrap_or(STOPPED))
+        }
+        _ => auth.check_admin(user),
+    }
+}
+
+/// True if permissions are checked again after this member has caught up: by the log, or before the response
+/// to a read is sent.
+fn is_checked_later(method: Method) -> bool {
+    match method {
+        Method::Snapshot => false,
+        Method::Members(asked) => matches!(asked, ResponseKind::MemberList | ResponseKind::MoveLeader),
+        _ => true,
+    }
+}
+
+/// Executes a call if its user may make it.
+fn dispatch(
+    member: &Rc<Member>,
+    method: Method,
+    message: Bytes,
+    responder: Responder,
+    deadline: Option<Time>,
+    session: Option<Session>,
+    credentials: Credentials,
+) {
+    let is_checked = member.core.borrow().node.machine().store().auth().is_enabled();
+    let responder = match is_checked {
+        true => again_with_new_permissions(
+            member,
+            method,
+            message.clone(),
+            responder,
+            deadline,
+            session,
+            credentials.clone(),
+        ),
+        false => responder,
+    };
+    let is_denied = match permit(member, method, &message, &credentials, false) {
+        Ok(()) if is_checked_later(method) => {
+            return execute(member, method, message, responder, deadline, session);
+        }
+        Ok(()) => false,
+        Err(refusal) if !auth::is_denial(&refusal) || is_local_read(member, method, &message) => {
+            return refuse(member, responder, &refusal);
+        }
+        Err(_) => true,
+    };
+    // Another member may have changed the permissions meanwhile, or a key of the lease may be missing here.
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        let permitted = match auth::up_to_date(&member).await {
+            Err(refusal) if is_denied || method == Method::Snapshot => Err(refusal),
+            // A damaged member cannot read, but it can forward changes of the members. Without a leader, they
+            // fail anyway.
+            _ => permit(&member, method, &message, &credentials, true),
+        };
+        match permitted {
+            Ok(()) => execute(&member, method, message, responder, deadline, session),
+            Err(refusal) => refuse(&member, responder, &refusal),
+        }
+    });
+}
+
+/// Lets a call begin again if users or roles change after it was permitted. Nothing was done then. As in
+/// etcd, the client does not notice.
+fn again_with_new_permissions(
+    member: &Rc<Member>,
+    method: Method,
+    message: Bytes,
+    responder: Responder,
+    deadline: Option<Time>,
+    session: Option<Session>,
+    credentials: Credentials,
+) -> Responder {
+    let member = Rc::clone(member);
+    responder.again_after(Refusal::AUTH_CHANGED, move |responder| {
+        // A task, because the response to the first attempt is being handled now.
+        spawn_local(async move {
+            dispatch(&member, method, message, responder, deadline, session, credentials);
+        });
+    })
+}
+
+pub(super) fn refuse(member: &Member, responder: Responder, refusal: &Refusal) {
+    member.calls.borrow_mut().figures.refused += 1;
+    responder.refuse(refusal);
+}
+
+/// Responds to a call at once, or passes it to the member.
+fn execute(
+    member: &Rc<Member>,
+    method: Method,
+    message: Bytes,
+    responder: Responder,
+    deadline: Option<Time>,
+    session: Option<Session>,
+) {
+    let mut kind = ResponseKind::Data;
+    let request = match method {
+        Method::Range => range(member, message),
+        Method::Write(kind) => write(member, kind, message),
+        Method::HashKv => match decode::<HashKvRequest>(message) {
+            Ok(hash) => {
+                let read = LongRead::Hash(Revision(hash.revision));
+                return long_reads::serve(Rc::clone(member), read, responder, deadline, session);
+            }
+            Err(refusal) => Err(refusal),
+        },
+        Method::LeaseGrant => lease::grant(member, message),
+        Method::Leases => Ok(Request::Read(Query::Store(kv::Query::Leases))),
+        Method::Streamed(_) => unreachable!("streamed calls have tasks of their own"),
+        Method::Members(asked) => {
+            kind = asked;
+            members(member, asked, message)
+        }
+        Method::Auth(call) => return auth::serve(member, call, message, responder),
+        Method::Status => return responder.answer(&status(member)),
+        Method::Snapshot => return backup::send(member, responder),
+        // etcd sends no header.
+        Method::Defragment => return responder.answer(&DefragmentResponse { header: None }),
+        Method::Alarm => return alarms::serve(member, message, responder),
+    };
+    match request {
+        Ok(
+            Request::Read(Query::Store(kv::Query::Range(range)))
+            | Request::LocalRead(Query::Store(kv::Query::Range(range))),
+        ) if long_reads::is_long(member, &range) => {
+            long_reads::serve(Rc::clone(member), LongRead::Range(range), responder, deadline, session);
+        }
+        Ok(request) => {
+            let ticket = member.calls.borrow_mut().wait(clock::now(), kind, responder, deadline, session);
+            auth::remember(member, ticket);
+            member.tell(Event::Client { ticket, request });
+        }
+        Err(refusal) => refuse(member, responder, &refusal),
+    }
+}
+
+pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Refusal> {
+    M::decode(message)
+        .map_err(|error| Refusal::new(Code::InvalidArgument, format!("the request is malformed: {error}")))
+}
+
+pub(super) fn limits(member: &Member) -> Limits {
+    let bytes = usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX);
+    Limits { request_bytes_max: bytes, value_bytes_max: bytes, txn_ops_max: member.config.txn_ops_max }
+}
+
+fn range(member: &Member, message: Bytes) -> Result<Request<Query>, Refusal> {
+    let range: RangeRequest = decode(message)?;
+    validate_range(&range, &limits(member))?;
+    let local = range.serializable;
+    let query = Query::Store(kv::Query::Range(range));
+    Ok(if local { Request::LocalRead(query) } else { Request::Read(query) })
+}
+
+fn write(member: &Member, kind: CommandKind, message: Bytes) -> Result<Request<Query>, Refusal> {
+    let command = Command::decode_request(kind, message.clone())?;
+    admit(member, &command)?;
+    let is_read_only = command.is_read_only();
+    match command {
+        Command::Txn(txn) if is_read_only => {
+            let local = is_serializable(&txn);
+            let query = Query::Store(kv::Query::Txn(txn));
+            Ok(if local { Request::LocalRead(query) } else { Request::Read(query) })
+        }
+        _ => Ok(Request::Command(stamped(member, Command::wrap(kind, &message)))),
+    }
+}
+
+/// Checks a client's command before it is proposed or executed.
+pub(super) fn admit(member: &Member, command: &Command) -> Result<(), Refusal> {
+    validate(command, &limits(member))?;
+    // As in etcd, everything that ends leases or deletes keys is accepted without free space.
+    let grows = match command {
+        Command::Put(_) | Command::LeaseGrant(_) => true,
+        Command::Txn(txn) => may_put(txn),
+        Command::DeleteRange(_)
+        | Command::Compact(_)
+        | Command::LeaseRevoke(_)
+        | Command::LeaseBegin(_)
+        | Command::LeaseExpire(_) => false,
+    };
+    if grows && member.is_out_of_space() {
+        return Err(failure(ClientError::DiskFull));
+    }
+    match command {
+        Command::Txn(txn) => check_cost(member, txn),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the cost of a transaction before it is executed, here or on every member.
+fn check_cost(member: &Member, txn: &TxnRequest) -> Result<(), Refusal> {
+    let now = clock::now();
+    let cost_max = member.calls.borrow().txn_work.cost_max(now);
+    let found = member.core.borrow().node.machine().store().cost(txn, cost_max);
+    let (cost, result) = match found {
+        Ok(cost) => (cost, Ok(())),
+        Err(synod_store::Error::Refused(_)) if cost_max < TXN_COST_MAX => {
+            return Err(failure(ClientError::Busy));
+        }
+        // Counting was work too.
+        Err(synod_store::Error::Refused(refusal)) => (TXN_COST_MAX, Err(refusal)),
+        // If the state cannot be read, the member stops when it applies its next command.
+        Err(_) => return Ok(()),
+    };
+    member.calls.borrow_mut().txn_work.add(now, cost);
+    result
+}
+
+/// True if all reads of a read-only transaction are serializable, which means that they may be stale.
+fn is_serializable(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+        Some(request_op::Request::RequestRange(range)) => range.serializable,
+        Some(request_op::Request::RequestTxn(nested)) => is_serializable(nested),
+        _ => false,
+    })
+}
+
+pub(super) fn header(member: &Member) -> ResponseHeader {
+    let core = member.core.borrow();
+    ResponseHeader {
+        cluster_id: member.config.cluster_id().0,
+        member_id: member.id.0,
+        revision: core.node.machine().store().revision().0,
+        raft_term: core.node.log_status().epoch.0,
+    }
+}
+
+/// Converts a membership call to a request for the node.
+fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Request<Query>, Refusal> {
+    let change = |change| Ok(Request::Change(Change::Members(change)));
+    // Without a leader the membership may be stale: this member may have been removed.
+    if member.status().log.leader.is_none() {
+        return Err(Refusal::new(Code::Unavailable, "etcdserver: no leader"));
+    }
+    match asked {
+        ResponseKind::Data | ResponseKind::MemberList => Ok(Request::Members),
+        ResponseKind::MemberAdd => {
+            let core = member.core.borrow();
+            let present = member.member_infos(&core, &core.node.process().members());
+            Ok(Request::Change(addition(&decode(message)?, &present)?))
+        }
+        ResponseKind::MemberRemove => {
+            change(MembershipChange::Remove(NodeId(decode::<MemberRemoveRequest>(message)?.id)))
+        }
+        ResponseKind::MemberPromote => {
+            change(MembershipChange::Promote(NodeId(decode::<MemberPromoteRequest>(message)?.id)))
+        }
+        ResponseKind::MemberUpdate => {
+            let members = member.core.borrow().node.process().members();
+            let moved = relocation(&decode(message)?, &member.config.identity().charter, &members);
+            Ok(Request::Change(moved?))
+        }
+        ResponseKind::MoveLeader => {
+            let MoveLeaderRequest { target_id, pass_on } = decode(message)?;
+            let leader = member.status().log.leader;
+            if !pass_on && leader != Some(member.id) {
+                return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: not leader"));
+            }
+            let to = (target_id != 0 || !pass_on).then_some(NodeId(target_id));
+            let members = member.core.borrow().node.process().members();
+            if to.is_some_and(|to| !members.iter().any(|found| found.id == to)) {
+                return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: bad leader transferee"));
+            }
+            // Any request gets the answer for a transfer. This one changes nothing.
+            Ok(if to == leader { Request::Members } else { Request::Change(Change::TransferLeadership(to)) })
+        }
+    }
+}
+
+/// Returns the size of the state on disk in bytes, and how many of them hold data.
+pub fn disk_bytes(member: &Member) -> (u64, u64) {
+    let (size, in_use) = member.core.borrow().node.machine().store().files().disk_bytes();
+    // Until the first table is stored, all data are in the journal.
+    (size, if in_use == 0 { size } else { in_use.min(size) })
+}
+
+/// True if this member does not vote.
+pub fn is_learning(member: &Member) -> bool {
+    let members = member.core.borrow().node.process().members();
+    members.iter().any(|found| found.id == member.id && is_learner(found.part))
+}
+
+fn status(member: &Member) -> StatusResponse {
+    let status = member.status();
+    let (size, in_use) = disk_bytes(member);
+    let errors = match member.health() {
+        Readiness::NoLeader => vec!["etcdserver: no leader".to_owned()],
+        _ => member.problem().into_iter().collect(),
+    };
+    StatusResponse {
+        header: Some(header(member)),
+        version: VERSION.to_owned(),
+        db_size: i64::try_from(size).unwrap_or(i64::MAX),
+        leader: status.log.leader.unwrap_or_default().0,
+        raft_index: status.log.committed.0,
+        raft_term: status.log.epoch.0,
+        raft_applied_index: status.applied.0,
+        errors,
+        db_size_in_use: i64::try_from(in_use).unwrap_or(i64::MAX),
+        is_learner: is_learning(member),
+        cluster: member.config.cluster.clone(),
+        protocol: member.protocol.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsupported_methods_are_named() {
+        assert_eq!(Method::of("/etcdserverpb.KV/Put"), Ok(Method::Write(CommandKind::Put)));
+        assert_eq!(Method::of("/etcdserverpb.Watch/Watch"), Ok(Method::Streamed(Streamed::Watch)));
+        for (path, expected) in [
+            ("/etcdserverpb.Maintenance/Downgrade", "/etcdserverpb.Maintenance/Downgrade is not supported"),
+            ("/nonsense", "/nonsense is not supported"),
+        ] {
+            let refusal = Method::of(path).expect_err("not offered");
+            assert_eq!(refusal.code, Code::Unimplemented);
+            assert!(refusal.message.contains(expected), "{refusal}");
+        }
+    }
+}
