@@ -1,6 +1,5 @@
 //! Conversion of errors from lower layers to errors of the HTTP API.
 
-use crate::store::AskError;
 use crate::transactions::{BadRequest, HostedError};
 use crate::transport::http1::ApiError;
 use http::StatusCode;
@@ -53,6 +52,7 @@ impl From<HostedError> for ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::AskError;
 
     #[test]
     fn a_request_that_a_stopping_member_may_have_executed_has_an_unknown_outcome() {
