@@ -207,6 +207,13 @@ pub struct LogEffects {
     pub asks: Vec<LogAsk>,
 }
 
+impl LogEffects {
+    /// True if there are no effects.
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.sends.is_empty() && self.events.is_empty() && self.asks.is_empty()
+    }
+}
+
 /// A message of any protocol. Messages with the same encoding are equal.
 pub struct AnyMessage(Box<dyn Value>);
 
@@ -395,7 +402,9 @@ impl<P: ReplicatedLog> AnyLog for Adapter<P> {
             LogInput::Timeout => Input::Timeout,
         };
         self.process.step(now, input, &mut self.effects);
-        self.move_effects(out);
+        if !self.effects.is_empty() {
+            self.move_effects(out);
+        }
     }
 
     fn deadline(&self) -> Option<Time> {

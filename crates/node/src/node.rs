@@ -296,7 +296,9 @@ impl<S: StateMachine> Node<S> {
         self.steps += 1;
         self.process.step(now, input, &mut self.effects);
         self.log_status = self.process.status();
-        self.absorb(now, out);
+        if !self.effects.is_empty() {
+            self.absorb(now, out);
+        }
     }
 
     /// Distributes the effects of one step.

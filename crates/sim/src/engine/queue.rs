@@ -101,13 +101,8 @@ impl Queue {
             return self.heap.push(Reverse(item));
         }
         // The place is usually near the end.
-        let mut place = self.next.len();
-        self.next.push(item);
-        while place > 0 && self.next[place - 1] < item {
-            self.next[place] = self.next[place - 1];
-            place -= 1;
-        }
-        self.next[place] = item;
+        let place = self.next.iter().rposition(|other| *other > item).map_or(0, |later| later + 1);
+        self.next.insert(place, item);
         if self.next.len() > NEXT_MAX {
             self.heap.push(Reverse(self.next.remove(0)));
         }
