@@ -293,7 +293,6 @@ pub fn read_pairs(part: Bytes, after: Option<Bytes>) -> Result<Vec<(Bytes, Bytes
 mod tests {
     use super::*;
     use synod_store::Command;
-    use synod_store::MemoryMap;
     use synod_store::proto::etcdserverpb::PutRequest;
 
     fn stored(text: &'static str) -> Stored {
@@ -338,7 +337,7 @@ mod tests {
     }
 
     /// Returns all parts of a view.
-    fn parts(machine: &KvMachine, view: &MemoryMap, bytes_max: usize) -> Vec<Bytes> {
+    fn parts(machine: &KvMachine, view: &AnyView, bytes_max: usize) -> Vec<Bytes> {
         let (mut parts, mut from) = (Vec::new(), Bytes::new());
         loop {
             let part = machine.read(view, &from, bytes_max).expect("memory does not fail");

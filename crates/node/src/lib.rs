@@ -1,8 +1,8 @@
 //! A cluster member without I/O: log frames, group commit, release of effects, apply, forwarding, sessions.
 //!
-//! A [`Node`] combines a replicated log (any [`LogProtocol`]) and a [`StateMachine`] into a member of a cluster.
-//! It performs no I/O. Its host passes events in as [`Input`] and carries out the effects in [`Outbox`]. The
-//! simulator and the server are two such hosts; the code is the same in both.
+//! A [`Node`] combines a replicated log (any [`LogProtocol`]) and a [`StateMachine`] into a member of a
+//! cluster. It performs no I/O. Its host passes events in as [`Input`] and carries out the effects in
+//! [`Outbox`]. The simulator and the server are two such hosts; the code is the same in both.
 //!
 //! ```text
 //!   client, peer, disk reply, timeout            Outbox: sends, replies, disk commands, notices

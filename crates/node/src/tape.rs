@@ -232,7 +232,7 @@ impl Reader {
     }
 }
 
-/// Callback of [`replay`]. Its arguments are the time, the input, the effects, and the process after the step.
+/// Callback of [`replay`]. It gets the time, the input, the effects, and the process after the step.
 pub type Visit<'a> = &'a mut dyn FnMut(Time, Option<&LogInput>, &LogEffects, &dyn AnyLog);
 
 /// Replays a tape and returns the number of inputs.

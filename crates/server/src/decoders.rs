@@ -68,11 +68,11 @@ fn client_request(input: &[u8]) -> bool {
 }
 
 fn peer_frames(input: &[u8]) -> bool {
-    let mut buffer = FrameBuffer::new();
+    let mut buffer = FrameBuffer::default();
     buffer.trust();
     buffer.space().extend_from_slice(input);
     let mut frames = 0;
-    while let Ok(Some(_)) = buffer.next() {
+    while let Ok(Some(_)) = buffer.next_frame() {
         frames += 1;
     }
     frames > 0

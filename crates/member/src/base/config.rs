@@ -394,6 +394,7 @@ impl Config {
     }
 
     /// Returns `https` if the client port uses TLS, otherwise `http`. The other members have the same scheme.
+    #[doc(hidden)]
     pub fn client_scheme(&self) -> &'static str {
         if self.client_transport_security.cert_file.is_some() { "https" } else { "http" }
     }
@@ -414,6 +415,7 @@ impl Config {
     }
 
     /// Returns all configured members, both founding and joined.
+    #[doc(hidden)]
     pub fn known(&self) -> impl Iterator<Item = &MemberAddress> {
         self.members.iter().chain(&self.join)
     }

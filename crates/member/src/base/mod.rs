@@ -30,4 +30,5 @@ pub use retention::CompactionMode;
 pub(crate) use retention::Retention;
 pub use settings::Settings;
 pub(crate) use silence::close_when_silent;
-pub use task::{run_others, spawn_local};
+pub(crate) use task::run_others;
+pub use task::spawn_local;

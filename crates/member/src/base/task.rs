@@ -13,7 +13,7 @@ pub fn spawn_local(future: impl Future<Output = ()> + 'static) -> JoinHandle<()>
 }
 
 /// Returns when all other tasks that can run now have run, including those whose sockets have data.
-pub async fn run_others() {
+pub(crate) async fn run_others() {
     // The runtime looks for sockets with data before it continues here. The tasks that wait for them are then
     // ready, and a new task begins after them.
     tokio::task::yield_now().await;

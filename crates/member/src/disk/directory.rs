@@ -140,7 +140,7 @@ impl Directory {
 
 /// Locks a member's data directory without checking it against a configuration. The returned file holds the
 /// lock.
-pub fn hold(path: &Path) -> Result<(File, Identity), Error> {
+pub(crate) fn hold(path: &Path) -> Result<(File, Identity), Error> {
     let bytes = fs::read(path.join("IDENTITY")).map_err(|error| Error::Directory {
         path: path.to_owned(),
         why: format!("is not the data directory of a member: its file IDENTITY cannot be read ({error})"),
@@ -150,7 +150,7 @@ pub fn hold(path: &Path) -> Result<(File, Identity), Error> {
 }
 
 /// Writes the IDENTITY file durably.
-pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
+pub(crate) fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     let temporary = path.join("IDENTITY.new");
     let mut file = File::create(&temporary)?;
     file.write_all(identity.to_text().as_bytes())?;
@@ -173,7 +173,7 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Creates a directory and its parents. Only their owner can read them, because the state contains passwords
 /// of databases.
-pub fn create_private(path: &Path) -> io::Result<()> {
+pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 

@@ -6,8 +6,10 @@ mod recorder;
 mod space;
 mod state;
 
-pub use directory::{Directory, create_private, hold, sync_directory, write_identity};
+pub use directory::{Directory, sync_directory};
+pub(crate) use directory::{create_private, hold, write_identity};
 pub(crate) use log::{DiskThread, FileDisk, fault};
 pub(crate) use recorder::Recorder;
 pub(crate) use space::{free_and_total, measure};
-pub use state::{FileMap, InFiles, Turn};
+pub(crate) use state::Turn;
+pub use state::{FileMap, InFiles};

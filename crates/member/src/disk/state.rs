@@ -49,7 +49,7 @@ use synod_store::{OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 
 pub(crate) use error::StateError;
-pub use turns::Turn;
+pub(crate) use turns::Turn;
 
 /// Maximum number of unmerged runs in the tree. At this limit the next layer waits in memory.
 const RUNS_MAX: usize = 16;

@@ -30,7 +30,7 @@ pub(crate) async fn dial<S: Service>(
     let mut bytes = MAGIC.to_vec();
     put_frame(&mut bytes, Kind::Hello, |out| mine.encode(out));
     stream.send_all(&bytes).await?;
-    let mut buffer = FrameBuffer::new();
+    let mut buffer = FrameBuffer::default();
     let body = expect(&mut stream, &mut buffer, Kind::Hello).await?;
     let theirs = Hello::from_bytes(body).map_err(|error| Refused::Because(error.to_string()))?;
     mine.check(&theirs, member.knows(theirs.from)).map_err(Refused::Because)?;
@@ -56,7 +56,7 @@ pub(crate) async fn welcome<S: Service>(
     member: &Rc<Member<S>>,
     mut stream: Stream,
 ) -> Result<Option<Met>, Refused> {
-    let mut buffer = FrameBuffer::new();
+    let mut buffer = FrameBuffer::default();
     let (kind, body) = first_frame(&mut stream, &mut buffer).await?;
     if kind == Kind::Application {
         let applicant = Applicant::from_bytes(body).map_err(|error| Refused::Because(error.to_string()))?;

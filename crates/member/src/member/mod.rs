@@ -1,6 +1,6 @@
 //! A running member: its node and everything around it.
 //!
-//! A member runs on one thread. Tasks read sockets and put messages into the inbox. One task, the [`turn`],
+//! A member runs on one thread. Tasks read sockets and put messages into the inbox. One task, the *turn*,
 //! handles everything in the inbox at once:
 //!
 //! 1. It steps the node through all messages and flushes it once.
@@ -35,7 +35,8 @@ pub(crate) use admission::Waits;
 pub(crate) use applied::NotReached;
 pub use events::{WATCHERS_MAX, role_name};
 pub use members::MemberInfo;
-pub use running::{Running, Stop, listen};
+pub(crate) use running::listen;
+pub use running::{Running, Stop};
 pub use service::{Door, Service};
 
 use crate::base::keys::{self, SIGNATURE_BYTES};

@@ -54,7 +54,7 @@ impl<S: Service> Member<S> {
     ) -> Option<String> {
         loop {
             loop {
-                let (kind, body) = match buffer.next() {
+                let (kind, body) = match buffer.next_frame() {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
                     Err(error) => return Some(error.to_string()),

@@ -205,7 +205,7 @@ fn run<S: Service, D: Door<S>>(
 }
 
 /// Listens on an address. Also returns the actual address, which differs if the port is 0.
-pub async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, SocketAddr), Error> {
+pub(crate) async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, SocketAddr), Error> {
     let listener = TcpListener::bind(address).await.map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AddrInUse => {

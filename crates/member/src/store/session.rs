@@ -3,7 +3,7 @@
 //! A token contains the log index that the last member had applied. A client passes it to the next member,
 //! which answers from its own state once it has applied at least that index. Reads are then *sequential*: a
 //! session never goes back in time and always sees its own writes, without asking another member. Tokens are
-//! sealed like those of causal keyspaces, see [`token`](synod_protocols::weak::token).
+//! sealed like those of causal keyspaces, see [`token`].
 
 use super::Member;
 use crate::member::NotReached;

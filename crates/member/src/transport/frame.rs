@@ -116,12 +116,14 @@ pub struct FrameBuffer {
     body_max: usize,
 }
 
-impl FrameBuffer {
-    pub fn new() -> FrameBuffer {
+impl Default for FrameBuffer {
+    fn default() -> FrameBuffer {
         FrameBuffer { bytes: BytesMut::new(), body_max: HELLO_BYTES_MAX }
     }
+}
 
-    /// Raises the body limit to [`FRAME_BYTES_MAX`], after the peer was authenticated.
+impl FrameBuffer {
+    /// Raises the body limit to `FRAME_BYTES_MAX`, after the peer was authenticated.
     pub fn trust(&mut self) {
         self.body_max = FRAME_BYTES_MAX;
     }
@@ -139,7 +141,7 @@ impl FrameBuffer {
     }
 
     /// Returns the next complete frame, if any. Its body shares the buffer's memory.
-    pub fn next(&mut self) -> Result<Option<(Kind, Bytes)>, FrameError> {
+    pub fn next_frame(&mut self) -> Result<Option<(Kind, Bytes)>, FrameError> {
         let Some((len, checksum, kind)) = self.header() else { return Ok(None) };
         if len > self.body_max {
             return Err(FrameError::TooLong { len, max: self.body_max });
@@ -413,11 +415,11 @@ mod tests {
             put_frame(&mut bytes, Kind::Message, |out| message.encode(out));
         }
         for piece in [1, 2, 7, bytes.len()] {
-            let mut buffer = FrameBuffer::new();
+            let mut buffer = FrameBuffer::default();
             let mut seen = Vec::new();
             for chunk in bytes.chunks(piece) {
                 feed(&mut buffer, chunk);
-                while let Some((kind, body)) = buffer.next().expect("sound") {
+                while let Some((kind, body)) = buffer.next_frame().expect("sound") {
                     assert_eq!(kind, Kind::Message);
                     seen.push(decode(body).expect("sound"));
                 }
@@ -457,23 +459,23 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            let mut buffer = FrameBuffer::new();
+            let mut buffer = FrameBuffer::default();
             feed(&mut buffer, &damaged);
-            assert!(!matches!(buffer.next(), Ok(Some(_))), "bit {bit}");
+            assert!(!matches!(buffer.next_frame(), Ok(Some(_))), "bit {bit}");
         }
     }
 
     #[test]
     fn hostile_bytes_are_refused_without_allocating_memory() {
-        let mut buffer = FrameBuffer::new();
+        let mut buffer = FrameBuffer::default();
         feed(&mut buffer, &[0xFF; 9]);
-        assert!(matches!(buffer.next(), Err(FrameError::TooLong { max: HELLO_BYTES_MAX, .. })));
+        assert!(matches!(buffer.next_frame(), Err(FrameError::TooLong { max: HELLO_BYTES_MAX, .. })));
         buffer.trust();
-        assert!(matches!(buffer.next(), Err(FrameError::TooLong { max: FRAME_BYTES_MAX, .. })));
-        let mut buffer = FrameBuffer::new();
+        assert!(matches!(buffer.next_frame(), Err(FrameError::TooLong { max: FRAME_BYTES_MAX, .. })));
+        let mut buffer = FrameBuffer::default();
         buffer.trust();
         feed(&mut buffer, &[0, 0, 0, 4, 0, 0, 0, 0, 2]);
-        assert_eq!(buffer.next(), Ok(None));
+        assert_eq!(buffer.next_frame(), Ok(None));
         assert!(buffer.space().capacity() <= 2 * READ_BYTES);
         let mut rng = synod_protocols::Rng::new(7);
         for _ in 0..20_000 {

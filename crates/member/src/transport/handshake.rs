@@ -155,7 +155,7 @@ pub(crate) async fn accept(
     let mut first = [0];
     if socket.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
         let mut stream = Stream::Plain(socket);
-        first_frame(&mut stream, &mut FrameBuffer::new()).await?;
+        first_frame(&mut stream, &mut FrameBuffer::default()).await?;
         refuse(&mut stream, ONE_SIDED).await?;
         return Err(Refused::Because(ONE_SIDED.to_owned()));
     }
@@ -207,7 +207,7 @@ pub(crate) async fn apply(
         let mut bytes = MAGIC.to_vec();
         put_frame(&mut bytes, Kind::Application, |out| applicant.encode(out));
         stream.send_all(&bytes).await?;
-        expect(&mut stream, &mut FrameBuffer::new(), Kind::Answer).await
+        expect(&mut stream, &mut FrameBuffer::default(), Kind::Answer).await
     };
     match asked.await {
         Ok(body) => Answer::from_bytes(body).ok(),
@@ -226,7 +226,7 @@ pub(crate) async fn answer_as(
     called: impl FnOnce(&Hello),
 ) -> Result<(), Refused> {
     let mut stream = accept(tls, socket, log).await?;
-    let mut buffer = FrameBuffer::new();
+    let mut buffer = FrameBuffer::default();
     match first_frame(&mut stream, &mut buffer).await? {
         (Kind::Application, body) => {
             let applicant =
@@ -308,7 +308,7 @@ pub(crate) async fn expect(
 
 async fn read_frame(stream: &mut Stream, buffer: &mut FrameBuffer) -> Result<(Kind, Bytes), Refused> {
     loop {
-        match buffer.next() {
+        match buffer.next_frame() {
             Ok(Some(frame)) => return Ok(frame),
             Ok(None) => {}
             Err(error) => return Err(Refused::Because(error.to_string())),

@@ -270,7 +270,7 @@ impl Link {
 }
 
 /// Sets the socket options of a connection between members.
-pub fn tune(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     // Otherwise a peer whose machine has crashed would count as connected for many minutes.
     close_when_silent(stream, PEER_IDLE, PEER_PROBE_INTERVAL)

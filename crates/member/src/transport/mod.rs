@@ -1,4 +1,4 @@
-//! Network connections: frames between members, gRPC and HTTP/1.1 servers, HTTP client.
+//! Network connections: frames between members, gRPC and HTTP/1.1 servers.
 //!
 //! This layer does not interpret messages or requests.
 
@@ -25,6 +25,7 @@ pub(crate) use handshake::{
     connection_key, expect, first_frame, refuse, send,
 };
 pub use limits::{ClientConnection, Clients};
-pub use link::{Connection, FaultChange, Link, LinkFault, tune};
+pub(crate) use link::tune;
+pub use link::{Connection, FaultChange, Link, LinkFault};
 pub use origin::policy;
 pub(crate) use secure::ReadHalf;

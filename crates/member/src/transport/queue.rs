@@ -128,7 +128,7 @@ mod tests {
 
     /// Sends everything, in writes of at most `step` bytes. Returns the first byte of each frame's body.
     fn sent(queue: &mut SendQueue, step: usize) -> String {
-        let mut received = FrameBuffer::new();
+        let mut received = FrameBuffer::default();
         received.trust();
         let mut first = String::new();
         loop {
@@ -140,7 +140,7 @@ mod tests {
             }
             received.space().extend_from_slice(&next[..count]);
             queue.accept(count);
-            while let Some((_, body)) = received.next().expect("the frames are complete") {
+            while let Some((_, body)) = received.next_frame().expect("the frames are complete") {
                 first.push(char::from(body[0]));
             }
         }

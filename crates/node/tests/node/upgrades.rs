@@ -1,6 +1,6 @@
 //! Rolling upgrades: members of two releases run together, and the version of the shared formats follows.
 
-use crate::network::{Cluster, MEMBERS, Network, config, named};
+use crate::network::{Cluster, MEMBERS, Network, config, named, protocols};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_node::*;
@@ -57,10 +57,7 @@ fn upgrade_one_after_the_other(protocol: LogProtocol) {
 
 #[test]
 fn members_upgraded_one_after_the_other_change_their_version_together() {
-    upgrade_one_after_the_other(named("raft"));
-    upgrade_one_after_the_other(named("multi-paxos"));
-    upgrade_one_after_the_other(named("zab"));
-    upgrade_one_after_the_other(named("viewstamped"));
+    protocols().for_each(upgrade_one_after_the_other);
 }
 
 #[test]

@@ -129,8 +129,8 @@ mod tests {
     fn every_code_is_listed_once_and_in_order() {
         assert!(CODES.is_sorted_by(|(one, _), (next, _)| one < next));
         let mut found = Vec::new();
-        for layer in ["http", "transactions", "transport"] {
-            visit(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(layer), &mut found);
+        for layer in ["src/http", "src/transactions", "../member/src"] {
+            visit(&Path::new(env!("CARGO_MANIFEST_DIR")).join(layer), &mut found);
         }
         assert!(found.len() > 40, "only {} codes were found in the sources", found.len());
         for code in found {

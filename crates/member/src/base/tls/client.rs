@@ -94,6 +94,7 @@ impl Client {
     }
 
     /// Returns the configuration for a protocol that TLS does not negotiate.
+    #[doc(hidden)]
     pub fn without_protocol(&self) -> ClientConfig {
         ClientConfig::clone(&self.0)
     }

@@ -15,6 +15,7 @@
 mod client;
 mod files;
 mod options;
+#[doc(hidden)]
 pub mod outgoing;
 mod peers;
 mod port;

@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// The turn of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
+pub(crate) struct Turn {
     /// Number of this turn in a round, from 0.
     pub(super) number: u64,
     /// Number of turns in a round.
