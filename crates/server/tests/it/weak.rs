@@ -416,46 +416,53 @@ fn write_many(cluster: &Cluster, members: &[usize], space: &str, updates: usize,
 }
 
 #[test]
-fn logs_stay_short_while_a_member_is_away_and_it_converges_later() {
+fn causal_logs_stay_short_while_a_member_is_away_and_it_converges_later() {
+    write_while_a_member_is_away("causal");
+}
+
+#[test]
+fn eventual_logs_stay_short_while_a_member_is_away_and_it_converges_later() {
+    write_while_a_member_is_away("eventual");
+}
+
+fn write_while_a_member_is_away(model: &str) {
     const UPDATES: usize = 100_000;
     const KEYS: usize = 5_000;
-    for model in ["causal", "eventual"] {
-        let mut cluster = Cluster::start(3);
-        cluster.leader();
-        cluster.create("feed", model);
-        cluster.api(2).put("feed", "k0", "before", &mut Session::default()).expect("taken");
-        cluster.converge("feed");
-        cluster.down(2);
-        let begun = Instant::now();
-        write_many(&cluster, &[0, 1], "feed", UPDATES, KEYS);
-        let took = begun.elapsed();
-        cluster.converge("feed");
-        // The log holds the objects and, at the causal level, the latest 65,536 updates for the member that
-        // is down.
-        let figures = until("the log is short", || {
-            Some(cluster.api(0).figures("feed"))
-                .filter(|figures| figures["log-bytes"].as_u64().is_some_and(|bytes| bytes < 48 << 20))
-        });
-        let number = |name: &str| figures[name].as_u64().expect("a number");
-        assert_eq!((number("updates"), number("keys")), (UPDATES as u64 + 1, KEYS as u64));
-        let before = number("messages-sent");
-        cluster.up(2);
-        until("it runs", || (cluster.api(2).figures("feed")["status"] == "member").then_some(()));
-        let begun = Instant::now();
-        while !cluster.is_same("feed") {
-            assert!(begun.elapsed() < 5 * TIMEOUT, "{}", cluster.api(2).figures("feed"));
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        let back = begun.elapsed();
-        let after = cluster.api(0).figures("feed")["messages-sent"].as_u64().expect("a number");
-        eprintln!(
-            "{model}: {UPDATES} updates in {took:?}; the same {back:?} after the return, {} messages of n1 later",
-            after - before
-        );
-        eprintln!("{figures}");
-        assert_eq!(cluster.api(2).figures("feed")["updates"], UPDATES as u64 + 1);
-        let last = format!("k{}", (UPDATES - 1) % KEYS);
-        let both = [0, 2].map(|i| cluster.api(i).get("feed", &last, &mut Session::default()));
-        assert_eq!(both[0], both[1]);
+    let mut cluster = Cluster::start(3);
+    cluster.leader();
+    cluster.create("feed", model);
+    cluster.api(2).put("feed", "k0", "before", &mut Session::default()).expect("taken");
+    cluster.converge("feed");
+    cluster.down(2);
+    let begun = Instant::now();
+    write_many(&cluster, &[0, 1], "feed", UPDATES, KEYS);
+    let took = begun.elapsed();
+    cluster.converge("feed");
+    // The log holds the objects and, at the causal level, the latest 65,536 updates for the member that
+    // is down.
+    let figures = until("the log is short", || {
+        Some(cluster.api(0).figures("feed"))
+            .filter(|figures| figures["log-bytes"].as_u64().is_some_and(|bytes| bytes < 48 << 20))
+    });
+    let number = |name: &str| figures[name].as_u64().expect("a number");
+    assert_eq!((number("updates"), number("keys")), (UPDATES as u64 + 1, KEYS as u64));
+    let before = number("messages-sent");
+    cluster.up(2);
+    until("it runs", || (cluster.api(2).figures("feed")["status"] == "member").then_some(()));
+    let begun = Instant::now();
+    while !cluster.is_same("feed") {
+        assert!(begun.elapsed() < 5 * TIMEOUT, "{}", cluster.api(2).figures("feed"));
+        std::thread::sleep(Duration::from_millis(50));
     }
+    let back = begun.elapsed();
+    let after = cluster.api(0).figures("feed")["messages-sent"].as_u64().expect("a number");
+    eprintln!(
+        "{model}: {UPDATES} updates in {took:?}; the same {back:?} after the return, {} messages of n1 later",
+        after - before
+    );
+    eprintln!("{figures}");
+    assert_eq!(cluster.api(2).figures("feed")["updates"], UPDATES as u64 + 1);
+    let last = format!("k{}", (UPDATES - 1) % KEYS);
+    let both = [0, 2].map(|i| cluster.api(i).get("feed", &last, &mut Session::default()));
+    assert_eq!(both[0], both[1]);
 }

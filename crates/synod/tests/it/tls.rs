@@ -160,11 +160,11 @@ fn errors_say_which_tls_option_is_wrong() {
                 let end = ["--endpoints", endpoint, "--timeout", timeout];
                 synod(folder, &[command, &end, options].concat())
             };
-            let (mut found, _, mut said) = run("2s");
-            // On a busy machine, there may have been no answer at all.
-            if said.contains("before the timeout") || said.contains("within 2s") {
-                (found, _, said) = run("30s");
-            }
+            // Most of these commands try until their timeout. On a busy machine, a short one may end before
+            // the first answer.
+            let is_answer = |said: &str| !said.contains("before the timeout") && !said.contains(" within ");
+            let mut attempts = ["1s", "2s", "4s", "8s", "30s"].into_iter().map(run);
+            let (found, _, said) = attempts.find(|(_, _, said)| is_answer(said)).expect("an answer");
             assert!(found == code && said.contains(expected), "{command:?} {options:?}: {found} {said}");
         }
     }
