@@ -38,6 +38,7 @@ pub mod frame;
 pub mod identity;
 mod interface;
 pub mod kv;
+mod lagging;
 pub mod machine;
 pub mod metadata;
 pub mod node;

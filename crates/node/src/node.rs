@@ -105,7 +105,7 @@ impl<S: StateMachine> Node<S> {
             returns: VecDeque::new(),
             tape,
             started: writer.last_sequence(),
-            log: LogState::new(writer, damaged),
+            log: LogState::new(writer, config.timing.election, damaged),
             state: AppliedState::new(machine, metadata, log_start),
             snapshots: SnapshotState::new(),
             clients: ClientState::new(&config, start),
@@ -336,7 +336,13 @@ impl<S: StateMachine> Node<S> {
         }
         for ask in asks.drain(..) {
             match ask {
-                LogAsk::Entries { from, to, bytes_max } => self.begin_ask(Ask { from, to, bytes_max }, out),
+                LogAsk::Entries { from, to, bytes_max } => {
+                    // This member's own state machine needs only later entries.
+                    if from <= self.state.metadata.applied {
+                        self.log.lagging.on_read(now, from, self.log.writer.segments());
+                    }
+                    self.begin_ask(Ask { from, to, bytes_max }, out);
+                }
                 LogAsk::Snapshot { from, index } => self.begin_fetch(now, from, index, out),
             }
         }

@@ -58,6 +58,11 @@ impl Segments {
         self.all.len() > 1 && self.all.back().is_some_and(|segment| segment.restated.is_none())
     }
 
+    /// Number of segments from the first one that has `index` or a later position.
+    pub(crate) fn count_from(&self, index: Index) -> usize {
+        self.all.iter().skip_while(|segment| segment.last < index).count()
+    }
+
     /// Records that the state machine covers the log up to `point`.
     pub(crate) fn cover(&mut self, point: &SnapshotPoint) {
         let closed = self.all.len().saturating_sub(1);

@@ -69,6 +69,7 @@ pub(crate) async fn watch(member: Rc<Member>) {
                 let alarm = &mut member.calls.borrow_mut().disk_alarm;
                 (alarm.is_near, alarm.in_memory) = (is_near, in_memory);
             }
+            member.core.borrow_mut().node.set_short_of_space(is_near);
             on_measured(&member, space);
             interval = if is_near { INTERVAL_MIN } else { INTERVAL };
         }

@@ -26,6 +26,11 @@ pub(super) struct Compaction {
 }
 
 impl<S: StateMachine> Node<S> {
+    /// Tells the node if its disk has little free space. The log then keeps no entries for peers that lag.
+    pub fn set_short_of_space(&mut self, is_short: bool) {
+        self.log.lagging.is_short_of_space = is_short;
+    }
+
     /// Commits the entries applied since the last commit, and starts a compaction if possible.
     pub(super) fn store(&mut self, now: Time, out: &mut Outbox<S>) {
         let index = self.state.metadata.applied;
@@ -33,7 +38,7 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         self.log.writer.segments().cover(&self.state.metadata.point());
-        let cut = self.choose_cut();
+        let cut = self.choose_cut(now);
         if let Some(Compaction { point, first, .. }) = &cut {
             self.state.log_start.base = Some(point.clone());
             self.state.log_start.first = *first;
@@ -64,12 +69,14 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Decides whether to compact the log with the next commit, and up to which point.
-    fn choose_cut(&mut self) -> Option<Compaction> {
+    fn choose_cut(&mut self, now: Time) -> Option<Compaction> {
         if self.snapshots.compaction.is_some() {
             return None;
         }
-        // The log must keep the entries after a snapshot that is being sent to a peer.
-        let limit = self.snapshots.serving.oldest().unwrap_or(Index(u64::MAX));
+        // The log must keep the entries after a snapshot that is being sent, and those that a peer reads.
+        let limits =
+            [self.snapshots.serving.oldest(), self.log.lagging.limit(now, self.log.writer.segments())];
+        let limit = limits.into_iter().flatten().min().unwrap_or(Index(u64::MAX));
         let (first, point) = self.log.writer.droppable(limit)?;
         let base = self.state.log_start.base.as_ref().map_or(Index::ZERO, |base| base.index);
         // An installed snapshot moved the start of the log beyond the point of these segments.

@@ -5,6 +5,7 @@ use crate::any_log::AnyMessage;
 use crate::asks::{Answer, Ask, Asks};
 use crate::disk::{DiskCommand, DiskFault};
 use crate::interface::*;
+use crate::lagging::Lagging;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use crate::writer::Writer;
@@ -26,6 +27,7 @@ pub(super) struct LogState {
     pub(super) held: Held<AnyMessage, LogEvent>,
     /// The protocol's requests for older entries.
     asks: Asks,
+    pub(super) lagging: Lagging,
     /// True if peers have reported more synced frames than this log records.
     pub(super) heard_of_peers: bool,
     /// Time at which a mark is written to cover the last frame.
@@ -38,11 +40,12 @@ pub(super) struct LogState {
 }
 
 impl LogState {
-    pub(super) fn new(writer: Writer, damaged: bool) -> LogState {
+    pub(super) fn new(writer: Writer, election: Duration, damaged: bool) -> LogState {
         LogState {
             writer,
             held: Held::default(),
             asks: Asks::default(),
+            lagging: Lagging::new(election),
             heard_of_peers: false,
             mark_at: None,
             full_until: None,

@@ -6,6 +6,7 @@ use crate::host::{Host, config};
 use crate::list::List;
 use crate::script::Op;
 use bytes::Bytes;
+use std::time::Duration;
 use synod_node::*;
 use synod_protocols::log::{Index, Ticket};
 
@@ -191,4 +192,51 @@ fn restated_records_are_current_while_large_batches_wait() {
     host.settle();
     let again = Host::start_with(config, host.disk, List::default()).expect("it recovers");
     assert_eq!(again.script().notes, notes);
+}
+
+/// Executes the next command after 10 ms. Before that, entries are read back for peers at these positions.
+/// Returns the position before the log's first entry.
+fn put_with_peers_at(host: &mut Host, positions: &[u64]) -> u64 {
+    host.wait(Duration::from_millis(10));
+    host.say(positions.iter().map(|from| Op::Ask(*from, *from)).collect::<Vec<_>>());
+    put(host, 0);
+    host.persist();
+    host.script().base.index.0
+}
+
+#[test]
+fn the_log_keeps_the_entries_of_the_slowest_peer_that_catches_up() {
+    let mut host = Host::running();
+    // The slow peer begins about 40 segments behind, as after a snapshot. The first segment is given up, and
+    // the others stay until the state is durable.
+    (0..220).for_each(|_| _ = put(&mut host, 0));
+    for round in 0..600 {
+        let (slow, fast) = (20 + round * 5 / 4, 220 + round);
+        assert!(put_with_peers_at(&mut host, &[fast, slow]) < slow, "round {round}");
+    }
+    assert!(host.script().base.index.0 > 400, "entries that both peers have are removed");
+}
+
+#[test]
+fn the_log_keeps_nothing_for_a_peer_that_has_stopped() {
+    let mut host = Host::running();
+    assert!((0..40).all(|_| put_with_peers_at(&mut host, &[1]) == 0));
+    host.wait(config().timing.election * 3);
+    assert!(put_with_peers_at(&mut host, &[]) > 20);
+}
+
+#[test]
+fn the_log_keeps_nothing_for_peers_on_a_disk_that_is_almost_full() {
+    let mut host = Host::running();
+    assert!((0..40).all(|_| put_with_peers_at(&mut host, &[1]) == 0));
+    host.node.set_short_of_space(true);
+    assert!(put_with_peers_at(&mut host, &[1]) > 20);
+}
+
+#[test]
+fn the_log_does_not_grow_without_a_limit_for_a_peer_that_is_too_slow() {
+    let mut host = Host::running();
+    while put_with_peers_at(&mut host, &[1]) == 0 {
+        assert!(host.disk.ids().len() <= 16);
+    }
 }
