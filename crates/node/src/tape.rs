@@ -138,7 +138,11 @@ impl fmt::Display for TapeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TapeError::NotATape => {
-                write!(f, "this is not a flight recording: its first bytes are not {MAGIC:?}")
+                write!(
+                    f,
+                    "this is not a flight recording: it does not begin with \"{}\"",
+                    MAGIC.escape_ascii()
+                )
             }
             TapeError::Version(version) => write!(
                 f,
