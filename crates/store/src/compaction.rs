@@ -9,6 +9,10 @@
 //! is not a tombstone, and the current value is newer than C. A tombstone of revision C itself is kept until
 //! the next compaction, because a watcher may begin at C. A tombstone is removed only after all older
 //! versions of its key. Otherwise a deleted value could reappear between two steps.
+//!
+//! Under load, further compactions arrive during a sweep. Each key is judged by the latest one, so that its
+//! versions do not wait for another sweep. A key that an earlier step has begun is judged by the compaction
+//! that started the sweep. A later one could remove a tombstone before versions that the earlier step kept.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -28,6 +32,9 @@ use crate::values::with_large_value;
 
 /// Minimum number of entries in a step of the sweep. Each step has to find its position in the map first.
 const STEP_ENTRIES_MIN: usize = 256;
+/// Number of entries that must be due before a commit with writes makes a step. In a storage engine, finding
+/// the position can cost as much as checking 200 entries.
+const STEP_ENTRIES_DUE: usize = 1024;
 /// Maximum number of entries in a step, so that a large batch does not cause a long pause.
 const STEP_ENTRIES_MAX: usize = 4096;
 /// Number of entries to check for each new version. The sweep passes a version while it is needed, when it
@@ -47,7 +54,7 @@ impl<M: OrderedMap> Store<M> {
             return Err(Refusal::FUTURE_REVISION.into());
         }
         self.meta.compacted = target;
-        self.pace.due += STEP_ENTRIES_MIN;
+        self.pace.due += STEP_ENTRIES_DUE;
         // A sweep in progress continues; the next one starts after it.
         self.meta.sweep.get_or_insert_with(|| Sweep { target, cursor: Bytes::new() });
         Ok(CompactionResponse { header: header(self.meta.revision) })
@@ -82,7 +89,7 @@ impl<M: OrderedMap> Store<M> {
             return Ok(());
         }
         self.pace.due += ENTRIES_PER_VERSION * versions;
-        if self.map.pending_len() == 0 || self.pace.due >= STEP_ENTRIES_MIN {
+        if self.map.pending_len() == 0 || self.pace.due >= STEP_ENTRIES_DUE {
             self.pace.has_stepped = true;
             self.sweep_step()?;
         }
@@ -104,7 +111,8 @@ impl<M: OrderedMap> Store<M> {
         let Some(sweep) = self.meta.sweep.clone() else {
             return Ok(());
         };
-        let mut judge = Judge::resume(sweep.target, &sweep.cursor)?;
+        let mut judge =
+            Judge { next_target: self.meta.compacted, ..Judge::resume(sweep.target, &sweep.cursor)? };
         let mut from = BytesMut::from(&sweep.cursor[..]);
         // The first entry after the cursor, or the first of the table if the cursor is empty.
         from.put_u8(if sweep.cursor.is_empty() { VERSIONS } else { 0 });
@@ -153,6 +161,7 @@ impl<M: OrderedMap> Store<M> {
         let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
         let from = version_key(&key, Stamp { main: (sweep.target - 1).max(0), sub: u32::MAX });
         // It was the first of these entries. Since then, the key's current value may have moved before it.
+        // If it follows removed entries, it may not be found, and stays until the next sweep.
         let mut found = None;
         self.visit_entries((&from, &[&sweep.cursor[..], &[0]].concat()), 2, &mut |entry, record| {
             if found.is_none() && record.is_some_and(Record::is_tombstone) {
@@ -197,7 +206,9 @@ pub(crate) enum Verdict {
 
 /// Classifies the entries of the table of versions, in order.
 pub(crate) struct Judge {
+    /// Revision of the compaction for the current key, and for later keys.
     target: i64,
+    next_target: i64,
     /// Common prefix of the current key's versions.
     prefix: Bytes,
     /// True if no newer version of the current key was visited.
@@ -210,11 +221,17 @@ impl Judge {
     /// Resumes after the entry `cursor`, or starts at the beginning if it is empty.
     pub(crate) fn resume<E>(target: i64, cursor: &Bytes) -> Result<Self, Error<E>> {
         if cursor.is_empty() {
-            return Ok(Self { target, prefix: Bytes::new(), is_first: true, is_settled: false });
+            return Ok(Self {
+                target,
+                next_target: target,
+                prefix: Bytes::new(),
+                is_first: true,
+                is_settled: false,
+            });
         }
         let (prefix, stamp) = split_version_key(cursor).map_err(corrupt(OLD_VERSIONS))?;
         let prefix = cursor.slice(..prefix.len());
-        Ok(Self { target, prefix, is_first: false, is_settled: stamp.main <= target })
+        Ok(Self { target, next_target: target, prefix, is_first: false, is_settled: stamp.main <= target })
     }
 
     pub(crate) fn is_of_another_key<E>(&self, entry: &Bytes) -> Result<bool, Error<E>> {
@@ -231,6 +248,7 @@ impl Judge {
         let (prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
         if prefix != self.prefix {
             self.prefix = entry.slice(..prefix.len());
+            self.target = self.next_target;
             self.is_first = true;
             self.is_settled = false;
         }

@@ -73,6 +73,7 @@ fn a_step_passes_a_limited_number_of_removed_entries() {
     let mut store = with_history();
     for _ in 0..2 {
         compact_all(&mut store);
+        assert!(store.map().passed.take() < 1100);
         while store.is_sweeping() {
             assert!(store.map().passed.get() < 300);
             let earlier = RangeRequest { revision: store.compacted_revision().0, ..range("a", "") };
@@ -95,7 +96,7 @@ fn small_commits_sweep_in_proportion_to_their_writes() {
         store.apply(&Command::Put(put("b", "x"))).unwrap();
         store.commit().unwrap();
     }
-    assert!((3500..4500).contains(&store.map().passed.get()));
+    assert!((3000..4500).contains(&store.map().passed.get()));
 }
 
 #[test]
@@ -117,4 +118,23 @@ fn a_read_of_a_missing_key_does_not_scan_its_history() {
     store.map().passed.set(0);
     assert_eq!(store.range(&range("a", "")).unwrap().count, 0);
     assert_eq!(store.map().passed.get(), 0);
+}
+
+#[test]
+fn a_sweep_in_progress_applies_a_later_compaction_to_the_remaining_keys() {
+    let mut store = with_history();
+    for _ in 0..10 {
+        store.apply(&Command::Put(put("b", "x"))).unwrap();
+    }
+    store.apply(&compact(2)).unwrap();
+    store.sweep(2).unwrap();
+    store.apply(&compact(store.revision().0)).unwrap();
+    store.sweep(usize::MAX).unwrap();
+    // This begins the second sweep, but does not get beyond the first key.
+    store.commit().unwrap();
+    let versions = |key: &[u8]| {
+        store.map().entries.iter().filter(|(entry, value)| entry.starts_with(key) && value.is_some()).count()
+    };
+    assert!(versions(b"va") > 0);
+    assert_eq!(versions(b"vb"), 0);
 }
