@@ -1,11 +1,12 @@
 //! Recent writes in memory, in order of their keys.
 //!
 //! A layer only grows, and is freed as a whole. So its writes follow each other in large chunks, and a B+
-//! tree has 16 bytes for each key. A `BTreeMap` of shared slices needs 144, and reference counts for each
+//! tree has 24 bytes for each key. A `BTreeMap` of shared slices needs 144, and reference counts for each
 //! write.
 //!
-//! All keys of a node have the prefix that its two bounds share. An entry contains the eight bytes after that
-//! prefix, so that few comparisons read a chunk (Graefe, "Modern B-tree techniques", 2011, section 3.7).
+//! All keys of a node have the prefix that its two bounds share. An entry contains the 15 bytes after that
+//! prefix, so that few comparisons read a chunk (Graefe, "Modern B-tree techniques", 2011, section 3.7). That
+//! is enough to tell the versions of a key apart.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -13,8 +14,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Number of entries at which a node is split.
 const ENTRIES_MAX: usize = 32;
+/// Number of a key's bytes in an entry.
+const HEAD_BYTES: usize = 15;
 /// Size of a record's header, in bytes: the lengths of its key and its value.
 const HEADER_BYTES: usize = 8;
+/// Size of a small record, in bytes, for estimates of their number.
+const RECORD_BYTES_USUAL: usize = 32;
 /// Length of the value in the header of a removal.
 const REMOVED: u32 = u32::MAX;
 /// Memory of a key in the tree, in bytes, if its node is only half full.
@@ -46,10 +51,13 @@ struct Place {
 
 #[derive(Clone, Copy)]
 struct Entry {
-    /// The bytes of the key after its node's prefix, padded with zeros.
-    head: u64,
+    head: Head,
     place: Place,
 }
+
+/// The [`HEAD_BYTES`] bytes of a key after its node's prefix, padded with zeros. Then their number, or one
+/// more for a longer key. Different heads have the order of their keys.
+type Head = [u64; 2];
 
 #[derive(Clone, Default)]
 struct Node {
@@ -62,6 +70,9 @@ struct Node {
 
 /// The first key that a node may have, and the first one after its range. `None` means no bound.
 type Bounds = (Option<Place>, Option<Place>);
+
+/// Keys with the positions of their records.
+type Keys<'a> = &'a [(&'a [u8], Place)];
 
 /// A write in a layer.
 #[derive(Clone, Copy)]
@@ -91,6 +102,7 @@ fn record_bytes((key, value): Write<'_>) -> usize {
 }
 
 impl Records {
+    #[inline]
     fn at(&self, place: Place) -> Record<'_> {
         let part = &self.0[place.part as usize];
         let (header, rest) = part[place.offset as usize..].split_first_chunk().expect("a record begins here");
@@ -111,7 +123,7 @@ impl Layer {
         self.bytes
     }
 
-    /// Adds writes. They replace earlier ones of the same keys.
+    /// Adds writes. They replace earlier ones of the same keys. Ascending keys are the fastest.
     ///
     /// # Panics
     /// If a write has 4 GiB or more.
@@ -140,17 +152,21 @@ impl Layer {
         let mut place = Place { part: self.records.0.len() as u32, offset: 0 };
         self.records.0.push(self.spare.split().freeze());
         self.bytes += len + size_of::<Bytes>();
+        let mut keys = Vec::with_capacity(len.min(CHUNK_BYTES) / RECORD_BYTES_USUAL);
         while (place.offset as usize) < len {
             let record = self.records.at(place);
-            let (is_new, split) = self.root.insert(&self.records, record.key, place, (None, None));
-            self.bytes += if is_new { ENTRY_BYTES } else { 0 };
-            if let Some((first, right)) = split {
+            keys.push((record.key, place));
+            place.offset += record.len() as u32;
+        }
+        let mut tree = Insertion { records: &self.records, added: 0 };
+        for mut ascending in keys.chunk_by(|(one, _), (next, _)| one < next) {
+            while let Some((first, right)) = tree.insert(&mut self.root, &mut ascending, (None, None)) {
                 let entries = vec![Entry { head: head(self.records.at(first).key, 0), place: first }];
                 self.root =
                     Node { shared: 0, entries, children: vec![std::mem::take(&mut self.root), right] };
             }
-            place.offset += record.len() as u32;
         }
+        self.bytes += tree.added * ENTRY_BYTES;
     }
 
     /// Returns the last write of a key.
@@ -176,23 +192,73 @@ impl Layer {
     }
 }
 
-/// Returns the eight bytes of a key after its first `shared` ones, padded with zeros.
-fn head(key: &[u8], shared: usize) -> u64 {
+/// Returns the head of a key whose first `shared` bytes are the prefix.
+fn head(key: &[u8], shared: usize) -> Head {
     let rest = &key[shared..];
-    match rest.first_chunk() {
-        Some(bytes) => u64::from_be_bytes(*bytes),
-        None => rest.iter().zip((0..8).rev()).fold(0, |head, (byte, at)| head | u64::from(*byte) << (8 * at)),
+    let bytes = match (rest.first_chunk(), key.last_chunk()) {
+        (Some(first), _) => u128::from_be_bytes(*first) & !0xff,
+        (None, Some(last)) => u128::from_be_bytes(*last).unbounded_shl(8 * (16 - rest.len() as u32)),
+        (None, None) => {
+            rest.iter().zip((0..16).rev()).fold(0, |head, (byte, at)| head | u128::from(*byte) << (8 * at))
+        }
+    };
+    [(bytes >> 64) as u64, bytes as u64 | rest.len().min(HEAD_BYTES + 1) as u64]
+}
+
+/// An insertion of many keys. Neighbours share their way through the tree.
+struct Insertion<'a> {
+    records: &'a Records,
+    /// Number of keys that were new.
+    added: usize,
+}
+
+impl Insertion<'_> {
+    /// Inserts or replaces ascending keys of a node's range, and takes them out of `keys`. Stops if the node
+    /// has to be split. Then returns the new node after it, with the first key of that node's range.
+    fn insert(&mut self, node: &mut Node, keys: &mut Keys<'_>, bounds: Bounds) -> Option<(Place, Node)> {
+        let records = self.records;
+        while node.entries.len() < ENTRIES_MAX {
+            let &(key, place) = keys.first()?;
+            if node.children.is_empty() {
+                match node.search(records, key) {
+                    Ok(at) => node.entries[at].place = place,
+                    Err(at) => {
+                        node.entries.insert(at, Entry { head: head(key, node.shared), place });
+                        self.added += 1;
+                    }
+                }
+                *keys = &keys[1..];
+                continue;
+            }
+            let at = node.child_for(records, key);
+            let bound = |at: usize| node.entries.get(at).map(|entry| entry.place);
+            let inner = (at.checked_sub(1).and_then(bound).or(bounds.0), bound(at).or(bounds.1));
+            let count = node.count_for(records, at, keys);
+            let mut own = &keys[..count];
+            if let Some((first, right)) = self.insert(&mut node.children[at], &mut own, inner) {
+                let head = head(records.at(first).key, node.shared);
+                node.entries.insert(at, Entry { head, place: first });
+                node.children.insert(at + 1, right);
+            }
+            *keys = &keys[count - own.len()..];
+        }
+        Some(node.split(records, bounds))
     }
 }
 
 impl Node {
     /// Finds a key of this node's range, as `binary_search` does.
     fn search(&self, records: &Records, key: &[u8]) -> Result<usize, usize> {
+        let number = |[high, low]: Head| u128::from(high) << 64 | u128::from(low);
         let head = head(key, self.shared);
         // A linear search loads all cache lines at once, and a binary one each after the other.
-        let start = self.entries.iter().filter(|entry| entry.head < head).count();
-        let end = start + self.entries[start..].iter().take_while(|entry| entry.head == head).count();
-        let found = self.entries[start..end].binary_search_by(|entry| records.at(entry.place).key.cmp(key));
+        let start = self.entries.iter().filter(|entry| number(entry.head) < number(head)).count();
+        let equal = self.entries[start..].iter().take_while(|entry| entry.head == head).count();
+        if key.len() - self.shared <= HEAD_BYTES {
+            return if equal == 0 { Err(start) } else { Ok(start) };
+        }
+        let found =
+            self.entries[start..][..equal].binary_search_by(|entry| records.at(entry.place).key.cmp(key));
         found.map(|at| start + at).map_err(|at| start + at)
     }
 
@@ -200,33 +266,14 @@ impl Node {
         self.search(records, key).map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Inserts or replaces a write. Returns true if its key is new. If this node was split, also returns the
-    /// new node after it, with the first key of that node's range.
-    fn insert(
-        &mut self,
-        records: &Records,
-        key: &[u8],
-        place: Place,
-        bounds: Bounds,
-    ) -> (bool, Option<(Place, Node)>) {
-        if self.children.is_empty() {
-            match self.search(records, key) {
-                Ok(at) => {
-                    self.entries[at].place = place;
-                    return (false, None);
-                }
-                Err(at) => self.entries.insert(at, Entry { head: head(key, self.shared), place }),
-            }
-        } else {
-            let at = self.child_for(records, key);
-            let bound = |at: usize| self.entries.get(at).map(|entry| entry.place);
-            let inner = (at.checked_sub(1).and_then(bound).or(bounds.0), bound(at).or(bounds.1));
-            let (is_new, split) = self.children[at].insert(records, key, place, inner);
-            let Some((first, right)) = split else { return (is_new, None) };
-            self.entries.insert(at, Entry { head: head(records.at(first).key, self.shared), place: first });
-            self.children.insert(at + 1, right);
-        }
-        (true, (self.entries.len() == ENTRIES_MAX).then(|| self.split(records, bounds)))
+    /// Returns the number of keys that belong to the child `at`. The keys ascend, and the first one does.
+    fn count_for(&self, records: &Records, at: usize, keys: Keys<'_>) -> usize {
+        let Some(end) = self.entries.get(at) else { return keys.len() };
+        let is_within = |(key, _): &(&[u8], Place)| {
+            head(key, self.shared).cmp(&end.head).then_with(|| (*key).cmp(records.at(end.place).key)).is_lt()
+        };
+        // Near the leaves, the first key is usually the only one.
+        if keys.get(1).is_some_and(is_within) { keys.partition_point(is_within) } else { 1 }
     }
 
     /// Moves the upper half to a new node. Returns it with the first key of its range.
@@ -245,9 +292,13 @@ impl Node {
         (first, right)
     }
 
-    /// Extends the prefix to the one that the node's new bounds share.
+    /// Extends the prefix to the one that the node's new bounds share. That reads all its records, so it is
+    /// only done if two heads are equal.
     fn narrow(&mut self, records: &Records, bounds: Bounds) {
         let (Some(low), Some(high)) = bounds else { return };
+        if self.entries.is_sorted_by(|one, next| one.head != next.head) {
+            return;
+        }
         let (low, high) = (records.at(low).key, records.at(high).key);
         let shared = low.iter().zip(high).take_while(|(low, high)| low == high).count();
         if shared > self.shared {
@@ -295,7 +346,11 @@ mod tests {
         let prefix = [&b""[..], b"k", b"/registry/pods/kube-system/", b"w"][rng.below(4) as usize];
         let rest: Vec<u8> = match prefix {
             b"w" => ascending.to_be_bytes().into(),
-            _ => (0..rng.below(12)).map(|_| [0, 1, 255][rng.below(3) as usize]).collect(),
+            _ => {
+                let mut rest = vec![0; [0, 0, 10, 20][rng.below(4) as usize]];
+                rest.extend((0..rng.below(12)).map(|_| [0, 1, 255][rng.below(3) as usize]));
+                rest
+            }
         };
         [prefix, &rest].concat()
     }
@@ -309,7 +364,10 @@ mod tests {
                 let len = if rng.chance(1, 5000) { CHUNK_BYTES } else { rng.below(40) as usize };
                 (key(&mut rng, round * 100 + number), rng.chance(3, 4).then(|| vec![round as u8; len]))
             };
-            let writes: Vec<_> = (0..round % 100).map(&mut write).collect();
+            let mut writes: Vec<_> = (0..round % 100).map(&mut write).collect();
+            if round % 3 > 0 {
+                writes.sort();
+            }
             layer.write(&mut writes.iter().map(|(key, value)| (&key[..], value.as_deref())));
             model.extend(writes);
             for _ in 0..10 {
