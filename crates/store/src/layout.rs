@@ -14,6 +14,9 @@ pub const KEY_BYTES_MAX: usize = MAP_KEY_BYTES_MAX - 1 - TERMINATOR.len() - STAM
 /// limit of storage engines. The node's own keys must respect it too.
 pub const MAP_KEY_BYTES_MAX: usize = u16::MAX as usize;
 
+/// First byte of the map keys of current values. Commands read these pairs before they write them.
+pub const CURRENT: u8 = b'c';
+
 /// First byte of the map keys of large values. These pairs are written once, in ascending order of their
 /// keys, and only removed later. A storage engine therefore need not merge them with other pairs.
 pub const LARGE_VALUES: u8 = b'w';
@@ -24,7 +27,6 @@ pub const LARGE_VALUE_BYTES_MIN: usize = 128;
 
 pub(crate) const ATTACHED: u8 = b'a';
 pub(crate) const AUTH: u8 = b'u';
-pub(crate) const CURRENT: u8 = b'c';
 pub(crate) const LEASES: u8 = b'l';
 pub(crate) const META: u8 = b'm';
 pub(crate) const NODE: u8 = b'n';

@@ -112,7 +112,7 @@ pub use entry::{change_entry, checked_entry, checked_revision};
 pub use export::{Readable, StoredChange};
 pub use hash::HashReader;
 pub use history::HistoryReader;
-pub use layout::{KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX};
+pub use layout::{CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX};
 pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes, skip_removed};
 pub use range::RangeReader;

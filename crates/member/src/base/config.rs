@@ -156,7 +156,7 @@ pub struct Config {
     /// store its state. With less, it raises the alarm `NOSPACE`. Default 1 GiB.
     #[serde(deserialize_with = "reserve")]
     pub disk_reserve: Reserve,
-    /// Size of the state's block cache, in bytes. Default 32 MiB.
+    /// Size of the state's caches for blocks and for records of keys, in bytes. Default 32 MiB.
     #[serde(deserialize_with = "size")]
     pub state_cache: u64,
     /// Maximum size of the state's changes that are not stored yet, in bytes, from 128 MiB to 4 GiB. Near it,

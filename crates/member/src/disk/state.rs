@@ -15,6 +15,7 @@ mod error;
 mod layer;
 mod pieces;
 mod progress;
+mod recent;
 mod snapshot;
 mod storer;
 mod tables;
@@ -29,9 +30,10 @@ use fjall::Database;
 use layer::Layer;
 use pieces::Pieces;
 use progress::{Progress, Stored, ended};
+use recent::Recent;
 use snapshot::Staging;
 use std::any::Any;
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::fs;
 use std::io;
@@ -45,7 +47,7 @@ use std::time::Duration;
 use storer::{Storer, Work};
 use synod_node::kv::AnyMap;
 use synod_protocols::log::Ticket;
-use synod_store::{OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
+use synod_store::{CURRENT, OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 
 pub(crate) use error::StateError;
@@ -58,6 +60,12 @@ const RUNS_MAX: usize = 16;
 const RUNS_MERGED: u8 = 8;
 /// Size of a merged table, in bytes. The first level holds [`RUNS_MERGED`] of them.
 const TABLE_BYTES: u64 = 8 << 20;
+/// Part of `state-cache` that holds [`Recent`] records, as a divisor. The rest holds the tree's blocks.
+const RECENT_DIVISOR: u64 = 4;
+/// Maximum size of that part, in bytes. It is allocated at once.
+const RECENT_BYTES_MAX: u64 = 256 << 20;
+/// Interval at which a map that is dropped checks if its thread has ended.
+const END_POLL: Duration = Duration::from_millis(1);
 /// Number of the tree's worker threads, which merge tables. With two, fjall 3.1 keeps one of them free for
 /// memtables: while the other merges, the free one sends itself the same message in a busy loop. With one, it
 /// can deadlock when a full memtable is written (fjall-rs/fjall#323). But layers are stored without
@@ -68,6 +76,8 @@ const WORKERS: usize = 1;
 pub struct FileMap {
     path: PathBuf,
     layer: Layer,
+    /// Copies of pairs in the table of current values.
+    recent: RefCell<Recent>,
     /// Maximum size of all layers, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
     /// True if the next commit stores the newest layer, whatever its size.
@@ -141,10 +151,11 @@ impl FileMap {
         if fs::remove_dir(path).is_ok() || !path.exists() {
             create(path)?;
         }
+        let recent_bytes = RECENT_BYTES_MAX.min(config.state_cache / RECENT_DIVISOR);
         // All threads keep the member's priority. With a lower one they fall behind on a busy machine, and
         // the member has to wait for them.
         let database = Database::builder(path)
-            .cache_size(config.state_cache)
+            .cache_size(config.state_cache - recent_bytes)
             .worker_threads(WORKERS)
             .manual_journal_persist(true)
             .open()?;
@@ -166,6 +177,7 @@ impl FileMap {
             stored: Some(tell),
             failed: Some(failed),
             retired: Vec::new(),
+            cleaning: None,
             trash: trash::Trash::start()?,
         };
         let run = move || storer.run(incoming);
@@ -173,6 +185,7 @@ impl FileMap {
         Ok(FileMap {
             path: path.to_owned(),
             layer: Layer::default(),
+            recent: RefCell::new(Recent::new(recent_bytes as usize)),
             buffer_bytes: usize::try_from(config.state_buffer).unwrap_or(usize::MAX),
             must_store: Cell::new(false),
             sealed: VecDeque::new(),
@@ -350,6 +363,13 @@ impl FileMap {
         std::iter::once(&self.layer).chain(self.sealed.iter().rev().map(|sealed| &**sealed))
     }
 
+    fn get_uncached(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        match self.layers().find_map(|layer| layer.get(key)) {
+            Some(record) => Ok(record.shared_value()),
+            None => self.noted(self.tables.get(key)),
+        }
+    }
+
     fn store_all(&mut self) -> Result<(), StateError> {
         self.settle(true)?;
         if !self.layer.is_empty() {
@@ -365,9 +385,12 @@ impl Drop for FileMap {
     fn drop(&mut self) {
         let _ = self.store_all();
         self.give(Work::End);
-        if let Some(storer) = self.storer.take()
-            && !self.progress.is_stuck()
-        {
+        let Some(storer) = self.storer.take() else { return };
+        // The thread may still wait for a merge.
+        while !storer.is_finished() && !self.progress.is_stuck() {
+            thread::sleep(END_POLL);
+        }
+        if storer.is_finished() {
             let _ = storer.join();
         }
     }
@@ -418,6 +441,11 @@ fn merged(
     }
 }
 
+/// True if a key is in the table of current values, which every command reads.
+fn is_current(key: &[u8]) -> bool {
+    key.first() == Some(&CURRENT)
+}
+
 fn borrowed(writes: &WriteBatch) -> impl Iterator<Item = layer::Write<'_>> {
     writes.iter().map(|(key, value)| (&key[..], value.map(|value| &value[..])))
 }
@@ -426,10 +454,16 @@ impl OrderedMap for FileMap {
     type Error = StateError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if let Some(record) = self.layers().find_map(|layer| layer.get(key)) {
-            return Ok(record.shared_value());
+        if !is_current(key) {
+            return self.get_uncached(key);
         }
-        self.noted(self.tables.get(key))
+        let mut recent = self.recent.borrow_mut();
+        if let Some(value) = recent.get(key) {
+            return Ok(Some(Bytes::copy_from_slice(value)));
+        }
+        let value = self.get_uncached(key)?;
+        recent.set(key, value.as_deref());
+        Ok(value)
     }
 
     fn scan(
@@ -453,6 +487,9 @@ impl OrderedMap for FileMap {
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         self.settle(false)?;
         self.layer.write(&mut borrowed(&writes));
+        for (key, value) in writes.range(&[CURRENT], Some(&[CURRENT + 1])) {
+            self.recent.get_mut().set(key, value.map(|value| &value[..]));
+        }
         if !self.sealed.is_empty() && self.is_layer_full() {
             self.hurry.store(true, Ordering::Relaxed);
         }
@@ -540,7 +577,7 @@ mod tests {
         for round in 0..400 {
             let mut batch = WriteBatch::default();
             for _ in 0..rng.below(6) {
-                let key = format!("k{:02}", rng.below(40)).into_bytes();
+                let key = format!("c{:02}", rng.below(40)).into_bytes();
                 if rng.chance(1, 3) {
                     model.remove(&key);
                     batch.remove(key.into());
@@ -556,7 +593,7 @@ mod tests {
                 1 => map.store_all().expect("stores"),
                 _ => {}
             }
-            let (from, to) = (format!("k{:02}", rng.below(40)), format!("k{:02}", rng.below(45)));
+            let (from, to) = (format!("c{:02}", rng.below(40)), format!("c{:02}", rng.below(45)));
             let mut seen = Vec::new();
             map.scan(from.as_bytes(), Some(to.as_bytes()), &mut |key, value| {
                 seen.push((key.to_vec(), value.to_vec()));
@@ -574,6 +611,30 @@ mod tests {
                 model.get(from.as_bytes()).cloned()
             );
         }
+    }
+
+    #[test]
+    fn a_tree_with_many_deleted_pairs_is_merged_as_a_whole_while_layers_are_stored() {
+        const KEYS: u32 = 3000;
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = map(&directory);
+        let key = |layer: u32, number: u32| Bytes::from(format!("k{number:04}-{layer:02}"));
+        let store = |map: &mut FileMap, layer: u32| {
+            let mut batch = WriteBatch::default();
+            for number in 0..KEYS {
+                batch.remove(key(layer - 1, number));
+                batch.put(key(layer, number), "value".into());
+            }
+            map.commit(batch).expect("commits");
+            map.store_all().expect("stores");
+            assert_eq!(keys(map, "k", None, usize::MAX).len(), KEYS as usize);
+        };
+        // One of the last two layers starts the merge.
+        (1..=u32::from(RUNS_MERGED)).for_each(|layer| store(&mut map, layer));
+        drop(map);
+        let mut map = self::map(&directory);
+        assert!(map.tree.keyspace.approximate_len() <= 4 * KEYS as usize, "the deleted pairs are gone");
+        (1..=20).for_each(|later| store(&mut map, u32::from(RUNS_MERGED) + later));
     }
 
     #[test]

@@ -213,6 +213,7 @@ impl StateMap for FileMap {
         self.settle(true)?;
         point_at(&self.path, &staging.name)?;
         self.layer = Layer::default();
+        self.recent.get_mut().clear();
         let old = std::mem::replace(&mut self.tree, staging.tree);
         let old_tables = self.tables.replace(&self.tree);
         self.database.delete_keyspace(old.keyspace.clone())?;
@@ -284,6 +285,20 @@ mod tests {
         assert_eq!(map.room_bytes(), map.layer_bytes_max() - map.layer.bytes());
         map.settle(true).expect("stores");
         assert_eq!(map.room_bytes(), usize::MAX);
+    }
+
+    #[test]
+    fn cached_records_of_the_old_state_are_not_read_after_an_installation() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        let mut writes = WriteBatch::default();
+        writes.put("changed".into(), "mine".into());
+        writes.put("cleared".into(), "mine".into());
+        map.commit(writes).expect("commits");
+        map.stage(true, vec![("changed".into(), "theirs".into())]).expect("stages");
+        map.install(WriteBatch::default()).expect("installs");
+        assert_eq!(map.get(b"changed").expect("reads"), Some("theirs".into()));
+        assert_eq!(map.get(b"cleared").expect("reads"), None);
     }
 
     #[test]

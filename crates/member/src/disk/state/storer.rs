@@ -4,6 +4,10 @@
 //! be too few, and it ends after an error. A thread that only waits for it could wait forever. While the tree
 //! has too many runs, the storing thread therefore merges too: it either makes progress or gets the error.
 //!
+//! A compaction of the history deletes pairs all over the tree. fjall would move them from level to level,
+//! and rewrite each level many times before they reach the pairs that they delete. So a tree with many of
+//! them is merged as a whole, by a helper thread.
+//!
 //! After a layer has failed, the thread stores no later one, but stays until the map is dropped. The member
 //! learns the cause from [`FileMap::check`](super::FileMap::check).
 
@@ -12,16 +16,17 @@ use super::progress::{Progress, Stored};
 use super::tables::{Published, TableList, Tree};
 use super::trash::Trash;
 use super::turns::Turn;
-use super::{Layer, RUNS_MAX, StateError, TABLE_BYTES};
+use super::{Layer, RUNS_MAX, RUNS_MERGED, StateError, TABLE_BYTES};
 use crate::disk::space::free_and_total;
 use fjall::{Database, Keyspace};
 use lsm_tree::AbstractTree;
 use std::any::Any;
+use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use synod_protocols::log::Ticket;
 
@@ -38,11 +43,14 @@ const MERGES_POLLS_QUIET: u32 = 20;
 const IDLE: Duration = Duration::from_secs(10);
 /// Pause between two removals of deleted pairs, as a multiple of the time that the first one took.
 const CLEANING_PAUSE_FACTOR: u32 = 50;
-/// Size of a tree, in bytes, up to which an idle member merges all tables to remove deleted pairs. This takes
-/// a few seconds.
-const CLEANED_BYTES_MAX: u64 = 128 << 20;
-/// Number of deleted pairs that are worth it, if they are also a sixteenth of all pairs.
+/// Size of a tree, in bytes, up to which all tables are merged to remove deleted pairs. This takes a few
+/// seconds.
+const CLEANED_BYTES_MAX: u64 = 256 << 20;
+/// Number of deleted pairs that are worth it, if they are also a large enough part of all pairs.
 const DELETED_PAIRS_MIN: u64 = 10_000;
+/// Divisor of that part: for an idle member, and for one that stores layers.
+const DELETED_DIVISOR_IDLE: u64 = 16;
+const DELETED_DIVISOR_BUSY: u64 = 8;
 
 /// A command for the storing thread.
 pub(super) enum Work {
@@ -76,16 +84,29 @@ pub(super) struct Storer {
     pub(super) failed: Option<mpsc::Sender<StateError>>,
     /// Old lists that the member may still read. This thread drops them, because that may remove files.
     pub(super) retired: Vec<Arc<TableList>>,
+    /// The helper thread that merges all tables.
+    pub(super) cleaning: Option<JoinHandle<Stored>>,
 }
 
 impl Storer {
     /// Does the incoming work until it ends.
     pub(super) fn run(mut self, incoming: mpsc::Receiver<Work>) {
+        self.serve(&incoming);
+        // Nothing may write to the directory after its lock is released.
+        self.progress.begin();
+        self.pieces.wake();
+        self.end_cleaning();
+    }
+
+    fn serve(&mut self, incoming: &mpsc::Receiver<Work>) {
         let mut merges = 0;
         let mut quiet = 0;
         let mut clean_from = Instant::now();
         loop {
             self.retired.retain(|list| Arc::strong_count(list) > 1);
+            if self.cleaning.as_ref().is_some_and(JoinHandle::is_finished) {
+                self.end_cleaning();
+            }
             let is_quiet = quiet >= MERGES_POLLS_QUIET;
             match incoming.recv_timeout(if is_quiet { IDLE } else { MERGES_POLL }) {
                 Ok(work) => {
@@ -106,7 +127,7 @@ impl Storer {
                     let has_collected = self.collect_garbage().is_some();
                     self.progress.end();
                     // Read first, so that the next search finds a merge that ends meanwhile.
-                    let is_merging = self.database.active_compactions() > 0;
+                    let is_merging = self.database.active_compactions() > 0 || self.cleaning.is_some();
                     let completed = self.database.compactions_completed();
                     quiet = if has_collected || is_merging || completed != merges { 0 } else { quiet + 1 };
                     if completed != merges {
@@ -115,8 +136,11 @@ impl Storer {
                     }
                     let begun = Instant::now();
                     if is_quiet && quiet > 0 && begun >= clean_from {
+                        let tree = self.published.list().tree.keyspace.clone();
                         // Ignore errors: the next layer that is stored reports them.
-                        if let Ok(true) = remove_deleted(&self.database, &self.published) {
+                        if is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE)
+                            && clean(&self.database, &tree).is_ok()
+                        {
                             self.publish();
                         }
                         clean_from = begun + begun.elapsed() * CLEANING_PAUSE_FACTOR;
@@ -154,6 +178,7 @@ impl Storer {
                 if self.stored.as_ref().is_some_and(|stored| stored.send(Ok(())).is_err()) {
                     return ControlFlow::Break(());
                 }
+                self.maybe_begin_cleaning(&tree.keyspace);
                 // Frees at least as much as the layer added, so that garbage cannot pile up under load.
                 while let Some(freed) = self.collect_garbage()
                     && freed < bytes
@@ -170,6 +195,29 @@ impl Storer {
             Work::End => return ControlFlow::Break(()),
         }
         ControlFlow::Continue(())
+    }
+
+    /// Begins to merge all tables if that is worth it, just before fjall would merge the newest runs.
+    fn maybe_begin_cleaning(&mut self, tree: &Keyspace) {
+        let is_due = tree.l0_table_count() + 1 == usize::from(RUNS_MERGED);
+        if is_due && self.cleaning.is_none() && is_worth_cleaning(tree, DELETED_DIVISOR_BUSY) {
+            let (database, tree) = (self.database.clone(), tree.clone());
+            let helper = thread::Builder::new().name("synod-cleaning".to_owned());
+            // Without a thread, fjall merges the runs.
+            self.cleaning = helper.spawn(move || clean(&database, &tree)).ok();
+        }
+    }
+
+    /// Waits for the helper thread, if there is one, and publishes its tables.
+    fn end_cleaning(&mut self) {
+        match self.cleaning.take().map(JoinHandle::join) {
+            None => {}
+            Some(Ok(Ok(()))) => self.publish(),
+            Some(Ok(Err(error))) => self.fail(error),
+            Some(Err(_)) => {
+                self.fail(io::Error::other("the thread that merges all tables has panicked").into())
+            }
+        }
     }
 
     /// Reports an error that must stop the member, unless there was an earlier one.
@@ -247,18 +295,20 @@ pub(super) fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -
     }
 }
 
-/// Merges all tables of a small tree if they have many deleted pairs. Scans visit these pairs until they are
-/// merged, and without new writes, nothing else merges them. Returns true if it merged.
-fn remove_deleted(database: &Database, published: &Published) -> Result<bool, lsm_tree::Error> {
-    let list = published.list();
-    let tree = &list.tree.keyspace.tree;
-    let is_worth = tree.disk_space() <= CLEANED_BYTES_MAX
-        && tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / 16);
-    if is_worth {
-        // Nobody reads old versions of a pair: lists of tables keep the files that they need.
-        tree.major_compact(TABLE_BYTES, database.visible_seqno())?;
-    }
-    Ok(is_worth)
+/// True if a tree is small, the disk has room for a copy, and one of `divisor` pairs is deleted.
+fn is_worth_cleaning(tree: &Keyspace, divisor: u64) -> bool {
+    let bytes = tree.disk_space();
+    bytes <= CLEANED_BYTES_MAX
+        && tree.tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / divisor)
+        && free_and_total(tree.path()).is_ok_and(|(free, _)| free / 2 >= bytes)
+}
+
+/// Merges all tables of a tree, which removes its deleted pairs. Scans visit these pairs until then.
+fn clean(database: &Database, tree: &Keyspace) -> Stored {
+    // Nobody reads old versions of a pair: lists of tables keep the files that they need.
+    tree.tree.major_compact(TABLE_BYTES, database.visible_seqno())?;
+    // Otherwise the tree would keep the replaced tables until its next merge.
+    Ok(tree.tree.get_version_history_lock().maintenance(tree.path(), database.visible_seqno())?)
 }
 
 #[cfg(test)]
@@ -298,18 +348,17 @@ mod tests {
         let mut run = tree.start_ingestion().expect("begins");
         (1..DELETED_PAIRS_MIN).for_each(|i| run.write_tombstone(key(i)).expect("written"));
         run.finish().expect("stored");
-        published.renew();
-        assert!(!remove_deleted(&database, &published).expect("counts"));
-        assert_eq!(tree.tree.tombstone_count(), DELETED_PAIRS_MIN - 1, "too few for a merge");
+        assert!(!is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE), "too few for a merge");
 
         let mut run = tree.start_ingestion().expect("begins");
         run.write_tombstone(key(DELETED_PAIRS_MIN)).expect("written");
         run.finish().expect("stored");
-        published.renew();
-        assert!(remove_deleted(&database, &published).expect("merges"));
+        assert!(is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE));
+        clean(&database, &tree).expect("merges");
         published.renew();
         assert_eq!(tree.tree.tombstone_count(), 0);
         assert_eq!(tree.len().expect("counts"), 1);
+        assert_eq!(std::fs::read_dir(tree.path().join("tables")).expect("a list").count(), 1);
         assert_eq!(published.get(&key(0)).expect("reads").as_deref(), Some(&b"v"[..]));
         assert_eq!(published.get(&key(1)).expect("reads"), None);
     }
