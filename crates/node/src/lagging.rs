@@ -47,7 +47,7 @@ impl Lagging {
     /// Records that the entries from `from` on are read for a peer.
     pub(crate) fn on_read(&mut self, now: Time, from: Index, segments: &Segments) {
         self.reads.take_if(|reads| reads.idle_at <= now);
-        let reads = self.reads.get_or_insert_with(|| Reads {
+        let reads = self.reads.get_or_insert(Reads {
             lowest: [Index(u64::MAX); 2],
             period_end: now,
             idle_at: now,
