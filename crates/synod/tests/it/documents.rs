@@ -375,13 +375,11 @@ impl Desk {
 
     /// Runs a command. Returns its exit code and its output.
     fn run(&self, command: &str) -> (i32, String) {
-        let mut command = command.replace("localhost:23791", "127.0.0.1:23791");
-        // The ports of the demo contain those of an etcd, so they are replaced first.
-        for ports in [["23791", "23792", "23793"], ["2379", "2479", "2579"]] {
-            for (port, endpoint) in ports.iter().zip(self.endpoints.split(',')) {
-                command = command.replace(&format!("127.0.0.1:{port}"), endpoint);
-            }
-        }
+        let command = command.replace("localhost:23791", "127.0.0.1:23791");
+        let endpoints: Vec<_> = self.endpoints.split(',').map(str::to_owned).cycle().take(6).collect();
+        // The ports of the demo, and those of an etcd.
+        let command =
+            with_addresses(&command, ["23791", "23792", "23793", "2379", "2479", "2579"], &endpoints);
         // An error of the server is a failure, as for `synod`. Other tests start and stop members, too, so
         // only the members of this demo are found.
         let script = format!(
@@ -502,14 +500,35 @@ fn the_example_of_cert_starts_a_cluster() {
     run_example("cert");
 }
 
+/// Replaces the loopback addresses with these ports, in one pass: a new port may begin like an old one.
+fn with_addresses(text: &str, ports: [&str; 6], addresses: &[String]) -> String {
+    const HOST: &str = "127.0.0.1:";
+    let mut parts = text.split(HOST);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |done, part| {
+        let rest = part.trim_start_matches(|character: char| character.is_ascii_digit());
+        match ports.iter().position(|port| **port == part[..part.len() - rest.len()]) {
+            Some(at) => done + &addresses[at] + rest,
+            None => done + HOST + part,
+        }
+    })
+}
+
+#[test]
+fn an_address_is_replaced_only_once() {
+    let addresses = vec!["127.0.0.1:25793".to_owned(); 6];
+    let replaced =
+        with_addresses("a 127.0.0.1:2379/b 127.0.0.1:80", ["2379", "2579", "1", "2", "3", "4"], &addresses);
+    assert_eq!(replaced, "a 127.0.0.1:25793/b 127.0.0.1:80");
+}
+
 /// Runs the example in the help of a command. It starts three members, writes a key, and reads it twice.
 fn run_example(command: &str) {
     let text = help(&[command]);
-    let mut script = in_block(text.lines(), "  ").join("\n");
+    let script = in_block(text.lines(), "  ").join("\n");
     let addresses = synod_server::local_addresses(6).expect("free ports");
-    for (port, address) in ["2380", "2379", "2480", "2479", "2580", "2579"].iter().zip(addresses) {
-        script = script.replace(&format!("127.0.0.1:{port}"), &address.to_string());
-    }
+    let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    let script = with_addresses(&script, ["2380", "2379", "2480", "2479", "2580", "2579"], &addresses);
     let folder = std::env::temp_dir().join(format!("synod-{command}-example-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_synod"), folder.join("synod")).expect("a link");
