@@ -7,10 +7,10 @@ use super::super::StateError;
 use super::super::tables::Runs;
 use super::file::{Pointer, damaged};
 use super::{Indexed, RESERVED, is_large};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use std::sync::Arc;
-use synod_protocols::Reader;
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
+use synod_protocols::{DecodeError, Reader};
 
 /// Number of values in each page but the last.
 const PAGE_VALUES: usize = 256;
@@ -152,7 +152,7 @@ pub(super) struct Cursor<'a> {
     runs: &'a Runs,
     pub(super) file: &'a Indexed,
     /// Rest of the current page.
-    page: Bytes,
+    page: Reader,
     /// Number of values up to the current one. It is 0 before the first move.
     passed: usize,
     /// Key and position of the current value.
@@ -162,7 +162,8 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(runs: &'a Runs, file: &'a Indexed) -> Cursor<'a> {
-        Cursor { runs, file, page: Bytes::new(), passed: 0, key: Vec::new(), pointer: Pointer::default() }
+        let page = Reader::new(Bytes::new());
+        Cursor { runs, file, page, passed: 0, key: Vec::new(), pointer: Pointer::default() }
     }
 
     /// Number of the current value in its file, from 0.
@@ -205,7 +206,7 @@ impl<'a> Cursor<'a> {
             self.passed = page * PAGE_VALUES;
             self.step()?;
         }
-        while is_before(&self.key, key) {
+        while *self.key < *key {
             if !self.step()? {
                 return Ok(false);
             }
@@ -217,48 +218,32 @@ impl<'a> Cursor<'a> {
     fn step(&mut self) -> Result<bool, StateError> {
         let Indexed { number, descriptor, file, .. } = self.file;
         let is_first = self.passed.is_multiple_of(PAGE_VALUES);
-        if (is_first || self.page.is_empty()) && descriptor.last == self.key {
+        if (is_first || self.page.remaining() == 0) && descriptor.last == self.key {
             return Ok(false);
         }
         if is_first {
             let page = self.runs.get(&page_key(*number, self.passed / PAGE_VALUES))?;
-            self.page = page.ok_or_else(|| damaged(&file.path, "a page of its index is missing"))?;
+            self.page =
+                Reader::new(page.ok_or_else(|| damaged(&file.path, "a page of its index is missing"))?);
         }
         self.passed += 1;
         let is_within = |pointer: Pointer| pointer.offset.saturating_add(pointer.len) <= descriptor.bytes;
         match self.decode(is_first) {
-            Some(()) if is_within(self.pointer) => Ok(true),
+            Ok(()) if is_within(self.pointer) => Ok(true),
             _ => Err(damaged(&file.path, "a page of its index is invalid").into()),
         }
     }
 
-    /// Reads the next value's entry. A compaction passes dozens of them for each value that it removes.
-    fn decode(&mut self, is_first: bool) -> Option<()> {
-        let mut rest = &self.page[..];
-        let offset = if is_first { varint(&mut rest)? } else { self.pointer.offset + self.pointer.len };
-        self.key.truncate(varint(&mut rest)? as usize);
-        for _ in 0..varint(&mut rest)? {
-            self.key.push(*rest.split_off_first()?);
+    fn decode(&mut self, is_first: bool) -> Result<(), DecodeError> {
+        let page = &mut self.page;
+        let offset =
+            if is_first { page.varint("an offset")? } else { self.pointer.offset + self.pointer.len };
+        self.key.truncate(page.varint("a prefix")? as usize);
+        for _ in 0..page.varint("a length")? {
+            self.key.push(page.byte("a key")?);
         }
-        self.pointer = Pointer { offset, len: varint(&mut rest)?, checksum: rest.try_get_u32_le().ok()? };
-        self.page.advance(self.page.len() - rest.len());
-        Some(())
-    }
-}
-
-fn varint(rest: &mut &[u8]) -> Option<u64> {
-    prost::decode_length_delimiter(rest).ok().map(|number| number as u64)
-}
-
-/// Compares two keys. Most keys of large values have nine bytes, and those need no call of `memcmp`.
-fn is_before(key: &[u8], other: &[u8]) -> bool {
-    match (key, other) {
-        ([table, revision @ ..], [same, others @ ..])
-            if table == same && key.len() == 9 && other.len() == 9 =>
-        {
-            let number = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_be_bytes);
-            number(revision) < number(others)
-        }
-        _ => key < other,
+        let (len, checksum) = (page.varint("a length")?, u32::from_le_bytes(page.array("a checksum")?));
+        self.pointer = Pointer { offset, len, checksum };
+        Ok(())
     }
 }
