@@ -9,6 +9,9 @@ use super::{Entry, Model, Shortcut, argument, integer, unknown};
 use crate::history::{Call, History, Reply};
 use crate::model::shortcuts::revisions;
 
+/// Maximum revision before the first operation. No history is long enough to overflow from there.
+const FIRST_REVISION_MAX: i64 = 1 << 62;
+
 /// A key-value store with one revision counter for all keys.
 ///
 /// Every operation that changes something increases the revision by one. An answer may include the revision
@@ -63,9 +66,9 @@ pub struct EtcdState {
 pub struct Seen {
     pub(crate) key: Option<String>,
     pub(crate) value: Value,
-    create: Option<i64>,
+    pub(crate) create: Option<i64>,
     pub(crate) modified: Option<i64>,
-    version: Option<i64>,
+    pub(crate) version: Option<i64>,
 }
 
 /// An answer of [`Etcd`].
@@ -87,6 +90,61 @@ pub(crate) struct Effect<'a> {
     pub(crate) changes: Vec<(&'a str, Option<Held>)>,
     /// True if a delete found its key, or if the comparisons held.
     pub(crate) done: Option<bool>,
+}
+
+/// What is known of the contents of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Has<'a> {
+    /// The key may exist or not.
+    Anything,
+    /// The key does not exist.
+    Nothing,
+    /// The key exists.
+    Something,
+    /// The key has this value.
+    Value(&'a Value),
+}
+
+impl<'a> Has<'a> {
+    /// Converts a value of the history, in which null stands for a key that does not exist.
+    pub(crate) fn of(value: &'a Value) -> Has<'a> {
+        if value.is_null() { Has::Nothing } else { Has::Value(value) }
+    }
+
+    /// True if no key fits both descriptions.
+    pub(crate) fn excludes(self, other: Has<'_>) -> bool {
+        match (self, other) {
+            (Has::Anything, _) | (_, Has::Anything) => false,
+            (Has::Value(one), Has::Value(other)) => one != other,
+            _ => (self == Has::Nothing) != (other == Has::Nothing),
+        }
+    }
+
+    /// True if this describes the contents.
+    pub(crate) fn is(self, held: Option<&Held>) -> bool {
+        !self.excludes(held.map_or(Has::Nothing, |held| Has::Value(&held.value)))
+    }
+}
+
+impl EtcdOp {
+    /// Keys that the operation may change, with their new values; `None` for a delete. `done` is its answer.
+    pub(crate) fn writes(&self, done: Option<bool>) -> Vec<(&str, Option<&Value>)> {
+        match self {
+            EtcdOp::Put(key, value) | EtcdOp::Cas(key, _, value) => vec![(key, Some(value))],
+            EtcdOp::Delete(key) => vec![(key, None)],
+            EtcdOp::Get(_) | EtcdOp::Range(..) => Vec::new(),
+            EtcdOp::Txn(txn) => txn.operations(done).flat_map(|op| op.writes(None)).collect(),
+        }
+    }
+
+    /// Contents that keys must have for the operation to change anything. The list may be incomplete.
+    pub(crate) fn needs(&self) -> Vec<(&str, Has<'_>)> {
+        match self {
+            EtcdOp::Cas(key, expect, _) => vec![(key, Has::of(expect))],
+            EtcdOp::Txn(txn) if self.writes(Some(false)).is_empty() => txn.implies(true).collect(),
+            _ => Vec::new(),
+        }
+    }
 }
 
 impl Etcd {
@@ -204,6 +262,9 @@ impl Model for Etcd {
     type State = EtcdState;
 
     fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(EtcdOp, Option<EtcdAnswer>), String> {
+        if !(0..=FIRST_REVISION_MAX).contains(&self.revision) {
+            return Err(format!("the `revision` of the header is from 0 to 2^62, found {}", self.revision));
+        }
         let key =
             || call.key.as_deref().map(str::to_owned).ok_or_else(|| format!("`{}` needs a `key`", call.op));
         let op = match &*call.op {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-use super::etcd::{EtcdAnswer, EtcdOp, EtcdState, Held, key_items, optional, seen};
+use super::etcd::{EtcdAnswer, EtcdOp, EtcdState, Has, Held, key_items, optional, seen};
 use super::integer;
 use crate::history::{Call, Reply};
 
@@ -75,6 +75,17 @@ impl Comparison {
             return Err(format!("only texts can be less or greater than others, found {operand}"));
         }
         Ok(Comparison { key: key.clone(), target, relation })
+    }
+
+    /// What follows about the key if the comparison holds, or does not.
+    fn implies(&self, held: bool) -> Has<'_> {
+        let differs_if_absent = self.holds(None) != held;
+        match (&self.target, self.relation) {
+            (Target::Value(operand), Relation::Equal) if held => Has::Value(operand),
+            _ if differs_if_absent => Has::Something,
+            (Target::Create(0) | Target::Modified(0) | Target::Version(0), Relation::Equal) => Has::Nothing,
+            _ => Has::Anything,
+        }
     }
 
     fn holds(&self, held: Option<&Held>) -> bool {
@@ -145,6 +156,13 @@ impl EtcdTxn {
 
     pub(crate) fn holds(&self, state: &EtcdState) -> bool {
         self.compare.iter().all(|comparison| comparison.holds(state.keys.get(&comparison.key)))
+    }
+
+    /// What follows about keys if the comparisons hold, or do not. The list may be incomplete.
+    pub(crate) fn implies(&self, held: bool) -> impl Iterator<Item = (&str, Has<'_>)> {
+        // If several comparisons do not all hold, each one still may.
+        let decided = if held || self.compare.len() == 1 { self.compare.as_slice() } else { &[] };
+        decided.iter().map(move |comparison| (comparison.key.as_str(), comparison.implies(held)))
     }
 
     /// Returns the operations for comparisons that hold, or that do not.

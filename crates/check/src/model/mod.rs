@@ -22,7 +22,7 @@ pub(crate) use bank::UNKNOWN_BALANCES;
 pub use bank::{Bank, BankAnswer, BankOp};
 pub use counter::{Counter, CounterOp};
 pub use election::{Election, ElectionAnswer, ElectionOp, Leadership};
-pub(crate) use etcd::Effect;
+pub(crate) use etcd::{Effect, Has};
 pub use etcd::{Etcd, EtcdAnswer, EtcdOp, EtcdState, Held, Seen};
 pub use etcd_txn::EtcdTxn;
 pub use key_value::{KeyValue, KeyValueOp};

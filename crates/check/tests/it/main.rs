@@ -10,6 +10,7 @@ mod levels;
 mod objects;
 mod odd;
 mod oracle;
+mod paused;
 mod recorded;
 mod recorders;
 mod report;

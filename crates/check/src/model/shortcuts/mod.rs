@@ -3,11 +3,13 @@
 pub(super) mod counting;
 mod elements;
 pub(super) mod fifo;
+mod gaps;
 pub(super) mod growing;
 pub(super) mod holding;
 pub(super) mod lifo;
 pub(super) mod pieces;
 pub(super) mod revisions;
+mod spans;
 pub(super) mod zones;
 
 /// Sorts indices by a time or another number; equal ones by index. All callers share one sort function,

@@ -6,22 +6,31 @@
 //!
 //! The store is replayed from its first revision, with depth-first backtracking. In a gap, the candidates are
 //! writes of unknown outcome. They must have been invoked before the first return at that revision or a later
-//! one, and must not contradict later reads of their key. All remaining writes of unknown outcome had no
-//! visible effect and are left out.
+//! one, and must pass the lookahead of [`Gaps`]. All remaining writes of unknown outcome had no visible
+//! effect and are left out.
 //!
-//! The time is linear if there are no gaps, or if later answers identify the write of each gap. It may be
-//! exponential in the number of gaps that were never read; beyond [`ATTEMPTS_MAX`], the general search takes
-//! over.
+//! A wrong choice that passes the lookahead can cost exponential time, while most other choices lead to an
+//! order at once. So after some dead ends the replay *restarts* a few gaps earlier, with the candidates in
+//! another order (Gomes, Selman and Kautz 1998). After too many steps, the general search takes over.
 
 use std::collections::HashMap;
+use std::hash::Hasher;
 
-use serde_json::Value;
-
+use super::gaps::{Gaps, Optional};
 use super::sort_by_time;
+use crate::hash::WordHasher;
 use crate::model::{Effect, Entry, Etcd, EtcdAnswer, EtcdOp, EtcdState, Held, NEVER, Shortcut};
 
-/// Maximum number of attempts to fill a revision, in addition to one per operation.
-const ATTEMPTS_MAX: usize = 1 << 20;
+/// Maximum number of steps, in the unit of [`Gaps::cost`]. The first success at a revision is not counted.
+const STEPS_MAX: u64 = 1 << 26;
+/// Number of lookaheads for each gap that are allowed in addition, so that long histories get more steps.
+const RETRIES_PER_GAP: u64 = 32;
+/// Steps that one attempt to create a revision counts as, without the lookahead.
+const ATTEMPT_STEPS: u64 = 16;
+/// Number of dead ends before a restart of scale 1.
+const RESTART_DEAD_ENDS: usize = 8;
+/// Number of gaps that a restart of scale 1 takes back.
+const RESTART_GAPS: usize = 8;
 
 /// Decides if a store is linearizable, by its revisions. Does not apply if an answer has no revision, or if a
 /// delete's answer does not tell whether the key existed.
@@ -35,13 +44,14 @@ pub(crate) fn decide(first: &EtcdState, entries: &[Entry<Etcd>]) -> Shortcut {
     if !entries.iter().all(says_enough) || entries.iter().all(|entry| entry.ret == NEVER) {
         return Shortcut::None;
     }
-    match order(first, entries, NEVER) {
-        Found::Order(order) => Shortcut::Order(order),
-        Found::Nothing => match few(first, entries) {
-            Some((kept, words)) => Shortcut::Few(kept, words),
-            None => blocked(first, entries),
-        },
-        Found::Lost => Shortcut::None,
+    let found = order(first, entries, NEVER);
+    if let Found::Order(order) = found {
+        return Shortcut::Order(order);
+    }
+    match (few(first, entries), found) {
+        (Some((kept, words)), _) => Shortcut::Few(kept, words),
+        (None, Found::Nothing) => blocked(first, entries),
+        (None, _) => Shortcut::None,
     }
 }
 
@@ -107,25 +117,12 @@ fn few(first: &EtcdState, entries: &[Entry<Etcd>]) -> Option<(Vec<u32>, String)>
             }
             made = Some((revision, index));
             let done = entry.answer.as_ref().and_then(|answer| answer.done);
-            written.extend(writes_of(&entry.op, done).into_iter().map(|(key, _)| (key, index)));
+            written.extend(entry.op.writes(done).into_iter().map(|(key, _)| (key, index)));
         } else if let Some(found) = shown_otherwise(entries, index, &written) {
             return Some(found);
         }
     }
     None
-}
-
-/// A written key and its new value; `None` if it is deleted.
-type Write<'a> = (&'a str, Option<&'a Value>);
-
-/// Keys that an operation may change, with their possible new values. `done` is its answer.
-fn writes_of<'a>(op: &'a EtcdOp, done: Option<bool>) -> Vec<Write<'a>> {
-    match op {
-        EtcdOp::Put(key, value) | EtcdOp::Cas(key, _, value) => vec![(key, Some(value))],
-        EtcdOp::Delete(key) => vec![(key, None)],
-        EtcdOp::Get(_) | EtcdOp::Range(..) => Vec::new(),
-        EtcdOp::Txn(txn) => txn.operations(done).flat_map(|op| writes_of(op, None)).collect(),
-    }
 }
 
 /// Finds a read that differs from the last write of its key, if no write of unknown outcome explains it.
@@ -145,15 +142,14 @@ fn shown_otherwise(
         let (left, at) = last.map_or((None, None), |last| {
             let Entry { op, answer, .. } = &entries[last as usize];
             let answer = answer.as_ref();
-            let writes = writes_of(op, answer.and_then(|answer| answer.done));
+            let writes = op.writes(answer.and_then(|answer| answer.done));
             let left = writes.into_iter().find(|(written, _)| *written == key);
             (left.and_then(|(_, value)| value), answer.and_then(|answer| answer.revision))
         });
         let agrees =
             left == value && (value.is_none() || seen.modified.is_none_or(|modified| Some(modified) == at));
-        let explains = |other: &Entry<Etcd>| {
-            other.answer.is_none() && writes_of(&other.op, None).contains(&(key, value))
-        };
+        let explains =
+            |other: &Entry<Etcd>| other.answer.is_none() && other.op.writes(None).contains(&(key, value));
         if agrees || entries.iter().any(explains) {
             return None;
         }
@@ -170,7 +166,7 @@ fn shown_otherwise(
 enum Found {
     Order(Vec<u32>),
     Nothing,
-    /// The limit on attempts was reached.
+    /// The limit on steps was reached.
     Lost,
 }
 
@@ -186,31 +182,56 @@ fn order(first: &EtcdState, entries: &[Entry<Etcd>], cut: u64) -> Found {
 /// An answered operation: its revision, false if it created this revision, its invocation and its index.
 type Answered = (i64, bool, u64, u32);
 
-/// A read of a key at a revision.
-struct Shown {
-    revision: i64,
-    /// Revision of the key's last change; `None` if unknown or if the key did not exist.
-    modified: Option<i64>,
-}
-
 struct Walk<'a> {
     entries: &'a [Entry<Etcd>],
     state: EtcdState,
     last: i64,
     /// All operations that returned up to the cut, in order. No two of them created the same revision.
     answered: Vec<Answered>,
-    /// For each of them, the earliest return of it and all after it.
-    deadlines: Vec<u64>,
-    /// Writes that may be left out: of unknown outcome, or returned after the cut.
-    optional: Vec<u32>,
+    /// Writes that may be left out: of unknown outcome, or returned after the cut. Ordered by invocation.
+    /// Each has the index of the first gap that it may fill.
+    optional: Vec<(u32, usize)>,
+    /// For each of `optional`, true if it fills a gap.
     used: Vec<bool>,
-    shown: HashMap<&'a str, Vec<Shown>>,
-    /// Key and value written at a revision, as later reads show them.
-    hints: HashMap<i64, (Option<&'a str>, &'a Value)>,
+    gaps: Gaps<'a>,
+    effort: Effort,
+}
+
+/// Decides when the replay restarts and when it gives up.
+#[derive(Default)]
+struct Effort {
+    /// Highest number of revisions replayed so far.
+    furthest: usize,
+    /// Remaining steps.
+    steps: u64,
+    /// Dead ends since the last restart.
+    dead_ends: usize,
+    /// Restarts since `furthest` grew.
+    restarts: usize,
+    /// All restarts; determines the order of candidates.
+    round: usize,
+}
+
+impl Effort {
+    /// Returns the number of gaps to take back if it is time for a restart. The scales are 1, 2, 1, 4, 1, 2,
+    /// 1, 8 and so on, so that a large enough one comes at last.
+    fn restart(&mut self, replayed: usize) -> Option<usize> {
+        if replayed > self.furthest {
+            (self.furthest, self.dead_ends, self.restarts) = (replayed, 0, 0);
+        }
+        let scale = 1 << (self.restarts + 1).trailing_zeros();
+        (self.dead_ends >= RESTART_DEAD_ENDS * scale).then(|| {
+            (self.dead_ends, self.restarts, self.round) = (0, self.restarts + 1, self.round + 1);
+            RESTART_GAPS * scale
+        })
+    }
 }
 
 /// A replayed revision and the candidates for its write.
 struct Level {
+    /// Index of the gap, if the revision is one.
+    gap: Option<usize>,
+    /// In a gap, indices of optional writes. Otherwise the index of one entry.
     candidates: Vec<u32>,
     next: usize,
     /// Old contents of the changed keys, for undo. Empty if no candidate is applied.
@@ -220,78 +241,48 @@ struct Level {
 impl<'a> Walk<'a> {
     /// Returns `None` if the answers contradict the order of revisions.
     fn new(first: &EtcdState, entries: &'a [Entry<Etcd>], cut: u64) -> Option<Walk<'a>> {
-        let mut walk = Walk {
-            entries,
-            state: first.clone(),
-            last: first.revision,
-            answered: Vec::new(),
-            deadlines: Vec::new(),
-            optional: Vec::new(),
-            used: vec![false; entries.len()],
-            shown: HashMap::new(),
-            hints: HashMap::new(),
-        };
+        let (mut answered, mut optional): (Vec<Answered>, Vec<u32>) = (Vec::new(), Vec::new());
         for (index, entry) in (0..).zip(entries).filter(|(_, entry)| entry.invoke < cut) {
             match &entry.answer {
-                Some(answer) if entry.ret <= cut => walk.required(index, entry, answer)?,
+                Some(answer) if entry.ret <= cut => {
+                    answered.push((answer.revision?, !changes(&entry.op, answer)?, entry.invoke, index));
+                }
                 Some(answer) if changes(&entry.op, answer) != Some(true) => {}
-                None if matches!(entry.op, EtcdOp::Get(_) | EtcdOp::Range(..)) => {}
-                _ => walk.optional.push(index),
+                _ if entry.op.writes(None).is_empty() => {}
+                _ => optional.push(index),
             }
         }
-        walk.answered.sort_unstable();
-        // The operation that created a revision is the first there, so another one is next to it.
-        let same = |pair: &[Answered]| pair[0].0 == pair[1].0 && !pair[1].1;
-        if walk.answered.windows(2).any(same) {
+        answered.sort_unstable();
+        sort_by_time(&mut optional, |index| entries[index as usize].invoke);
+        let revisions = gaps_between(first.revision, &answered, optional.len())?;
+        // For each answer, the earliest return of it and all after it.
+        let mut deadlines: Vec<u64> = answered.iter().map(|(.., at)| entries[*at as usize].ret).collect();
+        for at in (1..deadlines.len()).rev() {
+            deadlines[at - 1] = deadlines[at - 1].min(deadlines[at]);
+        }
+        if answered.iter().zip(&deadlines).any(|((_, _, invoke, _), deadline)| invoke > deadline) {
             return None;
         }
-        walk.deadlines = walk.answered.iter().map(|(.., index)| entries[*index as usize].ret).collect();
-        for at in (1..walk.deadlines.len()).rev() {
-            walk.deadlines[at - 1] = walk.deadlines[at - 1].min(walk.deadlines[at]);
-        }
-        for at in 0..walk.answered.len() {
-            walk.note_seen(walk.answered[at]);
-        }
-        let made = walk.answered.iter().filter(|(_, reads, ..)| !reads).count();
-        let gaps = (walk.last - first.revision) as usize - made;
-        (gaps <= walk.optional.len() && walk.in_time()).then_some(walk)
-    }
-
-    fn required(&mut self, index: u32, entry: &Entry<Etcd>, answer: &EtcdAnswer) -> Option<()> {
-        let revision = answer.revision?;
-        let makes = changes(&entry.op, answer)?;
-        if revision < self.state.revision + i64::from(makes) {
-            return None;
-        }
-        self.last = self.last.max(revision);
-        self.answered.push((revision, !makes, entry.invoke, index));
-        Some(())
-    }
-
-    /// Stores what an answer shows of the last change of its keys. Expects the answers in order.
-    fn note_seen(&mut self, (revision, _, _, index): Answered) {
-        let entry = &self.entries[index as usize];
-        for seen in entry.answer.iter().flat_map(|answer| &answer.seen) {
-            let key = match &entry.op {
-                EtcdOp::Get(key) => Some(key.as_str()),
-                _ => seen.key.as_deref(),
-            };
-            if let Some(modified) = seen.modified.filter(|_| !seen.value.is_null()) {
-                self.hints.insert(modified, (key, &seen.value));
-            }
-            if let Some(key) = key.filter(|_| !seen.value.is_null()) {
-                let modified = seen.modified;
-                self.shown.entry(key).or_default().push(Shown { revision, modified });
-            }
-        }
-    }
-
-    /// True if the order of revisions is consistent with real time.
-    fn in_time(&self) -> bool {
-        let mut latest = 0;
-        self.answered.iter().all(|(_, _, invoke, index)| {
-            latest = latest.max(*invoke);
-            self.entries[*index as usize].ret >= latest
+        let write = |index: &u32| {
+            let Entry { op, invoke, .. } = &entries[*index as usize];
+            let earlier = answered[..deadlines.partition_point(|deadline| deadline < invoke)].last();
+            let first = revisions.partition_point(|gap| earlier.is_some_and(|earlier| *gap <= earlier.0));
+            Optional { op, first }
+        };
+        let writes: Vec<Optional<'a>> = optional.iter().map(write).collect();
+        let answers = answered.iter().filter_map(|(revision, reads, _, index)| {
+            let Entry { op, answer, .. } = &entries[*index as usize];
+            Some((op, answer.as_ref()?, revision - i64::from(!reads), *revision))
+        });
+        Some(Walk {
+            entries,
+            state: first.clone(),
+            last: answered.last().map_or(first.revision, |last| last.0),
+            gaps: Gaps::new(first.revision, revisions, &writes, answers),
+            answered,
+            used: vec![false; optional.len()],
+            optional: optional.into_iter().zip(writes.iter().map(|write| write.first)).collect(),
+            effort: Effort::default(),
         })
     }
 
@@ -310,92 +301,92 @@ impl<'a> Walk<'a> {
         if !self.others_fit() {
             return Found::Nothing;
         }
-        let mut left = ATTEMPTS_MAX + self.entries.len();
+        self.effort.steps = STEPS_MAX + RETRIES_PER_GAP * self.gaps.revisions.len() as u64 * self.gaps.cost();
         let mut levels: Vec<Level> = Vec::new();
         while self.state.revision < self.last {
-            levels.push(Level { candidates: self.candidates(), next: 0, before: Vec::new() });
-            while !levels.last_mut().is_none_or(|level| self.advance(level, &mut left)) {
-                levels.pop();
-                if let Some(level) = levels.last_mut() {
-                    self.undo(level);
+            levels.push(self.level());
+            loop {
+                let is_repeated = levels.len() <= self.effort.furthest;
+                let Some(level) = levels.last_mut() else { return Found::Nothing };
+                let is_answer = level.gap.is_none() && level.next == 0;
+                if self.advance(level, is_repeated) {
+                    break;
                 }
+                if self.effort.steps == 0 {
+                    return Found::Lost;
+                }
+                if is_answer && self.gaps.is_settled(self.state.revision) {
+                    return Found::Nothing;
+                }
+                self.effort.dead_ends += usize::from(level.gap.is_some());
+                levels.pop();
             }
-            match levels.is_empty() {
-                true if left == 0 => return Found::Lost,
-                true => return Found::Nothing,
-                false => {}
+            // The level before the first one taken back keeps its choice, so no order is missed.
+            let mut gaps = self.effort.restart(levels.len()).unwrap_or(0);
+            while gaps > 0
+                && let Some(mut level) = levels.pop()
+            {
+                self.undo(&mut level);
+                gaps -= usize::from(level.gap.is_some());
             }
         }
         let mut order: Vec<u32> = Vec::with_capacity(self.entries.len());
         let first = self.last - levels.len() as i64;
         order.extend(self.others(first));
         for (revision, level) in (first + 1..).zip(&levels) {
-            order.push(level.candidates[level.next - 1]);
+            order.push(self.chosen(level));
             order.extend(self.others(revision));
         }
         Found::Order(order)
     }
 
-    /// Candidates for creating the next revision.
-    fn candidates(&self) -> Vec<u32> {
+    /// Returns the level of the next revision.
+    fn level(&self) -> Level {
         let revision = self.state.revision + 1;
-        let at = self.first_from(revision);
-        if let Some((made, false, _, writer)) = self.answered.get(at)
+        if let Some((made, false, _, writer)) = self.answered.get(self.first_from(revision))
             && *made == revision
         {
-            return vec![*writer];
+            return Level { gap: None, candidates: vec![*writer], next: 0, before: Vec::new() };
         }
-        let deadline = self.deadlines.get(at).copied().unwrap_or(NEVER);
-        let may = |index: &u32| {
-            let entry = &self.entries[*index as usize];
-            let said = entry.answer.as_ref().and_then(|answer| answer.revision);
-            !self.used[*index as usize]
-                && entry.invoke < deadline
-                && said.is_none_or(|said| said == revision)
-                && self.is_not_contradicted(&entry.op, revision)
+        let gap = self.gaps.up_to(self.state.revision);
+        let may = |write: &u32| {
+            let (index, first) = self.optional[*write as usize];
+            let said = self.entries[index as usize].answer.as_ref().and_then(|answer| answer.revision);
+            !self.used[*write as usize] && first <= gap && said.is_none_or(|said| said == revision)
         };
-        self.optional.iter().copied().filter(may).collect()
+        let mut candidates: Vec<u32> = (0..self.optional.len() as u32).filter(may).collect();
+        if self.effort.round > 0 {
+            sort_by_time(&mut candidates, |write| {
+                let mut hasher = WordHasher::default();
+                [write as usize, self.effort.round, 0].into_iter().for_each(|word| hasher.write_usize(word));
+                hasher.finish()
+            });
+        }
+        Level { gap: Some(gap), candidates, next: 0, before: Vec::new() }
     }
 
-    /// True if no later read contradicts that this operation created the revision.
-    fn is_not_contradicted(&self, op: &EtcdOp, revision: i64) -> bool {
-        let writes = writes_of(op, None);
-        let hinted = self.hints.get(&revision).is_none_or(|(shown_key, shown)| {
-            let makes = |(key, value): &Write<'_>| {
-                shown_key.is_none_or(|shown_key| shown_key == *key) && *value == Some(*shown)
-            };
-            writes.iter().any(makes)
-        });
-        // A transaction's comparisons decide which of its keys it writes.
-        let key = match writes.as_slice() {
-            [] => return false,
-            [(key, _)] if !matches!(op, EtcdOp::Txn(_)) => *key,
-            _ => return hinted,
-        };
-        let shown = self.shown.get(key).map_or(&[][..], Vec::as_slice);
-        let after = shown.partition_point(|shown| shown.revision < revision);
-        let older =
-            shown.get(after).and_then(|shown| shown.modified).is_some_and(|modified| modified < revision);
-        hinted && !older
+    /// Index of the entry that a level tried last.
+    fn chosen(&self, level: &Level) -> u32 {
+        let candidate = level.candidates[level.next - 1];
+        if level.gap.is_some() { self.optional[candidate as usize].0 } else { candidate }
     }
 
-    /// Creates the next revision with the next candidate that fits. False if there is none.
-    fn advance(&mut self, level: &mut Level, left: &mut usize) -> bool {
-        while let Some(candidate) = level.candidates.get(level.next).filter(|_| *left > 0) {
-            *left -= 1;
+    /// Replaces the choice of a level with the next candidate that fits. False if there is none, or if the
+    /// steps have run out.
+    fn advance(&mut self, level: &mut Level, is_repeated: bool) -> bool {
+        self.undo(level);
+        while level.next < level.candidates.len() && self.effort.steps > 0 {
             level.next += 1;
-            let entry = &self.entries[*candidate as usize];
-            let Effect { changes, done } = self.state.effect(&entry.op);
-            if changes.is_empty() {
-                continue;
+            let mut steps = ATTEMPT_STEPS;
+            let mut fits = self.apply(level) && self.others_fit();
+            if fits && level.gap.is_some() {
+                steps += self.gaps.cost();
+                fits = self.gaps.may_fill_rest(&self.state, &self.used);
             }
-            let fits = entry.answer.as_ref().is_none_or(|answer| self.state.fits(&entry.op, answer, done));
-            for (key, held) in changes {
-                level.before.push((key.to_owned(), self.state.set(key, held)));
+            if is_repeated || !fits {
+                self.effort.steps = self.effort.steps.saturating_sub(steps);
             }
-            self.state.revision += 1;
-            self.used[*candidate as usize] = true;
-            if fits && self.others_fit() {
+            if fits {
                 return true;
             }
             self.undo(level);
@@ -403,15 +394,38 @@ impl<'a> Walk<'a> {
         false
     }
 
+    /// Creates the next revision with a level's choice. False if that contradicts its answer or the spans.
+    fn apply(&mut self, level: &mut Level) -> bool {
+        let Entry { op, answer, .. } = &self.entries[self.chosen(level) as usize];
+        let Effect { changes, done } = self.state.effect(op);
+        if changes.is_empty() || answer.as_ref().is_some_and(|answer| !self.state.fits(op, answer, done)) {
+            return false;
+        }
+        for (key, held) in changes {
+            level.before.push((key.to_owned(), self.state.set(key, held)));
+        }
+        self.state.revision += 1;
+        self.count(level, 1);
+        let changed = level.before.iter().map(|(key, _)| key.as_str());
+        level.gap.is_none_or(|gap| self.gaps.agrees(gap, changed, &self.state))
+    }
+
+    /// Counts that a level's choice fills its gap (`writes` is 1), or takes that back (-1).
+    fn count(&mut self, level: &Level, writes: i64) {
+        let Some(gap) = level.gap else { return };
+        self.used[level.candidates[level.next - 1] as usize] = writes > 0;
+        level.before.iter().for_each(|(key, _)| self.gaps.count(gap, key, writes));
+    }
+
     fn undo(&mut self, level: &mut Level) {
         if level.before.is_empty() {
             return;
         }
+        self.count(level, -1);
         for (key, held) in level.before.drain(..).rev() {
             self.state.set(&key, held);
         }
         self.state.revision -= 1;
-        self.used[level.candidates[level.next - 1] as usize] = false;
     }
 
     /// True if all answers at this revision that did not create it are correct.
@@ -422,4 +436,19 @@ impl<'a> Walk<'a> {
             changes.is_empty() && answer.as_ref().is_none_or(|answer| self.state.fits(op, answer, done))
         })
     }
+}
+
+/// Returns the revisions after `first` that no answered operation created. `None` if they are more than
+/// `most`, or if an answer has a revision that it cannot have.
+fn gaps_between(first: i64, answered: &[Answered], most: usize) -> Option<Vec<i64>> {
+    let (mut gaps, mut current) = (Vec::new(), first);
+    for (revision, reads, ..) in answered {
+        let before = revision.checked_sub(i64::from(!reads)).filter(|before| *before >= current)?;
+        if before.abs_diff(current) > (most - gaps.len()) as u64 {
+            return None;
+        }
+        gaps.extend((current..before).map(|revision| revision + 1));
+        current = *revision;
+    }
+    Some(gaps)
 }
