@@ -26,6 +26,8 @@ use crate::model::{NEVER, sort_by_time};
 
 /// Number of configurations between two calls of the stop callback.
 const STOP_INTERVAL: u64 = 256;
+/// Number of operations that may fail to fit between two calls of the stop callback.
+const STOP_INTERVAL_MISSES: u64 = 4096;
 /// Maximum number of states reported at the point where the search failed.
 const STUCK_STATES_MAX: usize = 8;
 
@@ -35,6 +37,8 @@ pub(super) struct Budget<'a> {
     pub(super) bytes: usize,
     pub(super) stop: &'a mut dyn FnMut() -> bool,
     pub(super) spent: u64,
+    /// Number of operations that were tried and did not fit.
+    misses: u64,
     pub(super) bytes_peak: usize,
     /// The first limit that was reached. Never reset.
     pub(super) exhausted: Option<Exhausted>,
@@ -42,13 +46,19 @@ pub(super) struct Budget<'a> {
 
 impl<'a> Budget<'a> {
     pub(super) fn new(limits: &Limits, stop: &'a mut dyn FnMut() -> bool) -> Budget<'a> {
-        Budget {
-            configurations: limits.configurations_max,
-            bytes: limits.bytes_max,
-            stop,
-            spent: 0,
-            bytes_peak: 0,
-            exhausted: None,
+        Budget::of(limits.configurations_max, limits.bytes_max, stop)
+    }
+
+    pub(super) fn of(configurations: u64, bytes: usize, stop: &'a mut dyn FnMut() -> bool) -> Budget<'a> {
+        Budget { configurations, bytes, stop, spent: 0, misses: 0, bytes_peak: 0, exhausted: None }
+    }
+
+    /// Counts an operation that did not fit. One configuration can have millions: one for each pair of a
+    /// chain and a candidate.
+    fn miss(&mut self) {
+        self.misses += 1;
+        if self.misses.is_multiple_of(STOP_INTERVAL_MISSES) && (self.stop)() {
+            self.exhausted = Some(Exhausted::Stopped);
         }
     }
 }
@@ -218,8 +228,7 @@ impl<'a> Search<'a> {
                 return Answer::Found(self.entry_order(&self.order));
             }
             self.charge(budget);
-            let next = if budget.exhausted.is_none() { self.advance(budget) } else { None };
-            // Check after `advance` too: the budget may run out while it builds chains.
+            let next = self.advance(budget);
             if let Some(why) = budget.exhausted {
                 self.remember_furthest();
                 return Answer::Exhausted(why, self.best);
@@ -256,9 +265,9 @@ impl<'a> Search<'a> {
     }
 
     /// Takes the next untried step of the innermost frame, and pops frames that have none. `None` if the
-    /// search is complete.
+    /// search is complete, or if a limit was reached.
     fn advance(&mut self, budget: &mut Budget<'_>) -> Option<Entered> {
-        loop {
+        while budget.exhausted.is_none() {
             let frame = self.frames.last_mut()?;
             if frame.next < frame.candidates.len() {
                 let candidate = frame.candidates[frame.next];
@@ -266,6 +275,7 @@ impl<'a> Search<'a> {
                 let chain = frame.chained.then_some(frame.chain);
                 let state = chain.map_or(frame.state, |chain| frame.chains[chain].state);
                 let Some(next) = self.states.step(state, self.required[candidate as usize].entry) else {
+                    budget.miss();
                     continue;
                 };
                 let ordered = self.order.len();
@@ -292,6 +302,7 @@ impl<'a> Search<'a> {
                 self.retreat(frame.ordered);
             }
         }
+        None
     }
 
     /// Enters the current configuration. Pushes a frame if the configuration is new; otherwise truncates the
@@ -388,8 +399,7 @@ impl<'a> Search<'a> {
     }
 
     /// Finds all states that are reachable from the innermost frame by optional operations alone, with
-    /// minimal sets of operations, shortest first. Incomplete if the budget runs out; the next charge reports
-    /// that.
+    /// minimal sets of operations, shortest first. Incomplete if the budget runs out.
     fn chains(&mut self, budget: &mut Budget<'_>) -> Vec<Chain> {
         let frame = self.frames.last().expect("called with a frame");
         let deadline = frame.deadline.0;

@@ -142,14 +142,7 @@ impl Attempts<'_> {
             others.filter(|operation| !self.part.is_read_only(*operation)).collect()
         });
         let kept: Vec<u32> = kept.iter().map(whole).collect();
-        let mut own = Budget {
-            configurations: self.left.min(ATTEMPT_CONFIGURATIONS_MAX),
-            bytes: budget.bytes,
-            stop: &mut *budget.stop,
-            spent: 0,
-            bytes_peak: 0,
-            exhausted: None,
-        };
+        let mut own = Budget::of(self.left.min(ATTEMPT_CONFIGURATIONS_MAX), budget.bytes, budget.stop);
         let Some(answer) = self.part.search_some(&kept, free.as_deref(), self.cut, &mut own) else {
             return false;
         };

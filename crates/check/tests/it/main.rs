@@ -7,6 +7,7 @@ mod explained;
 mod format;
 mod importers;
 mod levels;
+mod limits;
 mod objects;
 mod odd;
 mod oracle;
