@@ -92,7 +92,7 @@ pub(crate) struct Effect<'a> {
     pub(crate) done: Option<bool>,
 }
 
-/// What is known of the contents of a key.
+/// Partial knowledge of the contents of a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Has<'a> {
     /// The key may exist or not.

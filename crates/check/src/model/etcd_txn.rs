@@ -77,7 +77,7 @@ impl Comparison {
         Ok(Comparison { key: key.clone(), target, relation })
     }
 
-    /// What follows about the key if the comparison holds, or does not.
+    /// Contents that the key must have if the comparison holds, or does not.
     fn implies(&self, held: bool) -> Has<'_> {
         let differs_if_absent = self.holds(None) != held;
         match (&self.target, self.relation) {
@@ -158,7 +158,7 @@ impl EtcdTxn {
         self.compare.iter().all(|comparison| comparison.holds(state.keys.get(&comparison.key)))
     }
 
-    /// What follows about keys if the comparisons hold, or do not. The list may be incomplete.
+    /// Contents that keys must have if the comparisons hold, or do not. The list may be incomplete.
     pub(crate) fn implies(&self, held: bool) -> impl Iterator<Item = (&str, Has<'_>)> {
         // If several comparisons do not all hold, each one still may.
         let decided = if held || self.compare.len() == 1 { self.compare.as_slice() } else { &[] };

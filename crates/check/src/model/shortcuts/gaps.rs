@@ -103,7 +103,7 @@ impl<'a> Gaps<'a> {
         }
         for (index, Optional { op, first }) in optional.iter().enumerate() {
             let writes = op.writes(None);
-            // There is no timeline of a key that is only compared.
+            // A key that is only compared has no timeline.
             let needs = op.needs().into_iter().filter(|(name, _)| gaps.key(name).is_some()).collect();
             gaps.writes.push(Unanswered { first: *first, needs, keys: writes.len() });
             for (name, value) in writes {

@@ -1,4 +1,4 @@
-//! What the answers of a store require of the writes in its gaps, key by key.
+//! Constraints that a store's answers put on the writes in its gaps, key by key.
 //!
 //! A gap is a revision that no successful write returned; see [`super::revisions`]. A read returns the
 //! revisions that created and last changed its key, and the number of puts between them. So the answers
@@ -27,7 +27,7 @@ pub(super) struct Span<'a> {
     pub(super) ends: Has<'a>,
 }
 
-/// What an answer shows of a key at a revision.
+/// Contents of a key at a revision, as far as an answer shows them.
 #[derive(Clone, Copy)]
 struct Fact<'a> {
     revision: i64,
