@@ -60,7 +60,7 @@ impl Store {
                 let compare = json!([[key, target, "=", operand]]);
                 with(Call::new("txn"), json!({"compare": compare, "then": then, "else": otherwise}))
             }
-            0..45 => Call::get(&key),
+            10..45 => Call::get(&key),
             45..75 => Call::put(&key, self.value()),
             75..80 => Call::delete(&key),
             _ => Call::cas(&key, expect, self.value()),
