@@ -512,6 +512,7 @@ fn open_for_test(path: &Path) -> Result<FileMap, StateError> {
     FileMap::open(path, &Config::default(), |_| {})
 }
 
+// The tests are a third of this file. They stay here, beside the one type that they cover.
 #[cfg(test)]
 mod tests {
     use super::*;
