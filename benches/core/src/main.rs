@@ -4,6 +4,8 @@
 //! cd benches/core && cargo run --release
 //! ```
 //!
+//! Two optional arguments choose a part of the candidates' names and a batch size, such as `Raft 16`.
+//!
 //! A *round* gives the leader a batch of 64-byte commands, and runs until the leader has delivered all of
 //! them as committed. That takes one round trip to a majority. The measured cost is that of all three
 //! members. A log entry is durable as soon as it is handed out. Each member keeps its whole log in memory,
@@ -115,8 +117,12 @@ fn main() {
         ("omnipaxos 0.2", omni::cluster),
     ];
     let chosen = std::env::args().nth(1);
+    let chosen_batch = std::env::args().nth(2);
     println!("| candidate | batch | commands/s | allocations/command |\n|---|---:|---:|---:|");
     for batch in BATCHES {
+        if chosen_batch.as_ref().is_some_and(|chosen| *chosen != batch.to_string()) {
+            continue;
+        }
         let mut figures = vec![Vec::new(); candidates.len()];
         for _ in 0..RUNS {
             for ((name, make), figures) in candidates.iter().zip(&mut figures) {

@@ -11,8 +11,9 @@ use crate::versions::Versions;
 use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
+use synod_protocols::entries::Committed;
 use synod_protocols::log::{
-    CommittedEntry, Epoch, Index, Lease, LogLimits, LogStatus, Member, Role, SnapshotPoint, Ticket, Timing,
+    Epoch, Index, Lease, LogLimits, LogStatus, Member, Role, SnapshotPoint, Ticket, Timing,
 };
 use synod_protocols::{Incarnation, LinkSession, NodeId};
 
@@ -275,7 +276,7 @@ pub enum Notice {
         leader: Option<NodeId>,
     },
     /// Entries were committed and applied.
-    Committed(Vec<CommittedEntry>),
+    Committed(Committed),
     /// The current members: keep connections with them. A later notice may revert the change.
     Members(Vec<Member>),
     /// A snapshot from a peer replaced the state.

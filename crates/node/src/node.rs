@@ -326,9 +326,8 @@ impl<S: StateMachine> Node<S> {
         let mut events = std::mem::take(&mut self.effects.events);
         let mut asks = std::mem::take(&mut self.effects.asks);
         for emit in events.drain(..) {
-            if let LogEvent::Committed { entries } = &emit.event {
-                let delivered = &mut self.state.delivered;
-                *delivered = entries.last().map_or(*delivered, |last| last.index.max(*delivered));
+            if let LogEvent::Committed(committed) = &emit.event {
+                self.state.delivered = self.state.delivered.max(committed.last());
             }
             if let Some(event) = self.log.held.emit(emit.event, emit.release, emitted, durable) {
                 self.on_event(now, event, out);
@@ -352,7 +351,7 @@ impl<S: StateMachine> Node<S> {
 
     fn on_event(&mut self, now: Time, event: LogEvent, out: &mut Outbox<S>) {
         match event {
-            LogEvent::Committed { entries } => self.on_committed(now, entries, out),
+            LogEvent::Committed(committed) => self.on_committed(now, committed, out),
             LogEvent::ReadReady { ticket, index, valid_until } => {
                 self.clients.reads.on_ready(ticket, index, valid_until);
                 self.leases.on_ready(ticket, index, valid_until);

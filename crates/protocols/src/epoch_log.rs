@@ -9,38 +9,31 @@
 //! The log also records up to where its entries are stored on this member's disk, and up to where they are
 //! committed. Each protocol decides when that is the case.
 
-use crate::log::Index;
+use crate::entries::{Entries, Entry, cost};
+use crate::log::{Epoch, Index};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::fmt::Debug;
 use core::hash::Hash;
 
-/// An entry of an [`EpochLog`].
-pub trait LogEntry: Clone + Hash {
-    /// Number that orders leaders.
-    type Epoch: Copy + Ord + Hash + Debug;
-
-    /// Epoch in which the entry was proposed.
-    fn epoch(&self) -> Self::Epoch;
-
-    /// Size in bytes that counts against windows and limits.
-    fn cost(&self) -> usize;
-}
-
-/// A log whose epochs never decrease.
+/// A log whose epochs never decrease. `T` is the protocol's own type for epochs.
 #[derive(Clone, Debug)]
-pub struct EpochLog<E: LogEntry> {
+pub struct EpochLog<T> {
     /// Position before the first entry: the point of the latest snapshot.
     base_index: Index,
     /// Epoch of the entry at `base_index`.
-    base_epoch: E::Epoch,
+    base_epoch: T,
     /// Start of each epoch, in ascending order. The first one begins right after the base.
-    runs: Vec<Run<E::Epoch>>,
+    runs: Vec<Run<T>>,
     /// Position of the first entry in memory.
     first: Index,
-    tail: VecDeque<E>,
+    /// Position of the last entry; the base if there is none.
+    last: Index,
+    /// The entries in memory, in the lists in which they were appended.
+    tail: VecDeque<Chunk>,
     /// Size of the entries in memory, in bytes.
     bytes: usize,
+    /// Size of the entries that were appended and not truncated, in bytes.
+    bytes_appended: u64,
     /// Last entry known to be on this member's disk.
     stored: Index,
     /// Last entry known to be committed.
@@ -55,16 +48,35 @@ struct Run<T> {
     epoch: T,
 }
 
-impl<E: LogEntry> EpochLog<E> {
+/// Entries that were appended together; at least one.
+#[derive(Clone, Debug)]
+struct Chunk {
+    first: Index,
+    /// Size of all earlier entries, in bytes. Sizes of ranges are differences of these sums.
+    bytes_before: u64,
+    entries: Entries,
+}
+
+impl Chunk {
+    /// Returns the number of this chunk's entries before `index`.
+    #[inline]
+    fn count_before(&self, index: Index) -> usize {
+        index.0.saturating_sub(self.first.0).min(self.entries.len() as u64) as usize
+    }
+}
+
+impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     /// Creates an empty log after a snapshot.
-    pub fn after(base_index: Index, base_epoch: E::Epoch) -> EpochLog<E> {
+    pub fn after(base_index: Index, base_epoch: T) -> EpochLog<T> {
         EpochLog {
             base_index,
             base_epoch,
             runs: Vec::new(),
             first: base_index.next(),
+            last: base_index,
             tail: VecDeque::new(),
             bytes: 0,
+            bytes_appended: 0,
             stored: base_index,
             committed: base_index,
             uncommitted_bytes: 0,
@@ -77,17 +89,17 @@ impl<E: LogEntry> EpochLog<E> {
     }
 
     /// Epoch at the base.
-    pub fn base_epoch(&self) -> E::Epoch {
+    pub fn base_epoch(&self) -> T {
         self.base_epoch
     }
 
     /// Position of the last entry; the base if there is none.
     pub fn last(&self) -> Index {
-        Index(self.first.0 + self.tail.len() as u64 - 1)
+        self.last
     }
 
     /// Epoch of the last entry; that of the base if there is none.
-    pub fn last_epoch(&self) -> E::Epoch {
+    pub fn last_epoch(&self) -> T {
         self.runs.last().map_or(self.base_epoch, |run| run.epoch)
     }
 
@@ -134,20 +146,20 @@ impl<E: LogEntry> EpochLog<E> {
     pub fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last(), "what is committed is in the log");
         if index > self.committed {
-            self.uncommitted_bytes -= self.range(self.committed.next(), index).map(E::cost).sum::<usize>();
+            self.uncommitted_bytes -= self.cost(self.committed.next(), index);
             self.committed = index;
         }
     }
 
     /// Returns the epoch at `index`, if it is between the base and the last entry.
-    pub fn epoch_at(&self, index: Index) -> Option<E::Epoch> {
+    pub fn epoch_at(&self, index: Index) -> Option<T> {
         if index < self.base_index || index > self.last() {
             return None;
         }
         Some(self.epoch_before_end(index))
     }
 
-    fn epoch_before_end(&self, index: Index) -> E::Epoch {
+    fn epoch_before_end(&self, index: Index) -> T {
         // The index is almost always in the last run.
         match self.runs.last() {
             Some(run) if index >= run.first => run.epoch,
@@ -160,7 +172,7 @@ impl<E: LogEntry> EpochLog<E> {
 
     /// Returns the last position at or before `index` whose epoch is at most `epoch`, with its epoch. Returns
     /// the base if there is none.
-    pub fn last_not_above(&self, index: Index, epoch: E::Epoch) -> (Index, E::Epoch) {
+    pub fn last_not_above(&self, index: Index, epoch: T) -> (Index, T) {
         let index = index.min(self.last()).max(self.base_index);
         let found = self.epoch_before_end(index);
         if found <= epoch || index == self.base_index {
@@ -173,33 +185,51 @@ impl<E: LogEntry> EpochLog<E> {
     }
 
     /// Returns the entry at `index`, if it is in memory.
-    pub fn get(&self, index: Index) -> Option<&E> {
-        let offset = index.0.checked_sub(self.first.0)?;
-        self.tail.get(usize::try_from(offset).ok()?)
+    pub fn get(&self, index: Index) -> Option<&Entry> {
+        let chunk = self.tail.get(self.chunk_of(index))?;
+        chunk.entries.get(usize::try_from(index.0.checked_sub(chunk.first.0)?).ok()?)
     }
 
     /// Appends an entry, whose epoch must not be below that of the last one.
-    pub fn push(&mut self, entry: E) {
-        assert!(entry.epoch() >= self.last_epoch(), "epochs never go back in a log");
-        if self.runs.last().is_none_or(|run| run.epoch < entry.epoch()) {
-            self.runs.push(Run { first: self.last().next(), epoch: entry.epoch() });
+    pub fn push(&mut self, entry: Entry) {
+        self.append(entry.into());
+    }
+
+    /// Appends entries without copying them. Their epochs must not decrease.
+    pub fn append(&mut self, entries: Entries) {
+        if entries.is_empty() {
+            return;
         }
-        self.bytes += entry.cost();
-        self.uncommitted_bytes += entry.cost();
-        self.tail.push_back(entry);
+        let (first, cost) = (self.last.next(), entries.cost());
+        for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
+            let epoch = T::from(entry.epoch);
+            assert!(epoch >= self.last_epoch(), "epochs never go back in a log");
+            if self.runs.last().is_none_or(|run| run.epoch < epoch) {
+                self.runs.push(Run { first: index, epoch });
+            }
+        }
+        self.last.0 += entries.len() as u64;
+        self.tail.push_back(Chunk { first, bytes_before: self.bytes_appended, entries });
+        self.bytes += cost;
+        self.uncommitted_bytes += cost;
+        self.bytes_appended += cost as u64;
     }
 
     /// Removes the entries from `from` on, none of which may be committed.
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "what is committed stays");
-        while self.last() >= from {
-            let Some(entry) = self.tail.pop_back() else {
-                self.first = from;
-                break;
-            };
-            self.bytes -= entry.cost();
-            self.uncommitted_bytes -= entry.cost();
+        if from > self.last {
+            return;
         }
+        let cost = self.cost(from, self.last);
+        self.bytes -= cost;
+        self.uncommitted_bytes -= cost;
+        self.bytes_appended -= cost as u64;
+        self.tail.truncate(self.tail.partition_point(|chunk| chunk.first < from));
+        if let Some(chunk) = self.tail.back_mut() {
+            chunk.entries.truncate((from.0 - chunk.first.0) as usize);
+        }
+        (self.first, self.last) = (self.first.min(from), from.previous());
         while self.runs.last().is_some_and(|run| run.first >= from) {
             self.runs.pop();
         }
@@ -210,12 +240,12 @@ impl<E: LogEntry> EpochLog<E> {
     ///
     /// `epoch` is the epoch of `index`. The log already knows it, except possibly for the base itself, whose
     /// stored epoch may be too low.
-    pub fn compact(&mut self, index: Index, epoch: E::Epoch) {
+    pub fn compact(&mut self, index: Index, epoch: T) {
         assert!(index >= self.base_index && index <= self.last(), "the base moves up within the log");
         self.commit_to(index);
         self.store_to(index);
         let last = self.last();
-        while self.first <= index && !self.tail.is_empty() {
+        while self.first <= index {
             self.evict_first();
         }
         let begun = self.runs.partition_point(|run| run.first <= index);
@@ -231,12 +261,17 @@ impl<E: LogEntry> EpochLog<E> {
 
     /// Evicts the first entry from memory. It stays in the log.
     pub fn evict_first(&mut self) {
-        if let Some(entry) = self.tail.pop_front() {
-            self.bytes -= entry.cost();
-            if self.first > self.committed {
-                self.uncommitted_bytes -= entry.cost();
-            }
-            self.first = self.first.next();
+        let Some(chunk) = self.tail.front_mut() else { return };
+        let cost = chunk.entries[0].cost();
+        self.bytes -= cost;
+        if self.first > self.committed {
+            self.uncommitted_bytes -= cost;
+        }
+        self.first = self.first.next();
+        (chunk.first, chunk.bytes_before) = (self.first, chunk.bytes_before + cost as u64);
+        chunk.entries.skip(1);
+        if chunk.entries.is_empty() {
+            self.tail.pop_front();
         }
     }
 
@@ -250,38 +285,41 @@ impl<E: LogEntry> EpochLog<E> {
 
     /// Returns the entries from `from` on whose total size is at most `bytes_max`, but at least one, with
     /// their size. `from` must be in memory.
-    pub fn batch(&self, from: Index, bytes_max: usize) -> (Vec<E>, usize) {
+    pub fn batch(&self, from: Index, bytes_max: usize) -> (Entries, usize) {
         self.batch_until(from, self.last(), bytes_max)
     }
 
     /// Like [`EpochLog::batch`], with no entry after `to`.
-    pub fn batch_until(&self, from: Index, to: Index, bytes_max: usize) -> (Vec<E>, usize) {
+    pub fn batch_until(&self, from: Index, to: Index, bytes_max: usize) -> (Entries, usize) {
         assert!(from >= self.first, "only entries in memory can be sent");
-        let start = ((from.0 - self.first.0) as usize).min(self.tail.len());
-        let mut cost = 0;
-        let mut count = 0;
+        let to = to.min(self.last);
+        let cost = self.cost(from, to);
+        if cost <= bytes_max {
+            return (self.entries(from, to), cost);
+        }
+        let (mut cost, mut last) = (0, from.previous());
         for entry in self.range(from, to) {
-            if count > 0 && cost + entry.cost() > bytes_max {
+            if last >= from && cost + entry.cost() > bytes_max {
                 break;
             }
             cost += entry.cost();
-            count += 1;
+            last = last.next();
         }
-        (self.tail.range(start..start + count).cloned().collect(), cost)
+        (self.entries(from, last), cost)
     }
 
     /// Returns the last entries of the log with the position before them: those from `from` on, but at most
     /// `bytes_max`.
-    pub fn suffix(&self, from: Index, bytes_max: usize) -> (Index, Vec<E>) {
+    pub fn suffix(&self, from: Index, bytes_max: usize) -> (Index, Entries) {
         let (mut cost, mut after) = (0, self.last());
-        for entry in self.tail.iter().rev() {
+        for entry in self.range(self.first, self.last).rev() {
             cost += entry.cost();
             if after < from || cost > bytes_max {
                 break;
             }
             after = after.previous();
         }
-        (after, self.range(after.next(), self.last()).cloned().collect())
+        (after, self.entries(after.next(), self.last))
     }
 
     /// Returns the entries from `from` on. `parts` are the parts of the log that the host has read from its
@@ -289,65 +327,167 @@ impl<E: LogEntry> EpochLog<E> {
     ///
     /// Each part has the position of its first entry. A part may begin before `from`, and may contain entries
     /// that were replaced since.
-    pub fn of_parts(&self, from: Index, parts: impl Iterator<Item = (Index, Vec<E>)>) -> Vec<E> {
+    pub fn of_parts(&self, from: Index, parts: impl Iterator<Item = (Index, Entries)>) -> Entries {
         let mut next = from;
         let mut found = Vec::new();
         for (first, entries) in parts {
-            for (index, entry) in (first.0..).map(Index).zip(entries) {
-                if index == next && self.epoch_at(index) == Some(entry.epoch()) {
-                    found.push(entry);
+            for (index, entry) in (first.0..).map(Index).zip(entries.iter()) {
+                if index == next && self.epoch_at(index) == Some(entry.epoch.into()) {
+                    found.push(entry.clone());
                     next = next.next();
                 }
             }
         }
-        found
+        found.into()
     }
 
-    /// Returns those of the entries `from..=to` that are in memory.
-    pub fn range(&self, from: Index, to: Index) -> impl Iterator<Item = &E> {
-        let start = from.0.saturating_sub(self.first.0).min(self.tail.len() as u64) as usize;
-        let end = to.next().0.saturating_sub(self.first.0).min(self.tail.len() as u64) as usize;
-        self.tail.range(start..end.max(start))
+    /// Returns the entries `from..=to`, which must be in memory. They are copied only if they were not
+    /// appended together.
+    pub fn entries(&self, from: Index, to: Index) -> Entries {
+        if from > to {
+            return Entries::default();
+        }
+        assert!(from >= self.first && to <= self.last, "the entries are in memory");
+        let chunk = &self.tail[self.chunk_of(to)];
+        if from >= chunk.first {
+            return chunk.entries.slice(chunk.count_before(from)..chunk.count_before(to.next()));
+        }
+        self.copy(from, to)
+    }
+
+    fn copy(&self, from: Index, to: Index) -> Entries {
+        // The length of a range is known, so the list is allocated once.
+        let mut entries = self.range(from, to);
+        (from.0..=to.0).map(|_| entries.next().expect("chunks have no gaps").clone()).collect()
     }
 }
 
-impl<E: LogEntry> Hash for EpochLog<E> {
-    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
-        (self.base_index, self.base_epoch, &self.runs, self.first, self.tail.len()).hash(state);
-        for entry in &self.tail {
-            entry.hash(state);
+impl<T> EpochLog<T> {
+    /// Returns those of the entries `from..=to` that are in memory.
+    pub fn range(&self, from: Index, to: Index) -> impl DoubleEndedIterator<Item = &Entry> {
+        let is_empty = from > to || self.tail.is_empty();
+        let places = if is_empty { 0..0 } else { self.chunk_of(from)..self.chunk_of(to) + 1 };
+        let chunks = places.map(|place| &self.tail[place]);
+        chunks.flat_map(move |chunk| &chunk.entries[chunk.count_before(from)..chunk.count_before(to.next())])
+    }
+
+    /// Returns the size of those of the entries `from..=to` that are in memory, in bytes.
+    #[inline]
+    fn cost(&self, from: Index, to: Index) -> usize {
+        self.bytes_before(to.next()).saturating_sub(self.bytes_before(from)) as usize
+    }
+
+    /// Returns the size of the entries before `index`, in bytes. All evicted entries count.
+    #[inline]
+    fn bytes_before(&self, index: Index) -> u64 {
+        if index > self.last || self.tail.is_empty() {
+            return self.bytes_appended;
         }
+        let chunk = &self.tail[self.chunk_of(index)];
+        if index <= chunk.first {
+            return chunk.bytes_before;
+        }
+        chunk.bytes_before + cost(&chunk.entries[..chunk.count_before(index)]) as u64
+    }
+
+    /// Returns the place in `tail` of the last chunk that begins at or before `index`; 0 if there is none.
+    #[inline]
+    fn chunk_of(&self, index: Index) -> usize {
+        let mut high = self.tail.len().saturating_sub(1);
+        if self.tail.back().is_none_or(|chunk| chunk.first <= index) {
+            return high;
+        }
+        // No chunk is empty, so an index near the end of the log is in one of the last chunks.
+        let mut low = (high as u64).saturating_sub(self.last.0 - index.0) as usize;
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            if self.tail[middle].first <= index { low = middle } else { high = middle }
+        }
+        low
+    }
+}
+
+impl<T: Hash> Hash for EpochLog<T> {
+    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
+        let count = (self.last.next().0 - self.first.0) as usize;
+        (self.base_index, &self.base_epoch, &self.runs, self.first, count).hash(state);
+        self.range(self.first, self.last).for_each(|entry| entry.hash(state));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::Payload;
+    use crate::rng::Rng;
 
-    /// An entry that consists of its epoch.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-    struct Term(u64);
+    /// A protocol's type for epochs.
+    type Log = EpochLog<u64>;
 
-    impl LogEntry for Term {
-        type Epoch = u64;
-
-        fn epoch(&self) -> u64 {
-            self.0
-        }
-
-        fn cost(&self) -> usize {
-            10
+    impl From<Epoch> for u64 {
+        fn from(epoch: Epoch) -> u64 {
+            epoch.0
         }
     }
 
-    type Log = EpochLog<Term>;
+    fn entry(epoch: u64) -> Entry {
+        Entry { epoch: Epoch(epoch), payload: Payload::Noop }
+    }
 
     fn log(terms: &[u64]) -> Log {
         let mut log = Log::after(Index::ZERO, 0);
-        for &term in terms {
-            log.push(Term(term));
-        }
+        log.append(terms.iter().copied().map(entry).collect());
         log
+    }
+
+    #[test]
+    fn the_sizes_of_appended_lists_change_no_result() {
+        for seed in 0..300 {
+            let (mut rng, mut log, mut plain) = (Rng::new(seed), log(&[]), Vec::new());
+            for _ in 0..40 {
+                let (last, committed) = (log.last().0, log.committed().0);
+                match rng.below(6) {
+                    0 => log.evict_first(),
+                    1 => log.commit_to(Index(rng.below(last + 1))),
+                    2 => {
+                        let kept = committed + rng.below(last - committed + 1);
+                        log.truncate(Index(kept + 1));
+                        plain.truncate(kept as usize);
+                    }
+                    _ => {
+                        let mut epoch = log.last_epoch();
+                        plain.extend((0..rng.below(5)).map(|size| {
+                            epoch += rng.below(2);
+                            let payload = Payload::Command(alloc::vec![0; size as usize].into());
+                            Entry { epoch: Epoch(epoch), payload }
+                        }));
+                        log.append(plain[last as usize..].to_vec().into());
+                    }
+                }
+                assert_equals(&log, &plain, rng.below(last + 3), rng.below(last + 3), seed);
+            }
+        }
+    }
+
+    /// Compares a log with a list of all its entries, in total and in the range `from..=to`.
+    fn assert_equals(log: &Log, plain: &[Entry], from: u64, to: u64, seed: u64) {
+        let (first, last) = (log.first_in_memory().0, plain.len() as u64);
+        let part = |from: u64, to: u64| (from.max(first)..=to.min(last)).map(|at| &plain[at as usize - 1]);
+        let cost = |from| part(from, last).map(Entry::cost).sum::<usize>();
+        let sizes = (log.last().0, log.bytes(), log.uncommitted_bytes());
+        assert_eq!(sizes, (last, cost(first), cost(log.committed().0 + 1)), "seed {seed}");
+        assert_eq!(log.get(Index(from)), part(from, from).next(), "seed {seed}");
+        assert!(log.range(Index(from), Index(to)).eq(part(from, to)), "seed {seed}");
+        let entries = log.entries(Index(from.max(first)), Index(to.min(last)));
+        assert!(entries.iter().eq(part(from, to)), "seed {seed}");
+        assert!((1..).zip(plain).all(|(at, entry)| log.epoch_at(Index(at)) == Some(entry.epoch.0)));
+    }
+
+    #[test]
+    fn entries_that_were_appended_together_are_not_copied() {
+        let log = log(&[1, 1, 2]);
+        let (batch, _) = log.batch(Index(2), 1 << 20);
+        assert!(core::ptr::eq(&batch[0], log.get(Index(2)).unwrap()));
     }
 
     #[test]
@@ -369,7 +509,7 @@ mod tests {
         }
         log.truncate(Index(3));
         assert_eq!((log.last(), log.last_epoch(), log.bytes()), (Index(2), 1, 0));
-        log.push(Term(7));
+        log.push(entry(7));
         assert_eq!((log.last(), log.epoch_at(Index(3))), (Index(3), Some(7)));
     }
 
@@ -385,7 +525,7 @@ mod tests {
                 assert_eq!(terms[base as usize..], all[base as usize..], "base {base}");
                 assert_eq!((log.base(), log.last()), (Index(base), Index(5)));
                 assert_eq!(log.first_in_memory(), Index(base.max(evicted) + 1));
-                log.push(Term(7));
+                log.push(entry(7));
                 assert_eq!((log.last(), log.epoch_at(Index(6))), (Index(6), Some(7)));
                 if base < 5 {
                     log.truncate(Index(base + 1));
@@ -415,10 +555,10 @@ mod tests {
     #[test]
     fn a_suffix_holds_as_much_as_fits() {
         let log = log(&[1, 1, 2, 5, 5]);
-        let cost = log.get(Index(1)).map_or(0, LogEntry::cost);
+        let cost = log.get(Index(1)).map_or(0, Entry::cost);
         assert_eq!(log.suffix(Index(4), 1 << 20).0, Index(3));
         assert_eq!(log.suffix(Index(1), 3 * cost).0, Index(2));
-        assert_eq!(log.suffix(Index(1), cost - 1), (Index(5), Vec::new()));
+        assert_eq!(log.suffix(Index(1), cost - 1), (Index(5), Entries::default()));
         assert_eq!(log.suffix(Index(1), 1 << 20).1.len(), 5);
     }
 }

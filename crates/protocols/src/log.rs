@@ -5,6 +5,7 @@
 //! replicated state.
 
 use crate::contract::Process;
+use crate::entries::Committed;
 use crate::types::{NodeId, Time};
 use crate::wire::{DecodeError, Reader, Wire, put_bytes};
 use alloc::string::String;
@@ -65,6 +66,7 @@ pub enum Payload {
 
 impl Payload {
     /// Number of bytes that count against windows and limits.
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Payload::Noop => 0,
@@ -252,11 +254,8 @@ pub struct SnapshotPoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEvent {
     /// These entries are committed, and durable on this member. They follow the previously delivered ones
-    /// without a gap.
-    Committed {
-        /// The entries in order; never empty.
-        entries: Vec<CommittedEntry>,
-    },
+    /// without a gap, and there is at least one.
+    Committed(Committed),
     /// The read may be served from local state once that has applied `index`.
     ReadReady {
         /// Ticket of the read.

@@ -29,9 +29,9 @@ enum Half {
     New,
 }
 
-/// Maximum number of voters for which the quorum value is found by sorting. Above it, which should not occur,
-/// each voter is compared with all others.
-const VOTERS_SORTED_MAX: usize = 16;
+/// Maximum number of voters for which the quorum value is found by sorting. Above it, which is rare, each
+/// voter is compared with all others.
+const VOTERS_SORTED_MAX: usize = 9;
 
 impl Configuration {
     /// Creates the configuration of the founding members.
@@ -443,7 +443,11 @@ impl Membership {
 
     /// Records that the log is committed up to `commit`. Returns true if another configuration is now the
     /// last committed one.
+    #[inline]
     pub fn commit_to(&mut self, commit: Index) -> bool {
+        if self.history.len() == 1 {
+            return false;
+        }
         let superseded = self.history.iter().skip(1).take_while(|(index, _)| *index <= commit).count();
         self.history.drain(..superseded);
         superseded > 0

@@ -97,12 +97,17 @@ impl<P: ReplicatedLog> Members<P> {
         // Records are durable immediately, so all effects can be released. The process keeps the log in
         // memory.
         records.clear();
-        self.messages.extend(sends.drain(..).map(|send| (id, send.to, send.message)));
+        // Most steps have only one kind of effect.
+        if !sends.is_empty() {
+            sends.drain(..).for_each(|send| self.messages.push_back((id, send.to, send.message)));
+        }
         for emit in events.drain(..) {
             match emit.event {
-                LogEvent::Committed { entries } => {
-                    let commands =
-                        entries.iter().filter(|entry| matches!(entry.payload, Payload::Command(_)));
+                LogEvent::Committed(committed) => {
+                    // Read every command once, as a state machine would.
+                    let commands = committed.entries.iter().filter(
+                        |entry| matches!(&entry.payload, Payload::Command(bytes) if !bytes.is_empty()),
+                    );
                     self.delivered[index] += commands.count();
                 }
                 LogEvent::Refused { why, .. } => panic!("{} refuses: {why:?}", P::NAME),

@@ -14,7 +14,8 @@ use operations::Operations;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_node::{Node, PeerSend, sessions};
-use synod_protocols::log::{CommittedEntry, LogStatus, Payload, Role};
+use synod_protocols::entries::Committed;
+use synod_protocols::log::{LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
 use tokio::sync::mpsc;
 
@@ -136,10 +137,10 @@ impl Events {
     }
 
     /// Records newly committed entries. The next state event reports them as one range.
-    pub(crate) fn committed(&mut self, _now: Time, entries: &[CommittedEntry]) {
-        if let (true, Some(first), Some(last)) = (self.watched(), entries.first(), entries.last()) {
-            let from = self.committed.map_or(first.index.0, |(from, _)| from);
-            self.committed = Some((from, last.index.0));
+    pub(crate) fn committed(&mut self, _now: Time, committed: &Committed) {
+        if self.watched() {
+            let from = self.committed.map_or(committed.first.0, |(from, _)| from);
+            self.committed = Some((from, committed.last().0));
             self.state_due = true;
         }
     }

@@ -357,8 +357,8 @@ impl<S: Service> Member<S> {
                 }
                 Ok(())
             }
-            Notice::Committed(entries) => {
-                core.events.committed(now, &entries);
+            Notice::Committed(committed) => {
+                core.events.committed(now, &committed);
                 Ok(())
             }
             Notice::Members(members) => {

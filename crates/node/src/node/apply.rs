@@ -9,7 +9,8 @@ use crate::sessions::{self, Verdict};
 use crate::versions::{Versions, raised};
 use bytes::Bytes;
 use synod_protocols::Time;
-use synod_protocols::log::{CommittedEntry, Index, Payload};
+use synod_protocols::entries::Committed;
+use synod_protocols::log::{Index, Payload};
 
 /// The state machine and its position in the log.
 pub(super) struct AppliedState<S> {
@@ -45,15 +46,13 @@ impl<S> AppliedState<S> {
 }
 
 impl<S: StateMachine> Node<S> {
-    pub(super) fn on_committed(&mut self, now: Time, mut entries: Vec<CommittedEntry>, out: &mut Outbox<S>) {
+    pub(super) fn on_committed(&mut self, now: Time, mut committed: Committed, out: &mut Outbox<S>) {
         // These entries waited for the disk while a snapshot that includes them was installed.
-        if entries.first().is_some_and(|first| first.index <= self.state.metadata.applied) {
-            entries.drain(..entries.partition_point(|entry| entry.index <= self.state.metadata.applied));
-        }
-        if entries.is_empty() {
+        committed.skip_to(self.state.metadata.applied);
+        if committed.entries.is_empty() {
             return;
         }
-        for entry in &entries {
+        for entry in committed.iter() {
             assert_eq!(
                 entry.index,
                 self.state.metadata.applied.next(),
@@ -61,15 +60,15 @@ impl<S: StateMachine> Node<S> {
             );
             self.state.metadata.applied = entry.index;
             self.state.metadata.epoch = entry.epoch;
-            let envelope = match &entry.payload {
+            let envelope = match entry.payload {
                 Payload::Noop => continue,
                 Payload::Membership(change) => {
-                    self.state.metadata.membership = change.clone();
+                    self.state.metadata.membership = change;
                     continue;
                 }
                 Payload::Command(envelope) => envelope,
             };
-            if let Some(version) = raised(envelope) {
+            if let Some(version) = raised(&envelope) {
                 if let Err(why) = self.config.limits.versions.check_version(version) {
                     return self.stop(why, out);
                 }
@@ -77,7 +76,7 @@ impl<S: StateMachine> Node<S> {
                 continue;
             }
             // Members propose nothing else but envelopes. All members skip anything else.
-            let Ok((sender, command)) = sessions::open(envelope.clone()) else { continue };
+            let Ok((sender, command)) = sessions::open(envelope) else { continue };
             if self.state.metadata.sessions.admit(sender) != Verdict::Apply {
                 continue;
             }
@@ -98,7 +97,7 @@ impl<S: StateMachine> Node<S> {
                 }
             }
         }
-        out.notices.push(Notice::Committed(entries));
+        out.notices.push(Notice::Committed(committed));
         self.serve_reads(out);
     }
 }

@@ -9,7 +9,8 @@ use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::sessions::Sessions;
 use bytes::Bytes;
-use synod_protocols::log::{CommittedEntry, Epoch, Index, Ticket};
+use synod_protocols::entries::{Committed, Entry};
+use synod_protocols::log::{Epoch, Index, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// State that can found another cluster.
@@ -59,13 +60,10 @@ pub fn salvage<S: StateMachine>(
     let (now, mut out) = (Time(1), Outbox::default());
     let mut node = Node::start(protocol, config, disk, machine, now, &mut out)?;
     let committed = node.log_status.committed.max(node.state.metadata.applied);
-    let mut entries = Vec::new();
-    let mut index = node.state.metadata.applied.next();
-    while let Some((epoch, payload)) = node.process.entry(index) {
-        entries.push(CommittedEntry { index, epoch, payload: payload.clone() });
-        index = index.next();
-    }
-    node.on_committed(now, entries, &mut out);
+    let first = node.state.metadata.applied.next();
+    let entries = (first.0..).map_while(|index| node.process.entry(Index(index)));
+    let entries = entries.map(|(epoch, payload)| Entry { epoch, payload: payload.clone() }).collect();
+    node.on_committed(now, Committed { first, entries }, &mut out);
     let (mut losses, mut failure) = (Vec::new(), None);
     for notice in out.notices {
         match notice {

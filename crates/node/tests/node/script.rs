@@ -2,6 +2,7 @@
 //! separates the behaviour of the node from that of a real protocol.
 
 use bytes::Bytes;
+use synod_protocols::entries::{Committed, Entries, Entry};
 use synod_protocols::log::*;
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
 use synod_protocols::*;
@@ -142,16 +143,16 @@ impl Script {
             MEMBERSHIP => Payload::Membership(bytes.clone()),
             _ => Payload::Command(bytes.clone()),
         };
-        let entries: Vec<_> = (self.committed.0..to.0)
-            .map(|i| CommittedEntry {
-                index: Index(i + 1),
+        let first = self.committed.next();
+        let entries: Entries = (self.committed.0..to.0)
+            .map(|i| Entry {
                 epoch: self.epoch,
                 payload: payload(&self.log[(i - self.base.index.0) as usize]),
             })
             .collect();
         if !entries.is_empty() && !self.stall {
             self.committed = to;
-            out.event_early(LogEvent::Committed { entries });
+            out.event_early(LogEvent::Committed(Committed { first, entries }));
         }
     }
 

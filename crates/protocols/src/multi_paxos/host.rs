@@ -6,8 +6,9 @@ use super::message::Message;
 use super::record::{Pvalue, Record};
 use super::state::State;
 use crate::contract::Effects;
+use crate::entries::{Committed, Entries, Entry};
 use crate::host_read::messages;
-use crate::log::{CommittedEntry, Index, LogAnswer, LogEvent, SnapshotPoint};
+use crate::log::{Index, LogAnswer, LogEvent, SnapshotPoint};
 use alloc::vec::Vec;
 
 /// Delivery.
@@ -24,16 +25,17 @@ impl MultiPaxos {
     }
 }
 
-fn tell_committed<'a>(from: Index, pvalues: impl Iterator<Item = &'a Pvalue>, out: &mut Effects<MultiPaxos>) {
-    let committed = |(index, pvalue): (Index, &Pvalue)| CommittedEntry {
-        index,
-        epoch: pvalue.value.origin.epoch(),
-        payload: pvalue.value.payload.clone(),
-    };
-    let entries: Vec<_> = (from.0..).map(Index).zip(pvalues).map(committed).collect();
+fn tell_committed<'a>(
+    first: Index,
+    pvalues: impl Iterator<Item = &'a Pvalue>,
+    out: &mut Effects<MultiPaxos>,
+) {
+    let entry =
+        |Pvalue { value, .. }: &Pvalue| Entry { epoch: value.origin.epoch(), payload: value.payload.clone() };
+    let entries: Entries = pvalues.map(entry).collect();
     if !entries.is_empty() {
         // Early: it names only values that a quorum and this member have stored durably.
-        out.event_early(LogEvent::Committed { entries });
+        out.event_early(LogEvent::Committed(Committed { first, entries }));
     }
 }
 

@@ -29,7 +29,6 @@ use crate::log::{ChangeRefusal, LogEvent, MembershipChange, Payload, Refusal, Ti
 use crate::membership::{Configuration, Peers, Plan};
 use crate::types::NodeId;
 use crate::wire::Wire;
-use alloc::vec::Vec;
 
 impl Raft {
     pub(super) fn on_change(&mut self, ticket: Ticket, change: MembershipChange, out: &mut Effects<Self>) {
@@ -84,10 +83,16 @@ impl Raft {
         if current.part(self.config.id).is_none() {
             return self.leave(out);
         }
-        let ready: Vec<NodeId> = current.to_promote().filter(|id| self.is_caught_up(*id)).collect();
-        if ready.is_empty() || self.transfer.is_some() {
-            return;
+        if current.to_promote().any(|id| self.is_caught_up(id)) && self.transfer.is_none() {
+            self.promote_learners(out);
         }
+    }
+
+    /// Makes voters of the learners that have caught up and wait for it.
+    #[cold]
+    fn promote_learners(&mut self, out: &mut Effects<Self>) {
+        let current = self.membership.current();
+        let ready = current.to_promote().filter(|id| self.is_caught_up(*id));
         if let Plan::Append(next) = current.plan_voters(current.voters().chain(ready).collect(), self) {
             self.append_configuration(&next, out);
         }

@@ -1,9 +1,9 @@
 //! Delivery of committed entries to the host, from memory or read back from disk.
 
-use super::{Entry, Raft, Record};
+use super::{Raft, Record};
 use crate::contract::Effects;
-use crate::log::{CommittedEntry, Index, LogAnswer, LogEvent};
-use alloc::vec::Vec;
+use crate::entries::{Committed, Entries};
+use crate::log::{Index, LogAnswer, LogEvent};
 
 impl Raft {
     /// Delivers committed entries that are durable on this server.
@@ -13,7 +13,7 @@ impl Raft {
         if !self.hard.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
-            tell_committed(from, self.log.range(from, to), out);
+            tell_committed(from, self.log.entries(from, to), out);
         }
     }
 
@@ -33,7 +33,7 @@ impl Raft {
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {
             let count = self.delivery.next_of_answer(self.log.ready(), from, entries.len());
-            tell_committed(from, entries[..count].iter(), out);
+            tell_committed(from, entries.slice(0..count), out);
         }
         match found {
             true if to_send => self.send_from_host(from, &entries, out),
@@ -44,15 +44,9 @@ impl Raft {
     }
 }
 
-fn tell_committed<'a>(from: Index, entries: impl Iterator<Item = &'a Entry>, out: &mut Effects<Raft>) {
-    let committed = |(index, entry): (Index, &Entry)| CommittedEntry {
-        index,
-        epoch: entry.term.epoch(),
-        payload: entry.payload.clone(),
-    };
-    let entries: Vec<_> = (from.0..).map(Index).zip(entries).map(committed).collect();
+fn tell_committed(first: Index, entries: Entries, out: &mut Effects<Raft>) {
     if !entries.is_empty() {
         // Early: it names only entries that a quorum and this server have stored durably.
-        out.event_early(LogEvent::Committed { entries });
+        out.event_early(LogEvent::Committed(Committed { first, entries }));
     }
 }

@@ -2,13 +2,13 @@
 
 use super::Raft;
 use super::message::Message;
-use super::record::{Entry, Record};
+use super::record::Record;
 use crate::contract::Effects;
+use crate::entries::Entries;
 use crate::log::{Index, Payload};
 use crate::membership::Configuration;
 use crate::types::Time;
 use crate::wire::Wire;
-use alloc::vec::Vec;
 
 /// Number of election timeouts for which a leader's disk may stall before the leader steps down. An election
 /// takes about as long, and the others' disks commit in the meantime.
@@ -16,14 +16,14 @@ const LEADER_STALL_TIMEOUTS: u32 = 3;
 
 impl Raft {
     /// Appends entries to the log, in memory and on disk. A message to itself reports when they are durable.
-    pub(super) fn append(&mut self, entries: Vec<Entry>, out: &mut Effects<Self>) {
+    pub(super) fn append(&mut self, entries: Entries, out: &mut Effects<Self>) {
         let first = self.log.last().next();
-        for entry in &entries {
-            self.log.push(entry.clone());
+        self.log.append(entries.clone());
+        for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
             if let Payload::Membership(bytes) = &entry.payload {
                 let configuration = Configuration::from_bytes(bytes.clone());
                 let configuration = configuration.expect("what is appended was checked");
-                self.membership.push(self.log.last(), configuration);
+                self.membership.push(index, configuration);
                 self.note_membership();
             }
         }

@@ -34,10 +34,10 @@
 //! and is valid for this server as well.
 
 use super::message::{FetchLog, FetchedLog, Message};
-use super::record::{Entry, Term};
+use super::record::{Term, term_of};
 use super::{Raft, State};
 use crate::contract::Effects;
-use crate::epoch_log::LogEntry;
+use crate::entries::{Entries, Entry};
 use crate::log::{Index, LogAsk};
 use crate::types::NodeId;
 use alloc::vec::Vec;
@@ -81,11 +81,11 @@ impl Raft {
         if let Some(to) = self.fetched_for.take()
             && from > self.log.base()
         {
-            self.send_fetched(to, from.previous(), entries.to_vec(), out);
+            self.send_fetched(to, from.previous(), entries.to_vec().into(), out);
         }
     }
 
-    fn send_fetched(&mut self, to: NodeId, prev_index: Index, entries: Vec<Entry>, out: &mut Effects<Self>) {
+    fn send_fetched(&mut self, to: NodeId, prev_index: Index, entries: Entries, out: &mut Effects<Self>) {
         let fetched = FetchedLog {
             term: self.hard.term,
             prev_index,
@@ -143,9 +143,9 @@ impl Raft {
         let FetchedLog { prev_index, prev_term, base, commit, entries, .. } = fetched;
         let progress = !entries.is_empty();
         if fetch.end().is_some_and(|end| end == (prev_index, prev_term)) {
-            fetch.held.extend(entries);
+            fetch.held.extend_from_slice(&entries);
         } else if prev_index < self.log.base() || self.log.epoch_at(prev_index) == Some(prev_term) {
-            (fetch.after, fetch.held) = (prev_index, entries);
+            (fetch.after, fetch.held) = (prev_index, entries.to_vec());
         } else if prev_index <= base {
             // Only a snapshot of the voter can help, if it is newer.
             if prev_index > self.log.committed() {
@@ -172,12 +172,12 @@ impl Raft {
         let same = (fetch.after.0 + 1..)
             .map(Index)
             .zip(&fetch.held)
-            .take_while(|(index, entry)| *index <= base || self.log.epoch_at(*index) == Some(entry.term))
+            .take_while(|(index, entry)| *index <= base || self.log.epoch_at(*index) == Some(term_of(entry)))
             .count();
         fetch.held.drain(..same);
         fetch.after = Index(fetch.after.0 + same as u64);
         let first = fetch.after.next();
-        if let Some(highest) = fetch.held.last().map(|entry| entry.term) {
+        if let Some(highest) = fetch.held.last().map(term_of) {
             let conflict = first <= self.log.last();
             if first <= self.log.committed() {
                 // Every log that is ahead contains all committed entries.
@@ -194,7 +194,7 @@ impl Raft {
             }
             let entries = core::mem::take(&mut fetch.held);
             fetch.after = Index(fetch.after.0 + entries.len() as u64);
-            self.append(entries, out);
+            self.append(entries.into(), out);
         }
         self.commit_to(commit.min(fetch.after));
         true
@@ -231,14 +231,14 @@ impl Fetch {
     /// Position after the last waiting entry, with its term; `None` if no entries wait.
     fn end(&self) -> Option<(Index, Term)> {
         let last = self.held.last()?;
-        Some((Index(self.after.0 + self.held.len() as u64), last.term))
+        Some((Index(self.after.0 + self.held.len() as u64), term_of(last)))
     }
 }
 
 /// True if a voter's log can match the message.
 fn is_well_formed(fetched: &FetchedLog) -> bool {
     let end = fetched.prev_index.0.checked_add(fetched.entries.len() as u64);
-    let last = fetched.entries.last().map_or(fetched.prev_term, |entry| entry.term);
+    let last = fetched.entries.last().map_or(fetched.prev_term, term_of);
     end.is_some_and(|end| (last, Index(end)) <= (fetched.last_term, fetched.last_index))
         && end.is_some_and(|end| end <= fetched.last_index.0)
         && fetched.last_term <= fetched.term

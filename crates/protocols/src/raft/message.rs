@@ -1,7 +1,8 @@
 //! Messages between servers, named as in the dissertation, and their encoding.
 
-use super::record::{Entry, Term, decode_entries, encode_entries};
+use super::record::Term;
 use crate::contract::Describe;
+use crate::entries::Entries;
 use crate::log::Index;
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
@@ -119,7 +120,7 @@ pub struct FetchedLog {
     /// The voter's commit index.
     pub commit: Index,
     /// As many entries as fit into one message.
-    pub entries: Vec<Entry>,
+    pub entries: Entries,
 }
 
 /// Arguments of RequestVote and RequestPreVote.
@@ -165,7 +166,7 @@ pub struct AppendEntries {
     /// True if a follower whose log matches must answer. False if the message only carries a commit index.
     pub reply: bool,
     /// Entries directly after `prev_index`; empty in a heartbeat.
-    pub entries: Vec<Entry>,
+    pub entries: Entries,
 }
 
 /// Results of AppendEntries.
@@ -219,7 +220,7 @@ impl Wire for Message {
                     put_varint(out, number);
                 }
                 out.push(u8::from(append.reply));
-                encode_entries(&append.entries, out);
+                append.entries.encode(out);
             }
             Message::AppendEntriesReply(reply) => reply.encode(out),
             Message::ReadIndex { batch } => {
@@ -278,7 +279,7 @@ impl Wire for Message {
                 {
                     put_varint(out, number);
                 }
-                encode_entries(entries, out);
+                entries.encode(out);
             }
         }
     }
@@ -296,7 +297,7 @@ impl Wire for Message {
                 commit: index(input)?,
                 round: input.varint("round")?,
                 reply: input.flag("reply")?,
-                entries: decode_entries(input)?,
+                entries: Entries::decode(input)?,
             }),
             6 => Message::AppendEntriesReply(AppendEntriesReply::decode(input)?),
             7 => Message::ReadIndex { batch: input.varint("batch")? },
@@ -326,7 +327,7 @@ impl Wire for Message {
                 last_index: index(input)?,
                 last_term: term(input)?,
                 commit: index(input)?,
-                entries: decode_entries(input)?,
+                entries: Entries::decode(input)?,
             }),
             kind => return Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
         })

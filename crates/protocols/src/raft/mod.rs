@@ -127,11 +127,12 @@ pub use message::{
     AppendEntries, AppendEntriesReply, FetchLog, FetchedLog, InstallSnapshot, Message, Outcome, RequestVote,
 };
 use record::Log;
-pub use record::{ENTRY_BYTES, Entry, HardState, Record, Term};
+pub use record::{HardState, Record, Term};
 
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
+use crate::entries::ENTRY_BYTES;
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{

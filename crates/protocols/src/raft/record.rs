@@ -1,10 +1,11 @@
 //! Durable records of a server, and their encoding.
 
 use crate::contract::Describe;
-use crate::epoch_log::{EpochLog, LogEntry};
-use crate::log::{Epoch, Index, Payload};
+use crate::entries::{Entries, Entry};
+use crate::epoch_log::EpochLog;
+use crate::log::{Epoch, Index};
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -32,33 +33,19 @@ impl fmt::Display for Term {
     }
 }
 
-/// A log entry.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Entry {
-    /// Term of the leader that first appended it.
-    pub term: Term,
-    /// The contents.
-    pub payload: Payload,
+impl From<Epoch> for Term {
+    fn from(epoch: Epoch) -> Term {
+        Term(epoch.0)
+    }
+}
+
+/// Returns the term of the leader that first appended an entry.
+pub(super) fn term_of(entry: &Entry) -> Term {
+    entry.epoch.into()
 }
 
 /// The log in memory.
-pub(super) type Log = EpochLog<Entry>;
-
-impl LogEntry for Entry {
-    type Epoch = Term;
-
-    fn epoch(&self) -> Term {
-        self.term
-    }
-
-    /// Size of the payload plus [`ENTRY_BYTES`], so that even the number of empty commands is bounded.
-    fn cost(&self) -> usize {
-        self.payload.len() + ENTRY_BYTES
-    }
-}
-
-/// Size of an entry without its payload, in bytes: about the memory that it needs.
-pub const ENTRY_BYTES: usize = 48;
+pub(super) type Log = EpochLog<Term>;
 
 /// Durable state other than the log (figure 3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -86,7 +73,7 @@ pub enum Record {
         /// Position of the first entry; at least 1.
         first: Index,
         /// The entries; at least one.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
     /// Empties the log. The host's state covers everything up to `index`, and earlier records are obsolete.
     Snapshot {
@@ -115,7 +102,7 @@ impl Wire for Record {
             Record::Entries { first, entries } => {
                 out.push(2);
                 put_varint(out, first.0);
-                encode_entries(entries, out);
+                entries.encode(out);
             }
             Record::Snapshot { index, term } => {
                 out.push(4);
@@ -142,7 +129,7 @@ impl Wire for Record {
             }
             2 => {
                 let first = Index(input.varint("first index")?);
-                let entries = decode_entries(input)?;
+                let entries = Entries::decode(input)?;
                 if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first index", value: first.0 });
                 }
@@ -158,21 +145,6 @@ impl Wire for Record {
             kind => Err(DecodeError::Invalid { what: "record kind", value: u64::from(kind) }),
         }
     }
-}
-
-pub(super) fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
-    put_list(out, entries, |entry, out| {
-        put_varint(out, entry.term.0);
-        entry.payload.encode(out);
-    });
-}
-
-pub(super) fn decode_entries(input: &mut Reader) -> Result<Vec<Entry>, DecodeError> {
-    input.list("entries", |input| {
-        let term = Term(input.varint("entry term")?);
-        let payload = Payload::decode(input)?;
-        Ok(Entry { term, payload })
-    })
 }
 
 impl Describe for Record {
@@ -196,7 +168,7 @@ impl Describe for Record {
             Record::Snapshot { index, term } => format!("nothing after {index}@{term}"),
             Record::Entries { first, entries } => {
                 let last = Index(first.0 + (entries.len() as u64).saturating_sub(1));
-                let term = entries.last().map_or(Term(0), |entry| entry.term);
+                let term = entries.last().map_or(Term(0), term_of);
                 if *first == last {
                     format!("entry {first} of term {term}")
                 } else {

@@ -8,10 +8,11 @@
 //! fetched from a peer and the server crashed before it could record this. Such entries were never committed,
 //! and are dropped.
 
-use super::record::{HardState, Log, Record, Term};
-use super::{Entry, Raft};
+use super::Raft;
+use super::record::{HardState, Log, Record, Term, term_of};
 use crate::contract::Effects;
 use crate::delivery::Delivery;
+use crate::entries::Entries;
 use crate::log::{Index, LogBase, Payload};
 use crate::membership::{Configuration, Membership};
 use crate::wire::Wire;
@@ -66,7 +67,7 @@ impl Replay {
         }
     }
 
-    fn take_entries(&mut self, first: Index, entries: Vec<Entry>) {
+    fn take_entries(&mut self, first: Index, entries: Entries) {
         let log = match &mut self.log {
             Some(log) if first > log.base() && first <= log.last().next() => {
                 log.truncate(first);
@@ -87,8 +88,8 @@ impl Replay {
                 other.insert(Log::after(first.previous(), Term(0)))
             }
         };
-        for entry in entries {
-            if entry.term < log.last_epoch() {
+        for entry in entries.iter() {
+            if term_of(entry) < log.last_epoch() {
                 self.sound = false;
                 return;
             }
@@ -98,7 +99,7 @@ impl Replay {
                     Err(_) => self.sound = false,
                 }
             }
-            log.push(entry);
+            log.push(entry.clone());
         }
         while log.bytes() > self.tail_bytes_max {
             log.evict_first();

@@ -103,10 +103,12 @@ impl Raft {
 
     /// Ends the repair when the disk holds the leader's log up to the required entry.
     pub(super) fn maybe_end_repair(&mut self) {
+        if !self.hard.repairing {
+            return;
+        }
         let (term, matched) = self.repair.matched;
         let (delivered, stored) = (self.delivery.delivered(), self.log.stored());
-        if self.hard.repairing
-            && term == self.hard.term
+        if term == self.hard.term
             && self.repair.target.is_some_and(|(of, last)| of == term && last <= matched.min(stored))
             // The host's state contains only committed entries, and the leader's log contains all of them.
             && delivered <= stored

@@ -2,16 +2,15 @@
 
 use super::message::{AppendEntries, AppendEntriesReply, Message, Outcome};
 use super::progress::{Progress, Sending};
-use super::record::{Entry, Term};
+use super::record::{Term, term_of};
 use super::{Raft, State};
 use crate::contract::Effects;
-use crate::epoch_log::LogEntry;
+use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
 use crate::log::{Index, Payload};
 use crate::membership::Configuration;
 use crate::types::NodeId;
 use crate::wire::Wire;
-use alloc::vec::Vec;
 
 /// Leader side: sending.
 impl Raft {
@@ -45,8 +44,8 @@ impl Raft {
         payloads: impl Iterator<Item = Payload>,
         out: &mut Effects<Self>,
     ) {
-        let term = self.hard.term;
-        self.append(payloads.map(|payload| Entry { term, payload }).collect(), out);
+        let epoch = self.hard.term.epoch();
+        self.append(payloads.map(|payload| Entry { epoch, payload }).collect(), out);
         for i in 0..self.progress().len() {
             self.replicate(i, out);
         }
@@ -62,14 +61,14 @@ impl Raft {
                 Sending::Probe { waiting: true } | Sending::Snapshot => return,
                 _ if next <= self.log.base() => {
                     peer.offer_snapshot();
-                    return self.send_append(i, Vec::new(), true, out);
+                    return self.send_append(i, Entries::default(), true, out);
                 }
                 Sending::Probe { waiting: false } => {
                     peer.sending = Sending::Probe { waiting: true };
                     let entries = if next >= self.log.first_in_memory() {
                         self.log.batch(next, self.config.limits.message_bytes_max).0
                     } else {
-                        Vec::new()
+                        Entries::default()
                     };
                     return self.send_append(i, entries, true, out);
                 }
@@ -91,7 +90,7 @@ impl Raft {
         }
     }
 
-    fn send_pipelined(&mut self, i: usize, entries: Vec<Entry>, cost: usize, out: &mut Effects<Self>) {
+    fn send_pipelined(&mut self, i: usize, entries: Entries, cost: usize, out: &mut Effects<Self>) {
         let count = entries.len() as u64;
         self.send_append(i, entries, true, out);
         if let State::Leader(leader) = &mut self.state {
@@ -101,7 +100,7 @@ impl Raft {
 
     /// Sends the given entries, which begin at the peer's `next`. Offers a snapshot instead if the log no
     /// longer has the entry before them.
-    fn send_append(&mut self, i: usize, entries: Vec<Entry>, reply: bool, out: &mut Effects<Self>) {
+    fn send_append(&mut self, i: usize, entries: Entries, reply: bool, out: &mut Effects<Self>) {
         let State::Leader(leader) = &mut self.state else { return };
         let peer = &mut leader.progress[i];
         let prev_index = peer.next.previous();
@@ -134,7 +133,7 @@ impl Raft {
         }
         self.begin_lease_round();
         for i in 0..self.progress().len() {
-            self.send_append(i, Vec::new(), true, out);
+            self.send_append(i, Entries::default(), true, out);
         }
         self.repeat_hand_over(out);
     }
@@ -148,7 +147,7 @@ impl Raft {
             && peer.matched >= committed
             && peer.next > self.log.last()
         {
-            self.send_append(i, Vec::new(), false, out);
+            self.send_append(i, Entries::default(), false, out);
         }
     }
 
@@ -181,7 +180,7 @@ impl Raft {
             for i in 0..self.progress().len() {
                 let peer = &self.progress()[i];
                 if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
-                    self.send_pipelined(i, entries.to_vec(), cost, out);
+                    self.send_pipelined(i, entries.to_vec().into(), cost, out);
                     self.replicate(i, out);
                 }
             }
@@ -407,8 +406,8 @@ impl Raft {
         // entries that were acknowledged since.
         let held = (prev_index.0 + 1..)
             .map(Index)
-            .zip(&entries)
-            .take_while(|(index, entry)| *index <= base || self.log.epoch_at(*index) == Some(entry.term))
+            .zip(entries.iter())
+            .take_while(|(index, entry)| *index <= base || self.log.epoch_at(*index) == Some(term_of(entry)))
             .count();
         if held < entries.len() {
             let first = Index(prev_index.0 + 1 + held as u64);
@@ -420,8 +419,8 @@ impl Raft {
             if first <= self.log.last() {
                 self.truncate(first);
             }
-            let new = if held == 0 { entries } else { entries.split_off(held) };
-            self.append(new, out);
+            entries.skip(held);
+            self.append(entries, out);
         }
         // After the end of the message, the log may still differ from the leader's.
         self.commit_to(commit.min(matched));
@@ -438,7 +437,7 @@ impl Raft {
         let base = self.log.base();
         let at_base = base.0.checked_sub(after.0 + 1).and_then(|i| entries.get(usize::try_from(i).ok()?));
         let known = self.log.epoch_at(base).filter(|term| *term > Term(0));
-        at_base.is_none_or(|entry| known.is_none_or(|term| term == entry.term))
+        at_base.is_none_or(|entry| known.is_none_or(|term| term == term_of(entry)))
     }
 
     /// Removes `first` and all later entries, and reverts their configurations (section 4.1).
@@ -453,17 +452,18 @@ impl Raft {
 
 /// True if a leader's log can contain this message's entries.
 fn is_well_formed(append: &AppendEntries) -> bool {
-    let last = append.entries.last().map_or(append.prev_term, |entry| entry.term);
+    let last = append.entries.last().map_or(append.prev_term, term_of);
     last <= append.term && is_run(append.prev_index, append.prev_term, &append.entries)
 }
 
 /// True if a log can contain these entries after this position.
-pub(super) fn is_run(prev_index: Index, prev_term: Term, entries: &[Entry]) -> bool {
+pub(super) fn is_run(prev_index: Index, prev_term: Term, entries: &Entries) -> bool {
     let mut term = prev_term;
-    let ascending = entries.iter().all(|entry| core::mem::replace(&mut term, entry.term) <= entry.term);
+    let mut ascends = |entry: &Entry| core::mem::replace(&mut term, term_of(entry)) <= term_of(entry);
     let readable = |entry: &Entry| match &entry.payload {
         Payload::Membership(bytes) => Configuration::from_bytes(bytes.clone()).is_ok(),
         Payload::Noop | Payload::Command(_) => true,
     };
-    ascending && (prev_index > Index::ZERO || prev_term == Term(0)) && entries.iter().all(readable)
+    (prev_index > Index::ZERO || prev_term == Term(0))
+        && entries.outline().iter().all(|entry| ascends(entry) && readable(entry))
 }

@@ -67,7 +67,7 @@ impl ReplicatedLog for Raft {
     }
 
     fn entry(&self, index: Index) -> Option<(Epoch, &Payload)> {
-        self.log.get(index).map(|entry| (entry.term.epoch(), &entry.payload))
+        self.log.get(index).map(|entry| (entry.epoch, &entry.payload))
     }
 
     fn describe(&self, now: Time) -> Vec<(&'static str, String)> {

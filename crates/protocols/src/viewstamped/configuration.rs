@@ -4,7 +4,8 @@
 //! added and removed within an epoch.
 
 use super::OpNumber;
-use super::record::{Entry, EpochNumber, ViewNumber};
+use super::record::{EpochNumber, ViewNumber};
+use crate::entries::Entry;
 use crate::log::{Index, MemberPart, Payload, SnapshotPoint};
 use crate::membership;
 use crate::types::NodeId;
@@ -273,7 +274,7 @@ mod tests {
     fn a_configuration_is_in_effect_when_it_is_committed() {
         let mut epochs = Epochs::of(None, three());
         let next = after(&three(), MembershipChange::Remove(NodeId(3)));
-        let entry = Entry { view: ViewNumber(1), payload: Payload::Membership(next.to_bytes()) };
+        let entry = Entry { epoch: ViewNumber(1).epoch(), payload: Payload::Membership(next.to_bytes()) };
         epochs.note(Index(4), &entry);
         assert_eq!((epochs.ending(Index(4)), epochs.ending(Index(5))), (Some(&next), None));
         assert!(!epochs.commit_to(Index(3)) && epochs.is_changing());

@@ -29,7 +29,7 @@
 use super::configuration::{Configuration, Epochs};
 use super::message::{Message, NewState};
 use super::progress::Progress;
-use super::record::{Entry, EpochNumber, ViewNumber};
+use super::record::{EpochNumber, ViewNumber, view_of};
 use super::state_transfer::Taken;
 use super::{OpNumber, Participation, Viewstamped};
 use crate::contract::Effects;
@@ -307,7 +307,7 @@ impl Viewstamped {
         }
         let (mut entries, _) = self.log.batch(after.next(), self.config.limits.message_bytes_max);
         entries.truncate((self.log.committed().0 - after.0) as usize);
-        let earlier = entries.iter().take_while(|entry| entry.view < view).count();
+        let earlier = entries.iter().take_while(|entry| view_of(entry) < view).count();
         entries.truncate(earlier);
         let (start, commit) = (self.views.begun, self.log.committed());
         let state = NewState { view, start, commit, round: 0, suffix: self.suffix(after, entries) };
@@ -415,11 +415,6 @@ impl Viewstamped {
 
 /// Configurations in log entries.
 impl Viewstamped {
-    pub(super) fn push(&mut self, entry: Entry) {
-        self.epochs.note(self.log.last().next(), &entry);
-        self.log.push(entry);
-    }
-
     /// Configuration of the next epoch, if the log's last entry ends the current one.
     pub(super) fn ending(&self) -> Option<&Configuration> {
         self.epochs.ending(self.log.last())

@@ -1,8 +1,9 @@
 //! Messages between replicas, named as in the paper, and their encoding.
 
 use super::OpNumber;
-use super::record::{Entry, VIEW_MAX, ViewNumber, decode_entries, encode_entries};
+use super::record::{VIEW_MAX, ViewNumber, view_of};
 use crate::contract::Describe;
+use crate::entries::Entries;
 use crate::log::Index;
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
@@ -200,7 +201,7 @@ pub struct Suffix {
     /// View of the entry at `after`. Logs that match there are equal before it.
     pub after_view: ViewNumber,
     /// The entries.
-    pub entries: Vec<Entry>,
+    pub entries: Entries,
 }
 
 impl Suffix {
@@ -211,14 +212,17 @@ impl Suffix {
 
     /// View of the last entry.
     pub(super) fn last_view(&self) -> ViewNumber {
-        self.entries.last().map_or(self.after_view, |entry| entry.view)
+        self.entries.last().map_or(self.after_view, view_of)
     }
 
     /// True if a log can contain these entries: views ascend, and there is nothing before the first position.
     pub(super) fn is_possible(&self) -> bool {
         let mut view = self.after_view;
-        let mut ascending =
-            self.entries.iter().map(|entry| core::mem::replace(&mut view, entry.view) <= entry.view);
+        let mut ascending = self
+            .entries
+            .outline()
+            .iter()
+            .map(|entry| core::mem::replace(&mut view, view_of(entry)) <= view_of(entry));
         ascending.all(|ascends| ascends)
             && (self.after > Index::ZERO || self.after_view == ViewNumber(0))
             && self.after.0.checked_add(self.entries.len() as u64).is_some_and(|last| last < u64::MAX)
@@ -371,11 +375,11 @@ fn op(input: &mut Reader) -> Result<OpNumber, DecodeError> {
 fn encode_suffix(suffix: &Suffix, out: &mut Vec<u8>) {
     put_varint(out, suffix.after.0);
     put_varint(out, suffix.after_view.0);
-    encode_entries(&suffix.entries, out);
+    suffix.entries.encode(out);
 }
 
 fn decode_suffix(input: &mut Reader) -> Result<Suffix, DecodeError> {
-    Ok(Suffix { after: op(input)?, after_view: view(input)?, entries: decode_entries(input)? })
+    Ok(Suffix { after: op(input)?, after_view: view(input)?, entries: Entries::decode(input)? })
 }
 
 fn encode_state(kind: u8, state: &NewState, out: &mut Vec<u8>) {

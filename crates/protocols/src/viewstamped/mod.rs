@@ -117,11 +117,12 @@ mod view_change;
 
 pub use message::{DoViewChange, Message, NewState, Suffix};
 use record::Log;
-pub use record::{ENTRY_BYTES, Entry, EpochNumber, Record, VIEW_MAX, VIEWS, ViewNumber, Views};
+pub use record::{EpochNumber, Record, VIEW_MAX, VIEWS, ViewNumber, Views};
 
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
+use crate::entries::{ENTRY_BYTES, Entries};
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{
@@ -369,7 +370,7 @@ impl Viewstamped {
             }
             Message::PrepareOk { view, op, round } => self.on_prepare_ok(from, view, op, round, out),
             Message::Commit { view, op, op_view, commit, round, reply } => {
-                let suffix = Suffix { after: op, after_view: op_view, entries: Vec::new() };
+                let suffix = Suffix { after: op, after_view: op_view, entries: Entries::default() };
                 self.on_prepare(from, view, commit, round, suffix, reply, out);
             }
             Message::GetState { view, op, op_view, round } => {

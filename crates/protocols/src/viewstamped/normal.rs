@@ -3,16 +3,15 @@
 use super::lease::LeaseState;
 use super::message::{Message, NewState, Suffix};
 use super::progress::{Progress, Sending};
-use super::record::{Entry, ViewNumber};
+use super::record::ViewNumber;
 use super::state_transfer::Taken;
 use super::{OpNumber, Participation, Primary, Status, Viewstamped};
 use crate::contract::Effects;
-use crate::epoch_log::LogEntry;
+use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
 use crate::log::{Index, Payload};
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
-use alloc::vec::Vec;
 
 /// Primary: sending.
 impl Viewstamped {
@@ -29,7 +28,7 @@ impl Viewstamped {
             // Nothing may follow the last command of an epoch. This view exists to commit it.
             self.tell_self(out);
         } else {
-            self.append([Entry { view: self.views.view, payload: Payload::Noop }].into(), out);
+            self.append(Entry { epoch: self.views.view.epoch(), payload: Payload::Noop }.into(), out);
         }
         self.status = Status::Primary(Primary {
             start: self.log.last(),
@@ -67,7 +66,7 @@ impl Viewstamped {
     /// Assigns op-numbers to operations and sends them to the peers.
     pub(super) fn prepare(&mut self, payloads: impl Iterator<Item = Payload>, out: &mut Effects<Self>) {
         let view = self.views.view;
-        self.append(payloads.map(|payload| Entry { view, payload }).collect(), out);
+        self.append(payloads.map(|payload| Entry { epoch: view.epoch(), payload }).collect(), out);
         for i in 0..self.progress.len() {
             self.replicate(i, out);
         }
@@ -94,7 +93,7 @@ impl Viewstamped {
         }
     }
 
-    fn send_prepare(&mut self, i: usize, entries: Vec<Entry>, cost: usize, out: &mut Effects<Self>) {
+    fn send_prepare(&mut self, i: usize, entries: Entries, cost: usize, out: &mut Effects<Self>) {
         let after = self.progress[i].next.previous();
         let suffix = self.suffix(after, entries);
         let (view, commit, round) = (self.views.view, self.log.committed(), self.round());
@@ -154,22 +153,22 @@ impl Viewstamped {
                     continue;
                 }
                 if peer.sending == Sending::State {
-                    self.send_state(i, entries.to_vec(), out);
+                    self.send_state(i, entries.to_vec().into(), out);
                 } else if self.is_primary() {
-                    self.send_prepare(i, entries.to_vec(), cost, out);
+                    self.send_prepare(i, entries.to_vec().into(), cost, out);
                     self.replicate(i, out);
                 }
             }
         }
     }
 
-    pub(super) fn suffix(&self, after: OpNumber, entries: Vec<Entry>) -> Suffix {
+    pub(super) fn suffix(&self, after: OpNumber, entries: Entries) -> Suffix {
         let after_view = self.log.epoch_at(after).expect("a suffix follows on the log's base");
         Suffix { after, after_view, entries }
     }
 
     /// Creates a message with this replica's log of its view. Only a primary knows the view's first entry.
-    pub(super) fn new_state(&self, after: OpNumber, entries: Vec<Entry>) -> NewState {
+    pub(super) fn new_state(&self, after: OpNumber, entries: Entries) -> NewState {
         let start = match &self.status {
             Status::Primary(primary) => primary.start,
             Status::Backup | Status::ViewChange => Index::ZERO,

@@ -2,9 +2,10 @@
 
 use super::OpNumber;
 use crate::contract::Describe;
-use crate::epoch_log::{EpochLog, LogEntry};
-use crate::log::{Epoch, Index, Payload};
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::entries::{Entries, Entry};
+use crate::epoch_log::EpochLog;
+use crate::log::{Epoch, Index};
+use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -75,33 +76,19 @@ impl fmt::Display for ViewNumber {
     }
 }
 
-/// A log entry.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Entry {
-    /// View in which the operation got its op-number.
-    pub view: ViewNumber,
-    /// The operation.
-    pub payload: Payload,
+impl From<Epoch> for ViewNumber {
+    fn from(epoch: Epoch) -> ViewNumber {
+        ViewNumber(epoch.0)
+    }
+}
+
+/// Returns the view in which an entry got its op-number.
+pub(super) fn view_of(entry: &Entry) -> ViewNumber {
+    entry.epoch.into()
 }
 
 /// The log in memory.
-pub(super) type Log = EpochLog<Entry>;
-
-impl LogEntry for Entry {
-    type Epoch = ViewNumber;
-
-    fn epoch(&self) -> ViewNumber {
-        self.view
-    }
-
-    /// Size of the payload plus [`ENTRY_BYTES`], so that even the number of empty commands is bounded.
-    fn cost(&self) -> usize {
-        self.payload.len() + ENTRY_BYTES
-    }
-}
-
-/// Size of an entry without its payload, in bytes: about the memory that it needs.
-pub const ENTRY_BYTES: usize = 48;
+pub(super) type Log = EpochLog<ViewNumber>;
 
 /// Durable state other than the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -140,7 +127,7 @@ pub enum Record {
         /// new entries follow the snapshot.
         after_view: ViewNumber,
         /// The entries; at least one.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
 }
 
@@ -163,7 +150,7 @@ impl Wire for Record {
                 out.push(2);
                 put_varint(out, first.0);
                 put_varint(out, after_view.0);
-                encode_entries(entries, out);
+                entries.encode(out);
             }
         }
     }
@@ -187,7 +174,7 @@ impl Wire for Record {
             2 => {
                 let first = Index(input.varint("first op-number")?);
                 let after_view = ViewNumber(input.varint("view before")?);
-                let entries = decode_entries(input)?;
+                let entries = Entries::decode(input)?;
                 if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first op-number", value: first.0 });
                 }
@@ -203,21 +190,6 @@ impl Wire for Record {
             kind => Err(DecodeError::Invalid { what: "record kind", value: u64::from(kind) }),
         }
     }
-}
-
-pub(super) fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
-    put_list(out, entries, |entry, out| {
-        put_varint(out, entry.view.0);
-        entry.payload.encode(out);
-    });
-}
-
-pub(super) fn decode_entries(input: &mut Reader) -> Result<Vec<Entry>, DecodeError> {
-    input.list("entries", |input| {
-        let view = ViewNumber(input.varint("entry view")?);
-        let payload = Payload::decode(input)?;
-        Ok(Entry { view, payload })
-    })
 }
 
 impl Describe for Record {
@@ -241,7 +213,7 @@ impl Describe for Record {
             Record::Restart { op, view } => format!("the log begins after {op}@{view}"),
             Record::Entries { first, entries, .. } => {
                 let last = Index(first.0 + (entries.len() as u64).saturating_sub(1));
-                let view = entries.last().map_or(ViewNumber(0), |entry| entry.view);
+                let view = entries.last().map_or(ViewNumber(0), view_of);
                 if *first == last {
                     format!("entry {first} of view {view}")
                 } else {

@@ -31,12 +31,13 @@
 use super::OpNumber;
 use super::configuration::{Configuration, Epochs, point};
 use super::message::Message;
-use super::record::{Entry, EpochNumber, Log, Record, ViewNumber, Views};
+use super::record::{EpochNumber, Log, Record, ViewNumber, Views, view_of};
 use super::view_change::{Campaign, Loyalty};
 use super::{Participation, Status, Viewstamped};
 use crate::contract::{Effects, Recovery};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
+use crate::entries::{Entries, Entry};
 use crate::host_read::HostRead;
 use crate::log::{Index, LogBase, LogConfig, Payload};
 use crate::loopback::Loopback;
@@ -262,16 +263,16 @@ impl Held {
         held
     }
 
-    fn append(&mut self, entries: Vec<Entry>, tail_bytes_max: usize) {
-        for entry in entries {
-            if entry.view < self.log.last_epoch() {
+    fn append(&mut self, entries: Entries, tail_bytes_max: usize) {
+        for entry in entries.iter() {
+            if view_of(entry) < self.log.last_epoch() {
                 (self.promises_known, self.log_known) = (false, false);
                 return;
             }
             if let Payload::Membership(_) = entry.payload {
                 self.configurations.push((self.log.last().next(), entry.clone()));
             }
-            self.log.push(entry);
+            self.log.push(entry.clone());
         }
         while self.log.bytes() > tail_bytes_max {
             self.log.evict_first();

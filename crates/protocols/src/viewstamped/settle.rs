@@ -1,11 +1,11 @@
 //! The end of every step, and shared helpers: delivery, appends, and messages to oneself.
 
 use super::message::Message;
-use super::record::{Entry, Record, ViewNumber};
+use super::record::{Record, ViewNumber};
 use super::{OpNumber, Participation, Viewstamped};
 use crate::contract::Effects;
-use crate::log::{CommittedEntry, Index, LogAnswer, LogEvent, Refusal, Ticket};
-use alloc::vec::Vec;
+use crate::entries::{Committed, Entries};
+use crate::log::{Index, LogAnswer, LogEvent, Refusal, Ticket};
 
 impl Viewstamped {
     /// Ends a step: delivers committed entries, evicts entries from memory, and records and reports what has
@@ -48,7 +48,7 @@ impl Viewstamped {
         if self.participation != Participation::Abstaining
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
-            self.tell_committed(from, self.log.range(from, to), out);
+            self.tell_committed(from, self.log.entries(from, to), out);
         }
     }
 
@@ -67,7 +67,7 @@ impl Viewstamped {
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {
             let count = self.delivery.next_of_answer(self.log.ready(), from, entries.len());
-            self.tell_committed(from, entries[..count].iter(), out);
+            self.tell_committed(from, entries.slice(0..count), out);
         }
         if to_send && found {
             self.send_from_host(from, &entries, out);
@@ -75,31 +75,20 @@ impl Viewstamped {
         self.ignored += u64::from(!to_deliver && !to_send);
     }
 
-    fn tell_committed<'a>(
-        &self,
-        from: OpNumber,
-        entries: impl Iterator<Item = &'a Entry>,
-        out: &mut Effects<Self>,
-    ) {
-        let committed = |(index, entry): (OpNumber, &Entry)| CommittedEntry {
-            index,
-            epoch: entry.view.epoch(),
-            payload: entry.payload.clone(),
-        };
-        let news = (from.0..).map(Index).zip(entries).filter(|(index, _)| *index > self.replayed);
-        let entries: Vec<_> = news.map(committed).collect();
-        if !entries.is_empty() {
+    fn tell_committed(&self, first: OpNumber, entries: Entries, out: &mut Effects<Self>) {
+        let mut committed = Committed { first, entries };
+        committed.skip_to(self.replayed);
+        if !committed.entries.is_empty() {
             // Early: it names only entries that a quorum and this replica have stored durably.
-            out.event_early(LogEvent::Committed { entries });
+            out.event_early(LogEvent::Committed(committed));
         }
     }
 
     /// Appends entries to the log, in memory and on disk. A message to itself reports when they are durable.
-    pub(super) fn append(&mut self, entries: Vec<Entry>, out: &mut Effects<Self>) {
+    pub(super) fn append(&mut self, entries: Entries, out: &mut Effects<Self>) {
         let (first, after_view) = (self.log.last().next(), self.log.last_epoch());
-        for entry in &entries {
-            self.push(entry.clone());
-        }
+        (first.0..).map(Index).zip(entries.outline()).for_each(|(op, entry)| self.epochs.note(op, entry));
+        self.log.append(entries.clone());
         out.record(Record::Entries { first, after_view, entries });
         self.tell_self(out);
     }

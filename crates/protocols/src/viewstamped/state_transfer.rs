@@ -7,14 +7,14 @@
 use super::configuration::Epochs;
 use super::message::{Message, NewState, Suffix};
 use super::progress::Sending;
-use super::record::{Entry, Log, ViewNumber};
+use super::record::{Log, ViewNumber, view_of};
 use super::view_change::Campaign;
 use super::{OpNumber, Participation, Status, VIEW_MAX, Viewstamped};
 use crate::contract::Effects;
 use crate::delivery::Delivery;
+use crate::entries::Entries;
 use crate::log::{Index, LogAsk, SnapshotPoint};
 use crate::types::{NodeId, Time};
-use alloc::vec::Vec;
 
 /// Result of appending received entries.
 pub(super) enum Taken {
@@ -96,7 +96,7 @@ impl Viewstamped {
                     return;
                 }
                 self.become_normal(out);
-                let end = Suffix { after, after_view, entries: Vec::new() };
+                let end = Suffix { after, after_view, entries: Entries::default() };
                 self.follow(end, commit, round, true, out);
             }
             Taken::Gap(hint) => self.ask_for_state(from, hint, round, out),
@@ -149,15 +149,15 @@ impl Viewstamped {
             return if hint.0 >= after { Taken::Impossible } else { Taken::Gap(hint) };
         }
         let at_base = base.0.checked_sub(after.0 + 1).and_then(|i| entries.get(i as usize));
-        if at_base.is_some_and(|entry| self.log.epoch_at(base) != Some(entry.view)) {
+        if at_base.is_some_and(|entry| self.log.epoch_at(base) != Some(view_of(entry))) {
             return Taken::Impossible;
         }
         // Keeps matching entries and everything after them. A late or repeated message must not remove
         // entries that were acknowledged since.
         let held = (after.0 + 1..)
             .map(Index)
-            .zip(&entries)
-            .take_while(|(index, entry)| *index <= base || self.log.epoch_at(*index) == Some(entry.view))
+            .zip(entries.iter())
+            .take_while(|(index, entry)| *index <= base || self.log.epoch_at(*index) == Some(view_of(entry)))
             .count();
         if held < entries.len() {
             let first = Index(after.0 + 1 + held as u64);
@@ -170,8 +170,8 @@ impl Viewstamped {
                 self.log.truncate(first);
                 self.epochs.truncate(first);
             }
-            let new = if held == 0 { entries } else { entries.split_off(held) };
-            self.append(new, out);
+            entries.skip(held);
+            self.append(entries, out);
         }
         Taken::Matched(last)
     }
@@ -299,7 +299,7 @@ impl Viewstamped {
     }
 
     /// Answers a GetState once.
-    pub(super) fn send_state(&mut self, i: usize, entries: Vec<Entry>, out: &mut Effects<Self>) {
+    pub(super) fn send_state(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
         let after = self.progress[i].next.previous();
         let state = self.new_state(after, entries);
         let peer = &mut self.progress[i];

@@ -65,7 +65,7 @@ impl ReplicatedLog for Viewstamped {
     }
 
     fn entry(&self, index: Index) -> Option<(Epoch, &Payload)> {
-        self.log.get(index).map(|entry| (entry.view.epoch(), &entry.payload))
+        self.log.get(index).map(|entry| (entry.epoch, &entry.payload))
     }
 
     fn describe(&self, now: Time) -> Vec<(&'static str, String)> {

@@ -5,6 +5,7 @@ use super::progress::Sending;
 use super::record::ViewNumber;
 use super::{OpNumber, Participation, Status, Viewstamped};
 use crate::contract::Effects;
+use crate::entries::Entries;
 use crate::log::Index;
 use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
@@ -161,7 +162,10 @@ impl Viewstamped {
         self.election_timer.restart(self.now);
         self.campaign =
             Campaign::Collecting { received: Vec::new(), best: None, commit: self.log.committed() };
-        let own = DoViewChange { suffix: self.suffix(self.log.last(), Vec::new()), ..self.do_view_change() };
+        let own = DoViewChange {
+            suffix: self.suffix(self.log.last(), Entries::default()),
+            ..self.do_view_change()
+        };
         self.send_to_self(Message::DoViewChange(own), out);
         for id in self.other_replicas() {
             // Early: the request promises nothing.

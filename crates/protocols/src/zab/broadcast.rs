@@ -8,15 +8,13 @@ use super::Zab;
 use super::discovery::is_ascending;
 use super::learner::Sending;
 use super::message::Message;
-use super::record::{Entry, Zxid};
+use super::record::Zxid;
 use super::state::{Leader, Phase, ServerState};
 use crate::contract::Effects;
-use crate::epoch_log::LogEntry;
+use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
 use crate::log::{Epoch, Index, Payload};
 use crate::types::NodeId;
-use alloc::vec;
-use alloc::vec::Vec;
 
 /// Sending.
 impl Zab {
@@ -29,7 +27,7 @@ impl Zab {
         leader.phase = Phase::Synchronization;
         leader.start = self.history.last().next();
         self.epochs.current = epoch;
-        self.append(vec![Entry { epoch, payload: Payload::Noop }], out);
+        self.append(Entry { epoch, payload: Payload::Noop }.into(), out);
         for i in 0..self.learners().len() {
             self.begin_sync(i, out);
         }
@@ -119,7 +117,7 @@ impl Zab {
     }
 
     /// Sends entries that begin at the learner's `next`.
-    fn send_entries(&mut self, i: usize, mut entries: Vec<Entry>, cost: usize, out: &mut Effects<Self>) {
+    fn send_entries(&mut self, i: usize, mut entries: Entries, cost: usize, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(epoch) = leader.epoch else { return };
         let (start, commit) = (leader.start, self.history.committed());
@@ -221,7 +219,7 @@ impl Zab {
                 // The history may have been truncated while the entries were read.
                 let there = from > self.history.base() && learner.next == from;
                 if there && learner.waits_for_host(&limits, self.history.first_in_memory()) {
-                    self.send_entries(i, entries.to_vec(), cost, out);
+                    self.send_entries(i, entries.to_vec().into(), cost, out);
                     self.replicate(i, out);
                 }
             }
@@ -293,7 +291,8 @@ impl Zab {
         let Some(i) = self.learner_in(from, epoch) else { return };
         let ServerState::Leading(leader) = &mut self.state else { return };
         let learner = &mut leader.learners[i];
-        if hint > last || !is_ascending(last, &[], epoch) || leader.phase == Phase::Discovery {
+        if hint > last || !is_ascending(last, &Entries::default(), epoch) || leader.phase == Phase::Discovery
+        {
             self.ignored += 1;
             return;
         }

@@ -18,14 +18,13 @@
 
 use super::Zab;
 use super::learner::Learner;
-use super::record::Entry;
 use super::state::{Leader, Phase, ServerState};
 use crate::contract::Effects;
+use crate::entries::Entry;
 use crate::log::{ChangeRefusal, Index, LogEvent, MembershipChange, Payload, Refusal, Ticket};
 use crate::membership::{Configuration, Peers, Plan};
 use crate::types::NodeId;
 use crate::wire::Wire;
-use alloc::vec;
 use alloc::vec::Vec;
 
 impl Zab {
@@ -86,7 +85,7 @@ impl Zab {
 
     fn propose_configuration(&mut self, next: &Configuration, out: &mut Effects<Self>) {
         let payload = Payload::Membership(next.to_bytes());
-        self.append(vec![Entry { epoch: self.epochs.accepted, payload }], out);
+        self.append(Entry { epoch: self.epochs.accepted, payload }.into(), out);
         self.replicate_all(out);
     }
 }

@@ -1,7 +1,8 @@
 //! Encoding of messages.
 
 use super::message::{Message, Notification, State, Vote};
-use super::record::{Zxid, decode_entries, encode_entries, node, put_node};
+use super::record::{Zxid, node, put_node};
+use crate::entries::Entries;
 use crate::log::{Epoch, Index};
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::vec::Vec;
@@ -32,7 +33,7 @@ impl Wire for Message {
             Message::HistoryPart { epoch, after, entries, last } => {
                 put_varint(out, epoch.0);
                 after.encode(out);
-                encode_entries(entries, out);
+                entries.encode(out);
                 last.encode(out);
             }
             Message::Trunc { epoch, last: first, to: second }
@@ -45,7 +46,7 @@ impl Wire for Message {
                 put_varint(out, epoch.0);
                 after.encode(out);
                 put_varint(out, commit.0);
-                encode_entries(entries, out);
+                entries.encode(out);
             }
             Message::Ack { epoch, index }
             | Message::UpToDate { epoch, commit: index }
@@ -100,7 +101,7 @@ impl Wire for Message {
             6 => Message::HistoryPart {
                 epoch: epoch(input)?,
                 after: Zxid::decode(input)?,
-                entries: decode_entries(input)?,
+                entries: Entries::decode(input)?,
                 last: Zxid::decode(input)?,
             },
             7 => Message::Diff { epoch: epoch(input)?, after: Zxid::decode(input)? },
@@ -113,7 +114,7 @@ impl Wire for Message {
                 epoch: epoch(input)?,
                 after: Zxid::decode(input)?,
                 commit: index(input)?,
-                entries: decode_entries(input)?,
+                entries: Entries::decode(input)?,
             },
             12 => Message::Ack { epoch: epoch(input)?, index: index(input)? },
             13 => Message::Resync {

@@ -3,18 +3,17 @@
 
 use super::learner::Learner;
 use super::message::Message;
-use super::record::{Entry, Zxid};
+use super::record::Zxid;
 use super::state::{Follower, Leader, Phase, ServerState};
 use super::{NUMBER_MAX, Zab};
 use crate::contract::Effects;
-use crate::epoch_log::LogEntry;
+use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
 use crate::log::{Epoch, Index, Payload};
 use crate::membership::Configuration;
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
 use crate::wire::Wire;
-use alloc::vec::Vec;
 
 /// Prospective leader.
 impl Zab {
@@ -186,7 +185,7 @@ impl Zab {
         from: NodeId,
         epoch: Epoch,
         after: Zxid,
-        entries: Vec<Entry>,
+        entries: Entries,
         last: Zxid,
         out: &mut Effects<Self>,
     ) {
@@ -197,7 +196,7 @@ impl Zab {
         let Some(learner) = leader.learner_mut(from) else { return };
         let Some((current, _)) = learner.promised else { return };
         learner.hear(self.now);
-        if !is_ascending(after, &entries, last.epoch) || !are_readable(&entries) {
+        if !is_ascending(after, &entries, last.epoch) || !are_readable(entries.outline()) {
             self.ignored += 1;
             return;
         }
@@ -228,11 +227,11 @@ impl Zab {
     fn take_in(
         &mut self,
         after: Zxid,
-        mut entries: Vec<Entry>,
+        mut entries: Entries,
         complete: bool,
         out: &mut Effects<Self>,
     ) -> bool {
-        let positions = (after.counter.0 + 1..).map(Index).zip(&entries);
+        let positions = (after.counter.0 + 1..).map(Index).zip(entries.iter());
         let held = positions.take_while(|(index, entry)| self.history.epoch_at(*index) == Some(entry.epoch));
         let held = held.count();
         let first = Index(after.counter.0 + 1 + held as u64);
@@ -242,9 +241,9 @@ impl Zab {
             }
             self.cut(first);
         }
-        let new = entries.split_off(held);
-        if !new.is_empty() {
-            self.append(new, out);
+        entries.skip(held);
+        if !entries.is_empty() {
+            self.append(entries, out);
         }
         true
     }
@@ -317,7 +316,7 @@ impl Zab {
             return out.send(from, Message::Snap { epoch, point: base });
         }
         let (after, entries) = if found != after {
-            (found, Vec::new())
+            (found, Entries::default())
         } else if after.counter.next() >= self.history.first_in_memory() {
             let bytes_max = self.config.limits.message_bytes_max;
             (after, self.history.batch(after.counter.next(), bytes_max).0)
@@ -345,7 +344,7 @@ impl Zab {
             && after.is_in(&self.history)
         {
             let (epoch, last) = (self.epochs.accepted, Zxid::last_of(&self.history));
-            out.send(leader, Message::HistoryPart { epoch, after, entries: entries.to_vec(), last });
+            out.send(leader, Message::HistoryPart { epoch, after, entries: entries.to_vec().into(), last });
         }
     }
 }
@@ -410,8 +409,9 @@ pub(super) fn are_readable<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> 
 }
 
 /// True if these entries can follow `after` in a history with epochs up to `epoch`.
-pub(super) fn is_ascending(after: Zxid, entries: &[Entry], epoch: Epoch) -> bool {
+pub(super) fn is_ascending(after: Zxid, entries: &Entries, epoch: Epoch) -> bool {
     let mut previous = after.epoch;
-    let ascending = entries.iter().all(|entry| core::mem::replace(&mut previous, entry.epoch) <= entry.epoch);
+    let ascending =
+        entries.outline().iter().all(|entry| core::mem::replace(&mut previous, entry.epoch) <= entry.epoch);
     ascending && previous <= epoch && (after.counter > Index::ZERO || after.epoch == Epoch(0))
 }

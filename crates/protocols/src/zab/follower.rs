@@ -11,13 +11,12 @@
 use super::Zab;
 use super::discovery::{are_readable, is_ascending};
 use super::message::Message;
-use super::record::{Entry, Zxid};
+use super::record::Zxid;
 use super::state::{Phase, ServerState};
 use crate::contract::Effects;
+use crate::entries::{Entries, Entry};
 use crate::log::{Epoch, Index, LogAsk, Payload};
 use crate::types::NodeId;
-use alloc::vec;
-use alloc::vec::Vec;
 
 impl Zab {
     /// True if a message comes from the leader that this member follows, in the epoch that it has promised.
@@ -102,7 +101,7 @@ impl Zab {
         if after == Zxid::last_of(&self.history) {
             // The history was recorded before this entry, and currentEpoch is recorded after it in the same
             // step. Only when all are durable is NEWLEADER acknowledged.
-            self.append(vec![Entry { epoch, payload: Payload::Noop }], out);
+            self.append(Entry { epoch, payload: Payload::Noop }.into(), out);
             self.epochs.current = epoch;
         } else if self.history.epoch_at(after.counter.next()) != Some(epoch) {
             self.ignored += 1;
@@ -117,7 +116,7 @@ impl Zab {
         epoch: Epoch,
         after: Zxid,
         commit: Index,
-        mut entries: Vec<Entry>,
+        mut entries: Entries,
         out: &mut Effects<Self>,
     ) {
         if !self.follows(from, epoch) || self.storage_full {
@@ -125,27 +124,27 @@ impl Zab {
         }
         let before_new_leader =
             self.epochs.current < epoch && entries.last().is_some_and(|entry| entry.epoch == epoch);
-        if !is_ascending(after, &entries, epoch) || !are_readable(&entries) {
+        if !is_ascending(after, &entries, epoch) || !are_readable(entries.outline()) {
             self.ignored += 1;
             return;
         }
         if !self.fits(after, epoch, out) {
             return;
         }
-        let positions = (after.counter.0 + 1..).map(Index).zip(&entries);
+        let positions = (after.counter.0 + 1..).map(Index).zip(entries.iter());
         let base = self.history.base();
         let held = positions
             .take_while(|(index, entry)| *index <= base || self.history.epoch_at(*index) == Some(entry.epoch))
             .count();
-        let new = entries.split_off(held);
+        entries.skip(held);
         let first = Index(after.counter.0 + 1 + held as u64);
-        if !new.is_empty() && (first != self.history.last().next() || before_new_leader) {
+        if !entries.is_empty() && (first != self.history.last().next() || before_new_leader) {
             // The leader contradicts its earlier messages, or has left out NEWLEADER.
             self.ignored += 1;
             return;
         }
-        if !new.is_empty() {
-            self.append(new, out);
+        if !entries.is_empty() {
+            self.append(entries, out);
         }
         self.learn_commit(commit);
         self.acknowledge(out);

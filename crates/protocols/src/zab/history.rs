@@ -1,23 +1,11 @@
 //! A member's history, with access by zxid.
 
-use super::record::{ENTRY_BYTES, Entry, Zxid};
-use crate::epoch_log::{EpochLog, LogEntry};
+use super::record::Zxid;
+use crate::epoch_log::EpochLog;
 use crate::log::{Epoch, Index};
 
-pub(super) type History = EpochLog<Entry>;
-
-impl LogEntry for Entry {
-    type Epoch = Epoch;
-
-    fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
-    /// Size of the payload plus [`ENTRY_BYTES`], so that even the number of empty commands is bounded.
-    fn cost(&self) -> usize {
-        self.payload.len() + ENTRY_BYTES
-    }
-}
+/// An entry's zxid consists of its epoch and its position. The first entry of an epoch is NEWLEADER, a no-op.
+pub(super) type History = EpochLog<Epoch>;
 
 impl Zxid {
     /// Returns the zxid at `index`, if it is between the history's base and its last entry.
@@ -61,6 +49,7 @@ impl Zxid {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entries::Entry;
     use crate::log::Payload;
 
     fn history(epochs: &[u64]) -> History {

@@ -3,12 +3,12 @@
 use super::Zab;
 use super::history::History;
 use super::message::Message;
-use super::record::{Entry, Record, Zxid};
+use super::record::{Record, Zxid};
 use super::state::{Phase, ServerState};
 use crate::contract::Effects;
-use crate::log::{CommittedEntry, Index, LogAnswer, LogEvent, Refusal, SnapshotPoint, Ticket};
+use crate::entries::{Committed, Entries};
+use crate::log::{Index, LogAnswer, LogEvent, Refusal, SnapshotPoint, Ticket};
 use crate::membership::Membership;
-use alloc::vec::Vec;
 
 /// End of every step.
 impl Zab {
@@ -51,7 +51,7 @@ impl Zab {
         if !self.epochs.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
-            tell_committed(from, self.history.range(from, to), out);
+            tell_committed(from, self.history.entries(from, to), out);
         }
     }
 }
@@ -65,11 +65,11 @@ impl Zab {
 
     /// Appends entries to the history, in memory and on disk. A message to itself reports when they are
     /// durable.
-    pub(super) fn append(&mut self, entries: Vec<Entry>, out: &mut Effects<Self>) {
+    pub(super) fn append(&mut self, entries: Entries, out: &mut Effects<Self>) {
         let first = self.history.last().next();
-        for entry in &entries {
-            self.history.push(entry.clone());
-            self.note_membership(entry, self.history.last());
+        self.history.append(entries.clone());
+        for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
+            self.note_membership(entry, index);
         }
         out.record(Record::Entries { first, entries });
         self.send_to_self(Message::Stored { cuts: self.cuts, index: self.history.last() }, out);
@@ -180,7 +180,7 @@ impl Zab {
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {
             let count = self.delivery.next_of_answer(self.history.ready(), from, entries.len());
-            tell_committed(from, entries[..count].iter(), out);
+            tell_committed(from, entries.slice(0..count), out);
         }
         if to_send && found {
             match self.leading() {
@@ -192,15 +192,9 @@ impl Zab {
     }
 }
 
-fn tell_committed<'a>(from: Index, entries: impl Iterator<Item = &'a Entry>, out: &mut Effects<Zab>) {
-    let committed = |(index, entry): (Index, &Entry)| CommittedEntry {
-        index,
-        epoch: entry.epoch,
-        payload: entry.payload.clone(),
-    };
-    let entries: Vec<_> = (from.0..).map(Index).zip(entries).map(committed).collect();
+fn tell_committed(first: Index, entries: Entries, out: &mut Effects<Zab>) {
     if !entries.is_empty() {
         // Early: it names only entries that a quorum and this member have stored durably.
-        out.event_early(LogEvent::Committed { entries });
+        out.event_early(LogEvent::Committed(Committed { first, entries }));
     }
 }

@@ -1,12 +1,12 @@
 //! Messages between members, named as in ZooKeeper.
 
-use super::record::{Entry, Zxid};
+use super::record::Zxid;
 use crate::contract::Describe;
+use crate::entries::{Entries, Entry};
 use crate::log::{Epoch, Index};
 use crate::types::NodeId;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 /// A Zab message. From [`Message::LeaderInfo`] on, each contains the leader's epoch, and its meaning does not
 /// depend on when and how often it arrives.
@@ -54,7 +54,7 @@ pub enum Message {
         after: Zxid,
         /// The following entries, or a first part of them. Empty if the follower does not have the requested
         /// zxid.
-        entries: Vec<Entry>,
+        entries: Entries,
         /// Last zxid of the follower's history.
         last: Zxid,
     },
@@ -99,7 +99,7 @@ pub enum Message {
         /// The leader's commit index.
         commit: Index,
         /// The entries; at least one.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
     /// Acknowledges that the sender has durably stored the leader's history up to `index`. If that includes
     /// NEWLEADER, this is also its acknowledgement.

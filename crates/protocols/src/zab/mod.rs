@@ -130,11 +130,12 @@ mod state;
 mod view;
 
 pub use message::{Message, Notification, State, Vote};
-pub use record::{ENTRY_BYTES, Entry, Epochs, Record, Zxid};
+pub use record::{Epochs, Record, Zxid};
 
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
+use crate::entries::{ENTRY_BYTES, Entry};
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{

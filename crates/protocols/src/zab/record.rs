@@ -1,9 +1,10 @@
 //! Durable records of a member, and their encoding.
 
 use crate::contract::Describe;
-use crate::log::{Epoch, Index, Payload};
+use crate::entries::Entries;
+use crate::log::{Epoch, Index};
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,18 +42,6 @@ impl fmt::Display for Zxid {
     }
 }
 
-/// An entry of the history. Its zxid consists of its epoch and its position.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Entry {
-    /// Epoch of the leader that proposed the entry.
-    pub epoch: Epoch,
-    /// The contents. The first entry of an epoch is NEWLEADER, a no-op.
-    pub payload: Payload,
-}
-
-/// Size of an entry without its payload, in bytes: about the memory that it needs.
-pub const ENTRY_BYTES: usize = 48;
-
 /// Durable state other than the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Epochs {
@@ -82,7 +71,7 @@ pub enum Record {
         /// Position of the first entry; at least 1.
         first: Index,
         /// The entries; at least one.
-        entries: Vec<Entry>,
+        entries: Entries,
     },
     /// Removes all recorded entries after this position. Either a snapshot has replaced them, or some were
     /// lost and all are received again.
@@ -106,7 +95,7 @@ impl Wire for Record {
             Record::Entries { first, entries } => {
                 out.push(2);
                 put_varint(out, first.0);
-                encode_entries(entries, out);
+                entries.encode(out);
             }
             Record::Truncated { after } => {
                 out.push(3);
@@ -130,7 +119,7 @@ impl Wire for Record {
             }
             2 => {
                 let first = Index(input.varint("first index")?);
-                let entries = decode_entries(input)?;
+                let entries = Entries::decode(input)?;
                 if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first index", value: first.0 });
                 }
@@ -152,21 +141,6 @@ pub(super) fn put_node(id: Option<NodeId>, out: &mut Vec<u8>) {
 
 pub(super) fn node(input: &mut Reader) -> Result<Option<NodeId>, DecodeError> {
     Ok(Some(input.varint("member")?).filter(|id| *id != 0).map(NodeId))
-}
-
-pub(super) fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
-    put_list(out, entries, |entry, out| {
-        put_varint(out, entry.epoch.0);
-        entry.payload.encode(out);
-    });
-}
-
-pub(super) fn decode_entries(input: &mut Reader) -> Result<Vec<Entry>, DecodeError> {
-    input.list("entries", |input| {
-        let epoch = Epoch(input.varint("entry epoch")?);
-        let payload = Payload::decode(input)?;
-        Ok(Entry { epoch, payload })
-    })
 }
 
 impl Describe for Record {

@@ -3,12 +3,13 @@
 use super::Zab;
 use super::discovery::are_readable;
 use super::history::History;
-use super::record::{Entry, Epochs, Record, Zxid};
+use super::record::{Epochs, Record, Zxid};
 use super::repair::Repair;
 use super::state::{Election, ServerState};
 use crate::contract::Effects;
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
+use crate::entries::Entries;
 use crate::host_read::HostRead;
 use crate::log::{Epoch, Index, LogBase, LogConfig};
 use crate::loopback::Loopback;
@@ -139,7 +140,7 @@ impl Zab {
         }
     }
 
-    fn take_entries(&mut self, first: Index, entries: Vec<Entry>, replaced: &mut bool) -> Taken {
+    fn take_entries(&mut self, first: Index, entries: Entries, replaced: &mut bool) -> Taken {
         let base = Zxid::base_of(&self.history);
         let at_base = base.counter.0.checked_sub(first.0).and_then(|i| entries.get(i as usize));
         if let Some(entry) = at_base {
@@ -158,12 +159,12 @@ impl Zab {
         if *replaced {
             return Taken::Follows;
         }
-        for entry in entries.into_iter().skip(covered) {
-            if entry.epoch < self.history.last_epoch() || !are_readable([&entry]) {
+        for entry in entries.iter().skip(covered) {
+            if entry.epoch < self.history.last_epoch() || !are_readable([entry]) {
                 return Taken::Unreadable;
             }
             self.history.push(entry.clone());
-            self.note_membership(&entry, self.history.last());
+            self.note_membership(entry, self.history.last());
         }
         while self.history.bytes() > self.config.limits.tail_bytes_max {
             self.history.evict_first();

@@ -166,8 +166,8 @@ impl<P: ReplicatedLog> Driver for Cluster<P> {
         self.oracle.check_event(id, self.network.process(id), &event);
         let node = &mut self.nodes[slot(id)];
         match event {
-            LogEvent::Committed { entries } => {
-                for entry in entries {
+            LogEvent::Committed(committed) => {
+                for entry in committed.iter() {
                     let next = Index(node.delivered.len() as u64 + 1);
                     assert_eq!(entry.index, next, "{id} delivers with a gap or twice");
                     let is_stored = entry.index <= node.covered() || node.segments.holds(entry.index);

@@ -2,12 +2,13 @@
 //! it knows to be committed.
 
 use std::collections::VecDeque;
+use synod_protocols::entries::{Entries, Entry};
 use synod_protocols::log::{
     Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogLimits, LogRequest, MembershipChange,
     Payload, ReplicatedLog, SnapshotPoint, Ticket,
 };
 use synod_protocols::raft::{
-    AppendEntries, AppendEntriesReply, Entry, FetchLog, FetchedLog, InstallSnapshot, Message, Outcome, Raft,
+    AppendEntries, AppendEntriesReply, FetchLog, FetchedLog, InstallSnapshot, Message, Outcome, Raft,
     RequestVote, Term,
 };
 use synod_protocols::types::{LinkSession, NodeId, Time};
@@ -57,8 +58,8 @@ fn harass<P: ReplicatedLog>(seed: u64, message: Hostile<P>) -> u64 {
         let own = out.sends.drain(..).filter(|send| send.to == SELF).map(|send| send.message);
         to_self.extend(own);
         for emit in out.events.drain(..) {
-            let LogEvent::Committed { entries } = emit.event else { continue };
-            for entry in entries {
+            let LogEvent::Committed(committed) = emit.event else { continue };
+            for entry in committed.iter() {
                 assert_eq!(entry.index, delivered.next());
                 delivered = entry.index;
                 terms.push(entry.epoch);
@@ -111,7 +112,7 @@ fn message(rng: &mut Rng, raft: &Raft) -> Message {
         3 => Message::Vote { term, granted: rng.chance(2, 3) },
         4 | 5 => {
             let entry = |rng: &mut Rng| Entry {
-                term: Term(term.0.saturating_sub(rng.below(2))),
+                epoch: Term(term.0.saturating_sub(rng.below(2))).epoch(),
                 payload: match rng.below(10) {
                     0 => Payload::Membership(members(rng)),
                     _ => Payload::Noop,
@@ -162,9 +163,9 @@ fn fetched(rng: &mut Rng, raft: &Raft, term: Term) -> FetchedLog {
     let status = raft.status();
     let prev_index = Index(number(rng, status.last.0));
     let known = raft.entry(prev_index).map_or(0, |(epoch, _)| epoch.0);
-    let entries: Vec<_> = (0..rng.below(4))
+    let entries: Entries = (0..rng.below(4))
         .map(|_| Entry {
-            term: Term(term.0.saturating_sub(rng.below(2))),
+            epoch: Term(term.0.saturating_sub(rng.below(2))).epoch(),
             payload: if rng.chance(1, 10) { Payload::Membership(members(rng)) } else { Payload::Noop },
         })
         .collect();

@@ -202,8 +202,8 @@ fn harass(seed: u64) -> (u64, u64) {
             assert_eq!(Record::from_bytes(record.to_bytes()).as_ref(), Ok(record), "what is written is read");
         }
         for emit in out.events.drain(..) {
-            let LogEvent::Committed { entries } = emit.event else { continue };
-            for entry in entries {
+            let LogEvent::Committed(committed) = emit.event else { continue };
+            for entry in committed.iter() {
                 assert_eq!(entry.index, delivered.next());
                 delivered = entry.index;
                 epochs.push(entry.epoch);

@@ -93,9 +93,9 @@ impl Oracle {
 
     pub fn check_event<P: ReplicatedLog>(&mut self, id: NodeId, process: Option<&P>, event: &LogEvent) {
         match event {
-            LogEvent::Committed { entries } => {
+            LogEvent::Committed(committed) => {
                 let epoch = process.map_or(Epoch(u64::MAX), |process| process.status().epoch);
-                entries.iter().for_each(|entry| self.check_entry(id, epoch, entry));
+                committed.iter().for_each(|entry| self.check_entry(id, epoch, &entry));
             }
             LogEvent::Role { role: Role::Leader, epoch, .. } => {
                 let leader = *self.leaders.entry(*epoch).or_insert(id);

@@ -4,18 +4,19 @@
 use super::hostile::{harass_many, number};
 use super::wire::{check, fuzz};
 use bytes::Bytes;
+use synod_protocols::entries::{Entries, Entry};
 use synod_protocols::log::{Index, Payload, ReplicatedLog};
 use synod_protocols::viewstamped::{
-    DoViewChange, Entry, EpochNumber, Message, NewState, Record, Suffix, ViewNumber, Views, Viewstamped,
+    DoViewChange, EpochNumber, Message, NewState, Record, Suffix, ViewNumber, Views, Viewstamped,
 };
 use synod_protocols::{Rng, Wire};
 
-fn entries() -> Vec<Entry> {
-    vec![
-        Entry { view: ViewNumber(2), payload: Payload::Noop },
-        Entry { view: ViewNumber(3), payload: Payload::Command(Bytes::from_static(b"set")) },
-        Entry { view: ViewNumber(300), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
-    ]
+fn entries() -> Entries {
+    Entries::from_iter([
+        Entry { epoch: ViewNumber(2).epoch(), payload: Payload::Noop },
+        Entry { epoch: ViewNumber(3).epoch(), payload: Payload::Command(Bytes::from_static(b"set")) },
+        Entry { epoch: ViewNumber(300).epoch(), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
+    ])
 }
 
 const ENTRIES: [u8; 14] = [3, 2, 0, 3, 1, 3, b's', b'e', b't', 0xAC, 2, 2, 2, 1];
@@ -143,7 +144,7 @@ fn hostile(rng: &mut Rng, process: &Viewstamped) -> Message {
         let known = process.entry(after).map_or(0, |(epoch, _)| epoch.0);
         let after_view = ViewNumber(if rng.chance(3, 4) { known } else { number(rng, known) });
         let mut entry = |_| Entry {
-            view: ViewNumber(view.0.saturating_sub(rng.below(2))),
+            epoch: ViewNumber(view.0.saturating_sub(rng.below(2))).epoch(),
             payload: if rng.chance(1, 20) { members(rng, view) } else { Payload::Noop },
         };
         let entries = (0..2).map(&mut entry).collect();
@@ -157,7 +158,7 @@ fn hostile(rng: &mut Rng, process: &Viewstamped) -> Message {
         4 | 5 => {
             let suffix = suffix(rng);
             let end = Index(suffix.after.0.saturating_add(suffix.entries.len() as u64));
-            let end_view = suffix.entries.last().map_or(suffix.after_view, |entry| entry.view);
+            let end_view = suffix.entries.last().map_or(suffix.after_view, |entry| entry.epoch.into());
             Message::DoViewChange(DoViewChange {
                 view: ViewNumber(near),
                 last_normal: other(rng),

@@ -4,20 +4,21 @@
 use crate::driver::damage::decode_damaged;
 use bytes::Bytes;
 use std::fmt::Debug;
+use synod_protocols::entries::{Entries, Entry};
 use synod_protocols::log::{Index, Payload};
 use synod_protocols::raft::{
-    AppendEntries, AppendEntriesReply, Entry, FetchLog, FetchedLog, HardState, InstallSnapshot, Message,
-    Outcome, Record, RequestVote, Term,
+    AppendEntries, AppendEntriesReply, FetchLog, FetchedLog, HardState, InstallSnapshot, Message, Outcome,
+    Record, RequestVote, Term,
 };
 use synod_protocols::types::NodeId;
 use synod_protocols::{Describe, Wire};
 
-fn entries() -> Vec<Entry> {
-    vec![
-        Entry { term: Term(2), payload: Payload::Noop },
-        Entry { term: Term(3), payload: Payload::Command(Bytes::from_static(b"set")) },
-        Entry { term: Term(300), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
-    ]
+fn entries() -> Entries {
+    Entries::from_iter([
+        Entry { epoch: Term(2).epoch(), payload: Payload::Noop },
+        Entry { epoch: Term(3).epoch(), payload: Payload::Command(Bytes::from_static(b"set")) },
+        Entry { epoch: Term(300).epoch(), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
+    ])
 }
 
 fn messages() -> Vec<(Message, Vec<u8>)> {

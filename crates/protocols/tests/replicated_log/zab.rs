@@ -4,21 +4,22 @@
 use super::hostile::{harass_many, number};
 use super::wire::{check, fuzz};
 use bytes::Bytes;
+use synod_protocols::entries::{Entries, Entry};
 use synod_protocols::log::{Epoch, Index, Payload, ReplicatedLog};
 use synod_protocols::types::NodeId;
-use synod_protocols::zab::{Entry, Epochs, Message, Notification, Record, State, Vote, Zab, Zxid};
+use synod_protocols::zab::{Epochs, Message, Notification, Record, State, Vote, Zab, Zxid};
 use synod_protocols::{Rng, Wire};
 
 fn zxid(epoch: u64, counter: u64) -> Zxid {
     Zxid { epoch: Epoch(epoch), counter: Index(counter) }
 }
 
-fn entries() -> Vec<Entry> {
-    vec![
+fn entries() -> Entries {
+    Entries::from_iter([
         Entry { epoch: Epoch(2), payload: Payload::Noop },
         Entry { epoch: Epoch(3), payload: Payload::Command(Bytes::from_static(b"set")) },
         Entry { epoch: Epoch(300), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
-    ]
+    ])
 }
 
 const ENTRIES: [u8; 15] = [3, 2, 0, 3, 1, 3, b's', b'e', b't', 0xAC, 2, 2, 2, 1, 2];

@@ -10,8 +10,9 @@ use synod_node::tape::{Header, RecoveryKind, Tape};
 use synod_node::{
     AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
 };
+use synod_protocols::entries::Entry;
 use synod_protocols::log::{Index, LogBase, LogConfig, Payload};
-use synod_protocols::raft::{AppendEntries, Entry, Message as RaftMessage, Raft, Record, Term};
+use synod_protocols::raft::{AppendEntries, Message as RaftMessage, Raft, Record, Term};
 use synod_protocols::weak::object::{Delta, Value as Content};
 use synod_protocols::weak::{CausalContext, Dot, Origin, Stamp, Update, WallTime};
 use synod_protocols::{Incarnation, Time};
@@ -116,7 +117,8 @@ fn peer_messages() -> Vec<Vec<u8>> {
         commit: Index(6),
         round: 9,
         reply: true,
-        entries: vec![Entry { term: Term(3), payload: Payload::Command(Bytes::from_static(b"set")) }],
+        entries: Entry { epoch: Term(3).epoch(), payload: Payload::Command(Bytes::from_static(b"set")) }
+            .into(),
     };
     let append =
         PeerMessage::Protocol { synced: 3, message: AnyMessage::new(RaftMessage::AppendEntries(append)) };

@@ -27,7 +27,8 @@ use litemap::LiteMap;
 use std::hash::{Hash, Hasher};
 use synod_node::{AnyLog, LogProtocol};
 use synod_protocols::Fingerprint;
-use synod_protocols::log::{CommittedEntry, Index, LogStatus, Member, MemberPart, Payload, Role};
+use synod_protocols::entries::Committed;
+use synod_protocols::log::{Index, LogStatus, Member, MemberPart, Payload, Role};
 
 /// Maximum number of violations that a run reports. Most of those after the first are its consequences.
 pub const VIOLATIONS_MAX: usize = 16;
@@ -400,17 +401,10 @@ impl Checkers {
     }
 
     /// Checks the entries that a member's state machine received.
-    pub(crate) fn on_committed(
-        &mut self,
-        t: u64,
-        member: u8,
-        entries: &[CommittedEntry],
-        status: &LogStatus,
-    ) {
+    pub(crate) fn on_committed(&mut self, t: u64, member: u8, committed: &Committed, status: &LogStatus) {
         let n = member + 1;
         let before = self.chosen.len();
-        for entry in entries {
-            let index = entry.index.0;
+        for (index, entry) in (committed.first.0..).zip(committed.entries.iter()) {
             let shadow = &mut self.members[usize::from(member)];
             let expected = shadow.delivered + 1;
             shadow.delivered = index;

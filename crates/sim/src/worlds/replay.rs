@@ -178,8 +178,8 @@ impl Player<'_> {
 
     fn event(&mut self, t: u64, event: &LogEvent) {
         match event {
-            LogEvent::Committed { entries } => {
-                let (from, to) = (entries[0].index.0, entries[entries.len() - 1].index.0);
+            LogEvent::Committed(committed) => {
+                let (from, to) = (committed.first.0, committed.last().0);
                 self.sink.event(t, &Event::Commit { n: self.member, from, to });
             }
             LogEvent::Role { role: Role::Leader, epoch, .. } => {

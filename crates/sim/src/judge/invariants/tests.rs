@@ -1,12 +1,16 @@
 //! Tests of the checkers: they detect violations, and accept correct behaviour.
 
 use super::*;
+use synod_protocols::entries::Entry;
 use synod_protocols::log::Epoch;
 use synod_protocols::multi_paxos::MultiPaxos;
 use synod_protocols::raft::Raft;
 
-fn entry(index: u64, epoch: u64, command: &'static str) -> CommittedEntry {
-    CommittedEntry { index: Index(index), epoch: Epoch(epoch), payload: Payload::Command(command.into()) }
+/// Returns the first entries of a log, with these commands in epoch 1.
+fn committed(commands: &[&'static str]) -> Committed {
+    let entry =
+        |command: &&'static str| Entry { epoch: Epoch(1), payload: Payload::Command((*command).into()) };
+    Committed { first: Index(1), entries: commands.iter().map(entry).collect() }
 }
 
 fn status(role: Role, epoch: u64) -> LogStatus {
@@ -54,7 +58,7 @@ fn two_leaders_of_one_epoch_are_found() {
 #[test]
 fn a_leader_without_a_committed_entry_is_found_but_an_old_one_may_lack_it() {
     let mut checkers = checkers();
-    checkers.on_committed(1, 0, &[entry(1, 1, "a")], &status(Role::Leader, 4));
+    checkers.on_committed(1, 0, &committed(&["a"]), &status(Role::Leader, 4));
     checkers.members[2].log.clear();
     checkers.on_elected(2, 2, 3);
     assert_eq!(promises(&checkers), [""; 0]);
@@ -69,7 +73,7 @@ fn a_commit_without_a_majority_of_disks_is_found() {
         checkers.members[usize::from(member)].log = vec![1];
         checkers.on_synced(member, 1, member == 0);
     }
-    checkers.on_committed(1, 0, &[entry(1, 1, "a")], &status(Role::Leader, 1));
+    checkers.on_committed(1, 0, &committed(&["a"]), &status(Role::Leader, 1));
     assert_eq!(promises(&checkers), ["durability"]);
     assert!(
         checkers.violations[0].detail.contains("only on the disks of n1"),
@@ -86,7 +90,7 @@ fn only_multi_paxos_counts_equal_entries_of_different_epochs_as_one() {
             checkers.on_synced(member, 1, member < 2);
         }
         checkers.learn(1, 2, 1, Seen { epoch: 2, digest, previous: 0 });
-        checkers.on_committed(1, 0, &[entry(1, 1, "a")], &status(Role::Leader, 1));
+        checkers.on_committed(1, 0, &committed(&["a"]), &status(Role::Leader, 1));
         promises(&checkers)
     };
     let same = payload_digest(&Payload::Command("a".into()));
@@ -112,7 +116,7 @@ fn commit_across_a_change(on_disk: &[u8]) -> Vec<&'static str> {
     });
     checkers.on_members(0, &members);
     checkers.on_synced(1, 2, true);
-    checkers.on_committed(1, 0, &[entry(1, 1, "a"), entry(2, 1, "b")], &status(Role::Leader, 1));
+    checkers.on_committed(1, 0, &committed(&["a", "b"]), &status(Role::Leader, 1));
     promises(&checkers)
 }
 
@@ -155,11 +159,11 @@ fn while_members_change_a_quorum_is_two_majorities() {
 fn different_entries_gaps_and_states_are_found() {
     let mut checkers = checkers();
     let leader = status(Role::Leader, 1);
-    checkers.on_committed(1, 0, &[entry(1, 1, "a"), entry(2, 1, "b")], &leader);
-    checkers.on_committed(2, 1, &[entry(1, 1, "a")], &leader);
+    checkers.on_committed(1, 0, &committed(&["a", "b"]), &leader);
+    checkers.on_committed(2, 1, &committed(&["a"]), &leader);
     assert_eq!(promises(&checkers), [""; 0]);
-    checkers.on_committed(3, 2, &[entry(1, 1, "x")], &leader);
-    checkers.on_committed(4, 1, &[entry(1, 1, "a")], &leader);
+    checkers.on_committed(3, 2, &committed(&["x"]), &leader);
+    checkers.on_committed(4, 1, &committed(&["a"]), &leader);
     checkers.on_state(5, 0, 2, 77);
     checkers.on_state(6, 1, 2, 78);
     assert_eq!(promises(&checkers), ["state-machine safety"; 3]);

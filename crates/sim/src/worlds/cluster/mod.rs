@@ -192,7 +192,7 @@ impl<'a> World<'a> {
                 let status = node.status();
                 // A protocol may have stored its commit index and deliver committed entries during recovery.
                 let delivered = self.outbox.notices.iter().find_map(|notice| match notice {
-                    Notice::Committed(entries) => entries.first().map(|first| first.index.previous()),
+                    Notice::Committed(committed) => Some(committed.first.previous()),
                     _ => None,
                 });
                 let applied = delivered.unwrap_or(status.applied);
@@ -352,12 +352,12 @@ impl<'a> World<'a> {
         let mut fatal = None;
         for notice in notices.drain(..) {
             match notice {
-                Notice::Committed(entries) => {
-                    self.checkers.on_committed(self.run.now, index, &entries, status);
-                    self.run.counts.applied += entries.len() as u64;
-                    let (Some(first), Some(last)) = (entries.first(), entries.last()) else { continue };
-                    self.run.note_digest(6, index.into(), last.index.0);
-                    self.run.show(&Event::Commit { n: member(index), from: first.index.0, to: last.index.0 });
+                Notice::Committed(committed) => {
+                    self.checkers.on_committed(self.run.now, index, &committed, status);
+                    self.run.counts.applied += committed.entries.len() as u64;
+                    let (from, to) = (committed.first.0, committed.last().0);
+                    self.run.note_digest(6, index.into(), to);
+                    self.run.show(&Event::Commit { n: member(index), from, to });
                 }
                 Notice::Fatal(why) => fatal = Some(why),
                 Notice::DiskFull => self.run.show(&Event::Disk { n: member(index), op: "full", bytes: 0 }),

@@ -147,8 +147,8 @@ impl<L: ReplicatedLog, M: StateMachine> Replica<L, M> {
         out.asks.extend(effects.asks);
         for emit in effects.events {
             match emit.event {
-                LogEvent::Committed { entries } => {
-                    entries.into_iter().for_each(|entry| self.apply(entry, emit.release, out));
+                LogEvent::Committed(committed) => {
+                    committed.iter().for_each(|entry| self.apply(entry, emit.release, out));
                 }
                 LogEvent::Role { leader, .. } => self.leader = leader,
                 _ => {}

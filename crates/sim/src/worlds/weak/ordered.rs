@@ -169,8 +169,8 @@ impl Ordered {
 
     fn hear(&mut self, event: LogEvent, release: Release, out: &mut Effects<Ordered>) {
         match event {
-            LogEvent::Committed { entries } => {
-                for entry in entries {
+            LogEvent::Committed(committed) => {
+                for entry in committed.iter() {
                     self.applied = entry.index;
                     let Payload::Command(bytes) = entry.payload else { continue };
                     let Ok(command) = Command::from_bytes(bytes) else { continue };

@@ -1,0 +1,287 @@
+//! Log entries, and lists of them that are shared instead of copied.
+//!
+//! A leader creates one list for each proposal, and a follower decodes one for each message. The log in
+//! memory, the record, the messages to peers and the event for the host all refer to that list.
+
+use crate::log::{CommittedEntry, Epoch, Index, Payload};
+use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use core::hash::{Hash, Hasher};
+use core::ops::{Deref, Range};
+
+/// Size of an entry without its payload, in bytes: about the memory that it needs.
+pub const ENTRY_BYTES: usize = 48;
+
+/// A log entry.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Entry {
+    /// Epoch of the leader that proposed the entry: Raft's term, Viewstamped Replication's view.
+    pub epoch: Epoch,
+    /// The contents.
+    pub payload: Payload,
+}
+
+impl Entry {
+    /// Returns the size in bytes that counts against windows and limits. It includes [`ENTRY_BYTES`], so that
+    /// even the number of empty commands is bounded.
+    #[inline]
+    pub fn cost(&self) -> usize {
+        self.payload.len() + ENTRY_BYTES
+    }
+}
+
+/// An immutable list of entries. Clones and parts of it copy no entry, and keep the whole list in memory.
+///
+/// ```
+/// use synod_protocols::entries::{Entries, Entry};
+/// use synod_protocols::log::{Epoch, Payload};
+///
+/// let entries: Entries = (1..=3).map(|n| Entry { epoch: Epoch(n), payload: Payload::Noop }).collect();
+/// assert_eq!(entries.slice(1..3)[0].epoch, Epoch(2));
+/// ```
+#[derive(Clone, Default)]
+pub struct Entries {
+    /// `None` for a list that was always empty, so that heartbeats allocate nothing.
+    shared: Option<Arc<[Entry]>>,
+    /// Part of `shared` that is in this list.
+    start: u32,
+    end: u32,
+    /// End of the outline of `shared`.
+    outline_end: u32,
+    /// Size of the entries in this list, in bytes.
+    cost: usize,
+}
+
+impl Entries {
+    /// Returns the number of entries.
+    #[inline]
+    pub fn len(&self) -> usize {
+        (self.end - self.start) as usize
+    }
+
+    /// True if there are no entries.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.start == self.end
+    }
+
+    /// Returns the sum of [`Entry::cost`].
+    #[inline]
+    pub fn cost(&self) -> usize {
+        self.cost
+    }
+
+    /// Returns a prefix with every change of epoch, and every entry that is not a command. All later entries
+    /// are commands with the epoch of its last one. For a proposal, it has only the first entry.
+    #[inline]
+    pub fn outline(&self) -> &[Entry] {
+        self.part(self.start, self.outline_end.max(self.start + 1).min(self.end))
+    }
+
+    /// Returns a part of the list.
+    ///
+    /// # Panics
+    ///
+    /// If the range is not within the list.
+    #[inline]
+    pub fn slice(&self, range: Range<usize>) -> Entries {
+        let cost = if range == (0..self.len()) { self.cost } else { cost(&self[range.clone()]) };
+        let (start, end) = (self.start + range.start as u32, self.start + range.end as u32);
+        Entries { start, end, cost, ..self.clone() }
+    }
+
+    /// Removes the first `count` entries, or all if there are fewer.
+    #[inline]
+    pub fn skip(&mut self, count: usize) {
+        if count > 0 {
+            let start = self.start + count.min(self.len()) as u32;
+            self.cost -= cost(self.part(self.start, start));
+            self.start = start;
+        }
+    }
+
+    /// Removes all but the first `count` entries.
+    pub fn truncate(&mut self, count: usize) {
+        let end = self.start + count.min(self.len()) as u32;
+        self.cost -= cost(self.part(end, self.end));
+        self.end = end;
+    }
+
+    #[inline]
+    fn part(&self, start: u32, end: u32) -> &[Entry] {
+        self.shared.as_ref().map_or(&[], |shared| &shared[start as usize..end as usize])
+    }
+}
+
+/// Returns the sum of [`Entry::cost`].
+pub fn cost(entries: &[Entry]) -> usize {
+    entries.iter().map(Entry::cost).sum()
+}
+
+impl Deref for Entries {
+    type Target = [Entry];
+
+    #[inline]
+    fn deref(&self) -> &[Entry] {
+        self.part(self.start, self.end)
+    }
+}
+
+impl FromIterator<Entry> for Entries {
+    fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Entries {
+        Entries::from(entries.into_iter().collect::<Arc<[Entry]>>())
+    }
+}
+
+impl From<Arc<[Entry]>> for Entries {
+    fn from(shared: Arc<[Entry]>) -> Entries {
+        let end = i32::try_from(shared.len()).expect("a list of entries is smaller than 96 GiB") as u32;
+        let (mut outline_end, mut cost, mut epoch) = (0, 0, None);
+        for (after, entry) in (1..).zip(shared.iter()) {
+            match &entry.payload {
+                Payload::Command(_) if epoch == Some(entry.epoch) => {}
+                _ => (outline_end, epoch) = (after, Some(entry.epoch)),
+            }
+            cost += entry.cost();
+        }
+        Entries { shared: Some(shared), start: 0, end, outline_end, cost }
+    }
+}
+
+impl From<Vec<Entry>> for Entries {
+    fn from(entries: Vec<Entry>) -> Entries {
+        if entries.is_empty() { Entries::default() } else { Arc::<[Entry]>::from(entries).into() }
+    }
+}
+
+impl From<Entry> for Entries {
+    fn from(entry: Entry) -> Entries {
+        Entries::from_iter([entry])
+    }
+}
+
+impl PartialEq for Entries {
+    fn eq(&self, other: &Entries) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Entries {}
+
+impl Hash for Entries {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (**self).hash(state);
+    }
+}
+
+impl fmt::Debug for Entries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (**self).fmt(f)
+    }
+}
+
+impl Wire for Entries {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_list(out, self, |entry, out| {
+            put_varint(out, entry.epoch.0);
+            entry.payload.encode(out);
+        });
+    }
+
+    fn decode(input: &mut Reader) -> Result<Entries, DecodeError> {
+        let entry = |input: &mut Reader| {
+            Ok(Entry { epoch: Epoch(input.varint("entry epoch")?), payload: Payload::decode(input)? })
+        };
+        input.list("entries", entry).map(Entries::from)
+    }
+}
+
+/// Consecutive entries that a quorum stores durably. No later leader can replace them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Committed {
+    /// Position of the first entry.
+    pub first: Index,
+    /// The entries in order.
+    pub entries: Entries,
+}
+
+impl Committed {
+    /// Returns the position of the last entry; the one before `first` if there is none.
+    #[inline]
+    pub fn last(&self) -> Index {
+        Index(self.first.0 + self.entries.len() as u64).previous()
+    }
+
+    /// Returns the entries with their positions.
+    pub fn iter(&self) -> impl Iterator<Item = CommittedEntry> {
+        (self.first.0..).map(Index).zip(self.entries.iter()).map(|(index, entry)| CommittedEntry {
+            index,
+            epoch: entry.epoch,
+            payload: entry.payload.clone(),
+        })
+    }
+
+    /// Removes the entries up to and including `index`.
+    pub fn skip_to(&mut self, index: Index) {
+        let count = index.min(self.last()).next().0.saturating_sub(self.first.0);
+        self.entries.skip(count as usize);
+        self.first.0 += count;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(epochs: Range<u64>) -> Entries {
+        epochs.map(|epoch| Entry { epoch: Epoch(epoch), payload: Payload::Noop }).collect()
+    }
+
+    #[test]
+    fn a_part_of_a_part_equals_a_new_list_with_its_entries() {
+        let mut part = entries(0..10).slice(2..9).slice(1..6);
+        part.skip(1);
+        part.truncate(3);
+        assert_eq!((part.to_bytes(), &part), (entries(4..7).to_bytes(), &entries(4..7)));
+        assert_eq!(part.cost(), 3 * ENTRY_BYTES);
+        part.truncate(9);
+        assert_eq!(part, entries(4..7));
+        part.skip(9);
+        assert_eq!(part, Entries::default());
+    }
+
+    #[test]
+    #[should_panic = "out of range"]
+    fn a_part_cannot_grow_into_the_rest_of_the_shared_list() {
+        entries(0..10).slice(2..4).slice(0..3);
+    }
+
+    #[test]
+    fn only_commands_of_the_same_epoch_follow_the_outline_of_any_part() {
+        let payloads = [Payload::Command("a".into()), Payload::Noop, Payload::Membership("m".into())];
+        // All lists of four entries, with two epochs and three kinds of payloads.
+        for number in 0..6usize.pow(4) {
+            let entry =
+                |kind: usize| Entry { epoch: Epoch(kind as u64 / 3), payload: payloads[kind % 3].clone() };
+            let all: Entries = (0..4).map(|place| entry(number / 6usize.pow(place) % 6)).collect();
+            for part in (0..=4).flat_map(|end| (0..=end).map(move |start| start..end)).map(|at| all.slice(at))
+            {
+                let (outline, rest) = part.split_at(part.outline().len());
+                let plain = outline.last().map(|last| Entry { payload: payloads[0].clone(), ..*last });
+                assert_eq!((outline, cost(&part)), (part.outline(), part.cost()));
+                assert!(rest.iter().all(|entry| Some(entry) == plain.as_ref()), "{part:?} of {all:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn skipped_committed_entries_leave_the_others_at_their_positions() {
+        for (index, left) in [(0, 5..8), (4, 5..8), (5, 6..8), (7, 8..8), (99, 8..8)] {
+            let mut committed = Committed { first: Index(5), entries: entries(5..8) };
+            committed.skip_to(Index(index));
+            assert_eq!(committed, Committed { first: Index(left.start), entries: entries(left) }, "{index}");
+        }
+    }
+}
