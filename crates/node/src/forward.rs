@@ -10,6 +10,7 @@
 
 use crate::sessions::{Sender, seal};
 use crate::starts::Start;
+use crate::types::earlier;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use synod_protocols::log::Ticket;
@@ -253,13 +254,11 @@ impl Outgoing {
     }
 
     /// Earliest deadline of a waiting client.
+    #[inline]
     pub(crate) fn deadline(&self) -> Option<Time> {
         let sent = self.stream.get(self.expired).map(|sent| sent.deadline);
         let queued = self.queue.front().map(|queued| queued.deadline);
-        match (sent, queued) {
-            (Some(sent), Some(queued)) => Some(sent.min(queued)),
-            (sent, queued) => sent.or(queued),
-        }
+        earlier(sent, queued)
     }
 
     /// Sequence number after the last one of the stream.

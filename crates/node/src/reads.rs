@@ -118,10 +118,12 @@ impl<Q> Reads<Q> {
     }
 
     /// Earliest deadline of a read. Deadlines within one batch do not decrease.
+    #[inline]
     pub(crate) fn deadline(&self) -> Option<Time> {
-        if self.waiting == 0 {
-            return None;
-        }
+        if self.waiting == 0 { None } else { self.first_deadline() }
+    }
+
+    fn first_deadline(&self) -> Option<Time> {
         let asked = self.asked.iter().map(|(_, reads)| reads);
         let ready = self.ready.iter().map(|ready| &ready.reads);
         asked.chain(ready).chain([&self.queue]).filter_map(|reads| Some(reads.first()?.deadline)).min()

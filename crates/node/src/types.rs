@@ -1,6 +1,7 @@
 //! Types that the messages between members and the interface of a node share.
 
 use std::time::Duration;
+use synod_protocols::Time;
 use synod_protocols::log::ChangeRefusal;
 
 /// Random id of a cluster. Members, logs and connections of different clusters never mix.
@@ -56,6 +57,15 @@ pub struct LeaseAsk {
     pub lease: i64,
     /// True to renew the lease, false to return only the time left.
     pub renews: bool,
+}
+
+/// Returns the earlier of two deadlines; `None` if there is neither.
+#[inline]
+pub(crate) fn earlier(one: Option<Time>, other: Option<Time>) -> Option<Time> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
 }
 
 #[cfg(test)]

@@ -216,6 +216,7 @@ impl Writer {
     }
 
     /// True if frames wait to be written and no append is in flight.
+    #[inline]
     pub(crate) fn has_waiting(&self) -> bool {
         self.in_flight.is_none() && !self.batches.is_empty()
     }

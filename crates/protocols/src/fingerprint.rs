@@ -57,6 +57,7 @@ impl Hasher for Fingerprint {
 
 /// Returns up to seven bytes as a little-endian word, with two reads that may overlap. This path is fast
 /// because most keys and messages are short.
+#[inline]
 fn short_word(bytes: &[u8]) -> u64 {
     let shift = |at: usize| 8 * at as u32;
     if let (Some(low), Some(high)) = (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {

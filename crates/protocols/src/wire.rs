@@ -88,6 +88,7 @@ impl Reader {
     }
 
     /// Number of unread bytes.
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.input.len()
     }
@@ -98,6 +99,7 @@ impl Reader {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let byte = *self.input.first().ok_or(DecodeError::Short { what })?;
         self.input.advance(1);
@@ -173,6 +175,9 @@ pub fn put_varint(out: &mut Vec<u8>, value: u64) {
 }
 
 fn put_long_varint(out: &mut Vec<u8>, mut value: u64) {
+    if value < 1 << 14 {
+        return out.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8]);
+    }
     // Appending the maximum length at once is faster than appending single bytes.
     let start = out.len();
     out.extend_from_slice(&[0; 10]);

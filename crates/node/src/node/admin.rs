@@ -67,10 +67,12 @@ impl Changes {
         self.asked.len() + self.refused.len() + self.passed_on.len()
     }
 
+    #[inline]
     pub(super) fn deadline(&self) -> Option<Time> {
-        if self.is_empty() {
-            return None;
-        }
+        if self.is_empty() { None } else { self.first_deadline() }
+    }
+
+    fn first_deadline(&self) -> Option<Time> {
         let asked = self.asked.values().map(|asked| asked.deadline);
         let retry = self.refused.first().map(|(at, _)| *at);
         asked.chain(retry).chain(self.passed_on.values().map(|(_, deadline)| *deadline)).min()

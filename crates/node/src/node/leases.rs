@@ -11,6 +11,7 @@ use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use crate::reads::{Read, Reads};
 use crate::types::LeaseAsk;
+use crate::types::earlier;
 use litemap::LiteMap;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -85,10 +86,11 @@ impl LeaseState {
         self.asked.len()
     }
 
+    #[inline]
     pub(super) fn deadline(&self) -> Option<Time> {
         let request = self.asked.front().map(|asked| asked.deadline);
         let lease = self.expiry.as_ref().and_then(Expiry::deadline);
-        [request, lease, self.resend_at, self.begin_at].into_iter().flatten().min()
+        earlier(earlier(request, lease), earlier(self.resend_at, self.begin_at))
     }
 
     /// Marks all requests to be sent again, because the leader has changed or messages may be lost.

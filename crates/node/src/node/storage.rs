@@ -8,6 +8,7 @@ use crate::interface::*;
 use crate::lagging::Lagging;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
+use crate::types::earlier;
 use crate::writer::Writer;
 use bytes::Bytes;
 use std::time::Duration;
@@ -55,11 +56,9 @@ impl LogState {
     }
 
     /// Time of the next write that does not depend on new records.
+    #[inline]
     pub(super) fn deadline(&self) -> Option<Time> {
-        match (self.mark_at, self.full_until) {
-            (Some(mark), Some(full)) => Some(mark.min(full)),
-            (mark, full) => mark.or(full),
-        }
+        earlier(self.mark_at, self.full_until)
     }
 }
 
@@ -74,6 +73,9 @@ impl<S: StateMachine> Node<S> {
                 out.disk.push(command.clone());
                 self.log.full_until = None;
             }
+            return;
+        }
+        if !self.log.writer.has_waiting() && self.log.mark_at.is_none_or(|at| at > now) {
             return;
         }
         if self.log.heard_of_peers && self.log.writer.has_waiting() {

@@ -101,8 +101,13 @@ impl Queue {
             return self.heap.push(Reverse(item));
         }
         // The place is usually near the end.
-        let place = self.next.iter().rposition(|other| *other > item).map_or(0, |later| later + 1);
-        self.next.insert(place, item);
+        self.next.push(item);
+        let (mut place, next) = (self.next.len() - 1, &mut self.next[..]);
+        while place > 0 && next[place - 1] < item {
+            next[place] = next[place - 1];
+            place -= 1;
+        }
+        next[place] = item;
         if self.next.len() > NEXT_MAX {
             self.heap.push(Reverse(self.next.remove(0)));
         }
