@@ -13,6 +13,7 @@
 
 mod error;
 mod layer;
+mod merges;
 mod pieces;
 mod progress;
 mod recent;
@@ -28,6 +29,7 @@ use crate::base::Config;
 use bytes::Bytes;
 use fjall::Database;
 use layer::Layer;
+use merges::Merges;
 use pieces::Pieces;
 use progress::{Progress, Stored, ended};
 use recent::Recent;
@@ -93,6 +95,7 @@ pub struct FileMap {
     /// Text of the error from `failure`. Its first reader may be a request that does not stop the member.
     cause: OnceCell<String>,
     progress: Arc<Progress>,
+    merges: Arc<Merges>,
     storer: Option<thread::JoinHandle<()>>,
     database: Database,
     /// A request to report when everything committed so far is durable. `None` once it was passed to the
@@ -167,11 +170,13 @@ impl FileMap {
         let (tell, stored) = mpsc::channel();
         let (failed, failure) = mpsc::channel();
         let hurry = Arc::new(AtomicBool::new(false));
+        let merges = Arc::new(Merges::default());
         let storer = Storer {
             database: database.clone(),
             pieces,
             published: tables.clone(),
             progress: Arc::clone(&progress),
+            merges: Arc::clone(&merges),
             hurry: Arc::clone(&hurry),
             persisted: Box::new(persisted),
             stored: Some(tell),
@@ -196,6 +201,7 @@ impl FileMap {
             failure,
             cause: OnceCell::new(),
             progress,
+            merges,
             storer: Some(storer),
             database,
             persisting: None,
@@ -257,9 +263,12 @@ impl FileMap {
     /// Returns the number of merges that are running, the number of completed ones, and the time that those
     /// took.
     pub fn merges(&self) -> (u64, u64, Duration) {
-        let database = &self.database;
-        let (running, completed) = (database.active_compactions(), database.compactions_completed());
-        (running as u64, completed as u64, database.time_compacting())
+        let (running, completed, time) = self.merges.figures();
+        (
+            running + self.database.active_compactions() as u64,
+            completed + self.database.compactions_completed() as u64,
+            time + self.database.time_compacting(),
+        )
     }
 
     /// Lets the next commit store everything, so that the tree can reclaim the space of removed pairs. The

@@ -11,6 +11,7 @@
 //! After a layer has failed, the thread stores no later one, but stays until the map is dropped. The member
 //! learns the cause from [`FileMap::check`](super::FileMap::check).
 
+use super::merges::Merges;
 use super::pieces::Pieces;
 use super::progress::{Progress, Stored};
 use super::tables::{Published, TableList, Tree};
@@ -75,6 +76,7 @@ pub(super) struct Storer {
     pub(super) trash: Trash,
     pub(super) published: Published,
     pub(super) progress: Arc<Progress>,
+    pub(super) merges: Arc<Merges>,
     /// True if the thread must not wait for its turn.
     pub(super) hurry: Arc<AtomicBool>,
     pub(super) persisted: Box<dyn Fn(Ticket) + Send>,
@@ -139,7 +141,7 @@ impl Storer {
                         let tree = self.published.list().tree.keyspace.clone();
                         // Ignore errors: the next layer that is stored reports them.
                         if is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE)
-                            && clean(&self.database, &tree).is_ok()
+                            && clean(&self.database, &tree, &self.merges).is_ok()
                         {
                             self.publish();
                         }
@@ -201,10 +203,10 @@ impl Storer {
     fn maybe_begin_cleaning(&mut self, tree: &Keyspace) {
         let is_due = tree.l0_table_count() + 1 == usize::from(RUNS_MERGED);
         if is_due && self.cleaning.is_none() && is_worth_cleaning(tree, DELETED_DIVISOR_BUSY) {
-            let (database, tree) = (self.database.clone(), tree.clone());
+            let (database, tree, merges) = (self.database.clone(), tree.clone(), Arc::clone(&self.merges));
             let helper = thread::Builder::new().name("synod-cleaning".to_owned());
             // Without a thread, fjall merges the runs.
-            self.cleaning = helper.spawn(move || clean(&database, &tree)).ok();
+            self.cleaning = helper.spawn(move || clean(&database, &tree, &merges)).ok();
         }
     }
 
@@ -240,7 +242,7 @@ impl Storer {
         if layer.is_empty() {
             return Ok(0);
         }
-        make_room(&self.database, &tree.keyspace, || self.pieces.wake())?;
+        make_room(&self.database, &tree.keyspace, &self.merges, || self.pieces.wake())?;
         tree.values().store(&tree.keyspace, layer, &|| self.progress.advance())
     }
 
@@ -270,7 +272,7 @@ impl Storer {
 
 /// Waits until the tree has room for another run, and merges its tables if nobody else does. Calls `wake` at
 /// every check.
-pub(super) fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -> Stored {
+pub(super) fn make_room(database: &Database, tree: &Keyspace, merges: &Merges, wake: impl Fn()) -> Stored {
     let mut runs_min = usize::MAX;
     let mut attempts = 0;
     loop {
@@ -284,12 +286,12 @@ pub(super) fn make_room(database: &Database, tree: &Keyspace, wake: impl Fn()) -
         }
         if attempts == ATTEMPTS_MAX {
             attempts = 0;
-            tree.major_compact()?;
+            merges.count(|| tree.major_compact())?;
         } else if database.active_compactions() == 0 {
             attempts += 1;
             let strategy = tree.config.compaction_strategy.clone();
             // Nobody reads old versions of a pair: lists of tables keep the files that they need.
-            tree.tree.compact(strategy, database.visible_seqno().saturating_sub(1))?;
+            merges.count(|| tree.tree.compact(strategy, database.visible_seqno().saturating_sub(1)))?;
         }
         thread::sleep(RUNS_POLL);
     }
@@ -304,9 +306,9 @@ fn is_worth_cleaning(tree: &Keyspace, divisor: u64) -> bool {
 }
 
 /// Merges all tables of a tree, which removes its deleted pairs. Scans visit these pairs until then.
-fn clean(database: &Database, tree: &Keyspace) -> Stored {
+fn clean(database: &Database, tree: &Keyspace, merges: &Merges) -> Stored {
     // Nobody reads old versions of a pair: lists of tables keep the files that they need.
-    tree.tree.major_compact(TABLE_BYTES, database.visible_seqno())?;
+    merges.count(|| tree.tree.major_compact(TABLE_BYTES, database.visible_seqno()))?;
     // Otherwise the tree would keep the replaced tables until its next merge.
     Ok(tree.tree.get_version_history_lock().maintenance(tree.path(), database.visible_seqno())?)
 }
@@ -328,7 +330,9 @@ mod tests {
             run.finish().expect("stored");
         }
         assert_eq!(tree.l0_table_count(), RUNS_MAX, "nobody merges");
-        make_room(&database, &tree, || {}).expect("merges");
+        let merges = Merges::default();
+        make_room(&database, &tree, &merges, || {}).expect("merges");
+        assert!(matches!(merges.figures(), (0, 1.., _)), "the metrics include it");
         assert!(tree.l0_table_count() < RUNS_MAX);
         let newest = tree.get("a").expect("reads").expect("a value");
         assert_eq!(*newest, *(RUNS_MAX - 1).to_string().as_bytes());
@@ -354,7 +358,9 @@ mod tests {
         run.write_tombstone(key(DELETED_PAIRS_MIN)).expect("written");
         run.finish().expect("stored");
         assert!(is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE));
-        clean(&database, &tree).expect("merges");
+        let merges = Merges::default();
+        clean(&database, &tree, &merges).expect("merges");
+        assert!(matches!(merges.figures(), (0, 1, _)), "the metrics include it");
         published.renew();
         assert_eq!(tree.tree.tombstone_count(), 0);
         assert_eq!(tree.len().expect("counts"), 1);

@@ -19,6 +19,7 @@ mod garbage;
 mod index;
 mod pointers;
 
+use super::merges::Merges;
 use super::storer::make_room;
 use super::tables::Runs;
 use super::{Layer, StateError};
@@ -109,7 +110,7 @@ impl ValueFiles {
         let mut opened = ValueFiles { folder, files, next_number };
         opened.sort();
         for old in old_files {
-            make_room(database, tree, || {})?;
+            make_room(database, tree, &Merges::default(), || {})?;
             pointers::convert(old, tree, &mut opened)?;
         }
         Ok(opened)
