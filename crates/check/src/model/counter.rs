@@ -77,7 +77,7 @@ impl Model for Counter {
         answer.copied().flatten().is_none_or(|seen| seen == after).then_some(after)
     }
 
-    fn shortcut(&self, entries: &[Entry<Counter>]) -> Shortcut {
+    fn shortcut(&self, entries: &[Entry<Counter>], _stop: &mut dyn FnMut() -> bool) -> Shortcut {
         counting::decide(self, entries)
     }
 

@@ -324,8 +324,8 @@ impl Model for Etcd {
         answer.is_none_or(fits).then_some(after)
     }
 
-    fn shortcut(&self, entries: &[Entry<Etcd>]) -> Shortcut {
-        revisions::decide(&self.init(), entries)
+    fn shortcut(&self, entries: &[Entry<Etcd>], stop: &mut dyn FnMut() -> bool) -> Shortcut {
+        revisions::decide(&self.init(), entries, stop)
     }
 
     fn is_read_only(&self, op: &EtcdOp, answer: Option<&EtcdAnswer>) -> bool {

@@ -231,7 +231,7 @@ impl Model for KeyValue {
     }
 
     /// Uses zones if every value is written once (Gibbons and Korach 1997).
-    fn shortcut(&self, entries: &[Entry<KeyValue>]) -> Shortcut {
+    fn shortcut(&self, entries: &[Entry<KeyValue>], _stop: &mut dyn FnMut() -> bool) -> Shortcut {
         let appends = entries.iter().any(|entry| matches!(entry.op, KeyValueOp::Append(..)));
         let decide = if appends { pieces::decide } else { zones::decide };
         decide(&self.initial, entries)

@@ -163,7 +163,7 @@ impl Model for Lock {
         answer == Some(&LockAnswer::Refused)
     }
 
-    fn shortcut(&self, entries: &[Entry<Lock>]) -> Shortcut {
+    fn shortcut(&self, entries: &[Entry<Lock>], _stop: &mut dyn FnMut() -> bool) -> Shortcut {
         if self.expires { Shortcut::None } else { holding::decide(entries) }
     }
 

@@ -134,7 +134,10 @@ pub trait Model: Sync {
     }
 
     /// Decides linearizability with an algorithm that is faster than the search, if one applies.
-    fn shortcut(&self, _entries: &[Entry<Self>]) -> Shortcut
+    ///
+    /// An algorithm that may take long calls `stop` from time to time. If that returns true, it returns
+    /// [`Shortcut::None`].
+    fn shortcut(&self, _entries: &[Entry<Self>], _stop: &mut dyn FnMut() -> bool) -> Shortcut
     where
         Self: Sized,
     {

@@ -99,7 +99,7 @@ impl Model for Sequence {
         matches!(op, SequenceOp::Take(_)) && answer == Some(&Value::Null)
     }
 
-    fn shortcut(&self, entries: &[Entry<Sequence>]) -> Shortcut {
+    fn shortcut(&self, entries: &[Entry<Sequence>], _stop: &mut dyn FnMut() -> bool) -> Shortcut {
         match self {
             Sequence::Queue => fifo::decide(entries),
             Sequence::Stack => lifo::decide(entries),

@@ -169,7 +169,7 @@ impl Model for Set {
         matches!(op, SetOp::Contains(_) | SetOp::Read(_)) || unchanged
     }
 
-    fn shortcut(&self, entries: &[Entry<Set>]) -> Shortcut {
+    fn shortcut(&self, entries: &[Entry<Set>], _stop: &mut dyn FnMut() -> bool) -> Shortcut {
         growing::decide(&self.initial, entries)
     }
 

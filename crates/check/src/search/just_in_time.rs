@@ -57,9 +57,17 @@ impl<'a> Budget<'a> {
     /// chain and a candidate.
     fn miss(&mut self) {
         self.misses += 1;
-        if self.misses.is_multiple_of(STOP_INTERVAL_MISSES) && (self.stop)() {
+        if self.misses.is_multiple_of(STOP_INTERVAL_MISSES) {
+            self.is_stopped();
+        }
+    }
+
+    /// Asks the caller if the check should end. Returns true if it has ever said so.
+    pub(super) fn is_stopped(&mut self) -> bool {
+        if (self.stop)() {
             self.exhausted = Some(Exhausted::Stopped);
         }
+        self.exhausted == Some(Exhausted::Stopped)
     }
 }
 

@@ -225,7 +225,8 @@ fn decide(part: &Part<'_>, limits: &Limits, stop: &mut dyn FnMut() -> bool) -> (
 }
 
 fn decide_within(entries: &dyn Operations, budget: &mut Budget<'_>) -> Decided {
-    match entries.shortcut() {
+    let shortcut = entries.shortcut(&mut || budget.is_stopped());
+    match shortcut {
         Shortcut::Order(order) => return Decided::Order(order, true),
         Shortcut::Contradiction(kept) => {
             // Confirm the contradiction with the search, which is independent of the shortcut.

@@ -31,7 +31,7 @@ pub(super) trait Operations: Sync {
     /// Returns invocation and return, as in [`Entry`].
     fn times(&self, operation: u32) -> (u64, u64);
     fn is_read_only(&self, operation: u32) -> bool;
-    fn shortcut(&self) -> Shortcut;
+    fn shortcut(&self, stop: &mut dyn FnMut() -> bool) -> Shortcut;
     fn strand(&self, operation: u32) -> Option<String>;
     /// True if `operation` may have caused the answer to `asked`.
     fn may_explain(&self, operation: u32, asked: u32) -> bool;
@@ -132,8 +132,8 @@ impl<M: Model> Operations for Typed<'_, M> {
         self.model.is_read_only(op, answer.as_ref())
     }
 
-    fn shortcut(&self) -> Shortcut {
-        self.model.shortcut(&self.entries)
+    fn shortcut(&self, stop: &mut dyn FnMut() -> bool) -> Shortcut {
+        self.model.shortcut(&self.entries, stop)
     }
 
     fn strand(&self, operation: u32) -> Option<String> {

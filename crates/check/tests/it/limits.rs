@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use synod_check::history::{Call, Header, History, Nanos, Outcome, Recorder, Reply};
 use synod_check::linearizable::{Limits, Stopped, Verdict, check};
-use synod_check::model::Model;
+use synod_check::model::{Etcd, Model};
 
 /// An object that can give no answer. Each order of its calls leads to another state. It counts its steps.
 #[derive(Default)]
@@ -67,4 +67,25 @@ fn the_caller_can_stop_a_search_in_which_nothing_fits() {
 fn nothing_is_tried_after_a_limit_is_reached() {
     let limits = Limits { configurations_max: 100, ..Limits::default() };
     assert_ends(&history(12), &limits, u64::MAX, Stopped::Configurations);
+}
+
+#[test]
+fn the_caller_can_stop_the_replay_of_revisions() {
+    // The read's revision shows that 200 puts of unknown outcome took effect. The replay finds an order.
+    let mut recorder = Recorder::new(Header::new("etcd"));
+    for number in 0..200 {
+        let put = recorder.invoke(Nanos(0), &format!("c{number}"), Call::put("x", number));
+        recorder.complete(Nanos(1), put, Outcome::unknown("timeout"));
+    }
+    let mut reply = Reply::value(7);
+    reply.more.insert("revision".into(), 201.into());
+    let read = recorder.invoke(Nanos(1), "reader", Call::get("x"));
+    recorder.complete(Nanos(2), read, Outcome::Ok(reply));
+    let history = recorder.finish();
+    let verdict = |is_stopped| {
+        let report = check(&Etcd::of(&history), &history, &Limits::default(), &mut || is_stopped);
+        report.expect("a history").verdict
+    };
+    assert!(matches!(verdict(false), Verdict::Yes(_)), "{}", verdict(false));
+    assert!(matches!(verdict(true), Verdict::Unknown(unknown) if unknown.why == Stopped::Caller));
 }

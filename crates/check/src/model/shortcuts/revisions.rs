@@ -27,14 +27,19 @@ const STEPS_MAX: u64 = 1 << 26;
 const RETRIES_PER_GAP: u64 = 32;
 /// Steps that one attempt to create a revision counts as, without the lookahead.
 const ATTEMPT_STEPS: u64 = 16;
+/// Steps after which the replay asks if it should stop.
+const STOP_INTERVAL_STEPS: u64 = 1 << 12;
 /// Number of dead ends before a restart of scale 1.
 const RESTART_DEAD_ENDS: usize = 8;
 /// Number of gaps that a restart of scale 1 takes back.
 const RESTART_GAPS: usize = 8;
 
+/// Returns true if the caller wants the check to end, and from then on.
+type Stop<'a> = &'a mut dyn FnMut() -> bool;
+
 /// Decides if a store is linearizable, by its revisions. Does not apply if an answer has no revision, or if a
 /// delete's answer does not tell whether the key existed.
-pub(crate) fn decide(first: &EtcdState, entries: &[Entry<Etcd>]) -> Shortcut {
+pub(crate) fn decide(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Shortcut {
     let says_enough = |entry: &Entry<Etcd>| {
         entry
             .answer
@@ -44,13 +49,13 @@ pub(crate) fn decide(first: &EtcdState, entries: &[Entry<Etcd>]) -> Shortcut {
     if !entries.iter().all(says_enough) || entries.iter().all(|entry| entry.ret == NEVER) {
         return Shortcut::None;
     }
-    let found = order(first, entries, NEVER);
+    let found = order(first, entries, NEVER, stop);
     if let Found::Order(order) = found {
         return Shortcut::Order(order);
     }
-    match (few(first, entries), found) {
+    match (few(first, entries, stop), found) {
         (Some((kept, words)), _) => Shortcut::Few(kept, words),
-        (None, Found::Nothing) => blocked(first, entries),
+        (None, Found::Nothing) => blocked(first, entries, stop),
         (None, _) => Shortcut::None,
     }
 }
@@ -76,18 +81,23 @@ fn changes(op: &EtcdOp, answer: &EtcdAnswer) -> Option<bool> {
 
 /// Finds the first return at which the history stops having an order. Bisection works because every prefix of
 /// a history with an order has one.
-fn blocked(first: &EtcdState, entries: &[Entry<Etcd>]) -> Shortcut {
+fn blocked(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Shortcut {
     let mut returns: Vec<u32> =
         (0..entries.len() as u32).filter(|index| entries[*index as usize].ret != NEVER).collect();
     sort_by_time(&mut returns, |index| entries[index as usize].ret);
-    let fits = |index: &u32| !matches!(order(first, entries, entries[*index as usize].ret), Found::Nothing);
-    let at = returns.partition_point(fits);
-    returns.get(at).map_or(Shortcut::None, |index| Shortcut::Stuck(*index))
+    let at = returns.partition_point(|index| {
+        stop() || !matches!(order(first, entries, entries[*index as usize].ret, stop), Found::Nothing)
+    });
+    // After a stop, the bisection ends at a later return. The whole history is known to have no order.
+    returns
+        .get(at)
+        .or(returns.last().filter(|_| stop()))
+        .map_or(Shortcut::None, |index| Shortcut::Stuck(*index))
 }
 
 /// Finds one or two answers that contradict each other, with the reason. May return `None` although the
 /// history has no order.
-fn few(first: &EtcdState, entries: &[Entry<Etcd>]) -> Option<(Vec<u32>, String)> {
+fn few(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Option<(Vec<u32>, String)> {
     let mut answered: Vec<Answered> = Vec::new();
     for (index, entry) in (0..).zip(entries) {
         let Some(answer) = &entry.answer else { continue };
@@ -118,7 +128,7 @@ fn few(first: &EtcdState, entries: &[Entry<Etcd>]) -> Option<(Vec<u32>, String)>
             made = Some((revision, index));
             let done = entry.answer.as_ref().and_then(|answer| answer.done);
             written.extend(entry.op.writes(done).into_iter().map(|(key, _)| (key, index)));
-        } else if let Some(found) = shown_otherwise(entries, index, &written) {
+        } else if let Some(found) = shown_otherwise(entries, index, &written, stop) {
             return Some(found);
         }
     }
@@ -130,6 +140,7 @@ fn shown_otherwise(
     entries: &[Entry<Etcd>],
     index: u32,
     written: &HashMap<&str, u32>,
+    stop: Stop<'_>,
 ) -> Option<(Vec<u32>, String)> {
     let entry = &entries[index as usize];
     entry.answer.iter().flat_map(|answer| &answer.seen).find_map(|seen| {
@@ -150,7 +161,7 @@ fn shown_otherwise(
             left == value && (value.is_none() || seen.modified.is_none_or(|modified| Some(modified) == at));
         let explains =
             |other: &Entry<Etcd>| other.answer.is_none() && other.op.writes(None).contains(&(key, value));
-        if agrees || entries.iter().any(explains) {
+        if agrees || stop() || entries.iter().any(explains) {
             return None;
         }
         let words = match last {
@@ -166,15 +177,15 @@ fn shown_otherwise(
 enum Found {
     Order(Vec<u32>),
     Nothing,
-    /// The limit on steps was reached.
+    /// The limit on steps was reached, or the caller has stopped the check.
     Lost,
 }
 
 /// Finds an order of all operations that returned up to `cut`, and of other operations invoked before it as
 /// needed.
-fn order(first: &EtcdState, entries: &[Entry<Etcd>], cut: u64) -> Found {
+fn order(first: &EtcdState, entries: &[Entry<Etcd>], cut: u64, stop: Stop<'_>) -> Found {
     match Walk::new(first, entries, cut) {
-        Some(walk) => walk.run(),
+        Some(walk) => walk.run(stop),
         None => Found::Nothing,
     }
 }
@@ -204,6 +215,8 @@ struct Effort {
     furthest: usize,
     /// Remaining steps.
     steps: u64,
+    /// Steps since the caller was asked if the replay should stop.
+    unasked: u64,
     /// Dead ends since the last restart.
     dead_ends: usize,
     /// Restarts since `furthest` grew.
@@ -213,6 +226,15 @@ struct Effort {
 }
 
 impl Effort {
+    /// Counts steps, also those of a first success. Leaves no further ones if the caller stops the check.
+    fn maybe_stop(&mut self, steps: u64, stop: Stop<'_>) {
+        self.unasked += steps;
+        if self.unasked >= STOP_INTERVAL_STEPS {
+            self.unasked = 0;
+            self.steps = if stop() { 0 } else { self.steps };
+        }
+    }
+
     /// Returns the number of gaps to take back if it is time for a restart. The scales are 1, 2, 1, 4, 1, 2,
     /// 1, 8 and so on, so that a large enough one comes at last.
     fn restart(&mut self, replayed: usize) -> Option<usize> {
@@ -297,7 +319,7 @@ impl<'a> Walk<'a> {
         own.take_while(move |(other, ..)| *other == revision).filter(|(_, reads, ..)| *reads).map(|own| own.3)
     }
 
-    fn run(mut self) -> Found {
+    fn run(mut self, stop: Stop<'_>) -> Found {
         if !self.others_fit() {
             return Found::Nothing;
         }
@@ -309,7 +331,7 @@ impl<'a> Walk<'a> {
                 let is_repeated = levels.len() <= self.effort.furthest;
                 let Some(level) = levels.last_mut() else { return Found::Nothing };
                 let is_answer = level.gap.is_none() && level.next == 0;
-                if self.advance(level, is_repeated) {
+                if self.advance(level, is_repeated, stop) {
                     break;
                 }
                 if self.effort.steps == 0 {
@@ -373,7 +395,7 @@ impl<'a> Walk<'a> {
 
     /// Replaces the choice of a level with the next candidate that fits. False if there is none, or if the
     /// steps have run out.
-    fn advance(&mut self, level: &mut Level, is_repeated: bool) -> bool {
+    fn advance(&mut self, level: &mut Level, is_repeated: bool, stop: Stop<'_>) -> bool {
         self.undo(level);
         while level.next < level.candidates.len() && self.effort.steps > 0 {
             level.next += 1;
@@ -386,6 +408,7 @@ impl<'a> Walk<'a> {
             if is_repeated || !fits {
                 self.effort.steps = self.effort.steps.saturating_sub(steps);
             }
+            self.effort.maybe_stop(steps, stop);
             if fits {
                 return true;
             }
