@@ -11,9 +11,8 @@ use crate::versions::Versions;
 use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
-use synod_protocols::entries::Committed;
 use synod_protocols::log::{
-    Epoch, Index, Lease, LogLimits, LogStatus, Member, Role, SnapshotPoint, Ticket, Timing,
+    Committed, Epoch, Index, Lease, LogLimits, LogStatus, Member, Role, SnapshotPoint, Ticket, Timing,
 };
 use synod_protocols::{Incarnation, LinkSession, NodeId};
 

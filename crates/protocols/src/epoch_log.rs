@@ -9,8 +9,7 @@
 //! The log also records up to where its entries are stored on this member's disk, and up to where they are
 //! committed. Each protocol decides when that is the case.
 
-use crate::entries::{Entries, Entry, cost};
-use crate::log::{Epoch, Index};
+use crate::log::{Entries, Entry, Epoch, Index};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::hash::Hash;
@@ -201,11 +200,11 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
             return;
         }
         let (first, cost) = (self.last.next(), entries.cost());
-        for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
+        for (entry, index) in entries.outline().iter().zip(first.0..) {
             let epoch = T::from(entry.epoch);
             assert!(epoch >= self.last_epoch(), "epochs never go back in a log");
             if self.runs.last().is_none_or(|run| run.epoch < epoch) {
-                self.runs.push(Run { first: index, epoch });
+                self.runs.push(Run { first: Index(index), epoch });
             }
         }
         self.last.0 += entries.len() as u64;
@@ -387,7 +386,8 @@ impl<T> EpochLog<T> {
         if index <= chunk.first {
             return chunk.bytes_before;
         }
-        chunk.bytes_before + cost(&chunk.entries[..chunk.count_before(index)]) as u64
+        let earlier = &chunk.entries[..chunk.count_before(index)];
+        chunk.bytes_before + earlier.iter().map(Entry::cost).sum::<usize>() as u64
     }
 
     /// Returns the place in `tail` of the last chunk that begins at or before `index`; 0 if there is none.
@@ -481,6 +481,13 @@ mod tests {
         let entries = log.entries(Index(from.max(first)), Index(to.min(last)));
         assert!(entries.iter().eq(part(from, to)), "seed {seed}");
         assert!((1..).zip(plain).all(|(at, entry)| log.epoch_at(Index(at)) == Some(entry.epoch.0)));
+    }
+
+    #[test]
+    fn the_last_position_that_a_record_may_have_can_be_appended() {
+        let mut log = Log::after(Index(u64::MAX - 2), 0);
+        log.push(entry(1));
+        assert_eq!(log.get(Index(u64::MAX - 1)), Some(&entry(1)));
     }
 
     #[test]

@@ -24,7 +24,7 @@
 //! | [`log`] | requests and events of a replicated log, shared by the consensus protocols |
 //! | [`wire`] | bounded binary encoding of messages and records |
 //! | [`types`], [`ballot`], [`rng`], [`fingerprint`] | ids and time, ballots, the seeded random number generator, state digests |
-//! | [`entries`], [`epoch_log`], [`delivery`], [`host_read`] | entries of replicated logs: shared lists, the log in memory, delivery to the host, reading back |
+//! | [`epoch_log`], [`delivery`], [`host_read`] | entries of replicated logs: the log in memory, delivery to the host, reading back |
 //! | [`membership`], [`reading`], [`window`], [`election_timer`], [`loopback`] | membership and quorums, linearizable reads, flow control, the election timer, messages to oneself |
 //! | [`paxos`] | Paxos for one value: the place to begin |
 //! | [`ben_or`] | Ben-Or's randomised consensus |
@@ -53,7 +53,6 @@ pub mod commit;
 pub mod contract;
 pub mod delivery;
 pub mod election_timer;
-pub mod entries;
 pub mod epoch_log;
 pub mod fingerprint;
 pub mod host_read;

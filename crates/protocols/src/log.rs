@@ -4,8 +4,11 @@
 //! coordinator, a custom state machine. Exactly-once sessions are implemented above the log, in the
 //! replicated state.
 
+mod entries;
+
+pub use entries::{Committed, ENTRY_BYTES, Entries, Entry};
+
 use crate::contract::Process;
-use crate::entries::Committed;
 use crate::types::{NodeId, Time};
 use crate::wire::{DecodeError, Reader, Wire, put_bytes};
 use alloc::string::String;

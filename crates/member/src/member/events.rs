@@ -14,8 +14,7 @@ use operations::Operations;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_node::{Node, PeerSend, sessions};
-use synod_protocols::entries::Committed;
-use synod_protocols::log::{LogStatus, Payload, Role};
+use synod_protocols::log::{Committed, LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
 use tokio::sync::mpsc;
 

@@ -9,8 +9,7 @@ use crate::sessions::{self, Verdict};
 use crate::versions::{Versions, raised};
 use bytes::Bytes;
 use synod_protocols::Time;
-use synod_protocols::entries::Committed;
-use synod_protocols::log::{Index, Payload};
+use synod_protocols::log::{Committed, Index, Payload};
 
 /// The state machine and its position in the log.
 pub(super) struct AppliedState<S> {

@@ -9,8 +9,7 @@ use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::sessions::Sessions;
 use bytes::Bytes;
-use synod_protocols::entries::{Committed, Entry};
-use synod_protocols::log::{Epoch, Index, Ticket};
+use synod_protocols::log::{Committed, Entry, Epoch, Index, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// State that can found another cluster.

@@ -2,8 +2,7 @@
 //! separates the behaviour of the node from that of a real protocol.
 
 use bytes::Bytes;
-use synod_protocols::entries::{Committed, Entries, Entry};
-use synod_protocols::log::*;
+use synod_protocols::log::{Committed, Entries, Entry, *};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
 use synod_protocols::*;
 

@@ -6,9 +6,8 @@ use super::message::Message;
 use super::record::{Pvalue, Record};
 use super::state::State;
 use crate::contract::Effects;
-use crate::entries::{Committed, Entries, Entry};
 use crate::host_read::messages;
-use crate::log::{Index, LogAnswer, LogEvent, SnapshotPoint};
+use crate::log::{Committed, Entries, Entry, Index, LogAnswer, LogEvent, SnapshotPoint};
 use alloc::vec::Vec;
 
 /// Delivery.

@@ -2,8 +2,7 @@
 
 use super::{Raft, Record};
 use crate::contract::Effects;
-use crate::entries::{Committed, Entries};
-use crate::log::{Index, LogAnswer, LogEvent};
+use crate::log::{Committed, Entries, Index, LogAnswer, LogEvent};
 
 impl Raft {
     /// Delivers committed entries that are durable on this server.

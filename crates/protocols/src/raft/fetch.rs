@@ -37,8 +37,7 @@ use super::message::{FetchLog, FetchedLog, Message};
 use super::record::{Term, term_of};
 use super::{Raft, State};
 use crate::contract::Effects;
-use crate::entries::{Entries, Entry};
-use crate::log::{Index, LogAsk};
+use crate::log::{Entries, Entry, Index, LogAsk};
 use crate::types::NodeId;
 use alloc::vec::Vec;
 

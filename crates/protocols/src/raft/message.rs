@@ -2,8 +2,7 @@
 
 use super::record::Term;
 use crate::contract::Describe;
-use crate::entries::Entries;
-use crate::log::Index;
+use crate::log::{Entries, Index};
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -132,11 +132,11 @@ pub use record::{HardState, Record, Term};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
-use crate::entries::ENTRY_BYTES;
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{
-    Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Payload, Refusal, Role, Ticket,
+    ENTRY_BYTES, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Payload, Refusal, Role,
+    Ticket,
 };
 use crate::loopback::Loopback;
 use crate::membership::{Configuration, Membership};

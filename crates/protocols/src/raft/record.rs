@@ -1,9 +1,8 @@
 //! Durable records of a server, and their encoding.
 
 use crate::contract::Describe;
-use crate::entries::{Entries, Entry};
 use crate::epoch_log::EpochLog;
-use crate::log::{Epoch, Index};
+use crate::log::{Entries, Entry, Epoch, Index};
 use crate::types::NodeId;
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;

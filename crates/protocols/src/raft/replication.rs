@@ -5,9 +5,8 @@ use super::progress::{Progress, Sending};
 use super::record::{Term, term_of};
 use super::{Raft, State};
 use crate::contract::Effects;
-use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
-use crate::log::{Index, Payload};
+use crate::log::{Entries, Entry, Index, Payload};
 use crate::membership::Configuration;
 use crate::types::NodeId;
 use crate::wire::Wire;
@@ -419,7 +418,7 @@ impl Raft {
             if first <= self.log.last() {
                 self.truncate(first);
             }
-            entries.skip(held);
+            entries.discard(held);
             self.append(entries, out);
         }
         // After the end of the message, the log may still differ from the leader's.

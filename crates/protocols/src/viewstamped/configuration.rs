@@ -5,8 +5,7 @@
 
 use super::OpNumber;
 use super::record::{EpochNumber, ViewNumber};
-use crate::entries::Entry;
-use crate::log::{Index, MemberPart, Payload, SnapshotPoint};
+use crate::log::{Entry, Index, MemberPart, Payload, SnapshotPoint};
 use crate::membership;
 use crate::types::NodeId;
 use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};

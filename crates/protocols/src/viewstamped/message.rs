@@ -3,8 +3,7 @@
 use super::OpNumber;
 use super::record::{VIEW_MAX, ViewNumber, view_of};
 use crate::contract::Describe;
-use crate::entries::Entries;
-use crate::log::Index;
+use crate::log::{Entries, Index};
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::{String, ToString};

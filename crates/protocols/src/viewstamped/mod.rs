@@ -122,11 +122,11 @@ pub use record::{EpochNumber, Record, VIEW_MAX, VIEWS, ViewNumber, Views};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
-use crate::entries::{ENTRY_BYTES, Entries};
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{
-    Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Payload, Refusal, Role, Ticket,
+    ENTRY_BYTES, Entries, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Payload,
+    Refusal, Role, Ticket,
 };
 use crate::loopback::Loopback;
 use crate::reading::{Forwarding, Rounds};

@@ -7,9 +7,8 @@ use super::record::ViewNumber;
 use super::state_transfer::Taken;
 use super::{OpNumber, Participation, Primary, Status, Viewstamped};
 use crate::contract::Effects;
-use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
-use crate::log::{Index, Payload};
+use crate::log::{Entries, Entry, Index, Payload};
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
 

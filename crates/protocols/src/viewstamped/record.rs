@@ -2,9 +2,8 @@
 
 use super::OpNumber;
 use crate::contract::Describe;
-use crate::entries::{Entries, Entry};
 use crate::epoch_log::EpochLog;
-use crate::log::{Epoch, Index};
+use crate::log::{Entries, Entry, Epoch, Index};
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::String;

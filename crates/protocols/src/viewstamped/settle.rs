@@ -4,8 +4,7 @@ use super::message::Message;
 use super::record::{Record, ViewNumber};
 use super::{OpNumber, Participation, Viewstamped};
 use crate::contract::Effects;
-use crate::entries::{Committed, Entries};
-use crate::log::{Index, LogAnswer, LogEvent, Refusal, Ticket};
+use crate::log::{Committed, Entries, Index, LogAnswer, LogEvent, Refusal, Ticket};
 
 impl Viewstamped {
     /// Ends a step: delivers committed entries, evicts entries from memory, and records and reports what has

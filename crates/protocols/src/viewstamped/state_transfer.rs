@@ -12,8 +12,7 @@ use super::view_change::Campaign;
 use super::{OpNumber, Participation, Status, VIEW_MAX, Viewstamped};
 use crate::contract::Effects;
 use crate::delivery::Delivery;
-use crate::entries::Entries;
-use crate::log::{Index, LogAsk, SnapshotPoint};
+use crate::log::{Entries, Index, LogAsk, SnapshotPoint};
 use crate::types::{NodeId, Time};
 
 /// Result of appending received entries.
@@ -170,7 +169,7 @@ impl Viewstamped {
                 self.log.truncate(first);
                 self.epochs.truncate(first);
             }
-            entries.skip(held);
+            entries.discard(held);
             self.append(entries, out);
         }
         Taken::Matched(last)

@@ -11,9 +11,8 @@ use super::message::Message;
 use super::record::Zxid;
 use super::state::{Leader, Phase, ServerState};
 use crate::contract::Effects;
-use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
-use crate::log::{Epoch, Index, Payload};
+use crate::log::{Entries, Entry, Epoch, Index, Payload};
 use crate::types::NodeId;
 
 /// Sending.

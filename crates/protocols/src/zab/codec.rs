@@ -2,8 +2,7 @@
 
 use super::message::{Message, Notification, State, Vote};
 use super::record::{Zxid, node, put_node};
-use crate::entries::Entries;
-use crate::log::{Epoch, Index};
+use crate::log::{Entries, Epoch, Index};
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::vec::Vec;
 

@@ -7,9 +7,8 @@ use super::record::Zxid;
 use super::state::{Follower, Leader, Phase, ServerState};
 use super::{NUMBER_MAX, Zab};
 use crate::contract::Effects;
-use crate::entries::{Entries, Entry};
 use crate::host_read::messages;
-use crate::log::{Epoch, Index, Payload};
+use crate::log::{Entries, Entry, Epoch, Index, Payload};
 use crate::membership::Configuration;
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
@@ -241,7 +240,7 @@ impl Zab {
             }
             self.cut(first);
         }
-        entries.skip(held);
+        entries.discard(held);
         if !entries.is_empty() {
             self.append(entries, out);
         }

@@ -14,8 +14,7 @@ use super::message::Message;
 use super::record::Zxid;
 use super::state::{Phase, ServerState};
 use crate::contract::Effects;
-use crate::entries::{Entries, Entry};
-use crate::log::{Epoch, Index, LogAsk, Payload};
+use crate::log::{Entries, Entry, Epoch, Index, LogAsk, Payload};
 use crate::types::NodeId;
 
 impl Zab {
@@ -136,7 +135,7 @@ impl Zab {
         let held = positions
             .take_while(|(index, entry)| *index <= base || self.history.epoch_at(*index) == Some(entry.epoch))
             .count();
-        entries.skip(held);
+        entries.discard(held);
         let first = Index(after.counter.0 + 1 + held as u64);
         if !entries.is_empty() && (first != self.history.last().next() || before_new_leader) {
             // The leader contradicts its earlier messages, or has left out NEWLEADER.

@@ -49,8 +49,7 @@ impl Zxid {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entries::Entry;
-    use crate::log::Payload;
+    use crate::log::{Entry, Payload};
 
     fn history(epochs: &[u64]) -> History {
         let mut history = History::after(Index::ZERO, Epoch(0));

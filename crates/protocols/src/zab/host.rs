@@ -6,8 +6,7 @@ use super::message::Message;
 use super::record::{Record, Zxid};
 use super::state::{Phase, ServerState};
 use crate::contract::Effects;
-use crate::entries::{Committed, Entries};
-use crate::log::{Index, LogAnswer, LogEvent, Refusal, SnapshotPoint, Ticket};
+use crate::log::{Committed, Entries, Index, LogAnswer, LogEvent, Refusal, SnapshotPoint, Ticket};
 use crate::membership::Membership;
 
 /// End of every step.

@@ -2,8 +2,7 @@
 
 use super::record::Zxid;
 use crate::contract::Describe;
-use crate::entries::{Entries, Entry};
-use crate::log::{Epoch, Index};
+use crate::log::{Entries, Entry, Epoch, Index};
 use crate::types::NodeId;
 use alloc::format;
 use alloc::string::{String, ToString};

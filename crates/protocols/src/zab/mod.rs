@@ -135,11 +135,11 @@ pub use record::{Epochs, Record, Zxid};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::delivery::Delivery;
 use crate::election_timer::ElectionTimer;
-use crate::entries::{ENTRY_BYTES, Entry};
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{
-    Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Refusal, Role, Ticket,
+    ENTRY_BYTES, Entry, Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Refusal,
+    Role, Ticket,
 };
 use crate::loopback::Loopback;
 use crate::membership::Membership;

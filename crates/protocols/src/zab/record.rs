@@ -1,8 +1,7 @@
 //! Durable records of a member, and their encoding.
 
 use crate::contract::Describe;
-use crate::entries::Entries;
-use crate::log::{Epoch, Index};
+use crate::log::{Entries, Epoch, Index};
 use crate::types::NodeId;
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;

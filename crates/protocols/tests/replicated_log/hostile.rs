@@ -2,10 +2,9 @@
 //! it knows to be committed.
 
 use std::collections::VecDeque;
-use synod_protocols::entries::{Entries, Entry};
 use synod_protocols::log::{
-    Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogLimits, LogRequest, MembershipChange,
-    Payload, ReplicatedLog, SnapshotPoint, Ticket,
+    Entries, Entry, Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogLimits, LogRequest,
+    MembershipChange, Payload, ReplicatedLog, SnapshotPoint, Ticket,
 };
 use synod_protocols::raft::{
     AppendEntries, AppendEntriesReply, FetchLog, FetchedLog, InstallSnapshot, Message, Outcome, Raft,

@@ -4,8 +4,7 @@
 use super::hostile::{harass_many, number};
 use super::wire::{check, fuzz};
 use bytes::Bytes;
-use synod_protocols::entries::{Entries, Entry};
-use synod_protocols::log::{Index, Payload, ReplicatedLog};
+use synod_protocols::log::{Entries, Entry, Index, Payload, ReplicatedLog};
 use synod_protocols::viewstamped::{
     DoViewChange, EpochNumber, Message, NewState, Record, Suffix, ViewNumber, Views, Viewstamped,
 };

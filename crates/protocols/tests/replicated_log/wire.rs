@@ -4,8 +4,7 @@
 use crate::driver::damage::decode_damaged;
 use bytes::Bytes;
 use std::fmt::Debug;
-use synod_protocols::entries::{Entries, Entry};
-use synod_protocols::log::{Index, Payload};
+use synod_protocols::log::{Entries, Entry, Index, Payload};
 use synod_protocols::raft::{
     AppendEntries, AppendEntriesReply, FetchLog, FetchedLog, HardState, InstallSnapshot, Message, Outcome,
     Record, RequestVote, Term,

@@ -4,8 +4,7 @@
 use super::hostile::{harass_many, number};
 use super::wire::{check, fuzz};
 use bytes::Bytes;
-use synod_protocols::entries::{Entries, Entry};
-use synod_protocols::log::{Epoch, Index, Payload, ReplicatedLog};
+use synod_protocols::log::{Entries, Entry, Epoch, Index, Payload, ReplicatedLog};
 use synod_protocols::types::NodeId;
 use synod_protocols::zab::{Epochs, Message, Notification, Record, State, Vote, Zab, Zxid};
 use synod_protocols::{Rng, Wire};

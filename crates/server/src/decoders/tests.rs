@@ -10,8 +10,7 @@ use synod_node::tape::{Header, RecoveryKind, Tape};
 use synod_node::{
     AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
 };
-use synod_protocols::entries::Entry;
-use synod_protocols::log::{Index, LogBase, LogConfig, Payload};
+use synod_protocols::log::{Entry, Index, LogBase, LogConfig, Payload};
 use synod_protocols::raft::{AppendEntries, Message as RaftMessage, Raft, Record, Term};
 use synod_protocols::weak::object::{Delta, Value as Content};
 use synod_protocols::weak::{CausalContext, Dot, Origin, Stamp, Update, WallTime};

@@ -3,7 +3,7 @@
 //! A leader creates one list for each proposal, and a follower decodes one for each message. The log in
 //! memory, the record, the messages to peers and the event for the host all refer to that list.
 
-use crate::log::{CommittedEntry, Epoch, Index, Payload};
+use super::{CommittedEntry, Epoch, Index, Payload};
 use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -11,7 +11,8 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::{Deref, Range};
 
-/// Size of an entry without its payload, in bytes: about the memory that it needs.
+/// Size of an entry without its payload, in bytes: its memory in a list. Each list in a log needs
+/// about 70 bytes more.
 pub const ENTRY_BYTES: usize = 48;
 
 /// A log entry.
@@ -35,8 +36,7 @@ impl Entry {
 /// An immutable list of entries. Clones and parts of it copy no entry, and keep the whole list in memory.
 ///
 /// ```
-/// use synod_protocols::entries::{Entries, Entry};
-/// use synod_protocols::log::{Epoch, Payload};
+/// use synod_protocols::log::{Entries, Entry, Epoch, Payload};
 ///
 /// let entries: Entries = (1..=3).map(|n| Entry { epoch: Epoch(n), payload: Payload::Noop }).collect();
 /// assert_eq!(entries.slice(1..3)[0].epoch, Epoch(2));
@@ -102,6 +102,16 @@ impl Entries {
         }
     }
 
+    /// Like [`Entries::skip`], but copies the rest, so that it does not keep the removed entries in memory. A
+    /// message may repeat thousands of entries, and the limits of the log count only the new ones.
+    #[inline]
+    pub fn discard(&mut self, count: usize) {
+        if count > 0 {
+            self.skip(count);
+            *self = self.to_vec().into();
+        }
+    }
+
     /// Removes all but the first `count` entries.
     pub fn truncate(&mut self, count: usize) {
         let end = self.start + count.min(self.len()) as u32;
@@ -116,7 +126,7 @@ impl Entries {
 }
 
 /// Returns the sum of [`Entry::cost`].
-pub fn cost(entries: &[Entry]) -> usize {
+fn cost(entries: &[Entry]) -> usize {
     entries.iter().map(Entry::cost).sum()
 }
 
@@ -250,6 +260,15 @@ mod tests {
         assert_eq!(part, entries(4..7));
         part.skip(9);
         assert_eq!(part, Entries::default());
+    }
+
+    #[test]
+    fn discarded_entries_are_freed() {
+        let command = bytes::Bytes::from(alloc::vec![1]);
+        let repeated = Entry { epoch: Epoch(1), payload: Payload::Command(command.clone()) };
+        let mut list = Entries::from_iter([repeated, entries(2..3)[0].clone()]);
+        list.discard(1);
+        assert!(command.is_unique() && list == entries(2..3));
     }
 
     #[test]
