@@ -18,7 +18,9 @@ use synod_sim::{Fault, Script};
 /// Number of machines that wait to be added, in a run with membership changes.
 const SPARES: u64 = 3;
 /// Election timeouts after the last fault within which all members must apply a new command.
-const PROGRESS_ELECTIONS: u32 = 200;
+const PROGRESS_ELECTIONS: u64 = 200;
+/// Number of times in an election timeout that hosts answer after the last fault.
+const ANSWERS_PER_ELECTION: u32 = 10;
 
 /// Totals of all runs. A test fails if the runs did little.
 #[derive(Debug, Default)]
@@ -213,14 +215,17 @@ fn change<P: ReplicatedLog>(
 fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration) {
     let marker = Bytes::from_static(b"healed");
     let pass_election = |run: &mut Run<'_, Cluster<P>>| {
-        for _ in 0..10 {
+        for _ in 0..ANSWERS_PER_ELECTION {
             run.ids()
                 .into_iter()
                 .for_each(|id| _ = run.at(id, |cluster, _| while cluster.answer(id, false) {}));
-            run.pass(election / 10);
+            run.pass(election / ANSWERS_PER_ELECTION);
         }
     };
-    let is_done = (0..PROGRESS_ELECTIONS).any(|_| {
+    // With the smallest messages, a member that lags gets one entry for each answer of the leader's host.
+    // That matters in Multi-Paxos, where each membership change adds up to α no-ops.
+    let catching_up = run.world().oracle.committed().0 / u64::from(ANSWERS_PER_ELECTION);
+    let is_done = (0..PROGRESS_ELECTIONS + catching_up).any(|_| {
         let leader = run.world().leader();
         leader.and_then(|id| run.at(id, |cluster, _| cluster.propose(id, vec![marker.clone()])));
         pass_election(run);

@@ -28,6 +28,11 @@ fn random_runs_of_zab_are_safe_and_recover() {
     campaign::<Zab>();
 }
 
+#[test]
+fn a_member_catches_up_on_thousands_of_no_ops_in_the_smallest_messages() {
+    drive::<MultiPaxos>(4_162_855, &mut Totals::default());
+}
+
 fn campaign<P: ReplicatedLog>() {
     let mut total = Totals::default();
     let is_whole = each_seed(80, |seed| drive::<P>(seed, &mut total));
