@@ -30,15 +30,20 @@ jobs:
       - name: Install the C library of the static program
         if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install --yes musl-tools
-      - run: cargo build --profile dist --locked --target "$TARGET"
+      - name: Build with profile-guided optimisation
+        if: runner.os == 'Linux'
+        run: rustup component add llvm-tools && bash deploy/build-pgo.sh "$TARGET" && cp target/pgo/synod .
+      - name: Build
+        if: runner.os != 'Linux'
+        run: cargo build --profile dist --locked --target "$TARGET" && cp "target/$TARGET/dist/synod" .
       - name: Simulate a short run, except for Intel's program on Apple's processor
         if: matrix.target != 'x86_64-apple-darwin'
-        run: target/"$TARGET"/dist/synod sim --protocol raft --nodes 5 --seed 7 --for 10s
+        run: ./synod sim --protocol raft --nodes 5 --seed 7 --for 10s
       - name: Pack
         run: |
           name="synod-${GITHUB_REF_NAME}-${TARGET}"
           mkdir "$name"
-          cp -R "target/$TARGET/dist/synod" LICENSE-* README.md CHANGELOG.md deploy "$name"
+          cp -R synod LICENSE-* README.md CHANGELOG.md deploy "$name"
           tar -czf "$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v4
         with:
