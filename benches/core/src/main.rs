@@ -10,6 +10,7 @@
 //! them as committed. That takes one round trip to a majority. The measured cost is that of all three
 //! members. A log entry is durable as soon as it is handed out. Each member keeps its whole log in memory,
 //! once: the peers in the storage that they are given, Synod in its process. Messages are moved, not copied.
+//! So members may share memory: all candidates the bytes of commands, and Synod also its lists of entries.
 //! At the end of a run, every member must have delivered every command, and that time counts too.
 //!
 //! The clock is the processor time of the single thread, so other load on the machine does not count. The
