@@ -203,10 +203,12 @@ fn protocols_do_not_import_each_other() {
         .expect("protocols")
         .filter_map(|entry| {
             let path = entry.expect("an entry").path();
-            path.is_dir().then(|| path.file_name().expect("a name").to_string_lossy().into_owned())
+            // A protocol is a folder with a `mod.rs`. Other folders have the parts of a shared module.
+            let is_protocol = path.join("mod.rs").exists();
+            is_protocol.then(|| path.file_name().expect("a name").to_string_lossy().into_owned())
         })
         .collect();
-    assert!(!protocols.is_empty());
+    assert!(protocols.len() >= 7, "{protocols:?}");
     for protocol in &protocols {
         sources(&folder.join(protocol), &mut |path, source| {
             for other in protocols.iter().filter(|other| *other != protocol) {
