@@ -136,7 +136,7 @@ pub trait Model: Sync {
     /// Decides linearizability with an algorithm that is faster than the search, if one applies.
     ///
     /// An algorithm that may take long calls `stop` from time to time. If that returns true, it returns
-    /// [`Shortcut::None`].
+    /// the result that it has already proved, or [`Shortcut::None`].
     fn shortcut(&self, _entries: &[Entry<Self>], _stop: &mut dyn FnMut() -> bool) -> Shortcut
     where
         Self: Sized,
