@@ -156,12 +156,18 @@ impl Key {
         Self { head: Self::head(&bytes), bytes }
     }
 
+    /// Reads whole words where possible. A copy to a padded array would need a call, and reading it back at
+    /// once would stall the processor.
+    #[inline]
     fn head(key: &[u8]) -> [u64; 3] {
-        let mut head = [[0; 8]; 3];
-        let (bytes, len) = (head.as_flattened_mut(), key.len().min(HEAD_BYTES));
-        bytes[..len].copy_from_slice(&key[..len]);
-        bytes[HEAD_BYTES] = key.len().min(HEAD_BYTES + 1) as u8;
-        head.map(u64::from_be_bytes)
+        let word = |at: usize| {
+            let rest = key.get(at..).unwrap_or_default();
+            match rest.first_chunk() {
+                Some(word) => u64::from_be_bytes(*word),
+                None => rest.iter().rfold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+            }
+        };
+        [word(0), word(8), word(16) & !0xFF | key.len().min(HEAD_BYTES + 1) as u64]
     }
 
     /// Returns the value of `key`. A short key is found by its head alone.
