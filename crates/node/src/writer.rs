@@ -14,7 +14,7 @@ use crate::positions::{FrameAt, Positions};
 use crate::recovery::LogEnd;
 use crate::segments::Segments;
 use crate::starts::{Met, Start, Starts};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 use synod_protocols::Wire;
 use synod_protocols::log::{Index, SnapshotPoint, Ticket};
@@ -340,9 +340,9 @@ impl Writer {
             }
             false => self.volume.since += frames_len,
         }
-        let bytes = Bytes::from(bytes);
-        let (offset, bytes) =
-            if create.is_some() { (0, bytes) } else { (offset, bytes.slice(SEGMENT_HEADER_BYTES..)) };
+        let (offset, unused) = if create.is_some() { (0, 0) } else { (offset, SEGMENT_HEADER_BYTES) };
+        let mut bytes = Bytes::from(bytes);
+        bytes.advance(unused);
         self.syncs += 1;
         self.bytes_written += bytes.len() as u64;
         let command = DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true };

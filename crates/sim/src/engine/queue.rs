@@ -54,14 +54,15 @@ pub(crate) struct Queue {
 
 #[derive(Clone, Copy, Debug)]
 struct Item {
-    /// Time in the upper half and sequence number in the lower, so that one comparison orders both.
-    key: u128,
+    at: u64,
+    /// Orders events that are due at the same time.
+    sequence: u64,
     due: Due,
 }
 
 impl Ord for Item {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.key.cmp(&other.key)
+        (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }
 
@@ -73,7 +74,7 @@ impl PartialOrd for Item {
 
 impl PartialEq for Item {
     fn eq(&self, other: &Self) -> bool {
-        self.key == other.key
+        self.sequence == other.sequence
     }
 }
 
@@ -89,7 +90,7 @@ impl Queue {
     /// them wait at once, and they are already in order.
     pub(crate) fn push_in_line(&mut self, at: u64, due: Due) {
         let item = self.item(at, due);
-        if self.lane.back().is_none_or(|last| *last < item) {
+        if self.lane.back().is_none_or(|last| last.at <= at) {
             self.lane.push_back(item);
         } else {
             self.insert(item);
@@ -97,17 +98,18 @@ impl Queue {
     }
 
     fn insert(&mut self, item: Item) {
-        if self.heap.peek().is_some_and(|Reverse(first)| *first < item) {
+        // No other item has a later sequence number, so only times are compared.
+        if self.heap.peek().is_some_and(|Reverse(first)| first.at <= item.at) {
             return self.heap.push(Reverse(item));
         }
         // The place is usually near the end.
         self.next.push(item);
-        let (mut place, next) = (self.next.len() - 1, &mut self.next[..]);
-        while place > 0 && next[place - 1] < item {
-            next[place] = next[place - 1];
-            place -= 1;
+        let (mut free, later) = self.next.split_last_mut().expect("just pushed");
+        for other in later.iter_mut().rev().take_while(|other| other.at <= item.at) {
+            *free = *other;
+            free = other;
         }
-        next[place] = item;
+        *free = item;
         if self.next.len() > NEXT_MAX {
             self.heap.push(Reverse(self.next.remove(0)));
         }
@@ -115,7 +117,7 @@ impl Queue {
 
     fn item(&mut self, at: u64, due: Due) -> Item {
         self.sequence += 1;
-        Item { key: u128::from(at) << 64 | u128::from(self.sequence), due }
+        Item { at, sequence: self.sequence, due }
     }
 
     /// Removes the next event due at or before `until`, and returns it with its time.
@@ -123,12 +125,11 @@ impl Queue {
         if self.next.is_empty() {
             self.refill();
         }
-        let (Item { key, due }, in_line) = match (self.next.last(), self.lane.front()) {
+        let (Item { at, due, .. }, in_line) = match (self.next.last(), self.lane.front()) {
             (Some(next), Some(waiting)) if waiting < next => (*waiting, true),
             (Some(next), _) => (*next, false),
             (None, waiting) => (*waiting?, true),
         };
-        let at = (key >> 64) as u64;
         if at > until {
             return None;
         }

@@ -254,6 +254,7 @@ impl Checkers {
     }
 
     /// Checks a member's state after a step.
+    #[inline]
     pub(crate) fn observe(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
         let shadow = &self.members[usize::from(member)];
         let (last, last_epoch) = (status.last.0, status.last_epoch.0);
@@ -280,6 +281,7 @@ impl Checkers {
         }
     }
 
+    #[inline(never)]
     fn observe_log(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
         let n = member + 1;
         let last = status.last.0;
@@ -374,6 +376,7 @@ impl Checkers {
         }
     }
 
+    #[cold]
     fn on_elected(&mut self, t: u64, member: u8, epoch: u64) {
         self.elections += 1;
         let n = member + 1;
