@@ -40,6 +40,13 @@ impl Ballot {
     }
 }
 
+/// The inverse of [`Ballot::epoch`].
+impl From<Epoch> for Ballot {
+    fn from(Epoch(number): Epoch) -> Ballot {
+        Ballot { round: number / ID_BOUND, id: NodeId(number % ID_BOUND) }
+    }
+}
+
 impl Wire for Ballot {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.round);

@@ -10,7 +10,7 @@
 //! committed. Each protocol decides when that is the case.
 
 use crate::log::{Entries, Entry, Epoch, Index};
-use alloc::collections::VecDeque;
+use crate::tail::Tail;
 use alloc::vec::Vec;
 use core::hash::Hash;
 
@@ -23,16 +23,8 @@ pub struct EpochLog<T> {
     base_epoch: T,
     /// Start of each epoch, in ascending order. The first one begins right after the base.
     runs: Vec<Run<T>>,
-    /// Position of the first entry in memory.
-    first: Index,
-    /// Position of the last entry; the base if there is none.
-    last: Index,
-    /// The entries in memory, in the lists in which they were appended.
-    tail: VecDeque<Chunk>,
-    /// Size of the entries in memory, in bytes.
-    bytes: usize,
-    /// Size of the entries that were appended and not truncated, in bytes.
-    bytes_appended: u64,
+    /// The entries in memory.
+    tail: Tail,
     /// Last entry known to be on this member's disk.
     stored: Index,
     /// Last entry known to be committed.
@@ -47,23 +39,6 @@ struct Run<T> {
     epoch: T,
 }
 
-/// Entries that were appended together; at least one.
-#[derive(Clone, Debug)]
-struct Chunk {
-    first: Index,
-    /// Size of all earlier entries, in bytes. Sizes of ranges are differences of these sums.
-    bytes_before: u64,
-    entries: Entries,
-}
-
-impl Chunk {
-    /// Returns the number of this chunk's entries before `index`.
-    #[inline]
-    fn count_before(&self, index: Index) -> usize {
-        index.0.saturating_sub(self.first.0).min(self.entries.len() as u64) as usize
-    }
-}
-
 impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     /// Creates an empty log after a snapshot.
     pub fn after(base_index: Index, base_epoch: T) -> EpochLog<T> {
@@ -71,11 +46,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
             base_index,
             base_epoch,
             runs: Vec::new(),
-            first: base_index.next(),
-            last: base_index,
-            tail: VecDeque::new(),
-            bytes: 0,
-            bytes_appended: 0,
+            tail: Tail::after(base_index),
             stored: base_index,
             committed: base_index,
             uncommitted_bytes: 0,
@@ -94,7 +65,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// Position of the last entry; the base if there is none.
     pub fn last(&self) -> Index {
-        self.last
+        self.tail.last()
     }
 
     /// Epoch of the last entry; that of the base if there is none.
@@ -104,12 +75,12 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// First position in memory; `last + 1` if there is none.
     pub fn first_in_memory(&self) -> Index {
-        self.first
+        self.tail.first()
     }
 
     /// Size of the entries in memory, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.tail.bytes()
     }
 
     /// Last entry known to be on this member's disk. Never after the end of the log.
@@ -145,7 +116,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     pub fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last(), "what is committed is in the log");
         if index > self.committed {
-            self.uncommitted_bytes -= self.cost(self.committed.next(), index);
+            self.uncommitted_bytes = self.tail.bytes_after(index);
             self.committed = index;
         }
     }
@@ -185,8 +156,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// Returns the entry at `index`, if it is in memory.
     pub fn get(&self, index: Index) -> Option<&Entry> {
-        let chunk = self.tail.get(self.chunk_of(index))?;
-        chunk.entries.get(usize::try_from(index.0.checked_sub(chunk.first.0)?).ok()?)
+        self.tail.get(index)
     }
 
     /// Appends an entry, whose epoch must not be below that of the last one.
@@ -196,39 +166,22 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// Appends entries without copying them. Their epochs must not decrease.
     pub fn append(&mut self, entries: Entries) {
-        if entries.is_empty() {
-            return;
-        }
-        let (first, cost) = (self.last.next(), entries.cost());
-        for (entry, index) in entries.outline().iter().zip(first.0..) {
+        for (entry, index) in entries.outline().iter().zip(self.last().next().0..) {
             let epoch = T::from(entry.epoch);
             assert!(epoch >= self.last_epoch(), "epochs never go back in a log");
             if self.runs.last().is_none_or(|run| run.epoch < epoch) {
                 self.runs.push(Run { first: Index(index), epoch });
             }
         }
-        self.last.0 += entries.len() as u64;
-        self.tail.push_back(Chunk { first, bytes_before: self.bytes_appended, entries });
-        self.bytes += cost;
-        self.uncommitted_bytes += cost;
-        self.bytes_appended += cost as u64;
+        self.uncommitted_bytes += entries.cost();
+        self.tail.append(entries);
     }
 
     /// Removes the entries from `from` on, none of which may be committed.
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "what is committed stays");
-        if from > self.last {
-            return;
-        }
-        let cost = self.cost(from, self.last);
-        self.bytes -= cost;
-        self.uncommitted_bytes -= cost;
-        self.bytes_appended -= cost as u64;
-        self.tail.truncate(self.tail.partition_point(|chunk| chunk.first < from));
-        if let Some(chunk) = self.tail.back_mut() {
-            chunk.entries.truncate((from.0 - chunk.first.0) as usize);
-        }
-        (self.first, self.last) = (self.first.min(from), from.previous());
+        self.tail.truncate(from);
+        self.uncommitted_bytes = self.tail.bytes_after(self.committed);
         while self.runs.last().is_some_and(|run| run.first >= from) {
             self.runs.pop();
         }
@@ -244,9 +197,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
         self.commit_to(index);
         self.store_to(index);
         let last = self.last();
-        while self.first <= index {
-            self.evict_first();
-        }
+        self.tail.evict_to(index);
         let begun = self.runs.partition_point(|run| run.first <= index);
         // The last of these runs continues after `index`, unless another run begins there.
         let goes_on =
@@ -260,65 +211,41 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// Evicts the first entry from memory. It stays in the log.
     pub fn evict_first(&mut self) {
-        let Some(chunk) = self.tail.front_mut() else { return };
-        let cost = chunk.entries[0].cost();
-        self.bytes -= cost;
-        if self.first > self.committed {
-            self.uncommitted_bytes -= cost;
-        }
-        self.first = self.first.next();
-        (chunk.first, chunk.bytes_before) = (self.first, chunk.bytes_before + cost as u64);
-        chunk.entries.skip(1);
-        if chunk.entries.is_empty() {
-            self.tail.pop_front();
-        }
+        self.tail.evict_to(self.tail.first().min(self.last()));
+        self.uncommitted_bytes = self.uncommitted_bytes.min(self.bytes());
     }
 
     /// Evicts committed entries up to `applied` from memory, until the remaining committed ones have at most
     /// `bytes_max`.
     pub fn evict(&mut self, applied: Index, bytes_max: usize) {
-        while self.bytes - self.uncommitted_bytes > bytes_max && self.first <= applied {
+        while self.bytes() - self.uncommitted_bytes > bytes_max && self.tail.first() <= applied {
             self.evict_first();
         }
     }
 
-    /// Returns the entries from `from` on whose total size is at most `bytes_max`, but at least one, with
-    /// their size. `from` must be in memory.
-    pub fn batch(&self, from: Index, bytes_max: usize) -> (Entries, usize) {
+    /// Returns the entries from `from` on whose total size is at most `bytes_max`, but at least one. `from`
+    /// must be in memory.
+    pub fn batch(&self, from: Index, bytes_max: usize) -> Entries {
         self.batch_until(from, self.last(), bytes_max)
     }
 
     /// Like [`EpochLog::batch`], with no entry after `to`.
-    pub fn batch_until(&self, from: Index, to: Index, bytes_max: usize) -> (Entries, usize) {
-        assert!(from >= self.first, "only entries in memory can be sent");
-        let to = to.min(self.last);
-        let cost = self.cost(from, to);
-        if cost <= bytes_max {
-            return (self.entries(from, to), cost);
-        }
-        let (mut cost, mut last) = (0, from.previous());
-        for entry in self.range(from, to) {
-            if last >= from && cost + entry.cost() > bytes_max {
-                break;
-            }
-            cost += entry.cost();
-            last = last.next();
-        }
-        (self.entries(from, last), cost)
+    pub fn batch_until(&self, from: Index, to: Index, bytes_max: usize) -> Entries {
+        self.tail.batch(from, to, bytes_max)
     }
 
     /// Returns the last entries of the log with the position before them: those from `from` on, but at most
     /// `bytes_max`.
     pub fn suffix(&self, from: Index, bytes_max: usize) -> (Index, Entries) {
         let (mut cost, mut after) = (0, self.last());
-        for entry in self.range(self.first, self.last).rev() {
+        for entry in self.tail.range(Index::ZERO, self.last()).rev() {
             cost += entry.cost();
             if after < from || cost > bytes_max {
                 break;
             }
             after = after.previous();
         }
-        (after, self.entries(after.next(), self.last))
+        (after, self.entries(after.next(), self.last()))
     }
 
     /// Returns the entries from `from` on. `parts` are the parts of the log that the host has read from its
@@ -343,75 +270,13 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     /// Returns the entries `from..=to`, which must be in memory. They are copied only if they were not
     /// appended together.
     pub fn entries(&self, from: Index, to: Index) -> Entries {
-        if from > to {
-            return Entries::default();
-        }
-        assert!(from >= self.first && to <= self.last, "the entries are in memory");
-        let chunk = &self.tail[self.chunk_of(to)];
-        if from >= chunk.first {
-            return chunk.entries.slice(chunk.count_before(from)..chunk.count_before(to.next()));
-        }
-        self.copy(from, to)
-    }
-
-    fn copy(&self, from: Index, to: Index) -> Entries {
-        // The length of a range is known, so the list is allocated once.
-        let mut entries = self.range(from, to);
-        (from.0..=to.0).map(|_| entries.next().expect("chunks have no gaps").clone()).collect()
-    }
-}
-
-impl<T> EpochLog<T> {
-    /// Returns those of the entries `from..=to` that are in memory.
-    pub fn range(&self, from: Index, to: Index) -> impl DoubleEndedIterator<Item = &Entry> {
-        let is_empty = from > to || self.tail.is_empty();
-        let places = if is_empty { 0..0 } else { self.chunk_of(from)..self.chunk_of(to) + 1 };
-        let chunks = places.map(|place| &self.tail[place]);
-        chunks.flat_map(move |chunk| &chunk.entries[chunk.count_before(from)..chunk.count_before(to.next())])
-    }
-
-    /// Returns the size of those of the entries `from..=to` that are in memory, in bytes.
-    #[inline]
-    fn cost(&self, from: Index, to: Index) -> usize {
-        self.bytes_before(to.next()).saturating_sub(self.bytes_before(from)) as usize
-    }
-
-    /// Returns the size of the entries before `index`, in bytes. All evicted entries count.
-    #[inline]
-    fn bytes_before(&self, index: Index) -> u64 {
-        if index > self.last || self.tail.is_empty() {
-            return self.bytes_appended;
-        }
-        let chunk = &self.tail[self.chunk_of(index)];
-        if index <= chunk.first {
-            return chunk.bytes_before;
-        }
-        let earlier = &chunk.entries[..chunk.count_before(index)];
-        chunk.bytes_before + earlier.iter().map(Entry::cost).sum::<usize>() as u64
-    }
-
-    /// Returns the place in `tail` of the last chunk that begins at or before `index`; 0 if there is none.
-    #[inline]
-    fn chunk_of(&self, index: Index) -> usize {
-        let mut high = self.tail.len().saturating_sub(1);
-        if self.tail.back().is_none_or(|chunk| chunk.first <= index) {
-            return high;
-        }
-        // No chunk is empty, so an index near the end of the log is in one of the last chunks.
-        let mut low = (high as u64).saturating_sub(self.last.0 - index.0) as usize;
-        while high - low > 1 {
-            let middle = low.midpoint(high);
-            if self.tail[middle].first <= index { low = middle } else { high = middle }
-        }
-        low
+        self.tail.entries(from, to)
     }
 }
 
 impl<T: Hash> Hash for EpochLog<T> {
     fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
-        let count = (self.last.next().0 - self.first.0) as usize;
-        (self.base_index, &self.base_epoch, &self.runs, self.first, count).hash(state);
-        self.range(self.first, self.last).for_each(|entry| entry.hash(state));
+        (self.base_index, &self.base_epoch, &self.runs, self.tail.first(), &self.tail).hash(state);
     }
 }
 
@@ -477,7 +342,6 @@ mod tests {
         let sizes = (log.last().0, log.bytes(), log.uncommitted_bytes());
         assert_eq!(sizes, (last, cost(first), cost(log.committed().0 + 1)), "seed {seed}");
         assert_eq!(log.get(Index(from)), part(from, from).next(), "seed {seed}");
-        assert!(log.range(Index(from), Index(to)).eq(part(from, to)), "seed {seed}");
         let entries = log.entries(Index(from.max(first)), Index(to.min(last)));
         assert!(entries.iter().eq(part(from, to)), "seed {seed}");
         assert!((1..).zip(plain).all(|(at, entry)| log.epoch_at(Index(at)) == Some(entry.epoch.0)));
@@ -493,7 +357,7 @@ mod tests {
     #[test]
     fn entries_that_were_appended_together_are_not_copied() {
         let log = log(&[1, 1, 2]);
-        let (batch, _) = log.batch(Index(2), 1 << 20);
+        let batch = log.batch(Index(2), 1 << 20);
         assert!(core::ptr::eq(&batch[0], log.get(Index(2)).unwrap()));
     }
 
@@ -554,9 +418,9 @@ mod tests {
     #[test]
     fn a_batch_holds_at_least_one_entry() {
         let log = log(&[1, 1, 2]);
-        assert_eq!(log.batch(Index(2), 0).0.len(), 1);
-        assert_eq!(log.batch(Index(2), 1 << 20).0.len(), 2);
-        assert_eq!(log.batch(Index(4), 1 << 20).0.len(), 0);
+        assert_eq!(log.batch(Index(2), 0).len(), 1);
+        assert_eq!(log.batch(Index(2), 1 << 20).len(), 2);
+        assert_eq!(log.batch(Index(4), 1 << 20).len(), 0);
     }
 
     #[test]

@@ -24,7 +24,7 @@
 //! | [`log`] | requests and events of a replicated log, shared by the consensus protocols |
 //! | [`wire`] | bounded binary encoding of messages and records |
 //! | [`types`], [`ballot`], [`rng`], [`fingerprint`] | ids and time, ballots, the seeded random number generator, state digests |
-//! | [`epoch_log`], [`delivery`], [`host_read`] | entries of replicated logs: the log in memory, delivery to the host, reading back |
+//! | [`tail`], [`epoch_log`], [`delivery`], [`host_read`] | entries of replicated logs: the log in memory, delivery to the host, reading back |
 //! | [`membership`], [`reading`], [`window`], [`election_timer`], [`loopback`] | membership and quorums, linearizable reads, flow control, the election timer, messages to oneself |
 //! | [`paxos`] | Paxos for one value: the place to begin |
 //! | [`ben_or`] | Ben-Or's randomised consensus |
@@ -68,6 +68,7 @@ pub mod release;
 pub mod rng;
 pub mod saga;
 pub mod state_machine;
+pub mod tail;
 pub mod types;
 pub mod viewstamped;
 pub mod weak;

@@ -86,6 +86,14 @@ impl Configuration {
         self.members.iter().any(|member| matches!(member.part, MemberPart::Leaving | MemberPart::Entering))
     }
 
+    /// True if this configuration contains `leader`, and needs no further step: it is not joint, and no
+    /// learner waits for promotion.
+    #[inline]
+    pub fn is_final_with(&self, leader: NodeId) -> bool {
+        let stays = |part| matches!(part, MemberPart::Voter | MemberPart::Learner { promote: false });
+        self.members.iter().all(|member| stays(member.part)) && self.part(leader).is_some()
+    }
+
     /// Learners to promote to voters when they have caught up.
     pub fn to_promote(&self) -> impl Iterator<Item = NodeId> {
         let wanted = |member: &&Member| member.part == MemberPart::Learner { promote: true };

@@ -114,7 +114,18 @@ impl Reader {
     }
 
     /// Reads a varint. Encodings longer than ten bytes or beyond 64 bits are refused.
+    #[inline]
     pub fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        match self.input.first() {
+            Some(&byte) if byte < 0x80 => {
+                self.input.advance(1);
+                Ok(u64::from(byte))
+            }
+            _ => self.long_varint(what),
+        }
+    }
+
+    fn long_varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for (i, &byte) in self.input.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7F);
@@ -142,26 +153,26 @@ impl Reader {
 
     /// Reads a byte string with its length before it. It shares the input's memory.
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
-        let len = self.varint(what)?;
-        match usize::try_from(len) {
-            Ok(len) if len <= self.input.len() => Ok(self.input.split_to(len)),
-            _ => Err(DecodeError::Short { what }),
-        }
+        let len = self.count(what)?;
+        Ok(self.input.split_to(len))
     }
 
-    /// Reads a list: its count, then its items. The count is checked against the remaining bytes, so that a
-    /// hostile count allocates nothing.
+    /// Reads the count of a list. It is checked against the remaining bytes, so that a hostile count
+    /// allocates nothing.
+    #[inline]
+    pub fn count(&mut self, what: &'static str) -> Result<usize, DecodeError> {
+        let count = usize::try_from(self.varint(what)?).ok();
+        count.filter(|count| *count <= self.input.len()).ok_or(DecodeError::Short { what })
+    }
+
+    /// Reads a list: its [count](Reader::count), then its items.
     pub fn list<T>(
         &mut self,
         what: &'static str,
         mut item: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        let count = self.varint(what)?;
-        if count > self.input.len() as u64 {
-            return Err(DecodeError::Short { what });
-        }
         let mut items = Vec::new();
-        for _ in 0..count {
+        for _ in 0..self.count(what)? {
             items.push(item(self)?);
         }
         Ok(items)

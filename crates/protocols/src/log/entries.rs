@@ -119,6 +119,22 @@ impl Entries {
         self.end = end;
     }
 
+    /// Reads a list like [`Reader::list`], for a protocol with its own encoding of an entry.
+    ///
+    /// # Errors
+    /// Those of [`Reader::count`] and `entry`.
+    pub fn decode_with(
+        input: &mut Reader,
+        what: &'static str,
+        entry: impl Fn(&mut Reader) -> Result<Entry, DecodeError>,
+    ) -> Result<Entries, DecodeError> {
+        match input.count(what)? {
+            // The usual list needs no vector.
+            1 => entry(input).map(Entries::from),
+            count => (0..count).map(|_| entry(input)).collect::<Result<Vec<_>, _>>().map(Entries::from),
+        }
+    }
+
     #[inline]
     fn part(&self, start: u32, end: u32) -> &[Entry] {
         self.shared.as_ref().map_or(&[], |shared| &shared[start as usize..end as usize])
@@ -168,7 +184,8 @@ impl From<Vec<Entry>> for Entries {
 
 impl From<Entry> for Entries {
     fn from(entry: Entry) -> Entries {
-        Entries::from_iter([entry])
+        let cost = entry.cost();
+        Entries { shared: Some(Arc::new([entry])), start: 0, end: 1, outline_end: 1, cost }
     }
 }
 
@@ -201,10 +218,9 @@ impl Wire for Entries {
     }
 
     fn decode(input: &mut Reader) -> Result<Entries, DecodeError> {
-        let entry = |input: &mut Reader| {
+        Entries::decode_with(input, "entries", |input| {
             Ok(Entry { epoch: Epoch(input.varint("entry epoch")?), payload: Payload::decode(input)? })
-        };
-        input.list("entries", entry).map(Entries::from)
+        })
     }
 }
 

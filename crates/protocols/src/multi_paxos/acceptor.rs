@@ -3,7 +3,7 @@
 use super::MultiPaxos;
 use super::membership::Advance;
 use super::message::{Accept, Accepted, Message, Promise};
-use super::record::{Pvalue, Record, Value};
+use super::record::{Pvalue, Record, Values};
 use crate::ballot::Ballot;
 use crate::contract::Effects;
 use crate::log::{Index, LogAsk, Payload};
@@ -58,11 +58,12 @@ impl MultiPaxos {
             self.promise_wanted = Some((from, first));
             return;
         }
-        let (pvalues, _) = match first <= self.log.base() {
+        let count = match first <= self.log.base() {
             // Only the host's state covers these slots.
-            true => (Vec::new(), 0),
-            false => self.log.batch(first, self.config.limits.message_bytes_max),
+            true => 0,
+            false => self.log.batch(first, self.config.limits.message_bytes_max).len(),
         };
+        let pvalues = self.log.pvalues(first).take(count).collect();
         self.send_promise(from, first, pvalues, out);
     }
 
@@ -108,8 +109,8 @@ impl MultiPaxos {
             // or repeated message has nothing new about them.
             let held = (self.upto.next().0 - first.0) as usize;
             if held < values.len() {
-                let new = if held == 0 { values } else { values.split_off(held) };
-                self.accept(new, out);
+                values.discard(held);
+                self.accept(values, out);
             }
             self.learn(chosen);
         }
@@ -144,17 +145,19 @@ impl MultiPaxos {
 
     /// Accepts values at the next slots under the promised ballot, in memory and on disk. A message to itself
     /// reports when they are durable.
-    pub(super) fn accept(&mut self, values: Vec<Value>, out: &mut Effects<Self>) {
+    pub(super) fn accept(&mut self, values: Values, out: &mut Effects<Self>) {
         assert!(!values.is_empty(), "something is accepted");
         let ballot = self.pledge.ballot;
         let first = self.upto.next();
         self.upto = Index(self.upto.0 + values.len() as u64);
-        let mut pvalues: Vec<_> = values.into_iter().map(|value| Pvalue { ballot, value }).collect();
         // Values at later slots were accepted under lower ballots and may have been chosen, so they stay.
-        pvalues.extend(self.log.range(self.upto.next(), self.log.last()).cloned());
-        self.log.accept(first, &pvalues);
+        let kept = match self.upto < self.log.last() {
+            true => self.log.pvalues(self.upto.next()).collect(),
+            false => Vec::new(),
+        };
+        self.log.accept(first, ballot, values.clone(), &kept);
         self.writing = ballot;
-        out.record(Record::Accepted { first, pvalues, chosen: self.log.chosen() });
+        out.record(Record::Accepted { first, ballot, values, kept, chosen: self.log.chosen() });
         self.send_to_self(Message::Accepted(self.accepted(0, false)), out);
     }
 
@@ -172,9 +175,8 @@ impl MultiPaxos {
     /// Records that all slots up to `chosen` are chosen with the values in this log. They must be in memory.
     /// This includes membership changes.
     pub(super) fn note_chosen(&mut self, chosen: Index) {
-        for slot in (self.log.chosen().next().0..=chosen.0).map(Index) {
-            let value = self.log.get(slot).map(|pvalue| &pvalue.value);
-            if let Some(Payload::Membership(entry)) = value.map(|value| &value.payload) {
+        for (slot, value) in self.log.tail().outline(self.log.chosen().next(), chosen) {
+            if let Payload::Membership(entry) = &value.payload {
                 let noted = self.membership.note(slot, entry);
                 self.ignored += u64::from(!noted);
                 self.members_changed |= noted;

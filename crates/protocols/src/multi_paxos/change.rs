@@ -80,8 +80,8 @@ impl MultiPaxos {
     /// True if a configuration is not chosen, not in effect or not sealed yet.
     fn is_change_under_way(&self) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let open = self.log.range(self.log.chosen().next(), self.upto).map(|pvalue| &pvalue.value);
-        let mut open = open.chain(&leader.waiting);
+        let open = self.log.tail().range(self.log.chosen().next(), self.upto);
+        let mut open = open.chain(leader.waiting.range(Index::ZERO, leader.waiting.last()));
         leader.change.asked.is_some()
             || self.membership.pending().is_some()
             || self.log.chosen() < leader.change.seal
@@ -94,7 +94,7 @@ impl MultiPaxos {
         let State::Leader(leader) = &mut self.state else { return };
         let slot = leader.last_wanted(self.upto).next();
         let entry = self.membership.change(slot, next.settled());
-        leader.wait_to_propose(self.pledge.ballot, Payload::Membership(entry));
+        leader.wait_to_propose(self.pledge.ballot, [Payload::Membership(entry)]);
         leader.change.asked = asked.map(|ticket| (ticket, slot));
     }
 
@@ -109,7 +109,7 @@ impl MultiPaxos {
         }
         if let Some(first) = self.membership.pending() {
             while leader.last_wanted(self.upto) < first.previous() {
-                leader.wait_to_propose(self.pledge.ballot, Payload::Noop);
+                leader.wait_to_propose(self.pledge.ballot, [Payload::Noop]);
             }
             return;
         }
@@ -122,6 +122,9 @@ impl MultiPaxos {
             out.event_early(LogEvent::Done { ticket });
         }
         let current = self.membership.current();
+        if current.is_final_with(self.config.id) {
+            return;
+        }
         if current.part(self.config.id).is_none() {
             return self.leave(out);
         }
@@ -140,7 +143,7 @@ impl MultiPaxos {
         if advance == Advance::Voters {
             // After all values that are waiting to be proposed.
             leader.change.seal = leader.last_wanted(self.upto).next();
-            leader.wait_to_propose(self.pledge.ballot, Payload::Noop);
+            leader.wait_to_propose(self.pledge.ballot, [Payload::Noop]);
         }
         // The current round of reads began with other acceptors. Another leader may have acknowledged what
         // these have accepted since, but this leader knows it by now.
@@ -168,12 +171,11 @@ impl Leader {
 }
 
 impl Leader {
-    /// Queues a new value. It is proposed at its own slot, after all earlier ones, when the window reaches
+    /// Queues new values. Each is proposed at its own slot, after all earlier ones, when the window reaches
     /// that slot.
-    pub(super) fn wait_to_propose(&mut self, ballot: Ballot, payload: Payload) {
-        let value = Value { origin: ballot, payload };
-        self.waiting_bytes += value.cost();
-        self.waiting.push_back(value);
+    pub(super) fn wait_to_propose(&mut self, ballot: Ballot, payloads: impl IntoIterator<Item = Payload>) {
+        let epoch = ballot.epoch();
+        self.waiting.append(payloads.into_iter().map(|payload| Value { epoch, payload }).collect());
     }
 
     /// Last slot for which the leader has a value, proposed or waiting. `upto` is the last proposed one.
@@ -187,6 +189,9 @@ impl MultiPaxos {
     /// Proposes the waiting values, as far as the window reaches and the acceptors of their slots have
     /// promised.
     pub(super) fn propose_waiting(&mut self, out: &mut Effects<Self>) {
+        if !self.is_leader() {
+            return;
+        }
         let window_end = self.membership.window_end(self.log.chosen());
         let mut end = self.upto;
         while end < window_end {
@@ -201,8 +206,7 @@ impl MultiPaxos {
         leader.change.barred_since = barred.then(|| leader.change.barred_since.unwrap_or(self.now));
         let count = leader.waiting.len().min((end.0 - self.upto.0) as usize);
         if count > 0 {
-            let values: Vec<Value> = leader.waiting.drain(..count).collect();
-            leader.waiting_bytes -= values.iter().map(Value::cost).sum::<usize>();
+            let values = leader.waiting.take(count);
             self.accept(values, out);
             self.replicate_to_all(out);
         }

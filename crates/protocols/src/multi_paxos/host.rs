@@ -3,11 +3,11 @@
 use super::MultiPaxos;
 use super::membership::Membership;
 use super::message::Message;
-use super::record::{Pvalue, Record};
+use super::record::{Pvalue, Record, Values, values_of};
 use super::state::State;
 use crate::contract::Effects;
 use crate::host_read::messages;
-use crate::log::{Committed, Entries, Entry, Index, LogAnswer, LogEvent, SnapshotPoint};
+use crate::log::{Committed, Index, LogAnswer, LogEvent, SnapshotPoint};
 use alloc::vec::Vec;
 
 /// Delivery.
@@ -19,19 +19,12 @@ impl MultiPaxos {
         if !self.pledge.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
-            tell_committed(from, self.log.range(from, to), out);
+            tell_committed(from, self.log.tail().entries(from, to), out);
         }
     }
 }
 
-fn tell_committed<'a>(
-    first: Index,
-    pvalues: impl Iterator<Item = &'a Pvalue>,
-    out: &mut Effects<MultiPaxos>,
-) {
-    let entry =
-        |Pvalue { value, .. }: &Pvalue| Entry { epoch: value.origin.epoch(), payload: value.payload.clone() };
-    let entries: Entries = pvalues.map(entry).collect();
+fn tell_committed(first: Index, entries: Values, out: &mut Effects<MultiPaxos>) {
     if !entries.is_empty() {
         // Early: it names only values that a quorum and this member have stored durably.
         out.event_early(LogEvent::Committed(Committed { first, entries }));
@@ -51,7 +44,7 @@ impl MultiPaxos {
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {
             let count = self.delivery.next_of_answer(self.log.ready(), from, pvalues.len());
-            tell_committed(from, pvalues[..count].iter(), out);
+            tell_committed(from, values_of(pvalues[..count].to_vec()), out);
         }
         if to_send && found {
             self.send_from_host(from, &pvalues, out);
@@ -67,7 +60,8 @@ impl MultiPaxos {
         let mut next = from;
         let mut found = Vec::new();
         for record in records {
-            let Record::Accepted { first, pvalues, .. } = record else { continue };
+            let Record::Accepted { first, ballot, values, kept, .. } = record else { continue };
+            let pvalues = values.iter().map(|value| Pvalue { ballot, value: value.clone() }).chain(kept);
             for (slot, pvalue) in (first.0..).map(Index).zip(pvalues) {
                 if slot == next && self.log.ballot_at(slot) == Some(pvalue.ballot) {
                     found.push(pvalue);
@@ -114,11 +108,10 @@ impl MultiPaxos {
             if let Some((to, first)) = wanted {
                 return self.send_promise(to, first, pvalues.to_vec(), out);
             }
-            let cost = pvalues.iter().map(size).sum();
             for i in 0..self.progress().len() {
                 let peer = &self.progress()[i];
                 if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
-                    self.send_pipelined(i, pvalues.to_vec(), cost, out);
+                    self.send_pipelined(i, values_of(pvalues.to_vec()), out);
                     self.replicate(i, out);
                 }
             }

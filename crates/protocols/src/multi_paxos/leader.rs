@@ -1,15 +1,13 @@
 //! Phase 2: the leader proposes values, counts acceptors, and announces what is chosen.
 
 use super::MultiPaxos;
-use super::log::values_of;
 use super::message::{Accept, Accepted, Message};
 use super::progress::Sending;
-use super::record::{Pvalue, Value};
+use super::record::{Value, Values};
 use super::state::State;
 use crate::contract::Effects;
 use crate::log::Index;
 use crate::types::NodeId;
-use alloc::vec::Vec;
 
 /// Sending.
 impl MultiPaxos {
@@ -37,12 +35,12 @@ impl MultiPaxos {
                 Sending::Probe { waiting: true } => return,
                 Sending::Probe { waiting: false } => {
                     peer.sending = Sending::Probe { waiting: true };
-                    let pvalues = if next >= self.log.first_in_memory() {
-                        self.log.batch(next, self.config.limits.message_bytes_max).0
+                    let values = if next >= self.log.first_in_memory() {
+                        self.log.batch(next, self.config.limits.message_bytes_max)
                     } else {
-                        Vec::new()
+                        Values::default()
                     };
-                    return self.send_accept(i, values_of(pvalues), true, out);
+                    return self.send_accept(i, values, true, out);
                 }
                 Sending::Pipeline if next > self.log.last() => return,
                 Sending::Pipeline if next < self.log.first_in_memory() => {
@@ -51,33 +49,26 @@ impl MultiPaxos {
                 }
                 Sending::Pipeline => {
                     let room = peer.window.room(&self.config.limits);
-                    let cost = self.log.get(next).map_or(0, |pvalue| pvalue.value.cost());
+                    let cost = self.log.tail().get(next).map_or(0, Value::cost);
                     if !peer.window.takes(cost, room) {
                         return;
                     }
-                    let (pvalues, cost) = self.log.batch(next, room);
-                    self.send_pipelined(i, pvalues, cost, out);
+                    self.send_pipelined(i, self.log.batch(next, room), out);
                 }
             }
         }
     }
 
-    pub(super) fn send_pipelined(
-        &mut self,
-        i: usize,
-        pvalues: Vec<Pvalue>,
-        cost: usize,
-        out: &mut Effects<Self>,
-    ) {
-        let last = Index(self.progress()[i].next.0 + pvalues.len() as u64 - 1);
-        self.send_accept(i, values_of(pvalues), true, out);
+    pub(super) fn send_pipelined(&mut self, i: usize, values: Values, out: &mut Effects<Self>) {
+        let (last, cost) = (Index(self.progress()[i].next.0 + values.len() as u64 - 1), values.cost());
+        self.send_accept(i, values, true, out);
         if let State::Leader(leader) = &mut self.state {
             leader.progress[i].sent(last, cost);
         }
     }
 
     /// Sends the given values, which begin at the peer's `next`.
-    fn send_accept(&mut self, i: usize, values: Vec<Value>, reply: bool, out: &mut Effects<Self>) {
+    fn send_accept(&mut self, i: usize, values: Values, reply: bool, out: &mut Effects<Self>) {
         let State::Leader(leader) = &mut self.state else { return };
         let peer = &mut leader.progress[i];
         peer.chosen_sent = self.log.chosen();
@@ -103,7 +94,7 @@ impl MultiPaxos {
         leader.heartbeat_deadline = self.now + self.config.timing.heartbeat;
         leader.chosen_at_heartbeat = self.log.chosen();
         for i in 0..self.progress().len() {
-            self.send_accept(i, Vec::new(), true, out);
+            self.send_accept(i, Values::default(), true, out);
         }
         self.repeat_hand_over(out);
     }
@@ -117,7 +108,7 @@ impl MultiPaxos {
             && peer.accepted >= self.log.chosen()
             && peer.next > self.log.last()
         {
-            self.send_accept(i, Vec::new(), false, out);
+            self.send_accept(i, Values::default(), false, out);
         }
     }
 }

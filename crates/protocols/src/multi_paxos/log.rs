@@ -1,16 +1,16 @@
 //! An acceptor's log: the values that it has accepted, without gaps.
 //!
 //! Only the end of the log is in memory, and its size is bounded. Evicted values are chosen, and so never
-//! replaced. Their ballots are stored as runs. They show whether a value that the host reads back is the
-//! current one.
+//! replaced. The ballots of all slots are stored as runs. They also show whether a value that the host reads
+//! back is the current one.
 //!
-//! Runs are sufficient because the ballots of chosen slots never decrease. A slot is known to be chosen only
+//! There are few runs, because the ballots of chosen slots never decrease. A slot is known to be chosen only
 //! if it and all earlier ones were accepted under one ballot, or were already known to be chosen.
 
-use super::record::{Pvalue, Value};
+use super::record::{Pvalue, Values, values_of};
 use crate::ballot::Ballot;
 use crate::log::{Epoch, Index, SnapshotPoint};
-use alloc::collections::VecDeque;
+use crate::tail::Tail;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
@@ -18,15 +18,12 @@ use core::hash::{Hash, Hasher};
 pub(super) struct Log {
     /// Point of the latest snapshot. The log begins after it.
     base: SnapshotPoint,
-    /// Start of each ballot in the evicted slots, in ascending order.
+    /// Slots at which the ballot changes, in ascending order.
     runs: Vec<Run>,
-    /// First slot in memory.
-    first: Index,
-    /// Epoch in which the value before that slot was first proposed.
+    /// The values in memory.
+    tail: Tail,
+    /// Epoch in which the value before those in memory was first proposed.
     epoch_before: Epoch,
-    tail: VecDeque<Pvalue>,
-    /// Size of the values in memory, in bytes.
-    bytes: usize,
     /// Last slot known to be on this member's disk.
     stored: Index,
     /// Last slot known to be chosen with the value in this log. All earlier ones are chosen as well.
@@ -46,10 +43,8 @@ impl Log {
     pub(super) fn after(base: SnapshotPoint) -> Log {
         Log {
             runs: Vec::new(),
-            first: base.index.next(),
+            tail: Tail::after(base.index),
             epoch_before: base.epoch,
-            tail: VecDeque::new(),
-            bytes: 0,
             stored: base.index,
             chosen: base.index,
             open_bytes: 0,
@@ -63,21 +58,22 @@ impl Log {
     }
 
     pub(super) fn last(&self) -> Index {
-        Index(self.first.0 + self.tail.len() as u64 - 1)
+        self.tail.last()
     }
 
     /// Epoch in which the last value was first proposed.
     pub(super) fn last_epoch(&self) -> Epoch {
-        self.tail.back().map_or(self.epoch_before, |pvalue| pvalue.value.origin.epoch())
+        self.tail.get(self.last()).map_or(self.epoch_before, |value| value.epoch)
     }
 
     /// First slot in memory; `last + 1` if there is none.
     pub(super) fn first_in_memory(&self) -> Index {
-        self.first
+        self.tail.first()
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    /// The values in memory.
+    pub(super) fn tail(&self) -> &Tail {
+        &self.tail
     }
 
     /// Last slot known to be on this member's disk.
@@ -112,119 +108,106 @@ impl Log {
     /// Records that all slots up to this one are chosen with the values in this log.
     pub(super) fn choose_to(&mut self, slot: Index) {
         if slot > self.chosen {
-            let closed = self.range(self.chosen.next(), slot).map(|pvalue| pvalue.value.cost());
-            self.open_bytes -= closed.sum::<usize>();
+            self.open_bytes = self.tail.bytes_after(slot);
             self.chosen = slot;
         }
     }
 
-    pub(super) fn get(&self, slot: Index) -> Option<&Pvalue> {
-        let offset = slot.0.checked_sub(self.first.0)?;
-        self.tail.get(usize::try_from(offset).ok()?)
-    }
-
     /// Returns the ballot under which `slot` was last accepted.
     pub(super) fn ballot_at(&self, slot: Index) -> Option<Ballot> {
-        if slot >= self.first {
-            return self.get(slot).map(|pvalue| pvalue.ballot);
-        }
-        let after = self.runs.partition_point(|run| run.first <= slot);
-        (slot > self.base.index && after > 0).then(|| self.runs[after - 1].ballot)
+        let run = self.runs.partition_point(|run| run.first <= slot).checked_sub(1)?;
+        (self.base() < slot && slot <= self.last()).then(|| self.runs[run].ballot)
     }
 
-    /// Replaces everything from `from` on by `pvalues`.
-    pub(super) fn replace(&mut self, from: Index, pvalues: &[Pvalue]) {
-        assert!(from >= self.first && from <= self.last().next(), "what is evicted is never replaced");
-        while self.last() >= from {
-            let is_open = self.last() > self.chosen;
-            let Some(pvalue) = self.tail.pop_back() else { break };
-            self.bytes -= pvalue.value.cost();
-            self.open_bytes -= if is_open { pvalue.value.cost() } else { 0 };
-        }
-        for pvalue in pvalues {
-            self.tail.push_back(pvalue.clone());
-            self.bytes += pvalue.value.cost();
-            self.open_bytes += if self.last() > self.chosen { pvalue.value.cost() } else { 0 };
+    /// Returns the highest ballot under which a value in this log was accepted.
+    pub(super) fn highest_ballot(&self) -> Option<Ballot> {
+        self.runs.iter().map(|run| run.ballot).max()
+    }
+
+    /// Returns the values in memory from `from` on, with their ballots. `from` must not be evicted.
+    pub(super) fn pvalues(&self, from: Index) -> impl Iterator<Item = Pvalue> {
+        (from.0..).map(Index).zip(self.tail.range(from, self.last())).map(|(slot, value)| Pvalue {
+            ballot: self.ballot_at(slot).expect("every value has a ballot"),
+            value: value.clone(),
+        })
+    }
+
+    /// Returns the values from `from` on whose total size is at most `bytes_max`, but at least one. `from`
+    /// must be in memory.
+    pub(super) fn batch(&self, from: Index, bytes_max: usize) -> Values {
+        self.tail.batch(from, self.last(), bytes_max)
+    }
+
+    /// Removes the values from `from` on. The caller appends others for all of these slots.
+    pub(super) fn truncate(&mut self, from: Index) {
+        assert!(from >= self.tail.first() && from <= self.last().next(), "what is evicted is never replaced");
+        if from <= self.last() {
+            self.tail.truncate(from);
+            self.runs.retain(|run| run.first < from);
+            self.open_bytes = self.tail.bytes_after(self.chosen);
         }
     }
 
-    /// Like [`Log::replace`], with values that are not on this member's disk yet.
-    pub(super) fn accept(&mut self, from: Index, pvalues: &[Pvalue]) {
-        self.replace(from, pvalues);
+    /// Appends values that were accepted under `ballot`.
+    pub(super) fn append(&mut self, ballot: Ballot, values: Values) {
+        if !values.is_empty() && self.runs.last().is_none_or(|run| run.ballot != ballot) {
+            self.runs.push(Run { first: self.last().next(), ballot });
+        }
+        let open_bytes = (self.last() >= self.chosen).then(|| self.open_bytes + values.cost());
+        self.tail.append(values);
+        // Only a replay appends at chosen slots.
+        self.open_bytes = open_bytes.unwrap_or_else(|| self.tail.bytes_after(self.chosen));
+    }
+
+    /// Appends values that were accepted under various ballots.
+    pub(super) fn extend(&mut self, pvalues: &[Pvalue]) {
+        for run in pvalues.chunk_by(|one, next| one.ballot == next.ballot) {
+            self.append(run[0].ballot, values_of(run.to_vec()));
+        }
+    }
+
+    /// Replaces everything from `from` on by `values` and `kept`, which are not on this member's disk yet.
+    pub(super) fn accept(&mut self, from: Index, ballot: Ballot, values: Values, kept: &[Pvalue]) {
+        self.truncate(from);
+        self.append(ballot, values);
+        self.extend(kept);
         self.stored = self.stored.min(from.previous());
     }
 
     /// Evicts chosen values up to `applied` from memory, until the remaining chosen ones have at most
     /// `bytes_max`.
     pub(super) fn evict(&mut self, applied: Index, bytes_max: usize) {
-        while self.bytes - self.open_bytes > bytes_max && self.first <= applied {
+        while self.tail.bytes() - self.open_bytes > bytes_max && self.tail.first() <= applied {
             self.evict_first();
         }
     }
 
     /// Evicts the first value from memory. It must be chosen, and stays in the log.
     pub(super) fn evict_first(&mut self) {
-        let Some(pvalue) = self.tail.pop_front() else { return };
-        if self.runs.last().is_none_or(|run| run.ballot != pvalue.ballot) {
-            self.runs.push(Run { first: self.first, ballot: pvalue.ballot });
-        }
-        self.bytes -= pvalue.value.cost();
-        self.epoch_before = pvalue.value.origin.epoch();
-        self.first = self.first.next();
+        let first = self.tail.first();
+        let Some(value) = self.tail.get(first) else { return };
+        self.epoch_before = value.epoch;
+        self.tail.evict_to(first);
     }
 
     /// Truncates the log up to `point`, because a durable snapshot covers it. Later values stay.
     pub(super) fn compact(&mut self, point: SnapshotPoint) {
         self.choose_to(point.index);
         self.stored = self.stored.max(point.index);
-        while self.first <= point.index
-            && let Some(pvalue) = self.tail.pop_front()
-        {
-            self.bytes -= pvalue.value.cost();
-            self.first = self.first.next();
+        if self.tail.first() <= point.index {
+            self.tail.evict_to(point.index);
             self.epoch_before = point.epoch;
         }
-        if self.first <= point.index {
-            self.first = point.index.next();
-            self.epoch_before = point.epoch;
-        }
-        // Keep the run that contains the point, because it also covers later slots.
-        let begun = self.runs.iter().filter(|run| run.first <= point.index.next()).count();
-        self.runs.drain(..begun.saturating_sub(1));
+        // The run that contains the point may also cover later slots.
+        let first = point.index.next();
+        let continued = self.ballot_at(first).map(|ballot| Run { first, ballot });
+        self.runs.splice(..self.runs.partition_point(|run| run.first <= first), continued);
         self.base = point;
-    }
-
-    /// Returns the values from `from` on whose total size is at most `bytes_max`, but at least one, with
-    /// their size. `from` must be in memory.
-    pub(super) fn batch(&self, from: Index, bytes_max: usize) -> (Vec<Pvalue>, usize) {
-        assert!(from >= self.first, "only values in memory can be sent");
-        let start = ((from.0 - self.first.0) as usize).min(self.tail.len());
-        let mut cost = 0;
-        let mut count = 0;
-        for Pvalue { value, .. } in self.tail.range(start..) {
-            if count > 0 && cost + value.cost() > bytes_max {
-                break;
-            }
-            cost += value.cost();
-            count += 1;
-        }
-        (self.tail.range(start..start + count).cloned().collect(), cost)
-    }
-
-    /// Returns those of the values at `from..=to` that are in memory.
-    pub(super) fn range(&self, from: Index, to: Index) -> impl Iterator<Item = &Pvalue> {
-        let start = from.0.saturating_sub(self.first.0).min(self.tail.len() as u64) as usize;
-        let end = to.next().0.saturating_sub(self.first.0).min(self.tail.len() as u64) as usize;
-        self.tail.range(start..end.max(start))
     }
 }
 
 impl Hash for Log {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.base, &self.runs, self.first, self.epoch_before, &self.tail, self.bytes).hash(state);
+        (&self.base, &self.runs, self.tail.first(), self.epoch_before, &self.tail).hash(state);
     }
-}
-
-pub(super) fn values_of(pvalues: Vec<Pvalue>) -> Vec<Value> {
-    pvalues.into_iter().map(|pvalue| pvalue.value).collect()
 }

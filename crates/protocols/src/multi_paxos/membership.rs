@@ -183,9 +183,11 @@ impl Membership {
     pub(super) fn advance(&mut self, chosen: Index) -> Advance {
         let open = chosen.next();
         let begun = self.stages.iter().filter(|stage| stage.from <= open).count();
-        let passed: Vec<Stage> = self.stages.drain(..begun.saturating_sub(1)).collect();
+        if begun <= 1 {
+            return Advance::Nothing;
+        }
+        let passed: Vec<Stage> = self.stages.drain(..begun - 1).collect();
         match passed.iter().any(|stage| !stage.configuration.voters().eq(self.current().voters())) {
-            _ if passed.is_empty() => Advance::Nothing,
             true => Advance::Voters,
             false => Advance::Learners,
         }

@@ -1,10 +1,10 @@
 //! Messages between members, named as in the Paxos papers, and their encoding.
 
-use super::record::{Pvalue, Value, decode_pvalues, decode_values, encode_pvalues, encode_values};
+use super::record::{Pvalue, Values, decode_pvalues, decode_value, encode_pvalues, encode_value};
 use crate::ballot::Ballot;
 use crate::contract::Describe;
 use crate::log::Index;
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -120,7 +120,7 @@ pub struct Accept {
     /// chosen slot.
     pub reply: bool,
     /// Values of consecutive slots from `first` on; empty in a heartbeat.
-    pub values: Vec<Value>,
+    pub values: Values,
 }
 
 /// Phase 2b: the slots that the acceptor has stored durably.
@@ -167,7 +167,7 @@ impl Wire for Message {
                     put_varint(out, number);
                 }
                 out.push(u8::from(accept.reply));
-                encode_values(&accept.values, out);
+                put_list(out, &accept.values, encode_value);
             }
             Message::Accepted(accepted) => {
                 put_ballot(6, accepted.ballot, out);
@@ -228,7 +228,7 @@ impl Wire for Message {
                 chosen: slot(input)?,
                 read_round: input.varint("read round")?,
                 reply: input.flag("reply")?,
-                values: decode_values(input)?,
+                values: Values::decode_with(input, "values", decode_value)?,
             }),
             6 => Message::Accepted(Accepted {
                 ballot: Ballot::decode(input)?,
@@ -289,7 +289,7 @@ impl Message {
                     && accept.first > Index::ZERO
                     && fits(Index(end))
                     && fits(accept.chosen)
-                    && accept.values.iter().all(|value| value.origin <= accept.ballot)
+                    && accept.values.outline().iter().all(|value| value.epoch <= accept.ballot.epoch())
             }
             Message::Accepted(accepted) => accepted.ballot.is_plausible() && fits(accepted.upto),
             Message::Preempted { promised } => promised.is_plausible(),
@@ -310,10 +310,9 @@ impl Promise {
             && (self.pvalues.is_empty() || end <= self.last.0 + 1)
             && self.base <= self.chosen
             && self.chosen <= self.last
-            && self
-                .pvalues
-                .iter()
-                .all(|pvalue| pvalue.value.origin <= pvalue.ballot && pvalue.ballot <= self.ballot)
+            && self.pvalues.iter().all(|pvalue| {
+                Ballot::from(pvalue.value.epoch) <= pvalue.ballot && pvalue.ballot <= self.ballot
+            })
     }
 }
 

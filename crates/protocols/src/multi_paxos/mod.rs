@@ -93,7 +93,7 @@ mod state;
 mod view;
 
 pub use message::{Accept, Accepted, Message, Promise};
-pub use record::{Pledge, Pvalue, Record, VALUE_BYTES, Value};
+pub use record::{Pledge, Pvalue, Record, Value, Values};
 
 use crate::ballot::{Ballot, ID_BOUND};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
@@ -102,7 +102,8 @@ use crate::election_timer::ElectionTimer;
 use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{
-    Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Payload, Refusal, Role, Ticket,
+    ENTRY_BYTES, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, Payload, Refusal, Role,
+    Ticket,
 };
 use crate::loopback::Loopback;
 use crate::reading::Forwarding;
@@ -404,16 +405,15 @@ impl MultiPaxos {
             self.ignored += 1;
             return;
         }
-        let cost: usize = commands.iter().map(|command| command.len() + VALUE_BYTES).sum();
-        let open = self.log.open_bytes() + leader.waiting_bytes;
+        let cost: usize = commands.iter().map(|command| command.len() + ENTRY_BYTES).sum();
+        let open = self.log.open_bytes() + leader.waiting.bytes();
         let room = self.config.limits.uncommitted_bytes_max.saturating_sub(open);
         // A proposal that is larger than the limit is accepted alone. Otherwise it could never be.
         let full = cost > room && open > 0;
         if full || self.transfer.is_some() {
             return self.refuse(ticket, Refusal::Busy, out);
         }
-        let ballot = self.pledge.ballot;
-        commands.into_iter().for_each(|command| leader.wait_to_propose(ballot, Payload::Command(command)));
+        leader.wait_to_propose(self.pledge.ballot, commands.into_iter().map(Payload::Command));
     }
 
     fn on_storage_fault(&mut self, fault: StorageFault, out: &mut Effects<Self>) {

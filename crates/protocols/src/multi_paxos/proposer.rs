@@ -2,19 +2,19 @@
 
 use super::MultiPaxos;
 use super::change::Change;
-use super::log::{Log, values_of};
+use super::log::Log;
 use super::membership::Membership;
 use super::message::{Message, Promise};
 use super::progress::Progress;
-use super::record::{Pvalue, Value};
+use super::record::{Pvalue, Value, values_of};
 use super::state::{Leader, Participation, Probe, State};
 use crate::ballot::{Ballot, ROUND_MAX};
 use crate::contract::Effects;
 use crate::fingerprint::Fingerprint;
 use crate::log::{Index, LogAsk, Payload};
 use crate::reading::Rounds;
+use crate::tail::Tail;
 use crate::types::{NodeId, Time};
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::hash::Hash;
 use core::time::Duration;
@@ -61,14 +61,14 @@ impl Phase1 {
     /// Returns, for each open slot, the value that was accepted under the highest ballot by this member or
     /// another. There are no gaps, because no acceptor's log has any.
     fn highest_accepted(&self, log: &Log, ballot: Ballot) -> Vec<Pvalue> {
-        let noop = Pvalue { ballot, value: Value { origin: ballot, payload: Payload::Noop } };
-        let highest = |slot| self.highest_accepted_at(slot, log).unwrap_or(&noop).clone();
+        let noop = Pvalue { ballot, value: Value { epoch: ballot.epoch(), payload: Payload::Noop } };
+        let highest = |slot| self.highest_accepted_at(slot, log).unwrap_or_else(|| noop.clone());
         (log.chosen().next().0..=self.last_found(log).0).map(Index).map(highest).collect()
     }
 
     /// Returns the value at a slot that was accepted under the highest ballot, as far as phase 1 knows.
-    fn highest_accepted_at<'a>(&'a self, slot: Index, log: &'a Log) -> Option<&'a Pvalue> {
-        match (self.best.get(&slot), log.get(slot)) {
+    fn highest_accepted_at(&self, slot: Index, log: &Log) -> Option<Pvalue> {
+        match (self.best.get(&slot).cloned(), log.pvalues(slot).next()) {
             (Some(theirs), Some(own)) if own.ballot > theirs.ballot => Some(own),
             (theirs, own) => theirs.or(own),
         }
@@ -85,9 +85,9 @@ impl Phase1 {
     fn membership_found(&self, window: &Membership, log: &Log) -> Membership {
         let mut membership = window.clone();
         for slot in (log.chosen().next().0..=self.last_found(log).0).map(Index) {
-            let value = self.highest_accepted_at(slot, log).map(|pvalue| &pvalue.value.payload);
+            let value = self.highest_accepted_at(slot, log).map(|pvalue| pvalue.value.payload);
             if let Some(Payload::Membership(entry)) = value {
-                membership.consider(entry);
+                membership.consider(&entry);
             }
         }
         membership
@@ -182,8 +182,7 @@ impl MultiPaxos {
         let mut leader = Leader {
             progress: self.peers.iter().map(progress).collect(),
             opening: Index(chosen.0 + found.len() as u64).next(),
-            waiting_bytes: found.iter().map(|pvalue| pvalue.value.cost()).sum(),
-            waiting: VecDeque::new(),
+            waiting: Tail::after(chosen),
             change: Change::default(),
             chosen_at_heartbeat: chosen,
             heartbeat_deadline: self.now + self.config.timing.heartbeat,
@@ -193,9 +192,10 @@ impl MultiPaxos {
         };
         // Values beyond the window stay in this log as others have accepted them. A later phase 1 may find
         // them here, because they were really proposed.
-        self.log.replace(chosen.next(), &found);
-        leader.waiting = values_of(found).into();
-        leader.wait_to_propose(ballot, Payload::Noop);
+        self.log.truncate(chosen.next());
+        self.log.extend(&found);
+        leader.waiting.append(values_of(found));
+        leader.wait_to_propose(ballot, [Payload::Noop]);
         self.state = State::Leader(leader);
         self.leader = Some(self.config.id);
         self.loyalty.contact = None;
@@ -345,7 +345,7 @@ impl MultiPaxos {
         }
         if !learned.is_empty() {
             // Every higher ballot proposes the chosen value, so this member may accept it under its own.
-            self.accept(learned, out);
+            self.accept(learned.into(), out);
             self.learn(self.upto);
             if let State::Preparing(phase1) = &mut self.state {
                 let first = self.log.chosen().next();

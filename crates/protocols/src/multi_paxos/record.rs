@@ -2,43 +2,20 @@
 
 use crate::ballot::Ballot;
 use crate::contract::Describe;
-use crate::log::{Index, Payload};
+use crate::log::{Entries, Entry, Index, Payload};
 use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// A value that can be chosen at a slot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Value {
-    /// Ballot under which it was first proposed for its slot. It stays the same when a later proposer
-    /// proposes the value again, so that all members report the same epoch.
-    pub origin: Ballot,
-    /// The contents.
-    pub payload: Payload,
-}
+///
+/// Its epoch is its *origin*: the ballot under which it was first proposed for its slot. That stays the same
+/// when a later proposer proposes the value again, so that all members report the same epoch.
+pub type Value = Entry;
 
-impl Value {
-    /// Size that counts against windows and limits: the payload plus [`VALUE_BYTES`], so that even the number
-    /// of empty commands is bounded.
-    pub(super) fn cost(&self) -> usize {
-        self.payload.len() + VALUE_BYTES
-    }
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.origin.encode(out);
-        self.payload.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Value, DecodeError> {
-        let origin = Ballot::decode(input)?;
-        let payload = Payload::decode(input)?;
-        Ok(Value { origin, payload })
-    }
-}
-
-/// Size of a value without its payload, in bytes: about the memory that it needs.
-pub const VALUE_BYTES: usize = 64;
+/// Values of consecutive slots.
+pub type Values = Entries;
 
 /// A value that an acceptor has accepted, with its ballot. (The term is from van Renesse and Altinbuken. The
 /// slot follows from the position.)
@@ -70,13 +47,17 @@ pub struct Pledge {
 pub enum Record {
     /// Replaces the promise.
     Promised(Pledge),
-    /// Replaces the log from `first` on. Earlier values at later slots are repeated, because an acceptor
-    /// never drops a value that it has accepted.
+    /// Replaces the log from `first` on.
     Accepted {
         /// Slot of the first value; at least 1.
         first: Index,
+        /// Ballot under which `values` are accepted.
+        ballot: Ballot,
         /// The values; at least one.
-        pvalues: Vec<Pvalue>,
+        values: Values,
+        /// Values at the slots after them, which were accepted under other ballots. They are repeated,
+        /// because an acceptor never drops a value that it has accepted.
+        kept: Vec<Pvalue>,
         /// Last slot known to be chosen with the value in this log; before `first`.
         chosen: Index,
     },
@@ -103,11 +84,13 @@ impl Wire for Record {
                 out.push(4);
                 put_varint(out, after.0);
             }
-            Record::Accepted { first, pvalues, chosen } => {
+            Record::Accepted { first, ballot, values, kept, chosen } => {
                 out.push(2);
                 put_varint(out, first.0);
                 put_varint(out, chosen.0);
-                encode_pvalues(pvalues, out);
+                put_varint(out, (values.len() + kept.len()) as u64);
+                values.iter().for_each(|value| encode_pvalue(*ballot, value, out));
+                kept.iter().for_each(|pvalue| encode_pvalue(pvalue.ballot, &pvalue.value, out));
             }
         }
     }
@@ -128,42 +111,52 @@ impl Wire for Record {
             2 => {
                 let first = Index(input.varint("first slot")?);
                 let chosen = Index(input.varint("chosen")?);
-                let pvalues = decode_pvalues(input)?;
+                let mut pvalues = decode_pvalues(input)?;
                 if first == Index::ZERO || first.0.checked_add(pvalues.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first slot", value: first.0 });
                 }
                 if chosen >= first {
                     return Err(DecodeError::Invalid { what: "chosen", value: chosen.0 });
                 }
-                if pvalues.is_empty() {
+                let Some(ballot) = pvalues.first().map(|pvalue| pvalue.ballot) else {
                     return Err(DecodeError::Invalid { what: "number of values", value: 0 });
-                }
-                Ok(Record::Accepted { first, pvalues, chosen })
+                };
+                let count = pvalues.iter().take_while(|pvalue| pvalue.ballot == ballot).count();
+                let kept = pvalues.split_off(count);
+                Ok(Record::Accepted { first, ballot, values: values_of(pvalues), kept, chosen })
             }
             kind => Err(DecodeError::Invalid { what: "record kind", value: u64::from(kind) }),
         }
     }
 }
 
+/// Drops the ballots of accepted values.
+pub(super) fn values_of(pvalues: Vec<Pvalue>) -> Values {
+    pvalues.into_iter().map(|pvalue| pvalue.value).collect()
+}
+
 pub(super) fn encode_pvalues(pvalues: &[Pvalue], out: &mut Vec<u8>) {
-    put_list(out, pvalues, |pvalue, out| {
-        pvalue.ballot.encode(out);
-        pvalue.value.encode(out);
-    });
+    put_list(out, pvalues, |pvalue, out| encode_pvalue(pvalue.ballot, &pvalue.value, out));
+}
+
+fn encode_pvalue(ballot: Ballot, value: &Value, out: &mut Vec<u8>) {
+    ballot.encode(out);
+    encode_value(value, out);
 }
 
 pub(super) fn decode_pvalues(input: &mut Reader) -> Result<Vec<Pvalue>, DecodeError> {
     input.list("accepted values", |input| {
-        Ok(Pvalue { ballot: Ballot::decode(input)?, value: Value::decode(input)? })
+        Ok(Pvalue { ballot: Ballot::decode(input)?, value: decode_value(input)? })
     })
 }
 
-pub(super) fn encode_values(values: &[Value], out: &mut Vec<u8>) {
-    put_list(out, values, Value::encode);
+pub(super) fn encode_value(value: &Value, out: &mut Vec<u8>) {
+    Ballot::from(value.epoch).encode(out);
+    value.payload.encode(out);
 }
 
-pub(super) fn decode_values(input: &mut Reader) -> Result<Vec<Value>, DecodeError> {
-    input.list("values", Value::decode)
+pub(super) fn decode_value(input: &mut Reader) -> Result<Value, DecodeError> {
+    Ok(Value { epoch: Ballot::decode(input)?.epoch(), payload: Payload::decode(input)? })
 }
 
 impl Describe for Record {
@@ -184,9 +177,8 @@ impl Describe for Record {
                 format!("ballot {}{joined}{repairing}{uncertain}", pledge.ballot)
             }
             Record::Restarted { after } => format!("nothing after {after}"),
-            Record::Accepted { first, pvalues, chosen } => {
-                let last = Index(first.0 + (pvalues.len() as u64).saturating_sub(1));
-                let ballot = pvalues.first().map_or(Ballot::ZERO, |pvalue| pvalue.ballot);
+            Record::Accepted { first, ballot, values, kept, chosen } => {
+                let last = Index(first.0 + (values.len() + kept.len()) as u64).previous();
                 format!("slots {first} to {last} from ballot {ballot}, chosen {chosen}")
             }
         }

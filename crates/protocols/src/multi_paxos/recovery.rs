@@ -30,7 +30,7 @@ use super::MultiPaxos;
 use super::log::Log;
 use super::membership::Membership;
 use super::message::Message;
-use super::record::{Pledge, Pvalue, Record};
+use super::record::{Pledge, Pvalue, Record, Values};
 use super::state::State;
 use crate::ballot::Ballot;
 use crate::contract::Effects;
@@ -38,7 +38,6 @@ use crate::delivery::Delivery;
 use crate::fingerprint::Fingerprint;
 use crate::log::{Index, LogBase, SnapshotPoint};
 use crate::types::{NodeId, Time};
-use alloc::vec::Vec;
 use core::hash::Hash;
 
 /// Progress of a repair.
@@ -84,7 +83,7 @@ impl MultiPaxos {
                     self.begin_log(&point);
                     log_is_certain = after <= point.index;
                 }
-                Some(Record::Accepted { first, pvalues, chosen }) => {
+                Some(Record::Accepted { first, ballot, values, kept, chosen }) => {
                     let from_the_start = first <= point.index.next();
                     if from_the_start && !log_is_certain {
                         // The record repeats everything accepted after the point, so earlier losses do not
@@ -92,12 +91,13 @@ impl MultiPaxos {
                         self.begin_log(&point);
                         log_is_certain = true;
                     }
-                    log_is_certain = log_is_certain && self.take_accepted(first, pvalues, chosen);
+                    log_is_certain =
+                        log_is_certain && self.take_accepted(first, ballot, values, &kept, chosen);
                 }
             }
         }
         // A ballot is promised before, or in the same step as, a value is accepted under it.
-        let accepted = self.log.range(Index::ZERO, self.log.last()).map(|pvalue| pvalue.ballot).max();
+        let accepted = self.log.highest_ballot();
         promise_is_certain &= accepted.is_none_or(|ballot| ballot <= self.pledge.ballot);
         // Applied values were durable here, so the log has lost them.
         log_is_certain &= self.pledge.repairing || base.applied <= self.log.last();
@@ -124,22 +124,35 @@ impl MultiPaxos {
 
     /// Adds accepted values to the log. Returns false if there is a gap before them, because a record is
     /// missing.
-    fn take_accepted(&mut self, first: Index, mut pvalues: Vec<Pvalue>, chosen: Index) -> bool {
+    fn take_accepted(
+        &mut self,
+        first: Index,
+        ballot: Ballot,
+        mut values: Values,
+        kept: &[Pvalue],
+        chosen: Index,
+    ) -> bool {
         // Skip the slots that a snapshot covers.
         let covered = self.log.base().next().0.saturating_sub(first.0) as usize;
-        if covered >= pvalues.len() {
+        if covered >= values.len() + kept.len() {
             return true;
         }
         let first = first.max(self.log.base().next());
         if first > self.log.last().next() || first < self.log.first_in_memory() {
             return false;
         }
-        self.log.replace(first, &pvalues.split_off(covered));
+        let kept = &kept[covered.saturating_sub(values.len())..];
+        values.discard(covered);
+        if Index(first.0 + (values.len() + kept.len()) as u64) <= self.log.chosen() {
+            // An acceptor never drops a value, so this record cannot follow the earlier ones.
+            return false;
+        }
+        self.log.accept(first, ballot, values, kept);
         if chosen > self.log.last() {
             return false;
         }
         self.note_chosen(chosen);
-        while self.log.bytes() > self.config.limits.tail_bytes_max
+        while self.log.tail().bytes() > self.config.limits.tail_bytes_max
             && self.log.first_in_memory() <= self.log.chosen()
         {
             self.log.evict_first();
@@ -168,7 +181,7 @@ impl MultiPaxos {
         self.log.store_to(last);
         self.writing = self.pledge.ballot;
         self.upto = self.log.chosen();
-        while self.log.get(self.upto.next()).is_some_and(|pvalue| pvalue.ballot == self.pledge.ballot) {
+        while self.log.ballot_at(self.upto.next()) == Some(self.pledge.ballot) {
             self.upto = self.upto.next();
         }
     }

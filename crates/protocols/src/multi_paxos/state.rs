@@ -3,12 +3,11 @@
 use super::change::Change;
 use super::progress::Progress;
 use super::proposer::Phase1;
-use super::record::Value;
 use crate::ballot::Ballot;
 use crate::log::Index;
 use crate::reading::Rounds;
+use crate::tail::Tail;
 use crate::types::{NodeId, Time};
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// Role of a member that takes part.
@@ -38,9 +37,7 @@ pub(super) struct Leader {
     /// Slot of the no-op with which the leader began.
     pub(super) opening: Index,
     /// Values to propose after the last accepted slot, when the window reaches their slots.
-    pub(super) waiting: VecDeque<Value>,
-    /// Total size of the waiting values, in bytes.
-    pub(super) waiting_bytes: usize,
+    pub(super) waiting: Tail,
     pub(super) change: Change,
     /// Last chosen slot at the time of the last heartbeat.
     pub(super) chosen_at_heartbeat: Index,

@@ -29,8 +29,8 @@ impl ReplicatedLog for MultiPaxos {
     fn span(record: &Record) -> Option<(Index, Index)> {
         match record {
             Record::Promised(_) | Record::Restarted { .. } => None,
-            Record::Accepted { first, pvalues, .. } => {
-                Some((*first, Index(first.0 + (pvalues.len() as u64).saturating_sub(1))))
+            Record::Accepted { first, values, kept, .. } => {
+                Some((*first, Index(first.0 + (values.len() + kept.len()) as u64).previous()))
             }
         }
     }
@@ -62,11 +62,11 @@ impl ReplicatedLog for MultiPaxos {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.log.bytes()
+        self.log.tail().bytes()
     }
 
     fn entry(&self, index: Index) -> Option<(Epoch, &Payload)> {
-        self.log.get(index).map(|pvalue| (pvalue.value.origin.epoch(), &pvalue.value.payload))
+        self.log.tail().get(index).map(|value| (value.epoch, &value.payload))
     }
 
     fn describe(&self, now: Time) -> Vec<(&'static str, String)> {

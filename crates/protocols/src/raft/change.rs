@@ -65,7 +65,16 @@ impl Raft {
     /// learner that has caught up to a voter.
     ///
     /// Every leader does so, whether it received the request or found the change in its log.
+    #[inline]
     pub(super) fn maybe_advance_change(&mut self, out: &mut Effects<Self>) {
+        let State::Leader(leader) = &self.state else { return };
+        if leader.change.is_some() || !self.membership.current().is_final_with(self.config.id) {
+            self.advance_change(out);
+        }
+    }
+
+    #[cold]
+    fn advance_change(&mut self, out: &mut Effects<Self>) {
         let own_term_committed = self.own_term_committed();
         let State::Leader(leader) = &mut self.state else { return };
         if !own_term_committed || self.membership.current_index() > self.log.committed() {
@@ -89,7 +98,6 @@ impl Raft {
     }
 
     /// Makes voters of the learners that have caught up and wait for it.
-    #[cold]
     fn promote_learners(&mut self, out: &mut Effects<Self>) {
         let current = self.membership.current();
         let ready = current.to_promote().filter(|id| self.is_caught_up(*id));

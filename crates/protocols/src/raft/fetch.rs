@@ -68,7 +68,7 @@ impl Raft {
         let next = prev_index.next();
         let bytes_max = self.config.limits.message_bytes_max;
         if next >= first_in_memory {
-            let entries = self.log.batch(next, bytes_max).0;
+            let entries = self.log.batch(next, bytes_max);
             self.send_fetched(from, prev_index, entries, out);
         } else if self.catch_up.ask(next, first_in_memory.previous(), bytes_max, out) {
             self.fetched_for = Some(from);

@@ -65,7 +65,7 @@ impl Raft {
                 Sending::Probe { waiting: false } => {
                     peer.sending = Sending::Probe { waiting: true };
                     let entries = if next >= self.log.first_in_memory() {
-                        self.log.batch(next, self.config.limits.message_bytes_max).0
+                        self.log.batch(next, self.config.limits.message_bytes_max)
                     } else {
                         Entries::default()
                     };
@@ -82,15 +82,14 @@ impl Raft {
                     if !peer.window.takes(cost, room) {
                         return;
                     }
-                    let (entries, cost) = self.log.batch(next, room);
-                    self.send_pipelined(i, entries, cost, out);
+                    self.send_pipelined(i, self.log.batch(next, room), out);
                 }
             }
         }
     }
 
-    fn send_pipelined(&mut self, i: usize, entries: Entries, cost: usize, out: &mut Effects<Self>) {
-        let count = entries.len() as u64;
+    fn send_pipelined(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
+        let (count, cost) = (entries.len() as u64, entries.cost());
         self.send_append(i, entries, true, out);
         if let State::Leader(leader) = &mut self.state {
             leader.progress[i].sent(count, cost);
@@ -175,11 +174,10 @@ impl Raft {
             if !self.is_leader() {
                 return self.send_fetched_from_host(from, entries, out);
             }
-            let cost = entries.iter().map(Entry::cost).sum();
             for i in 0..self.progress().len() {
                 let peer = &self.progress()[i];
                 if peer.next == from && peer.waits_for_host(&limits, self.log.first_in_memory()) {
-                    self.send_pipelined(i, entries.to_vec().into(), cost, out);
+                    self.send_pipelined(i, entries.to_vec().into(), out);
                     self.replicate(i, out);
                 }
             }
@@ -435,8 +433,7 @@ impl Raft {
     pub(super) fn agrees_at_base(&self, after: Index, entries: &[Entry]) -> bool {
         let base = self.log.base();
         let at_base = base.0.checked_sub(after.0 + 1).and_then(|i| entries.get(usize::try_from(i).ok()?));
-        let known = self.log.epoch_at(base).filter(|term| *term > Term(0));
-        at_base.is_none_or(|entry| known.is_none_or(|term| term == term_of(entry)))
+        at_base.is_none_or(|entry| [Term(0), term_of(entry)].contains(&self.log.base_epoch()))
     }
 
     /// Removes `first` and all later entries, and reverts their configurations (section 4.1).

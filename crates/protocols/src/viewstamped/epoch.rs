@@ -305,7 +305,7 @@ impl Viewstamped {
             // The host has applied everything that is not in memory. Early: applied entries are committed.
             return out.send_early(from, Message::Checkpoint { view, op: first.previous() });
         }
-        let (mut entries, _) = self.log.batch(after.next(), self.config.limits.message_bytes_max);
+        let mut entries = self.log.batch(after.next(), self.config.limits.message_bytes_max);
         entries.truncate((self.log.committed().0 - after.0) as usize);
         let earlier = entries.iter().take_while(|entry| view_of(entry) < view).count();
         entries.truncate(earlier);

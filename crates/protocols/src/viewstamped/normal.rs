@@ -87,13 +87,12 @@ impl Viewstamped {
             if !peer.window.takes(cost, room) {
                 return;
             }
-            let (entries, cost) = self.log.batch(next, room);
-            self.send_prepare(i, entries, cost, out);
+            self.send_prepare(i, self.log.batch(next, room), out);
         }
     }
 
-    fn send_prepare(&mut self, i: usize, entries: Entries, cost: usize, out: &mut Effects<Self>) {
-        let after = self.progress[i].next.previous();
+    fn send_prepare(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
+        let (after, cost) = (self.progress[i].next.previous(), entries.cost());
         let suffix = self.suffix(after, entries);
         let (view, commit, round) = (self.views.view, self.log.committed(), self.round());
         let peer = &mut self.progress[i];
@@ -145,7 +144,6 @@ impl Viewstamped {
     pub(super) fn send_from_host(&mut self, from: OpNumber, entries: &[Entry], out: &mut Effects<Self>) {
         let limits = self.config.limits;
         for (from, entries) in messages(from, entries, limits.message_bytes_max, Entry::cost) {
-            let cost = entries.iter().map(Entry::cost).sum();
             for i in 0..self.progress.len() {
                 let peer = &self.progress[i];
                 if peer.next != from || !peer.waits_for_host(&limits, self.log.first_in_memory()) {
@@ -154,7 +152,7 @@ impl Viewstamped {
                 if peer.sending == Sending::State {
                     self.send_state(i, entries.to_vec().into(), out);
                 } else if self.is_primary() {
-                    self.send_prepare(i, entries.to_vec().into(), cost, out);
+                    self.send_prepare(i, entries.to_vec().into(), out);
                     self.replicate(i, out);
                 }
             }

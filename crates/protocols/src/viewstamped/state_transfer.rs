@@ -292,7 +292,7 @@ impl Viewstamped {
         let (agree, _) = self.log.last_not_above(op, op_view);
         self.progress[i].rewind(agree.next(), Sending::State);
         if agree.next() >= self.log.first_in_memory() {
-            let (entries, _) = self.log.batch(agree.next(), self.config.limits.message_bytes_max);
+            let entries = self.log.batch(agree.next(), self.config.limits.message_bytes_max);
             self.send_state(i, entries, out);
         }
     }

@@ -110,21 +110,19 @@ impl Zab {
                 return;
             }
             let end = if next < leader.start { leader.start.previous() } else { self.history.last() };
-            let (entries, cost) = self.history.batch_until(next, end, room);
-            self.send_entries(i, entries, cost, out);
+            self.send_entries(i, self.history.batch_until(next, end, room), out);
         }
     }
 
     /// Sends entries that begin at the learner's `next`.
-    fn send_entries(&mut self, i: usize, mut entries: Entries, cost: usize, out: &mut Effects<Self>) {
+    fn send_entries(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(epoch) = leader.epoch else { return };
         let (start, commit) = (leader.start, self.history.committed());
-        let learner = &mut leader.learners[i];
+        let (learner, cost) = (&mut leader.learners[i], entries.cost());
         let after = Zxid::at(learner.next.previous(), &self.history);
         let after = after.expect("a leader sends only what follows on its history's base");
         let message = if learner.next == start {
-            entries.truncate(1);
             learner.note_sent(start, cost);
             Message::NewLeader { epoch, after }
         } else {
@@ -212,13 +210,12 @@ impl Zab {
         let count = if from <= start { (start.0 - from.0).max(1) } else { u64::MAX };
         let entries = &entries[..count.min(entries.len() as u64) as usize];
         for (from, entries) in messages(from, entries, limits.message_bytes_max, Entry::cost) {
-            let cost = entries.iter().map(Entry::cost).sum();
             for i in 0..self.learners().len() {
                 let learner = &self.learners()[i];
                 // The history may have been truncated while the entries were read.
                 let there = from > self.history.base() && learner.next == from;
                 if there && learner.waits_for_host(&limits, self.history.first_in_memory()) {
-                    self.send_entries(i, entries.to_vec().into(), cost, out);
+                    self.send_entries(i, entries.to_vec().into(), out);
                     self.replicate(i, out);
                 }
             }

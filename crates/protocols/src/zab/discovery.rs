@@ -318,7 +318,7 @@ impl Zab {
             (found, Entries::default())
         } else if after.counter.next() >= self.history.first_in_memory() {
             let bytes_max = self.config.limits.message_bytes_max;
-            (after, self.history.batch(after.counter.next(), bytes_max).0)
+            (after, self.history.batch(after.counter.next(), bytes_max))
         } else {
             if let ServerState::Following(follower) = &mut self.state {
                 follower.fetch_asked = Some((from, after));

@@ -22,9 +22,9 @@ const fn ballot(round: u64, id: u64) -> Ballot {
 
 fn values() -> Vec<Value> {
     vec![
-        Value { origin: ballot(2, 1), payload: Payload::Noop },
-        Value { origin: ballot(3, 2), payload: Payload::Command(Bytes::from_static(b"set")) },
-        Value { origin: ballot(300, 1), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
+        Value { epoch: ballot(2, 1).epoch(), payload: Payload::Noop },
+        Value { epoch: ballot(3, 2).epoch(), payload: Payload::Command(Bytes::from_static(b"set")) },
+        Value { epoch: ballot(300, 1).epoch(), payload: Payload::Membership(Bytes::from_static(&[1, 2])) },
     ]
 }
 
@@ -47,7 +47,7 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
         chosen: Index(6),
         read_round: 9,
         reply: true,
-        values: values(),
+        values: values().into(),
     };
     let accepted = Accepted { ballot: ballot(3, 1), upto: Index(200), read_round: 9, gap: true, clear: true };
     let prepare = Message::Prepare { ballot: ballot(3, 2), from: Index(200), transfer: true, alpha: 300 };
@@ -78,6 +78,12 @@ fn records() -> Vec<(Record, Vec<u8>)> {
     let mut accepted = vec![2, 8, 7, 3];
     accepted.extend([0xAC, 2, 1, 2, 1, 0, 0xAC, 2, 1, 3, 2, 1, 3, b's', b'e', b't']);
     accepted.extend([0xAC, 2, 1, 0xAC, 2, 1, 2, 2, 1, 2]);
+    let older = Pvalue { ballot: ballot(4, 2), value: values()[1].clone() };
+    let with_kept = vec![2, 8, 7, 2, 0xAC, 2, 1, 2, 1, 0, 4, 2, 3, 2, 1, 3, b's', b'e', b't'];
+    let record = |values: Vec<Value>, kept| {
+        let (first, chosen) = (Index(8), Index(7));
+        Record::Accepted { first, ballot: ballot(300, 1), values: values.into(), kept, chosen }
+    };
     vec![
         (Record::Promised(Pledge::default()), vec![1, 0, 0]),
         (Record::Promised(Pledge { ballot: ballot(3, 2), ..Pledge::default() }), vec![1, 3, 2]),
@@ -87,7 +93,8 @@ fn records() -> Vec<(Record, Vec<u8>)> {
             vec![3, 3, 2, 7],
         ),
         (Record::Restarted { after: Index(300) }, vec![4, 0xAC, 2]),
-        (Record::Accepted { first: Index(8), pvalues: pvalues(), chosen: Index(7) }, accepted),
+        (record(values(), Vec::new()), accepted),
+        (record(values()[..1].to_vec(), vec![older]), with_kept),
     ]
 }
 
@@ -151,6 +158,23 @@ fn decoders_survive_garbage() {
 }
 
 const SELF: NodeId = NodeId(1);
+
+#[test]
+fn a_member_abstains_if_a_record_drops_chosen_values() {
+    let ballot = ballot(1, 2);
+    let accepted = |first, count, chosen| {
+        let values = (0..count).map(|_| Value { epoch: ballot.epoch(), payload: Payload::Noop }).collect();
+        Record::Accepted { first: Index(first), ballot, values, kept: Vec::new(), chosen: Index(chosen) }
+    };
+    for (count, abstains) in [(2, true), (4, false)] {
+        let promised = Record::Promised(Pledge { ballot, ..Pledge::default() });
+        let records = [promised, accepted(1, 3, 0), accepted(4, 1, 3), accepted(1, count, 0)];
+        let config = MultiPaxos::config(LogConfig::new(SELF, (1..=3).map(NodeId).collect(), 1));
+        let from = Recovery::Resume { records: &mut records.into_iter() };
+        let member = MultiPaxos::recover(config, from, LogBase::default(), Time::ZERO, &mut Effects::new());
+        assert_eq!(member.status().promise_lost, abstains, "{count} values");
+    }
+}
 
 #[test]
 fn hostile_messages_do_no_harm() {
@@ -248,11 +272,7 @@ fn message(rng: &mut Rng, from: NodeId, member: &MultiPaxos) -> Message {
     let ballot = Ballot { round, id };
     let slot = |rng: &mut Rng| Index(number(rng, status.last.0));
     let value = |rng: &mut Rng| Value {
-        origin: if rng.chance(1, 8) {
-            Ballot { round: rng.next(), id }
-        } else {
-            Ballot { round: 1, id: from }
-        },
+        epoch: if rng.chance(1, 8) { Epoch(rng.next()) } else { Ballot { round: 1, id: from }.epoch() },
         payload: match rng.chance(1, 8) {
             true => Payload::Membership(members(rng)),
             false => Payload::Noop,
