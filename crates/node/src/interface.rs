@@ -142,7 +142,7 @@ impl fmt::Display for StartError {
             StartError::Refused => {
                 f.write_str("a peer has proved that this data directory lost data. Replace the member")
             }
-            StartError::Disk(fault) => write!(f, "the log cannot be read: {fault}"),
+            StartError::Disk(fault) => write!(f, "the log cannot be recovered: {fault}"),
         }
     }
 }

@@ -14,8 +14,12 @@
 //! One case is ambiguous: the very last synced frames, if neither a later frame nor a mark reached the disk
 //! after them. They look the same whether they were torn or corrupted later. Marks limit that window to some
 //! milliseconds of an idle log.
+//!
+//! A frame that can be read is not always durable. A killed process leaves its last batch in the page cache.
+//! So does a failed sync, and Linux then marks the pages as clean. Recovery therefore writes the last batch
+//! again and syncs it, before the member tells anyone of it.
 
-use crate::disk::{Disk, SegmentId};
+use crate::disk::{Disk, DiskFault, SegmentId};
 use crate::frame::{
     FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, FrameHeader, FrameKind, HeaderError, LogIdentity, Parsed,
     Place, SEGMENT_HEADER_BYTES, decode_segment_header, has_frame_magic, parse_frame, peek_frame_header,
@@ -79,8 +83,11 @@ pub struct Scanner<'d> {
     at: usize,
     offset: u64,
     next_sequence: u64,
-    chunk: Bytes,
-    chunk_offset: u64,
+    /// Bytes directly before `offset` whose sync is not known to have succeeded. They are kept, because the
+    /// page cache may drop them after a failed sync.
+    last_batch: Vec<Bytes>,
+    /// Bytes of the last read, their segment and their offset.
+    chunk: (Bytes, SegmentId, u64),
     /// End of a valid mark at `offset`, if there is one. The mark must stay on disk, because it covers the
     /// last frame until the next frame does.
     mark_end: Option<u64>,
@@ -114,8 +121,8 @@ impl<'d> Scanner<'d> {
             at: 0,
             offset: 0,
             next_sequence: 1,
-            chunk: Bytes::new(),
-            chunk_offset: 0,
+            last_batch: Vec::new(),
+            chunk: (Bytes::new(), SegmentId(0), 0),
             mark_end: None,
             mark: Bytes::new(),
             loss: None,
@@ -163,8 +170,13 @@ impl<'d> Scanner<'d> {
                 return Ok(None);
             }
             let (segment, len) = self.segments[self.at];
-            match self.frame_at(self.offset)? {
+            match self.frame_at(self.at, self.offset)? {
                 Parsed::Frame(frame) if frame.sequence == self.next_sequence => {
+                    let begins_batch = frame.synced.wrapping_add(1) == frame.sequence;
+                    // A segment's header is written with its first batch.
+                    if begins_batch && self.offset > SEGMENT_HEADER_BYTES as u64 {
+                        self.last_batch.clear();
+                    }
                     if frame.kind == FrameKind::Mark {
                         // Nothing follows a mark, because the next frame overwrites it.
                         self.mark_end = Some(self.offset + crate::frame::frame_len(frame.body.len()) as u64);
@@ -178,6 +190,7 @@ impl<'d> Scanner<'d> {
                         len: crate::frame::frame_len(frame.body.len()),
                         frame,
                     };
+                    self.add_to_batch(self.offset, found.len)?;
                     self.offset += found.len as u64;
                     assert!(self.offset <= len, "a frame was read beyond its segment");
                     self.next_sequence += 1;
@@ -195,14 +208,14 @@ impl<'d> Scanner<'d> {
         self.mark.clone()
     }
 
-    /// Clears the bytes behind the end of the log. Call this after [`Scanner::next_frame`] has returned
-    /// `None`.
+    /// Makes the frames that were read durable, and clears the bytes behind them. Call this after
+    /// [`Scanner::next_frame`] has returned `None`.
     ///
     /// # Errors
     /// [`StartError::Disk`].
     pub fn finish(self) -> Result<LogEnd, StartError> {
         assert!(self.ended, "a log was cut before it had been read to its end");
-        let Scanner { disk, segments, at, offset, next_sequence, mark_end, .. } = self;
+        let Scanner { disk, segments, at, offset, last_batch, next_sequence, mark_end, .. } = self;
         // The next write creates a segment again whose header was never complete. The segment is cleared
         // before it is removed, because a crash may undo the removal.
         let mut open = None;
@@ -210,6 +223,12 @@ impl<'d> Scanner<'d> {
             let keep = i == at && offset > 0;
             let from = if keep { mark_end.unwrap_or(offset) } else { 0 };
             clear(disk, segment, from, len).map_err(StartError::Disk)?;
+            if keep && !last_batch.is_empty() {
+                let bytes = last_batch.concat();
+                disk.write(segment, offset - bytes.len() as u64, &bytes).map_err(StartError::Disk)?;
+            }
+            // Also without a write: a killed process may have cleared the segment.
+            disk.sync(segment).map_err(StartError::Disk)?;
             if keep {
                 open = Some((segment, offset, len));
             } else {
@@ -233,15 +252,30 @@ impl<'d> Scanner<'d> {
 
     /// Continues with a segment whose header gives `first` as its first frame.
     fn leave_to(&mut self, at: usize, first: u64, why: &'static str) -> Result<(), StartError> {
-        self.at = at;
-        self.mark_end = None;
-        self.offset = SEGMENT_HEADER_BYTES as u64;
-        self.chunk = Bytes::new();
+        self.move_to(at, SEGMENT_HEADER_BYTES as u64)?;
         if first == self.next_sequence {
             return Ok(());
         }
         let why = self.place_of_damage(0, &format!("{why}: it starts with frame {first}"));
         self.lose(why)
+    }
+
+    /// Continues with the frame at `offset` of another segment, or behind damage.
+    fn move_to(&mut self, at: usize, offset: u64) -> Result<(), StartError> {
+        (self.at, self.offset, self.mark_end) = (at, offset, None);
+        self.last_batch.clear();
+        if offset == SEGMENT_HEADER_BYTES as u64 {
+            self.add_to_batch(0, SEGMENT_HEADER_BYTES)?;
+        }
+        Ok(())
+    }
+
+    /// Adds bytes that were just checked to the last batch.
+    fn add_to_batch(&mut self, offset: u64, len: usize) -> Result<(), StartError> {
+        let mut bytes = self.bytes_at(self.at, offset, len)?;
+        bytes.truncate(len);
+        self.last_batch.push(bytes);
+        Ok(())
     }
 
     /// Ends the log at the current place, unless later bytes prove that more was synced.
@@ -288,9 +322,8 @@ impl<'d> Scanner<'d> {
                     .map(|(offset, header)| (offset, header.sequence)),
             };
             if let Some((offset, sequence)) = found {
-                (self.at, self.offset, self.next_sequence) = (at, offset, sequence);
-                self.mark_end = None;
-                self.chunk = Bytes::new();
+                self.move_to(at, offset)?;
+                self.next_sequence = sequence;
                 self.loss = Some(Loss { what, frames: (sequence - expected).max(1) });
                 return Ok(());
             }
@@ -305,63 +338,58 @@ impl<'d> Scanner<'d> {
         from: u64,
         accept: impl Fn(&FrameHeader) -> bool,
     ) -> Result<Option<(u64, FrameHeader)>, StartError> {
-        let (segment, len) = self.segments[at];
         let mut offset = from.next_multiple_of(FRAME_ALIGNMENT as u64);
-        while offset < len {
-            // Reads a little more than a chunk, so that a header across two chunks is complete.
-            let chunk = read(self.disk, segment, offset, CHUNK_BYTES + FRAME_HEADER_BYTES)?;
-            let searched = chunk.len().min(CHUNK_BYTES);
-            if searched == 0 {
-                break;
-            }
+        loop {
+            let chunk = self.bytes_at(at, offset, FRAME_HEADER_BYTES)?;
+            // The next chunk begins with the first header that is incomplete in this one.
+            let Some(last) = chunk.len().checked_sub(FRAME_HEADER_BYTES) else { return Ok(None) };
+            let searched = (last + 1).next_multiple_of(FRAME_ALIGNMENT);
             if !is_zero(&chunk[..searched]) {
                 for start in (0..searched).step_by(FRAME_ALIGNMENT) {
-                    if !has_frame_magic(&chunk[start..]) {
-                        continue;
-                    }
-                    let end = chunk.len().min(start + FRAME_HEADER_BYTES);
-                    let Ok(header) = peek_frame_header(&chunk[start..end]) else { continue };
                     let place = offset + start as u64;
-                    if !accept(&header) || header.frame_len() as u64 > len - place {
-                        continue;
-                    }
-                    let bytes = read(self.disk, segment, place, header.frame_len())?;
-                    if let Parsed::Frame(_) = parse_frame(&bytes, &self.place(segment, place)) {
+                    if has_frame_magic(&chunk[start..])
+                        && let Ok(header) = peek_frame_header(&chunk[start..][..FRAME_HEADER_BYTES])
+                        && accept(&header)
+                        && let Parsed::Frame(_) = self.frame_at(at, place)?
+                    {
                         return Ok(Some((place, header)));
                     }
                 }
             }
             offset += searched as u64;
         }
-        Ok(None)
     }
 
-    fn frame_at(&mut self, offset: u64) -> Result<Parsed, StartError> {
-        let (segment, len) = self.segments[self.at];
+    fn frame_at(&mut self, at: usize, offset: u64) -> Result<Parsed, StartError> {
+        let (segment, len) = self.segments[at];
         let place = self.place(segment, offset);
-        if offset >= self.chunk_offset && offset <= self.chunk_offset + self.chunk.len() as u64 {
-            let start = (offset - self.chunk_offset) as usize;
-            match parse_frame(&self.chunk.slice(start..), &place) {
-                Parsed::Short(_) => {}
-                parsed => return Ok(parsed),
-            }
-        }
-        self.chunk = read(self.disk, segment, offset, CHUNK_BYTES)?;
-        self.chunk_offset = offset;
-        match parse_frame(&self.chunk, &place) {
-            Parsed::Short(needed)
-                if needed as u64 <= len.saturating_sub(offset) && needed > self.chunk.len() =>
-            {
-                let bytes = read(self.disk, segment, offset, needed)?;
-                Ok(parse_frame(&bytes, &place))
+        match parse_frame(&self.bytes_at(at, offset, FRAME_HEADER_BYTES)?, &place) {
+            Parsed::Short(needed) if needed as u64 <= len.saturating_sub(offset) => {
+                Ok(parse_frame(&self.bytes_at(at, offset, needed)?, &place))
             }
             parsed => Ok(parsed),
         }
     }
 
+    /// Returns at least `len_min` bytes from `offset`, or the rest of the segment. Reads only if the last
+    /// chunk lacks them.
+    fn bytes_at(&mut self, at: usize, offset: u64, len_min: usize) -> Result<Bytes, StartError> {
+        let (segment, _) = self.segments[at];
+        let (chunk, chunk_segment, chunk_offset) = &self.chunk;
+        if *chunk_segment == segment
+            && let Some(start) = offset.checked_sub(*chunk_offset)
+            && start + len_min as u64 <= chunk.len() as u64
+        {
+            return Ok(chunk.slice(start as usize..));
+        }
+        let chunk = self.disk.read(segment, offset, len_min.max(CHUNK_BYTES)).map_err(StartError::Disk)?;
+        self.chunk = (chunk.clone(), segment, offset);
+        Ok(chunk)
+    }
+
     fn first_sequence_of(&mut self, at: usize) -> Result<Option<u64>, StartError> {
         let (segment, _) = self.segments[at];
-        let bytes = read(self.disk, segment, 0, SEGMENT_HEADER_BYTES)?;
+        let bytes = self.bytes_at(at, 0, SEGMENT_HEADER_BYTES)?;
         match decode_segment_header(&bytes, &self.identity, segment) {
             Ok(header) => Ok(Some(header.first_sequence)),
             Err(HeaderError::Unreadable) => Ok(None),
@@ -383,14 +411,9 @@ impl<'d> Scanner<'d> {
     }
 }
 
-fn read(disk: &mut dyn Disk, segment: SegmentId, offset: u64, len: usize) -> Result<Bytes, StartError> {
-    disk.read(segment, offset, len).map_err(StartError::Disk)
-}
-
-/// Overwrites non-zero bytes from `from` to the segment's end with zeros, and syncs the segment.
-fn clear(disk: &mut dyn Disk, segment: SegmentId, from: u64, len: u64) -> Result<(), crate::disk::DiskFault> {
+/// Overwrites non-zero bytes from `from` to the segment's end with zeros.
+fn clear(disk: &mut dyn Disk, segment: SegmentId, from: u64, len: u64) -> Result<(), DiskFault> {
     let zeros = [0; CLEAR_BYTES];
-    let mut dirty = false;
     let mut offset = from;
     while offset < len {
         let chunk = disk.read(segment, offset, CHUNK_BYTES)?;
@@ -400,12 +423,11 @@ fn clear(disk: &mut dyn Disk, segment: SegmentId, from: u64, len: u64) -> Result
         for (i, piece) in chunk.chunks(CLEAR_BYTES).enumerate() {
             if !is_zero(piece) {
                 disk.write(segment, offset + (i * CLEAR_BYTES) as u64, &zeros[..piece.len()])?;
-                dirty = true;
             }
         }
         offset += chunk.len() as u64;
     }
-    if dirty { disk.sync(segment) } else { Ok(()) }
+    Ok(())
 }
 
 fn is_zero(bytes: &[u8]) -> bool {

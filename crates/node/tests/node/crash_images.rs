@@ -33,7 +33,7 @@ fn check_crashes(images: &[MemoryDisk], acknowledged: u64, emitted: u64) {
         // A crash immediately after recovery, before any new write.
         let again = Host::start(image.clone(), List::default()).expect("it started before");
         for image in again.disk.crashes() {
-            assert_eq!(recovered(&image).expect("clearing garbage is harmless"), notes);
+            assert_eq!(recovered(&image).expect("what a start has read is durable"), notes);
         }
     }
 }
@@ -66,6 +66,8 @@ fn every_tear_of_every_write_of_a_small_log_recovers_what_was_acknowledged() {
                     let crashes = torn.crashes();
                     images += crashes.len();
                     check_crashes(&crashes, acknowledged, emitted);
+                    // Only the process was killed, so the write is readable and not durable.
+                    check_crashes(&[torn], acknowledged, emitted);
                     host.pending.push(command);
                 }
                 host.settle();
