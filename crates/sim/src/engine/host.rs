@@ -191,8 +191,8 @@ impl<P: Process<Base = ()>> Machine for Host<'_, P> {
     ) -> bool {
         match fault {
             // The engine handles stalls. A torn write needs no action: every crash already loses a random
-            // part of the unsynced writes.
-            DiskAction::Stall(_) | DiskAction::Tear => {}
+            // part of the unsynced writes. A disk of records has no cache that outlives a process.
+            DiskAction::Stall(_) | DiskAction::Tear | DiskAction::KeepUnsynced => {}
             DiskAction::Full | DiskAction::Clear => {
                 let told = self.faults.inject(fault);
                 return told.map(|told| self.input(now, Input::StorageFault(told), out)).is_some();

@@ -199,7 +199,10 @@ impl fmt::Display for Outcome {
             f,
             "  faults     {faults}, among them {crashes} crashes; {restarts} restarts, {refused} refused"
         )?;
-        let Counts { changes, unserved, leased_reads, .. } = self.counts;
+        let Counts { damaged, changes, unserved, leased_reads, .. } = self.counts;
+        if damaged > 0 {
+            writeln!(f, "  damage     found in the log at {damaged} of the starts")?;
+        }
         if changes + unserved > 0 {
             writeln!(f, "  members    {changes} changes done, {unserved} not supported by the protocol")?;
         }

@@ -353,6 +353,9 @@ pub enum DiskAction {
     Clear,
     /// The next crash loses every unsynced write. Otherwise the seed decides which survive.
     LoseUnsynced,
+    /// The next crash kills only the process. Its unsynced writes stay readable, and a later crash may still
+    /// lose them.
+    KeepUnsynced,
     /// The next crash tears an unsynced sector: only a part of it is written.
     Tear,
     /// Flips one bit in data older than the last synced write. Corruption in newer data cannot be
@@ -518,6 +521,7 @@ impl fmt::Display for DiskAction {
                 DiskAction::Full => "full",
                 DiskAction::Clear => "clear",
                 DiskAction::LoseUnsynced => "lose-unsynced",
+                DiskAction::KeepUnsynced => "keep-unsynced",
                 DiskAction::Tear => "tear",
                 DiskAction::Rot => "rot",
                 DiskAction::Fail => "fail",

@@ -228,6 +228,7 @@ at 5s disk n2 stall 500ms
 at 5s disk n2 full
 at 5s disk all clear
 at 5s disk n2 lose-unsynced
+at 5s disk n2 keep-unsynced
 at 5s disk n2 tear
 at 5s disk n2 rot
 at 5s disk n2 fail

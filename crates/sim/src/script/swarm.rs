@@ -269,6 +269,7 @@ impl Draft {
             }
             Fault::CrashTwice => {
                 let soon = at + self.rng.between(self.election / 50, self.election / 2);
+                self.maybe_keep_unsynced(at, one);
                 self.crash(at, one);
                 self.push(soon, Action::Restart(one));
                 let again = soon + self.rng.between(self.election / 100, self.election / 4);
@@ -552,6 +553,10 @@ impl Draft {
                 self.push(at, Action::Disk(target, DiskAction::Fail));
                 let later = at + self.span(6);
                 self.push(later, Action::Restart(Target::All));
+                if self.maybe_keep_unsynced(at, target) {
+                    self.push(later + self.election, Action::Crash(target));
+                    self.push(later + self.election * 2, Action::Restart(Target::All));
+                }
             }
             Fault::Full => {
                 self.push(at, Action::Disk(target, DiskAction::Full));
@@ -570,6 +575,15 @@ impl Draft {
                 }
             }
         }
+    }
+
+    /// Lets the next crash kill only the process, in half of the calls. Returns true if it does.
+    fn maybe_keep_unsynced(&mut self, at: u64, target: Target) -> bool {
+        let keeps = Rng::new(at).chance(1, 2);
+        if keeps {
+            self.push(at, Action::Disk(target, DiskAction::KeepUnsynced));
+        }
+        keeps
     }
 
     fn crash(&mut self, at: u64, target: Target) {

@@ -183,6 +183,30 @@ fn torn_and_lost_writes_are_recovered_from() {
     assert!(torn > 0);
 }
 
+/// Runs a script with slow disks for some seeds. No member may lose a record or find damage.
+fn assert_undamaged(faults: &str) {
+    for seed in 0..10 {
+        let outcome = run(&format!("seed {seed}\n{BUSY}\ndisk 10ms..20ms\n{faults}"));
+        assert!(outcome.passed() && outcome.counts.damaged == 0, "{outcome}");
+    }
+}
+
+#[test]
+fn records_that_a_killed_process_had_not_synced_are_durable_after_the_next_start() {
+    assert_undamaged(
+        "at 1s disk all keep-unsynced\nat 1s crash all\nat 1100ms restart all\nat 1101ms crash all\n\
+         at 1200ms restart all",
+    );
+}
+
+#[test]
+fn records_of_a_failed_sync_are_durable_after_the_next_start() {
+    assert_undamaged(
+        "at 1s disk all keep-unsynced\nat 1s disk all fail\nat 1200ms recover\nat 1900ms crash all\n\
+         at 2s restart all",
+    );
+}
+
 #[test]
 fn rot_in_an_old_record_is_noticed_and_borne() {
     let mut noticed = 0;

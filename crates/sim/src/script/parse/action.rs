@@ -160,12 +160,14 @@ impl Line<'_> {
 
     fn disk_action(&mut self) -> Parsed<DiskAction> {
         let example = "at 5s disk n2 stall 500ms";
-        let what = "stall, full, clear, lose-unsynced, tear, rot, fail, lie, wipe, copy, restore or cut";
+        let what = "stall, full, clear, lose-unsynced, keep-unsynced, tear, rot, fail, lie, wipe, copy, \
+                    restore or cut";
         Ok(match self.word(what, example)? {
             "stall" => DiskAction::Stall(self.span("a stall", Span(1), DELAY_MAX, example)?),
             "full" => DiskAction::Full,
             "clear" => DiskAction::Clear,
             "lose-unsynced" => DiskAction::LoseUnsynced,
+            "keep-unsynced" => DiskAction::KeepUnsynced,
             "tear" => DiskAction::Tear,
             "rot" => DiskAction::Rot,
             "fail" => DiskAction::Fail,

@@ -10,7 +10,7 @@ pub enum Fault {
     Crash,
     /// The leader crashes and restarts.
     CrashLeader,
-    /// A member crashes, restarts and soon crashes again.
+    /// A member crashes, restarts and soon crashes again. The first crash may kill only the process.
     CrashTwice,
     /// All members lose power at once.
     PowerLoss,
@@ -56,7 +56,7 @@ pub enum Fault {
     Tear,
     /// A crash loses all unsynced writes.
     LoseUnsynced,
-    /// A sync fails.
+    /// A sync fails. Its data may stay readable, until the member crashes again.
     FailSync,
     /// A disk is full for a while.
     Full,

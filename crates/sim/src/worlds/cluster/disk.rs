@@ -3,6 +3,9 @@
 //! Reads see all writes at once. Until the next sync of a segment, each of its written 512-byte sectors
 //! survives a crash independently, as the seed determines. Scripts can inject bit rot, a full disk, failing
 //! syncs, and syncs that report success without keeping data.
+//!
+//! A failed sync leaves its sectors readable, and later syncs skip them until they are written again. Linux
+//! does that too (Rebello et al., "Can applications recover from fsync failures?", ATC'20).
 
 use crate::script::DiskAction;
 use bytes::Bytes;
@@ -44,6 +47,8 @@ pub(crate) struct Faults {
     pub(crate) fail: bool,
     /// The next crash loses every unsynced write.
     pub(crate) lose_unsynced: bool,
+    /// The next crash leaves the disk unchanged.
+    pub(crate) keep_unsynced: bool,
     pub(crate) tear: bool,
 }
 
@@ -57,6 +62,7 @@ impl Faults {
             DiskAction::Clear => *self = Faults::default(),
             DiskAction::Full => self.full = true,
             DiskAction::LoseUnsynced => self.lose_unsynced = true,
+            DiskAction::KeepUnsynced => self.keep_unsynced = true,
             DiskAction::Tear => self.tear = true,
             DiskAction::Fail => self.fail = true,
             DiskAction::Lie => self.lie = true,
@@ -71,14 +77,23 @@ impl Faults {
 #[derive(Clone, Debug)]
 struct Segment {
     data: Vec<u8>,
-    /// Sectors written since the last sync, in ascending order, with their previous contents.
-    unsynced: Vec<(usize, Box<[u8; SECTOR_BYTES]>)>,
+    /// Sectors that are not durable, in ascending order.
+    unsynced: Vec<Unsynced>,
     /// True if the segment is certain to exist after a crash.
     exists: bool,
     /// End of the written part, in bytes.
     written: usize,
     /// True if a sync since the last real one kept nothing.
     lied: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Unsynced {
+    sector: usize,
+    /// Durable contents.
+    old: Box<[u8; SECTOR_BYTES]>,
+    /// False if a sync has failed since the last write.
+    is_dirty: bool,
 }
 
 /// Effects of a crash on the disk, in sectors.
@@ -115,6 +130,9 @@ impl SimDisk {
     /// Simulates a power loss: a random part of the unsynced data survives.
     pub(crate) fn crash(&mut self, rng: &mut Rng) -> CrashReport {
         let mut report = CrashReport::default();
+        if std::mem::take(&mut self.faults.keep_unsynced) {
+            return report;
+        }
         for (id, segment) in self.removed.drain(..) {
             if rng.chance(1, 2) {
                 self.segments.entry(id).or_insert(segment);
@@ -124,7 +142,7 @@ impl SimDisk {
         for (_, segment) in &mut self.segments {
             let all = lose_unsynced || segment.lied;
             segment.exists = segment.exists || (!all && rng.chance(1, 2));
-            for (sector, old) in std::mem::take(&mut segment.unsynced) {
+            for Unsynced { sector, old, .. } in std::mem::take(&mut segment.unsynced) {
                 let start = sector * SECTOR_BYTES;
                 let end = (start + SECTOR_BYTES).min(segment.data.len());
                 let keep = if tear {
@@ -261,10 +279,13 @@ impl Disk for SimDisk {
             for sector in start / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES {
                 let at = sector * SECTOR_BYTES;
                 let data = &found.data[at..(at + SECTOR_BYTES).min(found.data.len())];
-                if let Err(place) = found.unsynced.binary_search_by_key(&sector, |(saved, _)| *saved) {
-                    let mut old = spare.pop().unwrap_or_else(|| Box::new([0; SECTOR_BYTES]));
-                    old[..data.len()].copy_from_slice(data);
-                    found.unsynced.insert(place, (sector, old));
+                match found.unsynced.binary_search_by_key(&sector, |saved| saved.sector) {
+                    Ok(place) => found.unsynced[place].is_dirty = true,
+                    Err(place) => {
+                        let mut old = spare.pop().unwrap_or_else(|| Box::new([0; SECTOR_BYTES]));
+                        old[..data.len()].copy_from_slice(data);
+                        found.unsynced.insert(place, Unsynced { sector, old, is_dirty: true });
+                    }
                 }
             }
             found.data[start..end].copy_from_slice(bytes);
@@ -279,6 +300,7 @@ impl Disk for SimDisk {
         let Faults { lie, fail, .. } = self.faults;
         if fail {
             self.faults.fail = false;
+            self.segment(segment)?.unsynced.iter_mut().for_each(|saved| saved.is_dirty = false);
             return Err(DiskFault::Failed("an error of the device during a sync".into()));
         }
         let mut spare = std::mem::take(&mut self.spare);
@@ -288,7 +310,7 @@ impl Disk for SimDisk {
         } else {
             found.exists = true;
             found.lied = false;
-            spare.extend(found.unsynced.drain(..).map(|(_, old)| old));
+            spare.extend(found.unsynced.extract_if(.., |saved| saved.is_dirty).map(|saved| saved.old));
             self.removed.clear();
             self.last_synced = self.last_write;
         }
