@@ -114,6 +114,8 @@ pub struct WeakNode<P: WeakReplica> {
     writer: Option<Writer>,
     /// Description of the damage, if any.
     damage: Option<String>,
+    /// Sequence number of the last frame that comes before all records; zero if the log had records.
+    last_blank_frame: u64,
     compact_bytes: u64,
     /// True while a checkpoint is being written.
     is_compacting: bool,
@@ -158,6 +160,7 @@ impl<P: WeakReplica> WeakNode<P> {
         let mut starts = Starts::default();
         starts.begin(start, 0);
         let mut effects = Effects::new();
+        let blank_end = found.end.filter(|_| found.records.is_empty());
         let mut records = found.records.into_iter();
         let process = match (&found.damage, blank) {
             (Some(_), _) => {
@@ -186,6 +189,7 @@ impl<P: WeakReplica> WeakNode<P> {
             held: Held::default(),
             writer,
             damage: found.damage,
+            last_blank_frame: blank_end.map_or(0, |end| end.next_sequence),
             compact_bytes,
             is_compacting: false,
             compactions: 0,
@@ -334,7 +338,7 @@ impl<P: WeakReplica> WeakNode<P> {
 
     /// True if the first records of the log are durable.
     pub fn has_begun(&self) -> bool {
-        self.writer.as_ref().is_some_and(|writer| writer.durable() > 0)
+        self.writer.as_ref().is_some_and(|writer| writer.durable() > self.last_blank_frame)
     }
 
     /// Time at which the node needs [`WeakNode::flush`] even if nothing arrives.

@@ -232,6 +232,24 @@ fn a_member_that_lost_its_log_abstains() {
     assert_eq!(again.node.process().replica().status(), &ReplicaStatus::Damaged);
 }
 
+/// The host would record that the log has begun, and take it for lost after another crash.
+#[test]
+fn a_log_with_a_start_and_no_records_has_not_begun() {
+    let mut first = Host::<Causal>::start(MemoryDisk::default(), config(3)).expect("it starts");
+    first.flush();
+    let Some(DiskCommand::Append { segment, create: Some(size), bytes, .. }) = first.pending.pop() else {
+        panic!("the first segment is written")
+    };
+    let start = frame::peek_frame_header(&bytes[frame::SEGMENT_HEADER_BYTES..][..frame::FRAME_HEADER_BYTES]);
+    let torn = &bytes[..frame::SEGMENT_HEADER_BYTES + start.expect("a frame").frame_len()];
+    first.disk.create(segment, size).and_then(|()| first.disk.write(segment, 0, torn)).expect("written");
+    let mut second = Host::<Causal>::start(first.disk, config(3)).expect("it starts");
+    assert!(!second.node.has_begun());
+    second.settle();
+    assert!(second.node.has_begun());
+    assert!(Host::<Causal>::start(second.disk, config(3)).expect("it starts").node.has_begun());
+}
+
 #[test]
 fn update_ids_contain_the_incarnation_of_the_member() {
     let mut host = Host::<Causal>::running(MemoryDisk::default(), config(1));
