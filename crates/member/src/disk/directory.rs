@@ -17,9 +17,12 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use synod_node::identity::{Admission, DATA_FORMAT, Identity, IdentityError, LogState};
+
+/// Maximum number of levels of directories below `DIR/state`.
+const DEPTH_MAX: usize = 3;
 
 /// A data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
@@ -44,6 +47,7 @@ impl Directory {
         };
         create_private(&path.join("log")).map_err(unwritable)?;
         let lock = lock(&path)?;
+        sync_everything(&path).map_err(unwritable)?;
         let identity = match fs::read(path.join("IDENTITY")) {
             Ok(bytes) => Some(parse(&path, &bytes)?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -169,6 +173,51 @@ const REBUILD: &str = "If the cluster was not created by `synod snapshot restore
 /// Syncs a directory, which makes creations, renames and removals in it durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+/// Makes a data directory durable, with its own name. A killed process may have left changes that are visible
+/// and not synced, and a start removes the files that they replace. `cp` does not sync a copy either.
+fn sync_everything(path: &Path) -> io::Result<()> {
+    for name in ["log", "keyspaces", "state"] {
+        sync_tree(&path.join(name), DEPTH_MAX)?;
+    }
+    sync_tree(path, 0)?;
+    sync_parents(path)
+}
+
+/// Syncs `path` if it is a directory, its files, and the directories up to `depth` levels below it.
+fn sync_tree(path: &Path, depth: usize) -> io::Result<()> {
+    if !path.is_dir() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            // A file that cannot be opened is either not the member's, or is reported when it is needed.
+            let Ok(file) = File::open(entry.path()) else { continue };
+            // Unlike `sync_all`, this does not empty the disk's cache on macOS. The directory's sync does.
+            rustix::fs::fsync(file)?;
+        } else if depth > 0 && entry.file_name() != "lost+found" {
+            sync_tree(&entry.path(), depth - 1)?;
+        }
+    }
+    sync_directory(path)
+}
+
+/// Syncs the directories above `path`, which may have been created with it. Skips those that this process
+/// may not sync, because it has not created them.
+pub(crate) fn sync_parents(path: &Path) -> io::Result<()> {
+    use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    let path = path.canonicalize()?;
+    let device = fs::metadata(&path)?.dev();
+    let is_on_device = |parent: &&Path| fs::metadata(parent).is_ok_and(|found| found.dev() == device);
+    for parent in path.ancestors().skip(1).take_while(is_on_device) {
+        sync_directory(parent).or_else(|error| match error.kind() {
+            InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported => Ok(()),
+            _ => Err(error),
+        })?;
+    }
+    Ok(())
 }
 
 /// Creates a directory and its parents. Only their owner can read them, because the state contains passwords

@@ -7,7 +7,7 @@ mod space;
 mod state;
 
 pub use directory::{Directory, sync_directory};
-pub(crate) use directory::{create_private, hold, write_identity};
+pub(crate) use directory::{create_private, hold, sync_parents, write_identity};
 pub(crate) use log::{DiskThread, FileDisk, fault};
 pub(crate) use recorder::Recorder;
 pub(crate) use space::{free_and_total, measure};

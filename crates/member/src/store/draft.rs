@@ -3,7 +3,7 @@
 use super::Machine;
 use crate::base::keys::DirectoryKey;
 use crate::base::{Config, Error};
-use crate::disk::{FileMap, sync_directory, write_identity};
+use crate::disk::{FileMap, sync_directory, sync_parents, write_identity};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,7 +69,8 @@ impl Draft {
             fs::create_dir(&log)?;
             write_identity(&self.work, identity)?;
             fs::rename(&self.work, &self.to)?;
-            sync_directory(parent(&self.to))
+            sync_directory(parent(&self.to))?;
+            sync_parents(parent(&self.to))
         };
         finish().map_err(self.failed("the new directory cannot be completed"))
     }

@@ -60,7 +60,9 @@ impl<M: StateMachine> InMemory<M> {
         mut machine: M,
         persisted: impl Fn(Ticket, Result<(), String>) + Send + 'static,
     ) -> Result<Self, String> {
-        fs::create_dir_all(path).map_err(|error| format!("cannot be created or written ({error})"))?;
+        fs::create_dir_all(path)
+            .and_then(|()| sync_directory(path.parent().expect("it is in a data directory")))
+            .map_err(|error| format!("cannot be created or written ({error})"))?;
         let mut stored = None;
         if let Some((found, state)) = read(&path.join(FILE))? {
             restore(&mut machine, &state)?;

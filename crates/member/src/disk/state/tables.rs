@@ -7,6 +7,7 @@
 
 use super::StateError;
 use super::values::{LARGE_KEYS, RESERVED, ValueFiles, is_large};
+use crate::disk::sync_directory;
 use bytes::Bytes;
 use fjall::{Database, Keyspace, Slice};
 use lsm_tree::merge::Merger;
@@ -29,6 +30,8 @@ pub(super) struct Tree {
 
 impl Tree {
     pub(super) fn open(database: &Database, keyspace: Keyspace) -> Result<Tree, StateError> {
+        // fjall does not sync the name of a new tree's folder.
+        sync_directory(keyspace.path().parent().expect("it is in the state's folder"))?;
         Ok(Tree { values: Arc::new(Mutex::new(ValueFiles::open(database, &keyspace)?)), keyspace })
     }
 

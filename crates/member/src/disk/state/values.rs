@@ -100,8 +100,6 @@ impl ValueFiles {
                 let entry = entry?;
                 let number: Option<u64> = entry.file_name().to_str().and_then(|name| name.parse().ok());
                 if number.is_some_and(|number| !numbers.contains(&number)) {
-                    // After a killed process, the run that removed the descriptor may not be durable yet.
-                    sync_directory(tree.path())?;
                     fs::remove_file(entry.path())?;
                 }
             }
