@@ -192,7 +192,7 @@ fn save(folder: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> 
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
     }
-    Ok(())
+    fs::File::open(folder)?.sync_all()
 }
 
 fn check_host(host: &str) -> Result<(), Failure> {
