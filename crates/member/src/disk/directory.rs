@@ -28,7 +28,7 @@ const DEPTH_MAX: usize = 3;
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
-    _lock: File,
+    _lock: Lock,
     key: DirectoryKey,
     identity: Option<Identity>,
 }
@@ -142,9 +142,8 @@ impl Directory {
     }
 }
 
-/// Locks a member's data directory without checking it against a configuration. The returned file holds the
-/// lock.
-pub(crate) fn hold(path: &Path) -> Result<(File, Identity), Error> {
+/// Locks a member's data directory without checking it against a configuration.
+pub(crate) fn hold(path: &Path) -> Result<(Lock, Identity), Error> {
     let bytes = fs::read(path.join("IDENTITY")).map_err(|error| Error::Directory {
         path: path.to_owned(),
         why: format!("is not the data directory of a member: its file IDENTITY cannot be read ({error})"),
@@ -239,7 +238,19 @@ fn has_data(path: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-fn lock(path: &Path) -> Result<File, Error> {
+/// The lock of a data directory, held until the value is dropped.
+#[derive(Debug)]
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    /// Unlocks the file. Closing it is not enough, because a child process shares it until its `exec`.
+    fn drop(&mut self) {
+        // Ignore errors: the lock then ends with the last descriptor.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+fn lock(path: &Path) -> Result<Lock, Error> {
     let refused = |error: io::Error| Error::Directory {
         path: path.to_owned(),
         why: format!(
@@ -272,7 +283,7 @@ fn lock(path: &Path) -> Result<File, Error> {
         writeln!(file, "{}", std::process::id())
     };
     write(&mut file).map_err(refused)?;
-    Ok(file)
+    Ok(Lock(file))
 }
 
 fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, Error> {
@@ -303,5 +314,20 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), Error>
             what: format!("{what} {there}, but this member is configured as {what} {here}"),
         }),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_while_a_child_process_still_has_its_descriptor() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let first = lock(directory.path()).expect("it is free");
+        let _inherited = first.0.try_clone().expect("a descriptor");
+        assert!(matches!(lock(directory.path()), Err(Error::InUse { .. })));
+        drop(first);
+        lock(directory.path()).expect("it is free again");
     }
 }
