@@ -22,6 +22,8 @@ mod live;
 mod live_page;
 mod logs;
 mod members;
+#[cfg(target_os = "linux")]
+mod power_loss;
 mod probe;
 mod readers_gone;
 mod recording;

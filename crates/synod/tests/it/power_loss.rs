@@ -1,0 +1,116 @@
+//! Power loss of a whole cluster, with the real files of its members.
+//!
+//! A killed process loses nothing that it has written, so crash tests cannot find a missing sync. And the
+//! simulator has neither files nor the state engine. This test follows ALICE (Pillai et al., OSDI 2014):
+//!
+//! 1. Three members run under `strace` while clients write, to the etcd store and to a causal keyspace.
+//! 2. The trace is replayed in a [model](files) of the file system, until just before the end of a sync.
+//! 3. The model loses power. Members start on the files that are left.
+//! 4. Each must report no damage, and have all writes that were acknowledged by then.
+//!
+//! The next round continues from such a point, after a power loss or after all processes were killed. Killed
+//! processes leave writes that look durable and are not. One member misses some rounds, and needs a snapshot.
+
+mod cluster;
+mod files;
+mod trace;
+
+use crate::support::tool;
+use cluster::{Acknowledged, Cluster, MEMBERS};
+use files::Files;
+use std::collections::BTreeMap;
+use std::path::Path;
+use synod_protocols::Rng;
+use trace::Call;
+
+/// `SYNOD_SEED=<first> SYNOD_SEEDS=<count>` selects longer runs. A seed does not determine the order of the
+/// members' threads, so a failed run keeps its files.
+#[test]
+fn members_keep_acknowledged_writes_after_a_power_loss() {
+    if !tool("strace") {
+        return;
+    }
+    trace::assert_allowed();
+    let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
+    let (first, seeds) = (setting("SYNOD_SEED").unwrap_or(0), setting("SYNOD_SEEDS"));
+    let (rounds, losses) = if seeds.is_some() { (8, 6) } else { (3, 2) };
+    for seed in first..first + seeds.unwrap_or(1) {
+        eprintln!("replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test --workspace --test it power_loss");
+        run(seed, rounds, losses);
+    }
+}
+
+/// Runs a cluster for some rounds, and checks `losses` power losses in each.
+fn run(seed: u64, rounds: usize, losses: usize) {
+    let protocols = synod_server::PROTOCOLS;
+    let cluster = Cluster::new(protocols[seed as usize % protocols.len()]);
+    let (mut rng, mut files, mut known) = (Rng::new(seed), Files::new(), Vec::new());
+    for round in 0..rounds {
+        eprintln!("round {round}");
+        // All members must be there until the cluster is founded.
+        let absent = (round % 3 == 1 && !known.is_empty()).then(|| rng.below(MEMBERS as u64) as usize);
+        files.write_to(&cluster.root());
+        let mut running = cluster.start(absent, true);
+        let mut acknowledged = running.check(&known);
+        let ready_at = running.trace_len();
+        acknowledged.extend(running.write(&mut rng));
+        let calls = trace::parse(&running.stop(), &cluster.root());
+        let at = |count: usize| {
+            let mut files = files.clone();
+            calls[..count].iter().for_each(|(_, call)| files.apply(call));
+            let end = calls.get(count).map_or(usize::MAX, |(end, _)| *end);
+            let before = acknowledged.iter().filter(|(position, _)| *position < end).map(|(_, write)| write);
+            (files, known.iter().chain(before).cloned().collect::<Vec<Acknowledged>>())
+        };
+        at(calls.len()).0.assert_equals(&cluster.root());
+
+        let syncs = syncs_by_kind(&calls, ready_at);
+        for _ in 0..losses {
+            let (mut files, known) = at(choose(&syncs, "power loss", &mut rng));
+            files.lose_power(&mut rng);
+            files.write_to(&cluster.root());
+            files.write_to(&cluster.crashed());
+            let mut running = cluster.start(None, false);
+            running.check(&known);
+            running.stop();
+        }
+        let is_kill = rng.chance(2, 3);
+        // The absent member must lag after this round.
+        let syncs = syncs.into_iter().filter(|((has_load, _), _)| *has_load || absent.is_none()).collect();
+        (files, known) = at(choose(&syncs, if is_kill { "kill" } else { "power loss" }, &mut rng));
+        if is_kill {
+            files.kill()
+        } else {
+            files.lose_power(&mut rng)
+        }
+        files.write_to(&cluster.crashed());
+    }
+}
+
+/// Numbers of the calls that end a sync. The key is true if clients were writing, and has the kind of file.
+type Syncs = BTreeMap<(bool, String), Vec<usize>>;
+
+fn syncs_by_kind(calls: &[(usize, Call)], ready_at: usize) -> Syncs {
+    let kind = |path: &Path| {
+        let path = path.to_string_lossy();
+        path.split(".tmp").next().unwrap_or_default().replace(|c: char| c.is_ascii_digit(), "")
+    };
+    let mut syncs = Syncs::new();
+    for (number, (position, call)) in calls.iter().enumerate() {
+        if let Call::EndSync { path, .. } = call {
+            syncs.entry((*position > ready_at, kind(path))).or_default().push(number);
+        }
+    }
+    syncs
+}
+
+/// Chooses a kind first, because most syncs are those of the log. Most kinds are those of a start, so two of
+/// three choices are only among the others.
+fn choose(syncs: &Syncs, fault: &str, rng: &mut Rng) -> usize {
+    let needs_load = rng.chance(2, 3);
+    let kinds: Vec<_> = syncs.iter().filter(|((has_load, _), _)| *has_load || !needs_load).collect();
+    let (kind, numbers) = kinds[rng.below(kinds.len() as u64) as usize];
+    let number = numbers[rng.below(numbers.len() as u64) as usize];
+    eprintln!("{fault} before call {number}, which ends a sync: {kind:?}");
+    number
+}
