@@ -24,7 +24,7 @@ const PUTS: usize = 50;
 /// Pause before each put. The load lasts until each member has had its turn to store its state.
 const PAUSE: Duration = Duration::from_millis(30);
 /// Parts of the messages of a member that has lost data, or cannot run.
-const FAILURES: [&str; 4] = [" ERROR ", "damaged", "panicked", "rror: "];
+const FAILURES: [&str; 5] = [" ERROR ", "damaged", "panicked", "rror: ", "synod: "];
 /// Path of a causal keyspace.
 const KEYSPACE: &str = "/v1/keyspaces/feed";
 /// Size of its values, in bytes. They cause some checkpoints in a round.
