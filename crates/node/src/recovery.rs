@@ -32,6 +32,11 @@ use bytes::Bytes;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Bytes that are overwritten at once when garbage is cleared.
 const CLEAR_BYTES: usize = 4096;
+/// Maximum size of all invalid frames that a search checks, in lengths of the segment. After that, it checks
+/// only small frames. Only a client's values can reach this limit, with overlapping copies of a header.
+const INVALID_SEGMENTS_MAX: u64 = 4;
+/// Maximum size of a small frame, in bytes. Marks are small.
+const SMALL_FRAME_BYTES: usize = 1024;
 
 /// A frame and its place on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -339,6 +344,7 @@ impl<'d> Scanner<'d> {
         accept: impl Fn(&FrameHeader) -> bool,
     ) -> Result<Option<(u64, FrameHeader)>, StartError> {
         let mut offset = from.next_multiple_of(FRAME_ALIGNMENT as u64);
+        let mut budget = self.segments[at].1 * INVALID_SEGMENTS_MAX;
         loop {
             let chunk = self.bytes_at(at, offset, FRAME_HEADER_BYTES)?;
             // The next chunk begins with the first header that is incomplete in this one.
@@ -350,9 +356,13 @@ impl<'d> Scanner<'d> {
                     if has_frame_magic(&chunk[start..])
                         && let Ok(header) = peek_frame_header(&chunk[start..][..FRAME_HEADER_BYTES])
                         && accept(&header)
-                        && let Parsed::Frame(_) = self.frame_at(at, place)?
+                        && (budget > 0 || header.frame_len() <= SMALL_FRAME_BYTES)
                     {
-                        return Ok(Some((place, header)));
+                        match self.frame_at(at, place)? {
+                            Parsed::Frame(_) => return Ok(Some((place, header))),
+                            Parsed::Bad(_) => budget = budget.saturating_sub(header.frame_len() as u64),
+                            Parsed::Short(_) => {}
+                        }
                     }
                 }
             }

@@ -307,6 +307,26 @@ fn acknowledged_sectors_that_were_zeroed_are_reported_as_damage() {
     }
 }
 
+/// A reused segment contains old values of clients behind the end of the log.
+#[test]
+fn values_that_look_like_frames_do_not_delay_a_start() {
+    const SEGMENT_BYTES: usize = 1 << 20;
+    let mut config = config();
+    config.limits.segment_bytes = SEGMENT_BYTES as u64;
+    let start = |disk| Host::start_with(config.clone(), disk, List::default()).expect("it starts");
+    let mut host = start(MemoryDisk::default());
+    host.say([Op::Note(10)]);
+    host.settle();
+    let mut frame = vec![0; SEGMENT_BYTES / 4];
+    let place = Place { cluster: ClusterId(7), node: ME, segment: SegmentId(1), offset: 0 };
+    let body_len = frame.len() - FRAME_HEADER_BYTES;
+    frame::seal_frame(&mut frame, &place, FrameKind::Records, body_len, 1001, 1000);
+    host.disk.write(SegmentId(1), 4096, &frame[..FRAME_HEADER_BYTES].repeat(10_000)).expect("it fits");
+    let again = start(host.disk);
+    assert_eq!((again.script().notes, again.script().lost), (1, 0));
+    assert!(again.disk.bytes_read < 10 * SEGMENT_BYTES, "{} bytes were read", again.disk.bytes_read);
+}
+
 #[test]
 fn a_missing_segment_is_reported_as_damage() {
     let (disk, notes) = covered_log();

@@ -28,6 +28,7 @@ pub(crate) struct MemoryDisk {
     /// True if the next sync fails.
     pub(crate) broken: bool,
     pub(crate) syncs: u64,
+    pub(crate) bytes_read: usize,
 }
 
 impl MemoryDisk {
@@ -106,6 +107,7 @@ impl Disk for MemoryDisk {
         let file = self.files.get(&segment).ok_or_else(|| DiskFault::Failed("no such segment".into()))?;
         let start = file.bytes.len().min(offset as usize);
         let end = file.bytes.len().min(start + len);
+        self.bytes_read += end - start;
         Ok(Bytes::copy_from_slice(&file.bytes[start..end]))
     }
 
