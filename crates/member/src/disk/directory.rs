@@ -47,7 +47,9 @@ impl Directory {
         };
         create_private(&path.join("log")).map_err(unwritable)?;
         let lock = lock(&path)?;
-        sync_everything(&path).map_err(unwritable)?;
+        sync_everything(&path).map_err(|error| {
+            refused(format!("cannot be synced ({error}): check its disk and its permissions"))
+        })?;
         let identity = match fs::read(path.join("IDENTITY")) {
             Ok(bytes) => Some(parse(&path, &bytes)?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
