@@ -1,6 +1,6 @@
 //! `synod sim bank`: simulated transfers between banks, with several commit protocols.
 
-use super::matrix::{conclude, with_progress};
+use super::matrix::{conclude, grid, with_progress};
 use super::{names, save, threads, verdict};
 use crate::failure::{Done, Failure};
 use clap::Args;
@@ -166,14 +166,7 @@ fn matrix(options: &Bank) -> Done {
 
 fn print_matrix(matrix: &Matrix, cells: &[Cell]) {
     let columns = matrix.protocols.len();
-    print!("{:<18}", "");
-    matrix.protocols.iter().for_each(|protocol| print!("{protocol:<20}"));
-    println!();
-    for (fault, row) in matrix.faults.iter().zip(cells.chunks(columns)) {
-        print!("{fault:<18}");
-        row.iter().for_each(|cell| print!("{cell:<20}"));
-        println!();
-    }
+    print!("{}", grid(&matrix.protocols, &matrix.faults, cells));
     let waits: u64 = cells.iter().map(|cell| cell.waits).sum();
     let (runs, done): (u64, u64) =
         cells.iter().fold((0, 0), |sum, cell| (sum.0 + cell.runs, sum.1 + cell.transfers));

@@ -102,15 +102,24 @@ pub(super) fn conclude(out: Option<&Path>, markdown: &str, unexpected: usize, gu
     }
 }
 
-fn print(matrix: &Matrix, cells: &[Cell]) {
-    print!("{:<18}", "");
-    matrix.protocols.iter().for_each(|protocol| print!("{protocol:<23} "));
-    println!();
-    for fault in &matrix.faults {
-        print!("{fault:<18}");
-        cells.iter().filter(|cell| cell.fault == *fault).for_each(|cell| print!("{cell:<23} "));
-        println!();
+/// Formats a matrix with a row for each fault. Each column is as wide as its longest cell.
+pub(super) fn grid(columns: &[impl ToString], faults: &[impl ToString], cells: &[impl ToString]) -> String {
+    fn row(name: String, cells: &[impl ToString]) -> Vec<String> {
+        std::iter::once(name).chain(cells.iter().map(ToString::to_string)).collect()
     }
+    let mut rows = vec![row(String::new(), columns)];
+    let cells = cells.chunks(columns.len());
+    rows.extend(faults.iter().zip(cells).map(|(fault, cells)| row(fault.to_string(), cells)));
+    let width = |column: usize| rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();
+    let line = |row: &Vec<String>| {
+        let padded = row.iter().enumerate().map(|(i, cell)| format!("{cell:<0$}  ", width(i).unwrap_or(0)));
+        format!("{}\n", padded.collect::<String>().trim_end())
+    };
+    rows.iter().map(line).collect()
+}
+
+fn print(matrix: &Matrix, cells: &[Cell]) {
+    print!("{}", grid(&matrix.protocols, &matrix.faults, cells));
     let steps: u64 = cells.iter().map(|cell| cell.steps).sum();
     let runs: u64 = cells.iter().map(|cell| cell.runs).sum();
     let faults: u64 = cells.iter().map(|cell| cell.faults).sum();
@@ -125,5 +134,14 @@ fn print(matrix: &Matrix, cells: &[Cell]) {
                 cell.protocol, cell.fault
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_long_cell_widens_its_column() {
+        let grid = super::grid(&["raft", "zab"], &["cut", "pause"], &["ok; 12 ms", "ok", "ok", "ok"]);
+        assert_eq!(grid, "       raft       zab\ncut    ok; 12 ms  ok\npause  ok         ok\n");
     }
 }

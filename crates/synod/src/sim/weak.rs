@@ -1,6 +1,6 @@
 //! `synod sim weak`: four consistency levels under the same faults.
 
-use super::matrix::{conclude, with_progress};
+use super::matrix::{conclude, grid, with_progress};
 use super::{names, save, threads, verdict};
 use crate::failure::{Done, Failure};
 use clap::Args;
@@ -154,14 +154,7 @@ fn print_matrix(matrix: &Matrix, cells: &[Cell]) {
          converged\n",
         matrix.seeds
     );
-    print!("{:<16}", "");
-    matrix.levels.iter().for_each(|level| print!("{level:<29} "));
-    println!();
-    for (fault, row) in matrix.faults.iter().zip(cells.chunks(matrix.levels.len())) {
-        print!("{fault:<16}");
-        row.iter().for_each(|cell| print!("{cell:<29} "));
-        println!();
-    }
+    print!("{}", grid(&matrix.levels, &matrix.faults, cells));
     let sum = |of: fn(&Cell) -> u64| cells.iter().map(of).sum::<u64>();
     println!(
         "\n{} runs, {} faults; {} requests answered, {} refused, {} not answered",
