@@ -2,6 +2,10 @@
 //!
 //! A frame's checksum covers its position (cluster, member, segment, offset) and its contents. So a frame
 //! that a disk wrote to the wrong place, or that an earlier use of the file left behind, is not accepted.
+//!
+//! Every frame begins with the *salt* of its log, a random number that clients never see. Without it, a
+//! client could put a valid frame in a value, and recovery could find it behind the end of the log.
+//!
 //! `docs/formats.md` documents the layouts, and golden bytes in the tests pin them.
 
 use crate::disk::SegmentId;
@@ -17,13 +21,12 @@ pub const FRAME_HEADER_BYTES: usize = 32;
 /// Alignment of frames in a segment, in bytes. It allows the search for the next frame after a corrupt one.
 pub const FRAME_ALIGNMENT: usize = 16;
 /// Version of the format that this code reads and writes.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 /// Maximum length of a protocol's name in a segment header, in bytes.
 pub const PROTOCOL_NAME_BYTES_MAX: usize = 16;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"SYNODLOG";
-/// `fRAm`. It has no zero byte, so zeros are never a frame.
-const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"fRAm");
+const NO_FRAME: &str = "no frame starts there";
 
 /// Identifies the cluster, member and protocol that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,6 +199,8 @@ pub enum Parsed {
 /// The header fields that can be read before the body is available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
+    /// Salt of the log.
+    pub salt: u64,
     /// Type of the body.
     pub kind: FrameKind,
     /// Length of the body, in bytes.
@@ -218,34 +223,21 @@ pub fn frame_len(body_len: usize) -> usize {
     (FRAME_HEADER_BYTES + body_len).next_multiple_of(FRAME_ALIGNMENT)
 }
 
-/// True if `bytes` begin with the frame magic. A cheap test before the checksum.
-pub fn has_frame_magic(bytes: &[u8]) -> bool {
-    bytes.len() >= 4 && le32(bytes, 0) == FRAME_MAGIC
-}
-
-/// Reads a frame's header without verifying the checksum.
+/// Reads the header at the start of `bytes`, without verifying its salt or its checksum.
 pub fn peek_frame_header(bytes: &[u8]) -> Result<FrameHeader, &'static str> {
-    if !has_frame_magic(bytes) {
-        return Err(if bytes.iter().all(|byte| *byte == 0) {
-            "there are zeros instead of a frame"
-        } else {
-            "no frame starts there"
-        });
-    }
-    if bytes.len() < FRAME_HEADER_BYTES {
+    let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
         return Err("a frame's header is cut off");
-    }
-    let Some(kind) = FrameKind::from_byte(bytes[12]) else {
-        return Err("a frame is of an unknown kind");
     };
-    if bytes[13] != 0 || bytes[14..16] != [0, 0] {
-        return Err("a frame belongs to an unknown group");
+    let Some(kind) = FrameKind::from_byte(header[28]).filter(|_| header[29..] == [0; 3]) else {
+        let is_zero = *header == [0; FRAME_HEADER_BYTES];
+        return Err(if is_zero { "there are zeros instead of a frame" } else { NO_FRAME });
+    };
+    let (sequence, unsynced) = (le64(header, 16), u64::from(le32(header, 24)));
+    if !(1..=sequence).contains(&unsynced) {
+        return Err(NO_FRAME);
     }
-    let (sequence, synced) = (le64(bytes, 16), le64(bytes, 24));
-    if sequence <= synced {
-        return Err("a frame claims to have been synced before it was written");
-    }
-    Ok(FrameHeader { kind, body_len: le32(bytes, 4) as usize, sequence, synced })
+    let (salt, body_len) = (le64(header, 0), le32(header, 8) as usize);
+    Ok(FrameHeader { salt, kind, body_len, sequence, synced: sequence - unsynced })
 }
 
 /// Writes the header of a frame whose body is already in place. `frame` is header, body and padding;
@@ -260,15 +252,15 @@ pub fn seal_frame(
 ) {
     debug_assert_eq!(frame.len(), frame_len(body_len));
     assert!(synced < sequence, "a frame cannot be synced before it is written");
+    let unsynced = u32::try_from(sequence - synced).expect("a batch has fewer than 2^32 frames");
     let len = u32::try_from(body_len).expect("a frame's body is shorter than 4 GiB");
-    frame[0..4].copy_from_slice(&FRAME_MAGIC.to_le_bytes());
-    frame[4..8].copy_from_slice(&len.to_le_bytes());
-    frame[12] = kind as u8;
-    frame[13..16].copy_from_slice(&[0; 3]);
+    frame[0..8].copy_from_slice(&place.salt.to_le_bytes());
+    frame[8..12].copy_from_slice(&len.to_le_bytes());
     frame[16..24].copy_from_slice(&sequence.to_le_bytes());
-    frame[24..32].copy_from_slice(&synced.to_le_bytes());
+    frame[24..28].copy_from_slice(&unsynced.to_le_bytes());
+    frame[28..32].copy_from_slice(&[kind as u8, 0, 0, 0]);
     let checksum = place.checksum(&frame[..FRAME_HEADER_BYTES + body_len]);
-    frame[8..12].copy_from_slice(&checksum.to_le_bytes());
+    frame[12..16].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// Parses the frame at the start of `bytes`. `place` is the frame's position. Bytes after the frame are
@@ -277,15 +269,18 @@ pub fn parse_frame(bytes: &Bytes, place: &Place) -> Parsed {
     if bytes.len() < FRAME_HEADER_BYTES {
         return Parsed::Short(FRAME_HEADER_BYTES);
     }
-    let header = match peek_frame_header(&bytes[..FRAME_HEADER_BYTES]) {
+    let header = match peek_frame_header(bytes) {
         Ok(header) => header,
         Err(why) => return Parsed::Bad(why),
     };
+    if header.salt != place.salt {
+        return Parsed::Bad(NO_FRAME);
+    }
     if bytes.len() < header.frame_len() {
         return Parsed::Short(header.frame_len());
     }
     let end = FRAME_HEADER_BYTES + header.body_len;
-    if le32(bytes, 8) != place.checksum(&bytes[..end]) {
+    if le32(bytes, 12) != place.checksum(&bytes[..end]) {
         return Parsed::Bad("a frame's checksum does not match its contents");
     }
     Parsed::Frame(Frame {
@@ -313,6 +308,8 @@ pub struct Place {
     pub cluster: ClusterId,
     /// Member that the log belongs to.
     pub node: NodeId,
+    /// Salt of the log.
+    pub salt: u64,
     /// The segment.
     pub segment: SegmentId,
     /// Offset from the segment's start, in bytes.
@@ -322,15 +319,15 @@ pub struct Place {
 impl Place {
     /// Checksum of header and body, without the checksum field.
     fn checksum(&self, frame: &[u8]) -> u32 {
-        let mut place = [0; 40];
+        let mut place = [0; 44];
         place[0..8].copy_from_slice(&self.cluster.0.to_le_bytes());
         place[8..16].copy_from_slice(&self.node.0.to_le_bytes());
         place[16..24].copy_from_slice(&self.segment.0.to_le_bytes());
         place[24..32].copy_from_slice(&self.offset.to_le_bytes());
-        place[32..40].copy_from_slice(&frame[..8]);
+        place[32..44].copy_from_slice(&frame[..12]);
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&place);
-        hasher.update(&frame[12..]);
+        hasher.update(&frame[16..]);
         hasher.finalize()
     }
 }
@@ -349,7 +346,7 @@ mod tests {
 
     const IDENTITY: LogIdentity = LogIdentity { cluster: ClusterId(0xC1), node: NodeId(3), protocol: "raft" };
     const PLACE: Place =
-        Place { cluster: ClusterId(0xC1), node: NodeId(3), segment: SegmentId(7), offset: 64 };
+        Place { cluster: ClusterId(0xC1), node: NodeId(3), salt: 0x5A17, segment: SegmentId(7), offset: 64 };
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -374,8 +371,8 @@ mod tests {
             hex(&header()),
             concat!(
                 "53594e4f444c4f47",
-                "03000000",
-                "5ee50ba2",
+                "04000000",
+                "3c171c64",
                 "c100000000000000",
                 "0300000000000000",
                 "0700000000000000",
@@ -390,14 +387,14 @@ mod tests {
         assert_eq!(
             hex(&frame(b"hello")),
             concat!(
-                "6652416d",
+                "175a000000000000",
                 "05000000",
-                "775e4332",
+                "df3a0ed5",
+                "0900000000000000",
+                "01000000",
                 "01",
                 "00",
                 "0000",
-                "0900000000000000",
-                "0800000000000000",
                 "68656c6c6f",
                 "0000000000000000000000"
             )
@@ -441,6 +438,7 @@ mod tests {
         for place in [
             Place { cluster: ClusterId(1), ..PLACE },
             Place { node: NodeId(1), ..PLACE },
+            Place { salt: 1, ..PLACE },
             Place { segment: SegmentId(8), ..PLACE },
             Place { offset: 80, ..PLACE },
         ] {

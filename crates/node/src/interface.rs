@@ -58,6 +58,9 @@ pub struct NodeConfig {
     /// Random value that distinguishes this start from one on a copy of the directory. Never derive it from a
     /// configured seed.
     pub nonce: u64,
+    /// Random [salt](crate::frame) for a new log. An existing log keeps its own. Clients must not be able to
+    /// predict it.
+    pub salt: u64,
     /// True to record the protocol's inputs on a tape ([`Outbox::tape`]).
     pub record: bool,
 }

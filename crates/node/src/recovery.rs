@@ -15,6 +15,9 @@
 //! after them. They look the same whether they were torn or corrupted later. Marks limit that window to some
 //! milliseconds of an idle log.
 //!
+//! The first valid frame gives the log's salt. Usually it directly follows a segment's header, where a value
+//! of a client is never written.
+//!
 //! A frame that can be read is not always durable. A killed process leaves its last batch in the page cache.
 //! So does a failed sync, and Linux then marks the pages as clean. Recovery therefore writes the last batch
 //! again and syncs it, before the member tells anyone of it.
@@ -22,7 +25,7 @@
 use crate::disk::{Disk, DiskFault, SegmentId};
 use crate::frame::{
     FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, FrameHeader, FrameKind, HeaderError, LogIdentity, Parsed,
-    Place, SEGMENT_HEADER_BYTES, decode_segment_header, has_frame_magic, parse_frame, peek_frame_header,
+    Place, SEGMENT_HEADER_BYTES, decode_segment_header, parse_frame, peek_frame_header,
 };
 use crate::interface::StartError;
 use bytes::Bytes;
@@ -32,11 +35,6 @@ use bytes::Bytes;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Bytes that are overwritten at once when garbage is cleared.
 const CLEAR_BYTES: usize = 4096;
-/// Maximum size of all invalid frames that a search checks, in lengths of the segment. After that, it checks
-/// only small frames. Only a client's values can reach this limit, with overlapping copies of a header.
-const INVALID_SEGMENTS_MAX: u64 = 4;
-/// Maximum size of a small frame, in bytes. Marks are small.
-const SMALL_FRAME_BYTES: usize = 1024;
 
 /// A frame and its place on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,12 +74,16 @@ pub struct LogEnd {
     pub open: Option<(SegmentId, u64, u64)>,
     /// Sequence number of the next frame.
     pub next_sequence: u64,
+    /// Salt of the log.
+    pub salt: u64,
 }
 
 /// Reads a log from disk in order.
 pub struct Scanner<'d> {
     disk: &'d mut dyn Disk,
     identity: LogIdentity,
+    /// Salt of the log; `None` before the first valid frame.
+    salt: Option<u64>,
     segments: Vec<(SegmentId, u64)>,
     leftovers: Vec<SegmentId>,
     /// Index in `segments` of the segment being read.
@@ -121,6 +123,7 @@ impl<'d> Scanner<'d> {
         let mut scanner = Scanner {
             disk,
             identity,
+            salt: None,
             leftovers: leftovers.into_iter().map(|(segment, _)| segment).collect(),
             segments,
             at: 0,
@@ -214,13 +217,13 @@ impl<'d> Scanner<'d> {
     }
 
     /// Makes the frames that were read durable, and clears the bytes behind them. Call this after
-    /// [`Scanner::next_frame`] has returned `None`.
+    /// [`Scanner::next_frame`] has returned `None`. A log without frames gets `new_salt`.
     ///
     /// # Errors
     /// [`StartError::Disk`].
-    pub fn finish(self) -> Result<LogEnd, StartError> {
+    pub fn finish(self, new_salt: u64) -> Result<LogEnd, StartError> {
         assert!(self.ended, "a log was cut before it had been read to its end");
-        let Scanner { disk, segments, at, offset, last_batch, next_sequence, mark_end, .. } = self;
+        let Scanner { disk, salt, segments, at, offset, last_batch, next_sequence, mark_end, .. } = self;
         // The next write creates a segment again whose header was never complete. The segment is cleared
         // before it is removed, because a crash may undo the removal.
         let mut open = None;
@@ -240,7 +243,7 @@ impl<'d> Scanner<'d> {
                 disk.remove(segment).map_err(StartError::Disk)?;
             }
         }
-        Ok(LogEnd { open, next_sequence })
+        Ok(LogEnd { open, next_sequence, salt: salt.unwrap_or(new_salt) })
     }
 
     /// Continues with the next segment if it starts with the expected frame. Otherwise ends the log or skips
@@ -344,7 +347,6 @@ impl<'d> Scanner<'d> {
         accept: impl Fn(&FrameHeader) -> bool,
     ) -> Result<Option<(u64, FrameHeader)>, StartError> {
         let mut offset = from.next_multiple_of(FRAME_ALIGNMENT as u64);
-        let mut budget = self.segments[at].1 * INVALID_SEGMENTS_MAX;
         loop {
             let chunk = self.bytes_at(at, offset, FRAME_HEADER_BYTES)?;
             // The next chunk begins with the first header that is incomplete in this one.
@@ -353,16 +355,11 @@ impl<'d> Scanner<'d> {
             if !is_zero(&chunk[..searched]) {
                 for start in (0..searched).step_by(FRAME_ALIGNMENT) {
                     let place = offset + start as u64;
-                    if has_frame_magic(&chunk[start..])
-                        && let Ok(header) = peek_frame_header(&chunk[start..][..FRAME_HEADER_BYTES])
+                    if let Ok(header) = peek_frame_header(&chunk[start..])
                         && accept(&header)
-                        && (budget > 0 || header.frame_len() <= SMALL_FRAME_BYTES)
+                        && let Parsed::Frame(_) = self.frame_at(at, place)?
                     {
-                        match self.frame_at(at, place)? {
-                            Parsed::Frame(_) => return Ok(Some((place, header))),
-                            Parsed::Bad(_) => budget = budget.saturating_sub(header.frame_len() as u64),
-                            Parsed::Short(_) => {}
-                        }
+                        return Ok(Some((place, header)));
                     }
                 }
             }
@@ -370,15 +367,25 @@ impl<'d> Scanner<'d> {
         }
     }
 
+    /// Parses the frame at `offset`. The first valid frame sets the salt.
     fn frame_at(&mut self, at: usize, offset: u64) -> Result<Parsed, StartError> {
         let (segment, len) = self.segments[at];
-        let place = self.place(segment, offset);
-        match parse_frame(&self.bytes_at(at, offset, FRAME_HEADER_BYTES)?, &place) {
+        let bytes = self.bytes_at(at, offset, FRAME_HEADER_BYTES)?;
+        let own_salt = || peek_frame_header(&bytes).map_or(0, |header| header.salt);
+        // No client can write the first frame of a segment, so its salt is compared only if it is valid.
+        let salt = self.salt.filter(|_| offset != SEGMENT_HEADER_BYTES as u64).unwrap_or_else(own_salt);
+        let place = Place { cluster: self.identity.cluster, node: self.identity.node, salt, segment, offset };
+        let parsed = match parse_frame(&bytes, &place) {
             Parsed::Short(needed) if needed as u64 <= len.saturating_sub(offset) => {
-                Ok(parse_frame(&self.bytes_at(at, offset, needed)?, &place))
+                parse_frame(&self.bytes_at(at, offset, needed)?, &place)
             }
-            parsed => Ok(parsed),
+            parsed => parsed,
+        };
+        if matches!(parsed, Parsed::Frame(_)) && *self.salt.get_or_insert(salt) != salt {
+            let what = format!("segment {} and the segments before it are from different logs", segment.0);
+            return Err(StartError::Foreign { what });
         }
+        Ok(parsed)
     }
 
     /// Returns at least `len_min` bytes from `offset`, or the rest of the segment. Reads only if the last
@@ -407,10 +414,6 @@ impl<'d> Scanner<'d> {
                 what: format!("segment {} of the log does not belong to this member: {what}", segment.0),
             }),
         }
-    }
-
-    fn place(&self, segment: SegmentId, offset: u64) -> Place {
-        Place { cluster: self.identity.cluster, node: self.identity.node, segment, offset }
     }
 
     fn place_of_damage(&self, offset: u64, why: &str) -> String {

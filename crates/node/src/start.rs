@@ -133,7 +133,7 @@ fn try_recover(
     let Source { scanner, index, incarnation, mut starts, tape, losses, .. } = source;
     // Ignore errors: a mark in the format of a newer version only means fewer comparisons with peers.
     let _ = starts.replay_met(&mut Reader::new(scanner.mark()));
-    let end = scanner.finish()?;
+    let end = scanner.finish(config.salt)?;
     let start = Start { incarnation: Incarnation(incarnation.0 + 1), nonce: config.nonce };
     starts.begin(start, end.next_sequence - 1);
     Ok(Some(Recovered { process, effects, end, index, start, starts, tape, losses }))

@@ -56,6 +56,9 @@ pub struct WeakNodeConfig {
     pub replica: weak::Config,
     /// Meaning of a log without records.
     pub blank: Blank,
+    /// Random [salt](crate::frame) for a new log. An existing log keeps its own. Clients must not be able to
+    /// predict it.
+    pub salt: u64,
     /// Size of one segment in bytes. A larger write gets a segment of its own size.
     pub segment_bytes: u64,
     /// Maximum bytes of one disk write, unless a single step is larger.
@@ -142,13 +145,14 @@ impl<P: WeakReplica> WeakNode<P> {
         now: Time,
         out: &mut WeakOutbox,
     ) -> Result<Self, StartError> {
-        let WeakNodeConfig { mut replica, blank, segment_bytes, batch_bytes_max, compact_bytes } = config;
+        let WeakNodeConfig { mut replica, blank, salt, segment_bytes, batch_bytes_max, compact_bytes } =
+            config;
         let identity = LogIdentity {
             cluster: log_number(replica.cluster, replica.keyspace),
             node: replica.id,
             protocol: P::NAME,
         };
-        let mut found = Found::read(disk, identity)?;
+        let mut found = Found::read(disk, identity, salt)?;
         if found.records.is_empty() && blank == Blank::Lost {
             found.lose(
                 "the log is empty, although this member has taken part in this keyspace before".to_owned(),
@@ -222,7 +226,7 @@ struct Found {
 }
 
 impl Found {
-    fn read(disk: &mut impl Disk, identity: LogIdentity) -> Result<Found, StartError> {
+    fn read(disk: &mut impl Disk, identity: LogIdentity, new_salt: u64) -> Result<Found, StartError> {
         let mut found = Found {
             records: Vec::new(),
             incarnation: Incarnation(0),
@@ -231,7 +235,7 @@ impl Found {
             end: None,
         };
         let first = disk.segments().map_err(StartError::Disk)?.first().map_or(SegmentId(1), |(id, _)| *id);
-        match found.scan(disk, identity, first) {
+        match found.scan(disk, identity, first, new_salt) {
             // Nothing readable is left.
             Err(StartError::Damaged { what }) => found.lose(what),
             other => other?,
@@ -244,6 +248,7 @@ impl Found {
         disk: &mut impl Disk,
         identity: LogIdentity,
         first: SegmentId,
+        new_salt: u64,
     ) -> Result<(), StartError> {
         let mut scanner = Scanner::open(disk, identity, first)?;
         let mut is_first = true;
@@ -264,7 +269,7 @@ impl Found {
             }
         }
         if self.damage.is_none() {
-            self.end = Some(scanner.finish()?);
+            self.end = Some(scanner.finish(new_salt)?);
         }
         Ok(())
     }

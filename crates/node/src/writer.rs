@@ -92,6 +92,7 @@ pub(crate) struct Volume {
 #[derive(Debug)]
 pub(crate) struct Writer {
     identity: LogIdentity,
+    salt: u64,
     segment_bytes: u64,
     batch_bytes_max: usize,
     /// The current segment: its number, first free offset and length in bytes.
@@ -127,6 +128,7 @@ impl Writer {
         let LogIndex { positions, segments, last_position, volume } = index;
         Writer {
             identity,
+            salt: end.salt,
             segment_bytes,
             batch_bytes_max,
             open: end.open,
@@ -468,7 +470,7 @@ impl Writer {
 
     /// Position of a frame in this log.
     pub(crate) fn place(&self, segment: SegmentId, offset: u64) -> Place {
-        Place { cluster: self.identity.cluster, node: self.identity.node, segment, offset }
+        Place { cluster: self.identity.cluster, node: self.identity.node, salt: self.salt, segment, offset }
     }
 
     /// Number of syncs in this incarnation.

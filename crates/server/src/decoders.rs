@@ -120,7 +120,8 @@ fn data_directory(input: &[u8]) -> bool {
         4 => Manifest::decode(bytes).is_ok(),
         5 => restated_record(bytes).is_ok(),
         _ => {
-            let place = Place { cluster: ClusterId(1), node: NodeId(1), segment: SegmentId(1), offset: 64 };
+            let place =
+                Place { cluster: ClusterId(1), node: NodeId(1), salt: 0, segment: SegmentId(1), offset: 64 };
             matches!(parse_frame(&bytes, &place), Parsed::Frame(_))
         }
     }

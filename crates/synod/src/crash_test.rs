@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 use synod_lab::LiveVerb;
-use synod_node::frame::{SEGMENT_HEADER_BYTES, has_frame_magic, peek_frame_header};
+use synod_node::frame::{SEGMENT_HEADER_BYTES, peek_frame_header};
 use synod_protocols::rng::Rng;
 use synod_store::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use tokio::process::Child;
@@ -569,7 +569,7 @@ fn cut_log(log: &Path, rng: &mut Rng) -> io::Result<()> {
 /// Returns the end of a segment's frames. A reused file has older ones after them.
 fn end_of_frames(segment: &[u8]) -> usize {
     let (mut end, mut sequence) = (SEGMENT_HEADER_BYTES, 0);
-    while let Some(rest) = segment.get(end..).filter(|rest| has_frame_magic(rest))
+    while let Some(rest) = segment.get(end..)
         && let Some(header) = peek_frame_header(rest).ok().filter(|header| header.sequence > sequence)
     {
         (end, sequence) = (end + header.frame_len(), header.sequence);
@@ -587,7 +587,8 @@ mod tests {
     #[test]
     fn a_cut_changes_the_newest_frames_and_not_a_prepared_segment() {
         const FRAME_BYTES: usize = 8192;
-        let place = Place { cluster: ClusterId(1), node: NodeId(1), segment: SegmentId(1), offset: 0 };
+        let place =
+            Place { cluster: ClusterId(1), node: NodeId(1), salt: 1, segment: SegmentId(1), offset: 0 };
         let mut segment = vec![1; SEGMENT_HEADER_BYTES];
         // The last frame is from an earlier use of the file.
         for sequence in [8, 9, 3] {

@@ -1,5 +1,6 @@
 //! Key pairs of data directories, and signatures that authenticate members.
 
+use super::Error;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use sha2::{Digest, Sha256};
 use std::fs::{self, File, OpenOptions};
@@ -18,6 +19,11 @@ pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes)
+}
+
+/// Returns a random number from the operating system.
+pub(crate) fn random_number() -> Result<u64, Error> {
+    random().map(u64::from_le_bytes).map_err(|error| Error::System { what: "random numbers", error })
 }
 
 /// Creates a join token, which admits one data directory to a cluster. Returns its text and its SHA-256

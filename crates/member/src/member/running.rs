@@ -3,9 +3,10 @@
 use super::admission::{self, Waits};
 use super::weak::Weak;
 use super::{Door, Log, Member, Service};
+use crate::base::keys::random_number;
 use crate::base::spawn_local;
 use crate::base::tls::{PeerTls, outgoing};
-use crate::base::{Config, Error, Level, LogMessage, Settings, clock, keys};
+use crate::base::{Config, Error, Level, LogMessage, Settings, clock};
 use crate::disk::{Directory, DiskThread, FileDisk, Recorder};
 use std::cell::RefCell;
 use std::io;
@@ -281,16 +282,12 @@ fn node_config(config: &Settings) -> Result<NodeConfig, Error> {
         },
         seed: match config.seed {
             Some(seed) => seed,
-            None => random()?,
+            None => random_number()?,
         },
-        nonce: random()?,
+        nonce: random_number()?,
+        salt: random_number()?,
         record: config.flight_recorder.is_some(),
     })
-}
-
-fn random() -> Result<u64, Error> {
-    let bytes = keys::random().map_err(|error| Error::System { what: "random numbers", error })?;
-    Ok(u64::from_le_bytes(bytes))
 }
 
 fn start_error(directory: &Directory, error: StartError) -> Error {

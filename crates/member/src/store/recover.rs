@@ -109,6 +109,7 @@ fn apply_all(work: &Path, identity: &Identity, record: &MemberRecord) -> Result<
         limits: NodeLimits::default(),
         seed: 0,
         nonce: 0,
+        salt: 0,
         record: false,
     };
     let mut disk = FileDisk::open(work.join("log"));

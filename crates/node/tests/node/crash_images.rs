@@ -11,6 +11,9 @@ use synod_node::frame::{
 use synod_node::*;
 use synod_protocols::Rng;
 
+/// The salt in a client's imitation of a frame.
+const GUESSED_SALT: u64 = 0x600D;
+
 /// Returns the number of notes that a start recovers from a disk.
 fn recovered(disk: &MemoryDisk) -> Result<u64, StartError> {
     Ok(Host::start(disk.clone(), List::default())?.script().notes)
@@ -132,12 +135,16 @@ fn covered_log() -> (MemoryDisk, u64) {
     (host.disk, 6)
 }
 
+fn place(segment: SegmentId, offset: usize) -> Place {
+    Place { cluster: config().cluster, node: ME, salt: config().salt, segment, offset: offset as u64 }
+}
+
 fn frames(disk: &MemoryDisk, segment: SegmentId) -> Vec<(usize, Frame)> {
     let bytes = Bytes::copy_from_slice(disk.bytes(segment));
     let mut offset = SEGMENT_HEADER_BYTES;
     let mut frames = Vec::new();
     loop {
-        let place = Place { cluster: ClusterId(7), node: ME, segment, offset: offset as u64 };
+        let place = place(segment, offset);
         let Parsed::Frame(frame) = parse_frame(&bytes.slice(offset..), &place) else { return frames };
         let len = frame_len(frame.body.len());
         frames.push((offset, frame));
@@ -318,13 +325,66 @@ fn values_that_look_like_frames_do_not_delay_a_start() {
     host.say([Op::Note(10)]);
     host.settle();
     let mut frame = vec![0; SEGMENT_BYTES / 4];
-    let place = Place { cluster: ClusterId(7), node: ME, segment: SegmentId(1), offset: 0 };
+    let place = Place { salt: GUESSED_SALT, ..place(SegmentId(1), 0) };
     let body_len = frame.len() - FRAME_HEADER_BYTES;
     frame::seal_frame(&mut frame, &place, FrameKind::Records, body_len, 1001, 1000);
     host.disk.write(SegmentId(1), 4096, &frame[..FRAME_HEADER_BYTES].repeat(10_000)).expect("it fits");
     let again = start(host.disk);
     assert_eq!((again.script().notes, again.script().lost), (1, 0));
     assert!(again.disk.bytes_read < 10 * SEGMENT_BYTES, "{} bytes were read", again.disk.bytes_read);
+}
+
+#[test]
+fn a_frame_that_a_client_has_forged_is_neither_read_nor_evidence_of_damage() {
+    let mut host = Host::running();
+    host.say([Op::Note(10)]);
+    host.settle();
+    let (offset, last) = frames(&host.disk, SegmentId(1)).pop().expect("there is a note");
+    let end = offset + frame_len(last.body.len());
+    // The frame says that start 77 has happened.
+    let incarnation_and_losses = |salt, offset, synced| {
+        let mut frame = vec![77; frame_len(9)];
+        let place = Place { salt, ..place(SegmentId(1), offset) };
+        frame::seal_frame(&mut frame, &place, FrameKind::Started, 9, synced + 1, synced);
+        let mut disk = host.disk.clone();
+        disk.write(SegmentId(1), place.offset, &frame).expect("it fits");
+        let again = Host::start(disk, List::default()).expect("it starts");
+        (again.node.status().incarnation.0, again.script().lost)
+    };
+    assert_eq!(incarnation_and_losses(GUESSED_SALT, end, last.sequence), (2, 0));
+    assert_eq!(incarnation_and_losses(GUESSED_SALT, 2048, 1000), (2, 0));
+    // The salt is all that the client lacks.
+    assert_eq!(incarnation_and_losses(config().salt, end, last.sequence), (78, 0));
+    assert_eq!(incarnation_and_losses(config().salt, 2048, 1000).1, 1);
+}
+
+#[test]
+fn a_segment_of_another_log_of_the_same_member_is_refused() {
+    let (mut disk, _) = covered_log();
+    for (offset, Frame { kind, sequence, synced, body }) in frames(&disk, SegmentId(2)) {
+        let mut frame = disk.bytes(SegmentId(2))[offset..][..frame_len(body.len())].to_vec();
+        let place = Place { salt: config().salt + 1, ..place(SegmentId(2), offset) };
+        frame::seal_frame(&mut frame, &place, kind, body.len(), sequence, synced);
+        disk.write(SegmentId(2), place.offset, &frame).expect("it fits");
+    }
+    assert!(matches!(recovered(&disk), Err(StartError::Foreign { what }) if what.contains("segment 2")));
+}
+
+#[test]
+fn a_log_keeps_its_salt_when_its_first_sector_is_lost() {
+    let mut host = Host::running();
+    for _ in 0..3 {
+        host.say([Op::Note(600)]);
+        host.settle();
+    }
+    host.disk.write(SegmentId(1), 0, &[0; 512]).expect("it fits");
+    let other = NodeConfig { salt: config().salt + 1, ..config() };
+    let mut again = Host::start_with(other, host.disk, List::default()).expect("two notes are left");
+    again.settle();
+    again.say([Op::Note(10)]);
+    again.settle();
+    let (notes, lost, _) = damage(&again.disk);
+    assert_eq!((notes, lost), (4, 1), "the fourth note is read");
 }
 
 #[test]

@@ -18,6 +18,7 @@ pub(crate) fn founder(id: NodeId, members: &[NodeId]) -> NodeConfig {
         limits: NodeLimits::default(),
         seed: id.0,
         nonce: id.0,
+        salt: id.0,
         record: false,
     }
 }

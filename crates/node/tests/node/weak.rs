@@ -34,6 +34,7 @@ fn config(members: u64) -> WeakNodeConfig {
     WeakNodeConfig {
         replica,
         blank: Blank::Founds,
+        salt: 1,
         segment_bytes: SEGMENT_BYTES,
         batch_bytes_max: 1 << 20,
         compact_bytes: 2 * SEGMENT_BYTES,

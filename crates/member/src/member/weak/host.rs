@@ -6,6 +6,7 @@ use super::queues::Queues;
 use super::replica::{Happening, Replica, told_ticket};
 use super::wall::Wall;
 use super::{TIMING, WeakError};
+use crate::base::keys::random_number;
 use crate::base::{Error, Settings};
 use crate::disk::{FileDisk, sync_directory};
 use crate::member::events::Events;
@@ -219,6 +220,7 @@ impl Weak {
                 true => Blank::Founds,
                 false => Blank::Joins,
             },
+            salt: random_number()?,
             segment_bytes,
             batch_bytes_max: BATCH_BYTES_MAX,
             compact_bytes: SEGMENTS_KEPT * segment_bytes,

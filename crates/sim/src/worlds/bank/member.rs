@@ -130,6 +130,7 @@ impl LogMember {
             limits: NodeLimits { segment_bytes: SEGMENT_BYTES, ..NodeLimits::default() },
             seed: rng.next(),
             nonce: rng.next(),
+            salt: rng.next(),
             record: false,
         }
     }

@@ -11,9 +11,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 use synod_node::founding::Applicant;
-use synod_node::frame::{
-    FRAME_HEADER_BYTES, FrameKind, SEGMENT_HEADER_BYTES, has_frame_magic, peek_frame_header,
-};
+use synod_node::frame::{FRAME_HEADER_BYTES, FrameKind, SEGMENT_HEADER_BYTES, peek_frame_header};
 use synod_node::identity::{Admission, Digits, Identity, MemberRecord};
 use synod_node::kv::AnyMap;
 use synod_node::{
@@ -256,6 +254,7 @@ impl Member {
                 .next(),
             nonce: dice(script.seed, Purpose::Incarnation, index.into(), 1, self.state.incarnation.into())
                 .next(),
+            salt: self.state.incarnation.into(),
             record: cfg!(test),
         };
         let machine = Machine::open(AnyMap::new(self.map.clone()))
@@ -367,8 +366,7 @@ pub(crate) fn record(index: u8, admission: Admission) -> MemberRecord {
 pub(crate) fn frames_in(bytes: &Bytes, header: bool) -> impl Iterator<Item = (FrameKind, Bytes)> {
     let mut at = if header { SEGMENT_HEADER_BYTES } else { 0 };
     std::iter::from_fn(move || {
-        let rest = bytes.get(at..).filter(|rest| has_frame_magic(rest))?;
-        let header = peek_frame_header(rest).ok()?;
+        let header = peek_frame_header(bytes.get(at..)?).ok()?;
         let body = at + FRAME_HEADER_BYTES;
         at += header.frame_len();
         Some((header.kind, bytes.slice(body..body + header.body_len)))

@@ -149,6 +149,7 @@ impl<P: WeakReplica> Machine for Hosted<P> {
                 true => Blank::Joins,
                 false => Blank::Founds,
             },
+            salt: incarnation.into(),
             segment_bytes: SEGMENT_BYTES,
             batch_bytes_max: BATCH_BYTES_MAX,
             compact_bytes: COMPACT_BYTES,
