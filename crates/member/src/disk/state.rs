@@ -16,6 +16,7 @@ mod layer;
 mod merges;
 mod pieces;
 mod progress;
+mod read_ahead;
 mod recent;
 mod snapshot;
 mod storer;

@@ -5,6 +5,7 @@
 
 use super::StateError;
 use super::progress::{Progress, Stored, ended};
+use super::read_ahead::{ReadAhead, VisitPair};
 use super::storer::Work;
 use super::tables::{TableList, Tree};
 use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, borrowed, merged};
@@ -37,7 +38,7 @@ const VIEW_COPY_BYTES_MAX: usize = 1 << 20;
 /// An immutable view of the pairs after a commit.
 pub struct FileView {
     /// `None` only while the view is being dropped.
-    pairs: Option<Frozen>,
+    pairs: Option<(ReadAhead, Arc<Frozen>)>,
     work: mpsc::Sender<Work>,
 }
 
@@ -46,6 +47,13 @@ struct Frozen {
     /// Changes that are not in `tables` yet, newest first.
     layers: Vec<Arc<Layer>>,
     tables: Arc<TableList>,
+}
+
+impl Frozen {
+    fn scan(&self, from: &[u8], visit: VisitPair<'_>) -> Result<(), StateError> {
+        let layers = &mut self.layers.iter().map(|layer| &**layer);
+        merged(layers, &self.tables, (from, None), &mut skip_removed(visit))
+    }
 }
 
 impl Drop for FileView {
@@ -133,19 +141,24 @@ impl StateMap for FileMap {
         let sealed = self.sealed.iter().rev().cloned();
         // The tables may already contain the sealed layers. That does no harm: layers take precedence.
         let layers = std::iter::once(Arc::new(self.layer.clone())).chain(sealed).collect();
-        let pairs = Frozen { layers, tables: self.tables.list() };
-        Ok(FileView { pairs: Some(pairs), work: self.work.clone() })
+        let pairs = Arc::new(Frozen { layers, tables: self.tables.list() });
+        let same = Arc::clone(&pairs);
+        // Ignore errors: the member meets them when it reads the same pairs.
+        let ahead = ReadAhead::start(move |visit| drop(same.scan(b"", visit)));
+        Ok(FileView { pairs: Some((ahead, pairs)), work: self.work.clone() })
     }
 
-    fn scan_view(
-        &self,
-        view: &FileView,
-        from: &[u8],
-        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), StateError> {
-        let Some(pairs) = &view.pairs else { return Ok(()) };
-        let layers = &mut pairs.layers.iter().map(|layer| &**layer);
-        self.noted(merged(layers, &pairs.tables, (from, None), &mut skip_removed(visit)))
+    fn scan_view(&self, view: &FileView, from: &[u8], visit: VisitPair<'_>) -> Result<(), StateError> {
+        let Some((ahead, pairs)) = &view.pairs else { return Ok(()) };
+        let mut bytes = 0;
+        let result = pairs.scan(from, &mut |key, value| {
+            // Do not count the last pair of the previous part, or the first one of the next.
+            visit(key, value)?;
+            bytes += if key == from { 0 } else { key.len() + value.len() };
+            ControlFlow::Continue(())
+        });
+        ahead.advance(bytes);
+        self.noted(result)
     }
 
     fn room_bytes(&self) -> usize {
