@@ -1,8 +1,7 @@
 //! Reads a view before the member does, so that the member finds it in the page cache.
 //!
 //! The member reads each part of a snapshot in its event loop. If it waits for the disk there, its clients
-//! and peers wait too. The kernel's read-ahead does not prevent that, because a scan alternates between many
-//! files.
+//! and peers wait too.
 
 use bytes::Bytes;
 use std::ops::ControlFlow;
