@@ -95,7 +95,7 @@ impl Raft {
             commit: self.log.committed(),
             entries,
         };
-        out.send(to, Message::FetchedLog(fetched));
+        out.send(to, Message::FetchedLog(fetched.into()));
     }
 }
 

@@ -4,6 +4,7 @@ use super::record::Term;
 use crate::contract::Describe;
 use crate::log::{Entries, Index};
 use crate::wire::{DecodeError, Reader, Wire, put_varint};
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -87,8 +88,8 @@ pub enum Message {
     },
     /// Answer to [`Message::LogAhead`].
     FetchLog(FetchLog),
-    /// Answer to [`Message::FetchLog`].
-    FetchedLog(FetchedLog),
+    /// Answer to [`Message::FetchLog`]. It is rare, and in a box so that other messages are smaller.
+    FetchedLog(Box<FetchedLog>),
 }
 
 /// Request of a pre-candidate for the entries after a position in the voter's log.
@@ -273,7 +274,7 @@ impl Wire for Message {
             Message::FetchedLog(fetched) => {
                 out.push(16);
                 let FetchedLog { term, prev_index, prev_term, base, last_index, last_term, commit, entries } =
-                    fetched;
+                    &**fetched;
                 for number in [term.0, prev_index.0, prev_term.0, base.0, last_index.0, last_term.0, commit.0]
                 {
                     put_varint(out, number);
@@ -318,7 +319,7 @@ impl Wire for Message {
                 Message::LogAhead { term: term(input)?, last_index: index(input)?, last_term: term(input)? }
             }
             15 => Message::FetchLog(FetchLog { index: index(input)?, term: term(input)? }),
-            16 => Message::FetchedLog(FetchedLog {
+            16 => Message::FetchedLog(Box::new(FetchedLog {
                 term: term(input)?,
                 prev_index: index(input)?,
                 prev_term: term(input)?,
@@ -327,7 +328,7 @@ impl Wire for Message {
                 last_term: term(input)?,
                 commit: index(input)?,
                 entries: Entries::decode(input)?,
-            }),
+            })),
             kind => return Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
         })
     }
@@ -468,15 +469,9 @@ impl Describe for Message {
                 format!("term {term}, refused, log ends {last_index}@{last_term}")
             }
             Message::FetchLog(FetchLog { index, term }) => format!("after {index}@{term}"),
-            Message::FetchedLog(FetchedLog {
-                term,
-                prev_index,
-                prev_term,
-                entries,
-                last_index,
-                last_term,
-                ..
-            }) => {
+            Message::FetchedLog(fetched) => {
+                let FetchedLog { term, prev_index, prev_term, entries, last_index, last_term, .. } =
+                    &**fetched;
                 let count = entries.len();
                 format!(
                     "term {term}, after {prev_index}@{prev_term}, {count} entries, log ends {last_index}@{last_term}"

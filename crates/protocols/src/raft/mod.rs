@@ -355,8 +355,8 @@ impl Raft {
             self.loopback.on_returned(self.now);
         }
         // A leader that is being removed is accepted until the end of its term.
-        let excluded = self.membership.excludes(from) && self.leader != Some(from);
-        if !to_itself && excluded || !plausible(&message) {
+        let excluded = !to_itself && self.leader != Some(from) && self.membership.excludes(from);
+        if excluded || !plausible(&message) {
             self.ignored += 1;
             return;
         }
@@ -383,7 +383,7 @@ impl Raft {
                 self.on_log_ahead(from, term, (last_term, last_index), out);
             }
             Message::FetchLog(fetch) => self.on_fetch_log(from, fetch, out),
-            Message::FetchedLog(fetched) => self.on_fetched_log(from, fetched, out),
+            Message::FetchedLog(fetched) => self.on_fetched_log(from, *fetched, out),
         }
     }
 

@@ -142,7 +142,7 @@ fn message(rng: &mut Rng, raft: &Raft) -> Message {
         _ => match rng.below(12) {
             7 | 8 => Message::LogAhead { term, last_index: index(rng), last_term: Term(number(rng, near)) },
             9 => Message::FetchLog(FetchLog { index: index(rng), term: Term(number(rng, near)) }),
-            10 | 11 => Message::FetchedLog(fetched(rng, raft, term)),
+            10 | 11 => Message::FetchedLog(fetched(rng, raft, term).into()),
             3 => {
                 let (index, index_term) = (index(rng), Term(number(rng, near)));
                 Message::InstallSnapshot(InstallSnapshot { term, index, index_term, round: number(rng, 2) })

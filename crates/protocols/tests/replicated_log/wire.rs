@@ -62,7 +62,7 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
         ),
         (Message::FetchLog(FetchLog { index: Index(200), term: Term(2) }), vec![15, 0xC8, 1, 2]),
         (
-            Message::FetchedLog(FetchedLog {
+            Message::FetchedLog(Box::new(FetchedLog {
                 term: Term(300),
                 prev_index: Index(7),
                 prev_term: Term(2),
@@ -71,7 +71,7 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
                 last_term: Term(300),
                 commit: Index(6),
                 entries: entries(),
-            }),
+            })),
             vec![
                 16, 0xAC, 2, 7, 2, 5, 12, 0xAC, 2, 6, 3, 2, 0, 3, 1, 3, b's', b'e', b't', 0xAC, 2, 2, 2, 1, 2,
             ],
