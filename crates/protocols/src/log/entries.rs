@@ -11,8 +11,8 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::{Deref, Range};
 
-/// Size of an entry without its payload, in bytes: its memory in a list. Each list in a log needs
-/// about 70 bytes more.
+/// Size of an entry without its payload, in bytes: its memory in a list. Each list in a log needs 40 to
+/// about 100 bytes more.
 pub const ENTRY_BYTES: usize = 48;
 
 /// A log entry.
@@ -43,14 +43,30 @@ impl Entry {
 /// ```
 #[derive(Clone, Default)]
 pub struct Entries {
-    /// `None` for a list that was always empty, so that heartbeats allocate nothing.
-    shared: Option<Arc<[Entry]>>,
-    /// Part of `shared` that is in this list.
+    /// `None` if the list is empty, so that heartbeats allocate nothing.
+    ///
+    /// It is one pointer, because every step moves lists into messages, records and events. Copying a larger
+    /// value that was just written field by field stalls the processor.
+    list: Option<Arc<List>>,
+}
+
+/// A list that is not empty.
+#[derive(Clone)]
+enum List {
+    /// The usual list without load. It needs no second allocation.
+    One(Entry),
+    Part(Part),
+}
+
+/// Consecutive entries of an array.
+#[derive(Clone)]
+struct Part {
+    shared: Arc<[Entry]>,
     start: u32,
     end: u32,
     /// End of the outline of `shared`.
     outline_end: u32,
-    /// Size of the entries in this list, in bytes.
+    /// Size of the entries `start..end`, in bytes.
     cost: usize,
 }
 
@@ -58,26 +74,37 @@ impl Entries {
     /// Returns the number of entries.
     #[inline]
     pub fn len(&self) -> usize {
-        (self.end - self.start) as usize
+        match self.list.as_deref() {
+            None => 0,
+            Some(List::One(_)) => 1,
+            Some(List::Part(part)) => (part.end - part.start) as usize,
+        }
     }
 
     /// True if there are no entries.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.start == self.end
+        self.list.is_none()
     }
 
     /// Returns the sum of [`Entry::cost`].
     #[inline]
     pub fn cost(&self) -> usize {
-        self.cost
+        match self.list.as_deref() {
+            None => 0,
+            Some(List::One(entry)) => entry.cost(),
+            Some(List::Part(part)) => part.cost,
+        }
     }
 
     /// Returns a prefix with every change of epoch, and every entry that is not a command. All later entries
     /// are commands with the epoch of its last one. For a proposal, it has only the first entry.
     #[inline]
     pub fn outline(&self) -> &[Entry] {
-        self.part(self.start, self.outline_end.max(self.start + 1).min(self.end))
+        match self.list.as_deref() {
+            Some(List::Part(part)) => part.until(part.outline_end.max(part.start + 1).min(part.end)),
+            _ => self,
+        }
     }
 
     /// Returns a part of the list.
@@ -85,21 +112,16 @@ impl Entries {
     /// # Panics
     ///
     /// If the range is not within the list.
-    #[inline]
     pub fn slice(&self, range: Range<usize>) -> Entries {
-        let cost = if range == (0..self.len()) { self.cost } else { cost(&self[range.clone()]) };
-        let (start, end) = (self.start + range.start as u32, self.start + range.end as u32);
-        Entries { start, end, cost, ..self.clone() }
+        let mut part = self.clone();
+        part.keep(range.clone(), if range == (0..self.len()) { self.cost() } else { cost(&self[range]) });
+        part
     }
 
     /// Removes the first `count` entries, or all if there are fewer.
-    #[inline]
     pub fn skip(&mut self, count: usize) {
-        if count > 0 {
-            let start = self.start + count.min(self.len()) as u32;
-            self.cost -= cost(self.part(self.start, start));
-            self.start = start;
-        }
+        let count = count.min(self.len());
+        self.keep(count..self.len(), self.cost() - cost(&self[..count]));
     }
 
     /// Like [`Entries::skip`], but copies the rest, so that it does not keep the removed entries in memory. A
@@ -114,9 +136,8 @@ impl Entries {
 
     /// Removes all but the first `count` entries.
     pub fn truncate(&mut self, count: usize) {
-        let end = self.start + count.min(self.len()) as u32;
-        self.cost -= cost(self.part(end, self.end));
-        self.end = end;
+        let count = count.min(self.len());
+        self.keep(0..count, self.cost() - cost(&self[count..]));
     }
 
     /// Reads a list like [`Reader::list`], for a protocol with its own encoding of an entry.
@@ -135,9 +156,38 @@ impl Entries {
         }
     }
 
+    /// Removes all entries but those in `range`, whose size is `cost` bytes.
+    fn keep(&mut self, range: Range<usize>, cost: usize) {
+        if range.is_empty() {
+            self.list = None;
+        } else if range.len() < self.len()
+            && let Some(List::Part(part)) = self.list.as_mut().map(Arc::make_mut)
+        {
+            part.end = part.start + range.end as u32;
+            part.start += range.start as u32;
+            part.cost = cost;
+        }
+    }
+}
+
+impl Part {
+    fn whole(shared: Arc<[Entry]>) -> Part {
+        let end = i32::try_from(shared.len()).expect("a list of entries is smaller than 96 GiB") as u32;
+        let (mut outline_end, mut cost, mut epoch) = (0, 0, None);
+        for (after, entry) in (1..).zip(shared.iter()) {
+            match &entry.payload {
+                Payload::Command(_) if epoch == Some(entry.epoch) => {}
+                _ => (outline_end, epoch) = (after, Some(entry.epoch)),
+            }
+            cost += entry.cost();
+        }
+        Part { shared, start: 0, end, outline_end, cost }
+    }
+
+    /// Returns the entries of this part that are before the place `end` in the array.
     #[inline]
-    fn part(&self, start: u32, end: u32) -> &[Entry] {
-        self.shared.as_ref().map_or(&[], |shared| &shared[start as usize..end as usize])
+    fn until(&self, end: u32) -> &[Entry] {
+        &self.shared[self.start as usize..end as usize]
     }
 }
 
@@ -151,41 +201,43 @@ impl Deref for Entries {
 
     #[inline]
     fn deref(&self) -> &[Entry] {
-        self.part(self.start, self.end)
+        match self.list.as_deref() {
+            None => &[],
+            Some(List::One(entry)) => core::slice::from_ref(entry),
+            Some(List::Part(part)) => part.until(part.end),
+        }
     }
 }
 
 impl FromIterator<Entry> for Entries {
     fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Entries {
-        Entries::from(entries.into_iter().collect::<Arc<[Entry]>>())
+        let mut entries = entries.into_iter();
+        match entries.size_hint() {
+            (1, Some(1)) => entries.next().map(Entries::from).unwrap_or_default(),
+            _ => entries.collect::<Arc<[Entry]>>().into(),
+        }
     }
 }
 
 impl From<Arc<[Entry]>> for Entries {
     fn from(shared: Arc<[Entry]>) -> Entries {
-        let end = i32::try_from(shared.len()).expect("a list of entries is smaller than 96 GiB") as u32;
-        let (mut outline_end, mut cost, mut epoch) = (0, 0, None);
-        for (after, entry) in (1..).zip(shared.iter()) {
-            match &entry.payload {
-                Payload::Command(_) if epoch == Some(entry.epoch) => {}
-                _ => (outline_end, epoch) = (after, Some(entry.epoch)),
-            }
-            cost += entry.cost();
-        }
-        Entries { shared: Some(shared), start: 0, end, outline_end, cost }
+        Entries { list: (!shared.is_empty()).then(|| Arc::new(List::Part(Part::whole(shared)))) }
     }
 }
 
 impl From<Vec<Entry>> for Entries {
-    fn from(entries: Vec<Entry>) -> Entries {
-        if entries.is_empty() { Entries::default() } else { Arc::<[Entry]>::from(entries).into() }
+    fn from(mut entries: Vec<Entry>) -> Entries {
+        match entries.len() {
+            0 | 1 => entries.pop().map(Entries::from).unwrap_or_default(),
+            _ => Arc::<[Entry]>::from(entries).into(),
+        }
     }
 }
 
 impl From<Entry> for Entries {
+    #[inline]
     fn from(entry: Entry) -> Entries {
-        let cost = entry.cost();
-        Entries { shared: Some(Arc::new([entry])), start: 0, end: 1, outline_end: 1, cost }
+        Entries { list: Some(Arc::new(List::One(entry))) }
     }
 }
 
@@ -276,6 +328,21 @@ mod tests {
         assert_eq!(part, entries(4..7));
         part.skip(9);
         assert_eq!(part, Entries::default());
+    }
+
+    #[test]
+    fn a_list_that_becomes_shorter_leaves_its_clones_unchanged() {
+        for len in 0..4 {
+            let all = entries(0..len);
+            for count in 0..=len {
+                let (mut front, mut back) = (all.clone(), all.clone());
+                front.truncate(count as usize);
+                back.skip(count as usize);
+                assert_eq!([&front, &back, &all], [0..count, count..len, 0..len].map(entries).each_ref());
+                assert_eq!([front.cost(), back.cost()], [cost(&front), cost(&back)]);
+                assert_eq!([front.is_empty(), back.is_empty()], [count == 0, count == len]);
+            }
+        }
     }
 
     #[test]
