@@ -9,11 +9,14 @@
 //! is enough to tell the versions of a key apart.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use std::hint::black_box;
 
 /// Size of a chunk, in bytes. A larger write gets a chunk of its own size.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Number of entries at which a node is split.
 const ENTRIES_MAX: usize = 32;
+/// Number of keys whose nodes are prefetched together. These nodes fit into the processor's first cache.
+const GROUP_KEYS: usize = 32;
 /// Number of a key's bytes in an entry.
 const HEAD_BYTES: usize = 15;
 /// Size of a record's header, in bytes: the lengths of its key and its value.
@@ -159,7 +162,9 @@ impl Layer {
             place.offset += record.len() as u32;
         }
         let mut tree = Insertion { records: &self.records, added: 0 };
-        for mut ascending in keys.chunk_by(|(one, _), (next, _)| one < next) {
+        let runs = keys.chunk_by(|(one, _), (next, _)| one < next);
+        for mut ascending in runs.flat_map(|run| run.chunks(GROUP_KEYS)) {
+            self.root.prefetch(&self.records, ascending);
             while let Some((first, right)) = tree.insert(&mut self.root, &mut ascending, (None, None)) {
                 let entries = vec![Entry { head: head(self.records.at(first).key, 0), place: first }];
                 self.root =
@@ -198,11 +203,19 @@ fn head(key: &[u8], shared: usize) -> Head {
     let bytes = match (rest.first_chunk(), key.last_chunk()) {
         (Some(first), _) => u128::from_be_bytes(*first) & !0xff,
         (None, Some(last)) => u128::from_be_bytes(*last).unbounded_shl(8 * (16 - rest.len() as u32)),
-        (None, None) => {
-            rest.iter().zip((0..16).rev()).fold(0, |head, (byte, at)| head | u128::from(*byte) << (8 * at))
-        }
+        (None, None) => padded(key) << (8 * shared),
     };
     [(bytes >> 64) as u64, bytes as u64 | rest.len().min(HEAD_BYTES + 1) as u64]
+}
+
+/// Returns a key of fewer than 16 bytes as a number, padded with zeros.
+fn padded(key: &[u8]) -> u128 {
+    let word = |bytes: &[u8; 8]| u128::from(u64::from_be_bytes(*bytes));
+    match key.first_chunk().zip(key.last_chunk()) {
+        // The two words overlap.
+        Some((first, last)) => word(first) << 64 | word(last) << (8 * (16 - key.len())),
+        None => u128::from(key.iter().rfold(0, |word, byte| word >> 8 | u64::from(*byte) << 56)) << 64,
+    }
 }
 
 /// An insertion of many keys. Neighbours share their way through the tree.
@@ -264,6 +277,31 @@ impl Node {
 
     fn child_for(&self, records: &Records, key: &[u8]) -> usize {
         self.search(records, key).map_or_else(|at| at, |at| at + 1)
+    }
+
+    /// Reads the nodes on the paths to at most [`GROUP_KEYS`] ascending keys into the processor's cache.
+    ///
+    /// An insertion waits for memory at each of the lower levels. Here all keys descend one level at a time,
+    /// so these waits overlap (Chen et al., "Improving hash join performance through prefetching", 2004).
+    fn prefetch(&self, records: &Records, keys: Keys<'_>) {
+        let mut level = [(self, keys); GROUP_KEYS];
+        let mut len = usize::from(keys.len() > 1);
+        while len > 0 && !level[0].0.children.is_empty() {
+            for &(node, mut keys) in &{ level }[..std::mem::take(&mut len)] {
+                while let Some((key, _)) = keys.first() {
+                    let at = node.child_for(records, key);
+                    let own;
+                    (own, keys) = keys.split_at(node.count_for(records, at, keys));
+                    level[len] = (&node.children[at], own);
+                    len += 1;
+                }
+            }
+            // Two loops, because the address of the entries is in the node.
+            black_box(level[..len].iter().fold(0, |sum, (node, _)| sum ^ node.entries.len()));
+            for (node, _) in &level[..len] {
+                black_box(node.entries.iter().step_by(2).fold(0, |sum, entry| sum ^ entry.place.part));
+            }
+        }
     }
 
     /// Returns the number of keys that belong to the child `at`. The keys ascend, and the first one does.
