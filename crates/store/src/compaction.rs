@@ -35,11 +35,18 @@ const STEP_ENTRIES_MIN: usize = 256;
 /// Number of entries that must be due before a commit with writes makes a step. In a storage engine, finding
 /// the position can cost as much as checking 200 entries.
 const STEP_ENTRIES_DUE: usize = 1024;
-/// Maximum number of entries in a step, so that a large batch does not cause a long pause.
+/// Maximum number of entries in a step, so that a large batch does not cause a long pause. If large batches
+/// follow each other, the steps grow with them. Otherwise the sweep would fall behind for ever.
 const STEP_ENTRIES_MAX: usize = 4096;
 /// Number of entries to check for each new version. The sweep passes a version while it is needed, when it
 /// removes it, and while the map still has it as a removed entry.
 const ENTRIES_PER_VERSION: usize = 4;
+/// Maximum number of versions that a commit removes for 100 new ones. A removal costs about as much as a new
+/// version, so a large compaction would otherwise halve the rate of writes.
+///
+/// It must be above 133. Of the time for one sweep, removed entries can take 1 / [`ENTRIES_PER_VERSION`], and
+/// removals 100 / this number. If the sum reached 1, each sweep would take longer than the one before.
+const REMOVALS_PER_100_VERSIONS: usize = 150;
 
 impl<M: OrderedMap> Store<M> {
     pub(crate) fn compact(
@@ -77,7 +84,7 @@ impl<M: OrderedMap> Store<M> {
         if mem::take(&mut self.pace.has_stepped) || !self.is_committed() {
             return Ok(());
         }
-        self.sweep_step()?;
+        self.sweep_step(STEP_ENTRIES_MAX)?;
         self.write_pending()
     }
 
@@ -88,18 +95,23 @@ impl<M: OrderedMap> Store<M> {
             self.pace.due = 0;
             return Ok(());
         }
-        self.pace.due += ENTRIES_PER_VERSION * versions;
+        let (overdue, added) = (self.pace.due, ENTRIES_PER_VERSION * versions);
+        self.pace.due += added;
         if self.map.pending_len() == 0 || self.pace.due >= STEP_ENTRIES_DUE {
             self.pace.has_stepped = true;
-            self.sweep_step()?;
+            self.sweep_step(STEP_ENTRIES_MAX.max(added.min(overdue)))?;
         }
         Ok(())
     }
 
-    fn sweep_step(&mut self) -> Result<(), Error<M::Error>> {
-        let entries = self.pace.due.clamp(STEP_ENTRIES_MIN, STEP_ENTRIES_MAX);
+    fn sweep_step(&mut self, entries_max: usize) -> Result<(), Error<M::Error>> {
+        let entries = self.pace.due.clamp(STEP_ENTRIES_MIN, entries_max);
         self.pace.due = self.pace.due.saturating_sub(entries);
-        self.sweep(entries)
+        let removals_max = match self.map.pending_len() {
+            0 => usize::MAX,
+            _ => entries / ENTRIES_PER_VERSION * REMOVALS_PER_100_VERSIONS / 100,
+        };
+        self.sweep_at_most(entries, removals_max)
     }
 
     /// Continues the sweep, if there is one, by up to `entries_max` entries (at least two). The next commit
@@ -108,6 +120,11 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// Errors of the map.
     pub fn sweep(&mut self, entries_max: usize) -> Result<(), Error<M::Error>> {
+        self.sweep_at_most(entries_max, usize::MAX)
+    }
+
+    /// Same as [`Store::sweep`], but also ends when it has found `removals_max` versions to remove.
+    fn sweep_at_most(&mut self, entries_max: usize, removals_max: usize) -> Result<(), Error<M::Error>> {
         let Some(sweep) = self.meta.sweep.clone() else {
             return Ok(());
         };
@@ -116,39 +133,44 @@ impl<M: OrderedMap> Store<M> {
         let mut from = BytesMut::from(&sweep.cursor[..]);
         // The first entry after the cursor, or the first of the table if the cursor is empty.
         from.put_u8(if sweep.cursor.is_empty() { VERSIONS } else { 0 });
-        let mut removals = Vec::new();
+        let mut removals = Removals::default();
         // Tombstone of the current key that waits for the removal of the older versions.
         let mut tombstone = self.waiting_tombstone(&sweep)?;
         let last =
             self.visit_entries((&from, &[VERSIONS + 1]), entries_max.max(2), &mut |entry, record| {
-                if tombstone.is_some() && judge.is_of_another_key(entry)? {
-                    removals.extend(tombstone.take());
+                if let Some(waiting) = &tombstone
+                    && judge.is_of_another_key(entry)?
+                {
+                    removals.add(waiting);
+                    tombstone = None;
                 }
                 // A removed entry can be the cursor too: all older versions of its key are unreadable.
-                let Some(record) = record else { return Ok(()) };
+                let Some(record) = record else { return Ok(ControlFlow::Continue(())) };
                 match judge.judge(self, entry, record)? {
                     Verdict::Needed => {}
                     Verdict::Superseded => {
-                        removals.push(entry.clone());
-                        removals.extend(
-                            with_large_value(record)?.map(|version| large_value_key(version.modified)),
-                        );
+                        removals.add(entry);
+                        removals.large_values.extend(with_large_value(record)?.map(|large| large.modified));
                     }
                     Verdict::DeadTombstone => tombstone = Some(entry.clone()),
                 }
-                Ok(())
+                Ok(if removals.len() < removals_max {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
             })?;
         self.meta.sweep = match last {
             Some(cursor) => Some(Sweep { target: sweep.target, cursor }),
             None => {
-                removals.extend(tombstone);
+                if let Some(waiting) = tombstone {
+                    removals.add(&waiting);
+                }
                 let target = self.meta.compacted;
                 (sweep.target < target).then(|| Sweep { target, cursor: Bytes::new() })
             }
         };
-        for entry in removals {
-            self.map.remove(entry);
-        }
+        self.map.remove_all(removals.into_keys());
         Ok(())
     }
 
@@ -167,13 +189,13 @@ impl<M: OrderedMap> Store<M> {
             if found.is_none() && record.is_some_and(Record::is_tombstone) {
                 found = Some(entry.clone());
             }
-            Ok(())
+            Ok(ControlFlow::Continue(()))
         })?;
         Ok(found)
     }
 
     /// Visits the first `count` entries of a range, at least one. Removed entries count too. Returns the last
-    /// one if there were that many.
+    /// one if there were that many, or if `visit` breaks.
     fn visit_entries(
         &self,
         (from, to): (&[u8], &[u8]),
@@ -183,7 +205,7 @@ impl<M: OrderedMap> Store<M> {
         let mut last = Ok(None);
         let mut counted = |entry: &Bytes, record: Option<&Bytes>| {
             count -= 1;
-            last = visit(entry, record).map(|()| (count == 0).then(|| entry.clone()));
+            last = visit(entry, record).map(|flow| (count == 0 || flow.is_break()).then(|| entry.clone()));
             if matches!(last, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         self.map.scan_with_removed(from, Some(to), &mut counted).map_err(Error::Map)?;
@@ -192,7 +214,35 @@ impl<M: OrderedMap> Store<M> {
 }
 
 /// Callback for a map key with its record. A removed entry has none.
-type VisitEntry<'a, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<(), Error<E>>;
+type VisitEntry<'a, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<ControlFlow<()>, Error<E>>;
+
+/// Versions that a step removes.
+#[derive(Default)]
+struct Removals {
+    /// Their map keys, one after the other. A step has hundreds, which would each need an allocation.
+    keys: Vec<u8>,
+    key_lengths: Vec<usize>,
+    large_values: Vec<Stamp>,
+}
+
+impl Removals {
+    fn add(&mut self, key: &[u8]) {
+        self.keys.extend_from_slice(key);
+        self.key_lengths.push(key.len());
+    }
+
+    fn len(&self) -> usize {
+        self.key_lengths.len()
+    }
+
+    /// Returns all map keys. They ascend, except for those of tombstones.
+    fn into_keys(mut self) -> impl Iterator<Item = Bytes> {
+        self.large_values.sort_unstable();
+        let mut keys = Bytes::from(self.keys);
+        let versions = self.key_lengths.into_iter().map(move |len| keys.split_to(len));
+        versions.chain(self.large_values.into_iter().map(large_value_key))
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {

@@ -115,6 +115,11 @@ impl WriteBatch {
         self.writes.into_iter().map(|(key, value)| (key.bytes, value))
     }
 
+    /// Removes many keys. If they ascend, the time is linear in their number and in the size of the batch.
+    pub(crate) fn remove_all(&mut self, keys: impl Iterator<Item = Bytes>) {
+        self.writes.append(&mut keys.map(|key| (Key::new(key), None)).collect());
+    }
+
     pub(crate) fn forget(&mut self, key: &[u8]) {
         self.writes.remove(key);
     }

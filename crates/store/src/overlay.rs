@@ -53,6 +53,12 @@ impl<M: OrderedMap> Overlay<M> {
         self.write(key, None);
     }
 
+    /// Same as [`WriteBatch::remove_all`], outside a transaction.
+    pub(crate) fn remove_all(&mut self, keys: impl Iterator<Item = Bytes>) {
+        assert!(self.undo.is_none(), "these removals cannot be rolled back");
+        self.pending.remove_all(keys);
+    }
+
     fn write(&mut self, key: Bytes, value: Option<Bytes>) {
         match &mut self.undo {
             None => {

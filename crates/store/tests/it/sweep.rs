@@ -2,24 +2,31 @@
 
 use crate::support::{compact, delete, put, range};
 use bytes::Bytes;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
-use synod_store::proto::etcdserverpb::RangeRequest;
+use synod_store::proto::etcdserverpb::{PutRequest, RangeRequest};
 use synod_store::{Command, OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
+
+/// Number of revisions that a steady load does not compact.
+const KEPT: usize = 2000;
 
 #[derive(Default)]
 struct Engine {
-    entries: WriteBatch,
+    entries: BTreeMap<Bytes, Option<Bytes>>,
     /// Number of entries that scans have passed.
     passed: Cell<usize>,
+    /// True if a removed entry is dropped after one scan has passed it. Otherwise it stays for ever.
+    merges: bool,
+    to_drop: RefCell<Vec<Bytes>>,
 }
 
 impl OrderedMap for Engine {
     type Error = Infallible;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
-        Ok(self.entries.lookup(key).cloned().flatten())
+        Ok(self.entries.get(key).cloned().flatten())
     }
 
     fn scan(
@@ -37,15 +44,22 @@ impl OrderedMap for Engine {
         to: Option<&[u8]>,
         visit: VisitWrite<'_>,
     ) -> Result<(), Infallible> {
-        let _ = self.entries.range(from, to).try_for_each(|(key, value)| {
+        let rest = self.entries.range(Bytes::copy_from_slice(from)..);
+        let _ = rest.take_while(|(key, _)| to.is_none_or(|to| **key < to)).try_for_each(|(key, value)| {
             self.passed.set(self.passed.get() + 1);
-            visit(key, value)
+            if self.merges && value.is_none() {
+                self.to_drop.borrow_mut().push(key.clone());
+            }
+            visit(key, value.as_ref())
         });
         Ok(())
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), Infallible> {
-        writes.into_writes().for_each(|(key, value)| drop(self.entries.set(key, value)));
+        for key in self.to_drop.take() {
+            self.entries.remove(&key);
+        }
+        self.entries.extend(writes.into_writes());
         Ok(())
     }
 }
@@ -87,16 +101,82 @@ fn a_step_passes_a_limited_number_of_removed_entries() {
     }
 }
 
-#[test]
-fn small_commits_sweep_in_proportion_to_their_writes() {
-    let mut store = with_history();
-    compact_all(&mut store);
-    store.map().passed.set(0);
-    for _ in 0..1000 {
+/// Makes one commit for each of `count` puts.
+fn overwrite(store: &mut Store<Engine>, count: usize) {
+    for _ in 0..count {
         store.apply(&Command::Put(put("b", "x"))).unwrap();
         store.commit().unwrap();
     }
+}
+
+/// Returns the number of old versions whose key begins with `prefix`.
+fn versions(store: &Store<Engine>, prefix: &str) -> usize {
+    let prefix = format!("v{prefix}");
+    let is_version = |entry: &Bytes| entry.starts_with(prefix.as_bytes());
+    store.map().entries.iter().filter(|(entry, value)| is_version(entry) && value.is_some()).count()
+}
+
+#[test]
+fn small_commits_sweep_in_proportion_to_their_writes() {
+    let mut store = with_history();
+    store.apply(&compact(2)).unwrap();
+    overwrite(&mut store, 1);
+    store.map().passed.set(0);
+    overwrite(&mut store, 1000);
     assert!((3000..4500).contains(&store.map().passed.get()));
+}
+
+#[test]
+fn commits_remove_at_most_three_versions_for_two_new_ones() {
+    let mut store = with_history();
+    compact_all(&mut store);
+    let before = versions(&store, "a");
+    overwrite(&mut store, 2048);
+    assert!((2600..=3072).contains(&(before - versions(&store, "a"))));
+}
+
+/// Makes commits of `puts` puts without a pause, and compacts all but the last [`KEPT`] revisions. Returns the
+/// number of old versions at the end. At the start, there are 20 times as many as are kept.
+fn versions_after_steady_load(puts: usize) -> usize {
+    let mut store = Store::open(Engine { merges: true, ..Engine::default() }).unwrap();
+    for n in 1..=120 * KEPT {
+        let key = format!("{:03}", n % 500).into();
+        store.apply(&Command::Put(PutRequest { key, ..put("", "x") })).unwrap();
+        if n >= 20 * KEPT && n % (KEPT / 4) == 0 {
+            store.apply(&compact(store.revision().0 - KEPT as i64)).unwrap();
+        }
+        if n % puts == 0 {
+            store.commit().unwrap();
+        }
+    }
+    versions(&store, "")
+}
+
+#[test]
+fn sweeps_catch_up_with_small_commits_that_never_pause() {
+    let left = versions_after_steady_load(10);
+    assert!(left < 4 * KEPT, "{left}");
+}
+
+/// A step had a fixed limit, so the history grew without bound if each commit was larger.
+#[test]
+fn sweeps_catch_up_with_large_commits_that_never_pause() {
+    let left = versions_after_steady_load(4000);
+    assert!(left < 4 * KEPT, "{left}");
+}
+
+#[test]
+fn one_large_commit_does_not_make_a_long_step() {
+    let mut store = with_history();
+    compact_all(&mut store);
+    store.map().passed.set(0);
+    for _ in 0..20_000 {
+        store.apply(&Command::Put(put("b", "x"))).unwrap();
+    }
+    for _ in 0..3 {
+        overwrite(&mut store, 1);
+        assert!(store.map().passed.take() < 4200);
+    }
 }
 
 #[test]
@@ -132,9 +212,6 @@ fn a_sweep_in_progress_applies_a_later_compaction_to_the_remaining_keys() {
     store.sweep(usize::MAX).unwrap();
     // This begins the second sweep, but does not get beyond the first key.
     store.commit().unwrap();
-    let versions = |key: &[u8]| {
-        store.map().entries.iter().filter(|(entry, value)| entry.starts_with(key) && value.is_some()).count()
-    };
-    assert!(versions(b"va") > 0);
-    assert_eq!(versions(b"vb"), 0);
+    assert!(versions(&store, "a") > 0);
+    assert_eq!(versions(&store, "b"), 0);
 }
