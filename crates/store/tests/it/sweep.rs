@@ -135,8 +135,8 @@ fn commits_remove_at_most_three_versions_for_two_new_ones() {
     assert!((2600..=3072).contains(&(before - versions(&store, "a"))));
 }
 
-/// Makes commits of `puts` puts without a pause, and compacts all but the last [`KEPT`] revisions. Returns the
-/// number of old versions at the end. At the start, there are 20 times as many as are kept.
+/// Makes commits of `puts` puts without a pause, and compacts all but the last [`KEPT`] revisions. Returns
+/// the number of old versions at the end. At the start, there are 20 times as many as are kept.
 fn versions_after_steady_load(puts: usize) -> usize {
     let mut store = Store::open(Engine { merges: true, ..Engine::default() }).unwrap();
     for n in 1..=120 * KEPT {
