@@ -33,8 +33,8 @@ use bytes::Bytes;
 /// Bytes of a segment that are read at once. Records share this memory, so the constant also bounds how much
 /// one record keeps alive.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Bytes that are overwritten at once when garbage is cleared.
-const CLEAR_BYTES: usize = 4096;
+/// Bytes that are written at once when garbage is cleared.
+const ZEROS: &[u8] = &[0; 4096];
 
 /// A frame and its place on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -424,23 +424,40 @@ impl<'d> Scanner<'d> {
     }
 }
 
-/// Overwrites non-zero bytes from `from` to the segment's end with zeros.
+/// Overwrites a segment with zeros, from `from` to its last non-zero byte. The caller must sync it.
+///
+/// After a failed sync, the page cache may have zeros where the disk has none. So the last byte is made
+/// durable first and cleared last. While it is there, each start writes the whole range again.
 fn clear(disk: &mut dyn Disk, segment: SegmentId, from: u64, len: u64) -> Result<(), DiskFault> {
-    let zeros = [0; CLEAR_BYTES];
-    let mut offset = from;
+    let Some((last, byte)) = last_non_zero(disk, segment, from, len)? else { return Ok(()) };
+    disk.write(segment, last, &[byte])?;
+    disk.sync(segment)?;
+    for offset in (from..last).step_by(ZEROS.len()) {
+        disk.write(segment, offset, &ZEROS[..(last - offset).min(ZEROS.len() as u64) as usize])?;
+    }
+    disk.sync(segment)?;
+    disk.write(segment, last, &[0])
+}
+
+/// Returns the offset and the value of the last non-zero byte in `from..len`.
+fn last_non_zero(
+    disk: &mut dyn Disk,
+    segment: SegmentId,
+    from: u64,
+    len: u64,
+) -> Result<Option<(u64, u8)>, DiskFault> {
+    let (mut offset, mut last) = (from, None);
     while offset < len {
         let chunk = disk.read(segment, offset, CHUNK_BYTES)?;
         if chunk.is_empty() {
             break;
         }
-        for (i, piece) in chunk.chunks(CLEAR_BYTES).enumerate() {
-            if !is_zero(piece) {
-                disk.write(segment, offset + (i * CLEAR_BYTES) as u64, &zeros[..piece.len()])?;
-            }
+        if !is_zero(&chunk) {
+            last = chunk.iter().rposition(|byte| *byte != 0).map(|i| (offset + i as u64, chunk[i]));
         }
         offset += chunk.len() as u64;
     }
-    Ok(())
+    Ok(last)
 }
 
 fn is_zero(bytes: &[u8]) -> bool {

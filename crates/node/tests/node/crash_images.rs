@@ -1,7 +1,7 @@
 //! All contents that a crash can leave on the disk, and their recovery.
 
 use crate::disk::MemoryDisk;
-use crate::host::{A, Host, ME, config};
+use crate::host::{A, Host, ME, config, script};
 use crate::list::List;
 use crate::script::Op;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use synod_node::frame::{
     FRAME_HEADER_BYTES, Frame, FrameKind, Parsed, Place, SEGMENT_HEADER_BYTES, frame_len, parse_frame,
 };
 use synod_node::*;
-use synod_protocols::Rng;
+use synod_protocols::{Rng, Time};
 
 /// The salt in a client's imitation of a frame.
 const GUESSED_SALT: u64 = 0x600D;
@@ -275,14 +275,13 @@ fn a_start_leaves_the_last_frame_covered() {
     assert_eq!(damage(&disk).1, 1);
 }
 
-#[test]
-fn records_of_an_interrupted_write_never_reappear() {
-    let mut torn = 0;
-    for pad in 0..64 {
+/// Returns all disks that a crash leaves while the second incarnation writes its start and a note at once. On
+/// some of them, only the note has arrived.
+fn interrupted_starts() -> impl Iterator<Item = MemoryDisk> {
+    (0..64).flat_map(|pad| {
         let mut first = Host::running();
         first.say([Op::Note(pad * 16 + 1)]);
         first.settle();
-        // The second incarnation writes its start and a note at once, and only the note reaches the disk.
         let mut second = Host::start_unflushed(first.disk);
         second.say([Op::Note(600)]);
         second.flush();
@@ -291,16 +290,48 @@ fn records_of_an_interrupted_write_never_reappear() {
         };
         create.into_iter().for_each(|size| second.disk.create(segment, size).expect("there is room"));
         second.disk.write(segment, offset, &bytes).expect("there is room");
-        for image in second.disk.crashes() {
-            let Ok(mut third) = Host::start(image, List::default()) else { panic!("nothing is damaged") };
-            third.settle();
-            let notes = third.script().notes;
-            torn += u64::from(notes == 1);
-            // The third incarnation writes its start at the position of the lost one.
-            assert_eq!(recovered(&third.disk).expect("nothing is damaged"), notes, "pad {pad}");
+        second.disk.crashes()
+    })
+}
+
+/// Starts a member, which writes its start at the position of a lost one. Checks that no crash then changes
+/// the number of its notes, and returns that number.
+fn notes_after_a_start(disk: MemoryDisk) -> u64 {
+    let mut host = Host::start(disk, List::default()).expect("nothing is damaged");
+    host.settle();
+    let notes = host.script().notes;
+    for image in host.disk.crashes() {
+        assert_eq!(recovered(&image).expect("nothing is damaged"), notes);
+    }
+    notes
+}
+
+#[test]
+fn records_of_an_interrupted_write_never_reappear() {
+    let torn = interrupted_starts().map(notes_after_a_start).filter(|notes| *notes == 1).count();
+    assert!(torn > 100, "{torn}");
+}
+
+/// After a failed sync, the page cache may have zeros where the disk still has the records.
+#[test]
+fn records_of_an_interrupted_write_do_not_reappear_after_a_failed_recovery() {
+    let (segment, end) = (SegmentId(1), config().limits.segment_bytes - 1);
+    for image in interrupted_starts() {
+        // With `has_tail`, the write ends with a byte that is only in the page cache.
+        for (good_syncs, has_tail) in (0..3).flat_map(|syncs| [(syncs, false), (syncs, true)]) {
+            let mut disk = image.clone();
+            if has_tail {
+                disk.write(segment, end, &[1]).expect("inside the segment");
+            }
+            disk.good_syncs = Some(good_syncs);
+            let (now, out) = (Time::from_millis(1), &mut Outbox::default());
+            let started = Node::start(script(), config(), &mut disk, List::default(), now, out).is_ok();
+            assert!(!started || good_syncs > 0, "a member started without a sync");
+            disk.good_syncs = None;
+            disk.evict(segment, end as usize);
+            notes_after_a_start(disk);
         }
     }
-    assert!(torn > 100, "{torn}");
 }
 
 #[test]

@@ -14,6 +14,8 @@ struct File {
     bytes: Vec<u8>,
     /// Previous contents of each sector written since the last sync, oldest first.
     older: LiteMap<usize, Vec<Vec<u8>>>,
+    /// Sectors that the next sync writes. As on Linux, a failed sync leaves none.
+    dirty: Vec<usize>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -25,8 +27,8 @@ pub(crate) struct MemoryDisk {
     recycled: Vec<u8>,
     /// True if new segments fail with a full disk.
     pub(crate) full: bool,
-    /// True if the next sync fails.
-    pub(crate) broken: bool,
+    /// Number of further syncs that succeed; `None` if all do.
+    pub(crate) good_syncs: Option<u64>,
     pub(crate) syncs: u64,
     pub(crate) bytes_read: usize,
 }
@@ -51,7 +53,7 @@ impl MemoryDisk {
                     bytes[sector * SECTOR..][..old.len()].copy_from_slice(old);
                 }
             }
-            disk.files.insert(*segment, File { created: true, bytes, older: LiteMap::new() });
+            disk.files.insert(*segment, File { created: true, bytes, ..File::default() });
         }
         disk
     }
@@ -77,6 +79,17 @@ impl MemoryDisk {
                 Some((choice, _)) => *choice += 1,
                 None => return images,
             }
+        }
+    }
+
+    /// Drops the sector at `offset` from the page cache, unless it is dirty. Reads then go to the disk.
+    pub(crate) fn evict(&mut self, segment: SegmentId, offset: usize) {
+        let file = self.files.get_mut(&segment).expect("the segment exists");
+        let sector = offset / SECTOR;
+        if !file.dirty.contains(&sector)
+            && let Some(older) = file.older.remove(&sector)
+        {
+            file.bytes[sector * SECTOR..][..older[0].len()].copy_from_slice(&older[0]);
         }
     }
 
@@ -117,7 +130,7 @@ impl Disk for MemoryDisk {
         }
         let recycled = std::mem::take(&mut self.recycled);
         let bytes = if recycled.len() as u64 == bytes { recycled } else { vec![0; bytes as usize] };
-        let file = File { created: false, bytes, older: LiteMap::new() };
+        let file = File { bytes, ..File::default() };
         self.files.insert(segment, file);
         Ok(())
     }
@@ -129,20 +142,24 @@ impl Disk for MemoryDisk {
         for sector in offset / SECTOR..(offset + bytes.len()).div_ceil(SECTOR) {
             let end = file.bytes.len().min((sector + 1) * SECTOR);
             file.older.entry(sector).or_default().push(file.bytes[sector * SECTOR..end].to_vec());
+            file.dirty.push(sector);
         }
         file.bytes[offset..offset + bytes.len()].copy_from_slice(bytes);
         Ok(())
     }
 
     fn sync(&mut self, segment: SegmentId) -> Result<(), DiskFault> {
-        if self.broken {
-            return Err(DiskFault::Failed("input/output error".into()));
+        let file = self.files.get_mut(&segment).ok_or_else(|| DiskFault::Failed("no such segment".into()))?;
+        let dirty = std::mem::take(&mut file.dirty);
+        if let Some(left) = &mut self.good_syncs {
+            *left = left.checked_sub(1).ok_or_else(|| DiskFault::Failed("input/output error".into()))?;
         }
         self.syncs += 1;
         self.removed.clear();
-        let file = self.files.get_mut(&segment).ok_or_else(|| DiskFault::Failed("no such segment".into()))?;
         file.created = true;
-        file.older.clear();
+        for sector in &dirty {
+            file.older.remove(sector);
+        }
         Ok(())
     }
 

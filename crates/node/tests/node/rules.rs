@@ -149,11 +149,11 @@ fn a_failed_sync_stops_the_member_and_is_never_tried_again() {
     let mut host = Host::running();
     host.say([Op::Note(1), Op::Held(A, 1)]);
     host.flush();
-    host.disk.broken = true;
+    host.disk.good_syncs = Some(0);
     host.disk();
     let [Notice::Fatal(why)] = &host.notices[..] else { panic!("{:?}", host.notices) };
     assert!(why.contains("input/output error"), "{why}");
-    host.disk.broken = false;
+    host.disk.good_syncs = None;
     host.say([Op::Held(A, 2)]);
     host.wait(Duration::from_secs(10));
     assert_eq!((host.pending.len(), host.tags(A), host.node.deadline()), (0, vec![], None));

@@ -337,12 +337,12 @@ fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_room() {
 #[test]
 fn a_sync_that_fails_stops_the_member_and_is_not_tried_again() {
     let mut host = Host::<Causal>::running(MemoryDisk::default(), config(1));
-    host.disk.broken = true;
+    host.disk.good_syncs = Some(0);
     let ticket = host.put("k", "v");
     host.flush();
     host.serve();
     assert!(matches!(&host.notices[..], [WeakNotice::Failed(why)] if why.contains("input/output error")));
-    host.disk.broken = false;
+    host.disk.good_syncs = None;
     host.wait(1_000);
     assert!(host.pending.is_empty() && !host.is_written(ticket) && host.node.deadline().is_none());
 }
