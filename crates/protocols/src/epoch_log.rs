@@ -280,6 +280,15 @@ impl<T: Hash> Hash for EpochLog<T> {
     }
 }
 
+/// True if entries that follow `after` answer a request for the position and epoch `asked`. Such an answer
+/// begins at the sender's [`EpochLog::last_not_above`]. `first` is the epoch of its first entry.
+///
+/// Only such an answer may cause the next request. Otherwise each duplicated message would start another
+/// sequence of requests, and their number would grow exponentially with the length of the transfer.
+pub fn is_answer<T: Ord>(asked: (Index, T), after: Index, first: Option<T>) -> bool {
+    after == asked.0 || after < asked.0 && first.is_none_or(|first| first > asked.1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

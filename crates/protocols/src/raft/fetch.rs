@@ -37,6 +37,7 @@ use super::message::{FetchLog, FetchedLog, Message};
 use super::record::{Term, term_of};
 use super::{Raft, State};
 use crate::contract::Effects;
+use crate::epoch_log::is_answer;
 use crate::log::{Entries, Entry, Index, LogAsk};
 use crate::types::NodeId;
 use alloc::vec::Vec;
@@ -47,6 +48,8 @@ pub(super) struct Fetch {
     from: NodeId,
     /// Last term and index of the voter's log.
     last: (Term, Index),
+    /// Position and term in the last request.
+    asked: (Index, Term),
     /// Last position up to which both logs agree.
     after: Index,
     /// Fetched entries after it. They conflict with this log, and are kept until they reach a term above its
@@ -117,18 +120,19 @@ impl Raft {
         if self.fetch.as_ref().is_some_and(|fetch| fetch.last >= last) {
             return;
         }
-        self.fetch = Some(Fetch { from, last, after: Index::ZERO, held: Vec::new() });
-        let (index, term) = self.log.last_not_above(last.1, last.0);
-        self.ask_for_log(from, index, term, out);
+        let asked = self.log.last_not_above(last.1, last.0);
+        self.ask_for_log(Fetch { from, last, asked, after: Index::ZERO, held: Vec::new() }, out);
     }
 
-    fn ask_for_log(&self, from: NodeId, index: Index, term: Term, out: &mut Effects<Self>) {
+    fn ask_for_log(&mut self, fetch: Fetch, out: &mut Effects<Self>) {
+        let (index, term) = fetch.asked;
         // Early: the request promises nothing.
-        out.send_early(from, Message::FetchLog(FetchLog { index, term }));
+        out.send_early(fetch.from, Message::FetchLog(FetchLog { index, term }));
+        self.fetch = Some(fetch);
     }
 
     pub(super) fn on_fetched_log(&mut self, from: NodeId, fetched: FetchedLog, out: &mut Effects<Self>) {
-        let Some(mut fetch) = self.fetch.take_if(|fetch| fetch.from == from) else { return };
+        let Some(mut fetch) = self.fetch.take_if(|fetch| fetch.awaits(from, &fetched)) else { return };
         if !is_well_formed(&fetched) {
             self.ignored += 1;
             return;
@@ -152,9 +156,8 @@ impl Raft {
             }
             return;
         } else {
-            let (index, term) = self.log.last_not_above(prev_index, prev_term);
-            self.fetch = Some(fetch);
-            return self.ask_for_log(from, index, term, out);
+            fetch.asked = self.log.last_not_above(prev_index, prev_term);
+            return self.ask_for_log(fetch, out);
         }
         if progress && self.adopt(&mut fetch, commit, out) {
             self.go_on_fetching(fetch, out);
@@ -199,18 +202,17 @@ impl Raft {
         true
     }
 
-    fn go_on_fetching(&mut self, fetch: Fetch, out: &mut Effects<Self>) {
+    fn go_on_fetching(&mut self, mut fetch: Fetch, out: &mut Effects<Self>) {
         if self.log_end() >= fetch.last {
             return self.become_pre_candidate(out);
         }
         // The fetch makes progress, so there is no need to start again.
         self.election_timer.restart(self.now);
-        let (index, term) = match fetch.end() {
+        fetch.asked = match fetch.end() {
             Some(end) => end,
             None => (fetch.after, self.log.epoch_at(fetch.after).unwrap_or_default()),
         };
-        self.ask_for_log(fetch.from, index, term, out);
-        self.fetch = Some(fetch);
+        self.ask_for_log(fetch, out);
     }
 
     /// True if this server may accept entries from a server that is not the leader.
@@ -227,6 +229,13 @@ impl Raft {
 }
 
 impl Fetch {
+    /// True if the message answers the last request. A voter whose log begins later answers from its base.
+    fn awaits(&self, from: NodeId, fetched: &FetchedLog) -> bool {
+        let is_from_base = self.asked.0 < fetched.base && fetched.prev_index == fetched.base;
+        let first = fetched.entries.first().map(term_of);
+        from == self.from && (is_from_base || is_answer(self.asked, fetched.prev_index, first))
+    }
+
     /// Position after the last waiting entry, with its term; `None` if no entries wait.
     fn end(&self) -> Option<(Index, Term)> {
         let last = self.held.last()?;

@@ -322,7 +322,7 @@ impl Viewstamped {
             self.ignored += 1;
             return;
         }
-        self.state_asked = None;
+        self.note_state(&suffix);
         let before = self.log.committed();
         match self.take(suffix, out) {
             Taken::Matched(op) => self.log.commit_to(commit.min(op)),

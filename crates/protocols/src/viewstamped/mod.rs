@@ -140,6 +140,7 @@ use leadership_transfer::LeadershipTransfer;
 use lease::LeaseState;
 use progress::Progress;
 use recovery::Rejoining;
+use state_transfer::StateRequest;
 use view_change::{Campaign, Loyalty};
 
 /// Position in the log; the paper's term.
@@ -192,8 +193,8 @@ pub struct Viewstamped {
     campaign: Campaign,
     /// Largest view that any replica has reported.
     view_seen: ViewNumber,
-    /// Time of an unanswered request for state.
-    state_asked: Option<Time>,
+    /// Last request for state, unless it was answered.
+    state_asked: Option<StateRequest>,
     /// Progress of the recovery after a loss of entries.
     recovery: Rejoining,
 

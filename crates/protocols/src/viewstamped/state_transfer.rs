@@ -12,6 +12,7 @@ use super::view_change::Campaign;
 use super::{OpNumber, Participation, Status, VIEW_MAX, Viewstamped};
 use crate::contract::Effects;
 use crate::delivery::Delivery;
+use crate::epoch_log::is_answer;
 use crate::log::{Entries, Index, LogAsk, SnapshotPoint};
 use crate::types::{NodeId, Time};
 
@@ -24,6 +25,15 @@ pub(super) enum Taken {
     Gap((OpNumber, ViewNumber)),
     /// The entries contradict committed ones, or are otherwise impossible.
     Impossible,
+}
+
+/// An unanswered GetState.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StateRequest {
+    /// Time at which it was sent.
+    pub(super) at: Time,
+    /// Position after which it requests entries, and the view of the entry there.
+    pub(super) hint: (OpNumber, ViewNumber),
 }
 
 /// Requesting replica.
@@ -48,13 +58,19 @@ impl Viewstamped {
         round: u64,
         out: &mut Effects<Self>,
     ) {
-        if self.state_asked.is_some_and(|asked| self.now < asked + self.config.timing.heartbeat) {
+        if self.state_asked.is_some_and(|asked| self.now < asked.at + self.config.timing.heartbeat) {
             return;
         }
-        self.state_asked = Some(self.now);
+        self.state_asked = Some(StateRequest { at: self.now, hint });
         let (op, op_view) = hint;
         // Early: the request promises nothing, and this replica was in the view when it sent it.
         out.send_early(of, Message::GetState { view, op, op_view, round });
+    }
+
+    /// Allows the next request at once if the suffix answers the last one.
+    pub(super) fn note_state(&mut self, suffix: &Suffix) {
+        let first = suffix.entries.first().map(view_of);
+        self.state_asked.take_if(|asked| is_answer(asked.hint, suffix.after, first));
     }
 
     /// Handles StartView and NewState.
@@ -71,7 +87,7 @@ impl Viewstamped {
         if start == Index::ZERO || !self.hear_primary(from, view, out) {
             return;
         }
-        self.state_asked = None;
+        self.note_state(&suffix);
         self.commit_heard = self.commit_heard.max(commit);
         if self.is_normal() {
             return self.follow(suffix, commit, round, true, out);
@@ -128,7 +144,7 @@ impl Viewstamped {
             // The sender has lost its log. Without progress the turn passes to another replica.
             return;
         }
-        self.state_asked = None;
+        self.note_state(&suffix);
         self.election_timer.restart(self.now);
         match self.take(suffix, out) {
             Taken::Matched(_) => self.maybe_start_view(out),
@@ -144,6 +160,8 @@ impl Viewstamped {
         let base = self.log.base();
         if after >= base && self.log.epoch_at(after) != Some(after_view) {
             let hint = self.log.last_not_above(after.previous(), after_view);
+            // A search that goes further back need not wait for the last request.
+            self.state_asked.take_if(|asked| hint.0 < asked.hint.0);
             // This can only happen at the base. No log differs from a checkpoint.
             return if hint.0 >= after { Taken::Impossible } else { Taken::Gap(hint) };
         }
@@ -179,7 +197,9 @@ impl Viewstamped {
     /// primary's messages.
     pub(super) fn state_deadline(&self) -> Option<Time> {
         match self.campaign {
-            Campaign::Fetching { .. } => self.state_asked.map(|asked| asked + self.config.timing.heartbeat),
+            Campaign::Fetching { .. } => {
+                self.state_asked.map(|asked| asked.at + self.config.timing.heartbeat)
+            }
             _ => None,
         }
     }

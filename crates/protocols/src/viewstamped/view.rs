@@ -192,7 +192,10 @@ impl Viewstamped {
         }
         self.loopback.digest(now, &self.config.timing, digest);
         let heartbeat = self.config.timing.heartbeat.as_nanos() as u64;
-        self.state_asked.map(ago).filter(|ago| *ago < heartbeat).hash(digest);
+        self.state_asked
+            .map(|asked| (ago(asked.at), asked.hint))
+            .filter(|(ago, _)| *ago < heartbeat)
+            .hash(digest);
         self.campaign.hash(digest);
         (self.replayed, self.recovery.target, self.recovery.asked.map(ago)).hash(digest);
         self.transfer.map(|transfer| (transfer.transferee, until(transfer.deadline))).hash(digest);

@@ -24,6 +24,7 @@ impl Zab {
             epoch: None,
             promised: false,
             fetching: None,
+            fetch_after: Zxid::last_of(&self.history),
             adopted: self.epochs.current,
             start: Index::ZERO,
             quorum_deadline: self.now + self.config.timing.election,
@@ -155,9 +156,12 @@ impl Zab {
         }
     }
 
-    fn send_fetch(&self, not_above: Zxid, out: &mut Effects<Self>) {
-        if let ServerState::Leading(Leader { epoch: Some(epoch), fetching: Some(id), .. }) = self.state {
+    fn send_fetch(&mut self, not_above: Zxid, out: &mut Effects<Self>) {
+        if let ServerState::Leading(leader) = &mut self.state
+            && let (Some(epoch), Some(id)) = (leader.epoch, leader.fetching)
+        {
             let after = not_above.floor_in(&self.history);
+            leader.fetch_after = after;
             // Early: the request promises nothing.
             out.send_early(id, Message::FetchHistory { epoch, after });
         }
@@ -169,8 +173,9 @@ impl Zab {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(learner) = leader.fetching.and_then(|id| leader.learner_mut(id)) else { return };
         if self.now < learner.heard + self.config.timing.election {
-            if let Some((_, last)) = learner.promised {
-                self.send_fetch(last, out);
+            if learner.promised.is_some() {
+                let after = leader.fetch_after;
+                self.send_fetch(after, out);
             }
             return;
         }
@@ -195,6 +200,10 @@ impl Zab {
         let Some(learner) = leader.learner_mut(from) else { return };
         let Some((current, _)) = learner.promised else { return };
         learner.hear(self.now);
+        if after != leader.fetch_after && !(entries.is_empty() && after < leader.fetch_after) {
+            // It answers an earlier request. Each such copy would start another sequence of requests.
+            return;
+        }
         if !is_ascending(after, &entries, last.epoch) || !are_readable(entries.outline()) {
             self.ignored += 1;
             return;

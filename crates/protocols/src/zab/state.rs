@@ -57,6 +57,8 @@ pub(super) struct Leader {
     pub(super) promised: bool,
     /// Member whose history is being fetched, because it is the newest in the quorum.
     pub(super) fetching: Option<NodeId>,
+    /// Entry after which the last request asked for that history.
+    pub(super) fetch_after: Zxid,
     /// currentEpoch of the adopted history: this member's own, or that of the member from which it was
     /// fetched.
     pub(super) adopted: Epoch,

@@ -190,7 +190,8 @@ impl Zab {
             ServerState::Following(follower) => follower.hash(digest),
             ServerState::Leading(leader) => {
                 (leader.phase, leader.epoch, self.accepted_seen, leader.promised).hash(digest);
-                (leader.fetching, leader.adopted, leader.start, leader.catch_up_wanted).hash(digest);
+                leader.fetching.map(|id| (id, leader.fetch_after)).hash(digest);
+                (leader.adopted, leader.start, leader.catch_up_wanted).hash(digest);
                 (until(leader.quorum_deadline), self.commit_pinged).hash(digest);
                 let transferee = self.transfer.map(|transfer| transfer.transferee);
                 (leader.change.is_some(), transferee, &leader.reads).hash(digest);

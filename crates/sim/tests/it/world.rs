@@ -244,6 +244,27 @@ fn a_member_may_become_leader_in_the_step_in_which_it_installs_a_snapshot() {
 }
 
 #[test]
+fn duplicated_messages_do_not_multiply_while_a_member_catches_up() {
+    for protocol in PROTOCOLS {
+        // The lagging member returns as a follower, or as the next in turn to lead.
+        for (lagging, restarted) in [("n2", "n2"), ("n3", "n3"), ("n2", "all"), ("n3", "all")] {
+            let messages = |percent: u32| {
+                let outcome = run(&format!(
+                    "protocol {protocol}\nnodes 3\nfor 3s\ntransport datagrams\nlatency 100us\n\
+                     message-bytes 1\nclients 1 every 10ms keys 4 mix put:1\nat 500ms crash {lagging}\n\
+                     at 1500ms duplicate {percent}%\nat 1500ms crash leader\n\
+                     at 1501ms restart {restarted}\nat 2500ms restart all"
+                ));
+                assert!(outcome.passed(), "{outcome}");
+                outcome.counts.messages
+            };
+            let (without, with) = (messages(0), messages(5));
+            assert!(with < 2 * without, "{protocol}, {lagging}: {with} messages instead of {without}");
+        }
+    }
+}
+
+#[test]
 fn a_lost_disk_is_not_taken_for_a_new_one() {
     let outcome = run("for 4s\nclients 2 every 20ms keys 2\nat 2s disk n1 wipe\nat 2500ms restart n1");
     assert!(outcome.passed(), "{outcome}");
