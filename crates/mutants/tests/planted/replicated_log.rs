@@ -63,6 +63,7 @@ planted_log! { raft::Raft {
     pre_vote_clears_vote: seeds(3000),
     read_unconfirmed: script("raft-read-confirms-leadership-after-it-arrived"),
     repair_without_end: script("raft-repair-asks-how-far"),
+    repeated_part_asks_again: script("raft-constrained-repeated-part"),
     restarted_voter_does_not_wait: script("raft-restarted-voter-waits"),
     short_log_elected: seeds(150),
     snapshot_taken_back: script("raft-snapshot-replaces-what-differs"),
@@ -132,5 +133,6 @@ planted_log! { zab::Zab {
     promise_forgotten: seeds(150),
     read_unconfirmed: script("zab-cut-off-leader-serves-no-read"),
     repair_without_end: script("zab-repair-asks-how-far"),
+    repeated_part_asks_again: script("zab-repeated-part-asks-once"),
     trunc_repeated: script("zab-trunc-fits-or-not"),
 } }
