@@ -69,6 +69,7 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
     let script = faults(seed, founders + spares, has_leases.then_some(Fault::LeaseDrift));
     let settings = settings(&script, founders, &mut rng);
     let election = settings.timing.election;
+    let no_ops = if change > 0 { settings.limits.alpha as u64 } else { 0 };
     let mut cluster = Cluster::<P>::new(founders, settings);
     (0..spares).for_each(|_| _ = cluster.join());
 
@@ -79,7 +80,7 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
         commands += 1;
         act(&mut run, &workload, commands, total);
     }
-    recover(&mut run, election);
+    recover(&mut run, election, no_ops);
 
     total.crashes += run.counts().crashes;
     let cluster = run.world();
@@ -211,8 +212,9 @@ fn change<P: ReplicatedLog>(
     }
 }
 
-/// Checks that all members apply a new command, and that every read gets an answer.
-fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration) {
+/// Checks that all members apply a new command, and that every read gets an answer. `no_ops` is the number
+/// of entries that an unfinished membership change may still add.
+fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration, no_ops: u64) {
     let marker = Bytes::from_static(b"healed");
     let pass_election = |run: &mut Run<'_, Cluster<P>>| {
         for _ in 0..ANSWERS_PER_ELECTION {
@@ -222,10 +224,11 @@ fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration) 
             run.pass(election / ANSWERS_PER_ELECTION);
         }
     };
-    // With the smallest messages, a member that lags gets one entry for each answer of the leader's host.
+    // With the smallest messages, each answer of the leader's host gives one entry to one member that lags.
     // That matters in Multi-Paxos, where each membership change adds up to α no-ops.
-    let catching_up = run.world().oracle.committed().0 / u64::from(ANSWERS_PER_ELECTION);
-    let is_done = (0..PROGRESS_ELECTIONS + catching_up).any(|_| {
+    let entries = run.world().oracle.committed().0 + no_ops;
+    let catching_up = entries * run.ids().len() as u64 / u64::from(ANSWERS_PER_ELECTION);
+    let is_done = (0..PROGRESS_ELECTIONS + catching_up).any(|i| {
         let leader = run.world().leader();
         leader.and_then(|id| run.at(id, |cluster, _| cluster.propose(id, vec![marker.clone()])));
         pass_election(run);
