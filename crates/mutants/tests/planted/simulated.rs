@@ -4,7 +4,7 @@
 use crate::copies::raft::subject::Raft;
 use crate::finder::plant;
 use std::time::Instant;
-use synod_sim::{Failure, Fault, NoTrace, Span, Swarm, run_with, swarm};
+use synod_sim::{Failure, Fault, NoTrace, Script, Span, Swarm, run_with, swarm};
 
 /// Kind of promise that a bug breaks.
 enum Broken {
@@ -60,4 +60,19 @@ simulated! {
 #[test]
 fn a_voter_that_does_not_offer_its_longer_log_stalls_a_constrained_election() {
     find("longer_log_not_offered", Broken::Progress, 5, Some(Fault::Constrained), 40);
+}
+
+#[test]
+fn messages_that_multiply_stop_the_run() {
+    let script: Script = "synod-script 1\nnodes 5\nfor 3s\ntransport datagrams\nlatency 100us\n\
+        message-bytes 1\nclients 1 every 10ms keys 4 mix put:1\nat 500ms crash n3\n\
+        at 1500ms duplicate 50%\nat 1500ms restart n3\nat 1500ms topology constrained n3"
+        .parse()
+        .expect("the script parses");
+    let outcome = run_with::<Raft>(&script, &mut NoTrace);
+    assert!(outcome.passed(), "{outcome}");
+    plant("repeated_part_asks_again");
+    let outcome = run_with::<Raft>(&script, &mut NoTrace);
+    let promises: Vec<_> = outcome.verdict.violations.iter().map(|violation| &violation.promise).collect();
+    assert_eq!(promises, [&"messages are bounded"], "{outcome}");
 }

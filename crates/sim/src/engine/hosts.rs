@@ -178,6 +178,7 @@ pub(crate) trait World<'a>: Sized {
         run.now = at;
         run.counts.events += 1;
         self.on_due(due);
+        self.check_in_flight();
         true
     }
 

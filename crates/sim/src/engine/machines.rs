@@ -16,6 +16,8 @@ use synod_protocols::Time;
 pub(crate) const NEVER: u64 = u64::MAX;
 /// Maximum number of timeouts of one machine at one virtual time. More count as a busy loop.
 const TIMEOUTS_MAX: u32 = 100;
+/// Maximum number of messages in flight. More stop the run with a violation.
+const IN_FLIGHT_MAX: usize = 250_000;
 
 /// Engine state of one machine: clock, timer, pause and disk stall.
 #[derive(Clone, Copy, Debug)]
@@ -168,6 +170,18 @@ pub(crate) trait Machines<'a> {
             let at = state.clock.when(deadline).max(now);
             state.timer_at = at;
             self.run_mut().queue.push(at, Due::Timer { member: index });
+        }
+    }
+
+    /// Stops a run whose messages multiply. It would otherwise take hours, and then pass.
+    fn check_in_flight(&mut self) {
+        if self.run().network.in_flight() > IN_FLIGHT_MAX {
+            let detail = format!(
+                "more than {IN_FLIGHT_MAX} messages are in flight: either they multiply, or the script's \
+                 latency is too long for its timeouts and clients"
+            );
+            self.report_violation("messages are bounded", detail);
+            self.run_mut().halted = true;
         }
     }
 }

@@ -188,6 +188,11 @@ impl Network {
             Conditions { loss: none, duplicate: none, reorder: none, late: none, ..self.initial };
     }
 
+    /// Number of messages that were sent and have not reached their time of arrival.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.flying.len() - self.free.len()
+    }
+
     /// Sends a message. The caller stores its content in the slots of the result.
     pub(crate) fn send(&mut self, now: u64, from: u8, to: u8, queue: &mut Queue) -> Sent {
         self.messages += 1;

@@ -97,6 +97,7 @@ impl<'a> World<'a> {
             world.run.now = at;
             world.run.counts.events += 1;
             world.on_due(due);
+            world.check_in_flight();
         }
         world.run.now = script.until.0;
         world
