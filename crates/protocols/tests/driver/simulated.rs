@@ -14,7 +14,7 @@ use synod_protocols::{Input, NodeId, Process, Rng, Time, Wire};
 use synod_sim::script::{Action, Delay, Member, NetworkChange, Target, Timed, Transport};
 use synod_sim::{Counts, Engine, Fault, Script, Share, Span, Swarm, System, SystemInput, swarm};
 
-/// Number of lines of the trace that a failed run prints.
+/// Number of lines of the trace that a failed run prints, unless `SYNOD_TRACE_LINES` is set.
 const TRACE_LINES: usize = 120;
 
 fn setting(name: &str) -> Option<u64> {
@@ -144,7 +144,8 @@ impl<'a, D: Driver + 'a> Run<'a, D> {
 impl<D: Driver> Drop for Machines<D> {
     fn drop(&mut self) {
         if let Some(trace) = self.world.network().trace.as_ref().filter(|_| std::thread::panicking()) {
-            let skipped = trace.lines().count().saturating_sub(TRACE_LINES);
+            let shown = setting("SYNOD_TRACE_LINES").map_or(TRACE_LINES, |lines| lines as usize);
+            let skipped = trace.lines().count().saturating_sub(shown);
             trace.lines().skip(skipped).for_each(|line| println!("{line}"));
         }
     }

@@ -228,7 +228,7 @@ fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration, 
     // That matters in Multi-Paxos, where each membership change adds up to α no-ops.
     let entries = run.world().oracle.committed().0 + no_ops;
     let catching_up = entries * run.ids().len() as u64 / u64::from(ANSWERS_PER_ELECTION);
-    let is_done = (0..PROGRESS_ELECTIONS + catching_up).any(|i| {
+    let is_done = (0..PROGRESS_ELECTIONS + catching_up).any(|_| {
         let leader = run.world().leader();
         leader.and_then(|id| run.at(id, |cluster, _| cluster.propose(id, vec![marker.clone()])));
         pass_election(run);
