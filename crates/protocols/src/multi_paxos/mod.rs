@@ -439,8 +439,13 @@ impl MultiPaxos {
             }
             self.check_barred(out);
         }
-        if !self.is_leader() && self.may_campaign() && self.now >= self.election_timer.deadline {
-            self.become_probing(out);
+        if !self.is_leader() && self.now >= self.election_timer.deadline {
+            if self.may_campaign() {
+                self.become_probing(out);
+            } else if matches!(self.state, State::Preparing(_)) {
+                // Phase 1 has shown that this member was removed.
+                self.become_follower(self.pledge.ballot, None, out);
+            }
         }
         if matches!(&self.state, State::Preparing(phase1) if self.now >= phase1.repeat_at) {
             self.repeat_prepare(out);
