@@ -19,6 +19,10 @@
 //! Only one change is possible at a time. The next one is refused until the last is in effect and sealed. The
 //! seal is a no-op that the new acceptors have chosen: a quorum of them then knows durably that the old ones
 //! are no longer needed. There is no joint configuration, because no slot ever has two sets of acceptors.
+//!
+//! The leader may fail before the seal, and a quorum of the new acceptors may consist of former learners that
+//! know nothing of the change. None of them would campaign. So in such a change, the old acceptors campaign
+//! until they know that a slot of the new configuration is chosen.
 
 use super::MultiPaxos;
 use super::membership::Advance;

@@ -41,6 +41,8 @@ pub(super) struct Membership {
     alpha: u64,
     /// In ascending order; never empty. The first one applies to the first open slot.
     stages: Vec<Stage>,
+    /// Voters of the configuration before the first one, if a quorum of that first one consists of others.
+    replaced: Vec<NodeId>,
 }
 
 impl Membership {
@@ -51,7 +53,7 @@ impl Membership {
             true => Configuration::unknown(),
             false => Configuration::founding(founders),
         };
-        Membership { alpha, stages: vec![Stage { from: Index::ZERO, configuration }] }
+        Membership { alpha, stages: vec![Stage { from: Index::ZERO, configuration }], replaced: Vec::new() }
     }
 
     /// Creates the membership after a snapshot point; `None` if it cannot be decoded.
@@ -65,7 +67,7 @@ impl Membership {
             return Some(Membership::first(founders, joined, alpha));
         }
         let stages = Stages::from_bytes(point.membership.clone()).ok()?.0;
-        let mut membership = Membership { alpha, stages };
+        let mut membership = Membership { alpha, stages, replaced: Vec::new() };
         membership.advance(point.index);
         Some(membership)
     }
@@ -132,6 +134,12 @@ impl Membership {
         self.stages.iter().any(|stage| stage.configuration.is_voter(id))
     }
 
+    /// True if the member was replaced by voters that may not know of the change, while `chosen` is the last
+    /// slot that it knows to be chosen. They do know when they have chosen their first slot.
+    pub(super) fn awaits_successors(&self, id: NodeId, chosen: Index) -> bool {
+        chosen < self.stages[0].from && self.replaced.contains(&id)
+    }
+
     /// True if the member is known to have been removed. An id above all known ones may have been added
     /// since.
     pub(super) fn excludes(&self, id: NodeId) -> bool {
@@ -187,6 +195,11 @@ impl Membership {
             return Advance::Nothing;
         }
         let passed: Vec<Stage> = self.stages.drain(..begun - 1).collect();
+        let before = &passed[begun - 2].configuration;
+        self.replaced = match self.current().has_quorum(|id| !before.is_voter(id)) {
+            true => before.voters().collect(),
+            false => Vec::new(),
+        };
         match passed.iter().any(|stage| !stage.configuration.voters().eq(self.current().voters())) {
             true => Advance::Voters,
             false => Advance::Learners,

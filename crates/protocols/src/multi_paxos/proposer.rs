@@ -447,9 +447,12 @@ impl MultiPaxos {
 
 /// Election timer.
 impl MultiPaxos {
-    /// True if the member campaigns when its timer fires.
+    /// True if the member campaigns when its timer fires. A replaced voter does so to inform its successors:
+    /// they take themselves for learners until they hear that the change is chosen.
     pub(super) fn may_campaign(&self) -> bool {
-        self.participation() == Participation::Acceptor && !self.storage_full
+        let is_needed = self.participation() == Participation::Acceptor
+            || self.may_promise() && self.membership.awaits_successors(self.config.id, self.log.chosen());
+        is_needed && !self.storage_full
     }
 
     /// Chooses a random wait of one to two election timeouts, so that members rarely campaign at the same
