@@ -145,6 +145,10 @@ impl Zab {
         let Some(epoch) = leader.epoch else { return self.repeat_notifications(out) };
         let commit = self.history.committed();
         for (i, learner) in leader.learners.iter().enumerate() {
+            if self.now >= learner.heard + self.config.timing.election {
+                // Its history may be too old to name this leader, which it would then never ask.
+                self.send_notification(learner.id, out);
+            }
             if learner.following && learner.promised.is_none() {
                 out.send(learner.id, Message::LeaderInfo { epoch });
             }
