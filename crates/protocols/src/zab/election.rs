@@ -46,6 +46,7 @@ impl Zab {
     fn begin_round(&mut self, round: u64, drawn_by: Option<Vote>, out: &mut Effects<Self>) {
         self.election.round = round.min(NUMBER_MAX);
         self.election.votes.clear();
+        self.election.answered.clear();
         self.draw_election_wait();
         self.election.vote = self.better_vote(drawn_by);
         self.tell_vote(None, out);
@@ -132,7 +133,19 @@ impl Zab {
 impl Zab {
     pub(super) fn repeat_notifications(&mut self, out: &mut Effects<Self>) {
         self.repeat_at = self.now + self.config.timing.heartbeat;
+        self.election.answered.clear();
         self.peers.iter().for_each(|id| self.send_notification(*id, out));
+    }
+
+    /// Tells this member's vote to one that is behind, at most once between two repetitions.
+    ///
+    /// If rounds change faster than messages arrive, each answer is outdated and causes another one. Without
+    /// the limit no notification would ever end, and their number would grow.
+    fn answer_notification(&mut self, to: NodeId, out: &mut Effects<Self>) {
+        if !self.election.answered.contains(&to) {
+            self.election.answered.push(to);
+            self.send_notification(to, out);
+        }
     }
 
     pub(super) fn send_notification(&self, to: NodeId, out: &mut Effects<Self>) {
@@ -196,7 +209,7 @@ impl Zab {
 
     fn on_vote(&mut self, from: NodeId, other: Notification, out: &mut Effects<Self>) {
         if other.round < self.election.round {
-            return self.send_notification(from, out);
+            return self.answer_notification(from, out);
         }
         if other.round > self.election.round {
             self.begin_round(other.round, other.vote, out);
@@ -207,7 +220,7 @@ impl Zab {
                 self.tell_vote(had, out);
             }
         } else if other.vote < self.election.vote {
-            self.send_notification(from, out);
+            self.answer_notification(from, out);
         }
         self.election.votes.retain(|(id, _)| *id != from);
         self.election.votes.push((from, other.vote));

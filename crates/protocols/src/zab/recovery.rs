@@ -16,7 +16,6 @@ use crate::membership::{Configuration, Membership};
 use crate::reading::Forwarding;
 use crate::rng::Rng;
 use crate::types::Time;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 impl Zab {
@@ -25,7 +24,7 @@ impl Zab {
         let point = base.snapshot.as_ref();
         let base = point.map_or(Zxid::ZERO, |point| Zxid { epoch: point.epoch, counter: point.index });
         let peers = membership.everybody().into_iter().filter(|id| *id != config.id).collect();
-        let election = Election { round: 0, vote: None, votes: Vec::new(), heard: Vec::new(), hopeful: true };
+        let election = Election { hopeful: true, ..Election::default() };
         let mut zab = Zab {
             membership,
             peers,

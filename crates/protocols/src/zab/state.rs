@@ -89,7 +89,7 @@ impl Leader {
 }
 
 /// State of the fast leader election.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Election {
     /// Current round of voting, or the one that elected the leader.
     pub(super) round: u64,
@@ -98,6 +98,8 @@ pub(super) struct Election {
     pub(super) votes: Vec<(NodeId, Option<Vote>)>,
     /// Peers from which this member has heard since its last election timeout.
     pub(super) heard: Vec<NodeId>,
+    /// Members that got an answer in this round, since this one last sent its vote to all.
+    pub(super) answered: Vec<NodeId>,
     /// True if the member may vote for itself without having heard from a quorum. It may do so once each time
     /// it starts to look for a leader.
     pub(super) hopeful: bool,

@@ -175,7 +175,7 @@ impl Zab {
         (self.delivery.delivered(), self.delivery.applied()).hash(digest);
         self.delivery.read.digest(now, digest);
         self.catch_up.digest(now, digest);
-        let Election { round, vote, votes, heard, hopeful } = &self.election;
+        let Election { round, vote, votes, heard, answered, hopeful } = &self.election;
         (core::mem::discriminant(&self.state), self.leader, round, vote).hash(digest);
         (until(self.election_timer.deadline), self.election_timer.wait, until(self.repeat_at)).hash(digest);
         self.loopback.digest(now, &self.config.timing, digest);
@@ -183,9 +183,10 @@ impl Zab {
             ServerState::Looking => {
                 let mut votes = votes.clone();
                 votes.sort_unstable();
-                let mut heard = heard.clone();
+                let (mut heard, mut answered) = (heard.clone(), answered.clone());
                 heard.sort_unstable();
-                (votes, heard, hopeful).hash(digest);
+                answered.sort_unstable();
+                (votes, heard, answered, hopeful).hash(digest);
             }
             ServerState::Following(follower) => follower.hash(digest),
             ServerState::Leading(leader) => {
