@@ -26,8 +26,8 @@ pub struct Totals {
 struct Clients {
     banks: u64,
     reads: BTreeSet<Ticket>,
-    /// Transactions whose work comes in pieces.
-    pieces: Vec<Ticket>,
+    /// Transactions whose work comes in pieces, each with the requests for the halves of its transfers.
+    pieces: Vec<(Ticket, Vec<Ticket>)>,
 }
 
 /// Runs one seed. Panics if a guarantee is violated.
@@ -75,11 +75,11 @@ impl Clients {
         match rng.below(10) {
             0..5 => _ = world.run_txn(COORDINATOR, &transfer(&from, &to, amount)),
             5..7 => _ = self.reads.insert(world.run_txn(COORDINATOR, &audit(self.banks))),
-            7 => self.pieces.extend(by_piece(world, ByPiece::Open)),
+            7 => self.pieces.extend(by_piece(world, ByPiece::Open).map(|ticket| (ticket, Vec::new()))),
             _ if self.pieces.is_empty() => {}
             _ => {
-                let ticket = self.pieces[rng.below(self.pieces.len() as u64) as usize];
-                next_piece(world, rng, ticket, (&from, &to, amount));
+                let chosen = rng.below(self.pieces.len() as u64) as usize;
+                next_piece(world, rng, &mut self.pieces[chosen], (&from, &to, amount));
             }
         }
     }
@@ -89,26 +89,23 @@ impl Clients {
 fn next_piece<P: Party>(
     world: &mut World<P>,
     rng: &mut Rng,
-    ticket: Ticket,
+    (ticket, halves): &mut (Ticket, Vec<Ticket>),
     (from, to, amount): (&str, &str, u64),
 ) {
-    let Some(txn) = world.asked[&ticket].txn else { return };
+    let Some(txn) = world.asked[&*ticket].txn else { return };
+    // Half a transfer must not commit. A piece is refused while another is in flight, and that answer may
+    // wait for the coordinator's disk.
+    let is_whole = halves.iter().all(|half| !world.asked[half].answers.is_empty());
     match rng.below(5) {
         0 => {
             let work = vec![BankOp::Balance { account: from.into() }];
             by_piece(world, ByPiece::Work(txn, bank_of(from), work));
         }
         1 | 2 => {
-            // The second piece may be refused because the first is in flight. Half a transfer must not
-            // commit.
             let pieces = transfer(from, to, amount).into_iter();
-            let asked: Vec<Ticket> =
-                pieces.filter_map(|(id, work)| by_piece(world, ByPiece::Work(txn, id, work))).collect();
-            if asked.iter().any(|ticket| world.asked[ticket].refused.is_some()) {
-                by_piece(world, ByPiece::Abort(txn));
-            }
+            halves.extend(pieces.filter_map(|(id, work)| by_piece(world, ByPiece::Work(txn, id, work))));
         }
-        3 => _ = by_piece(world, ByPiece::Commit(txn)),
+        3 if is_whole => _ = by_piece(world, ByPiece::Commit(txn)),
         _ => _ = by_piece(world, ByPiece::Abort(txn)),
     }
 }
