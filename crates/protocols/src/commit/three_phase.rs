@@ -18,7 +18,9 @@
 //! (Skeen's termination protocol). Sites with lower ids try first.
 //!
 //! A restarted site does not count as live, because the others may have decided without it. It follows them.
-//! Only if all sites have answered, and all have restarted, may they decide among themselves.
+//! Only if all sites have answered, and all have restarted, may they decide among themselves. They cannot ask
+//! the first coordinator, so it commits only if at least one site has stored the pre-commit. If none
+//! acknowledges it, the coordinator decides nothing, and its client gets no answer.
 //!
 //! # Safety and its limits
 //!
@@ -458,13 +460,18 @@ impl<R: Resource> Site<R> {
 impl<R: Resource> Site<R> {
     fn on_timeout(&mut self, now: Time, out: &mut Effects<Self>) {
         let is_due = |(_, begun): &(&TxnId, &Begun)| now >= begun.deadline;
-        let due: Vec<(TxnId, bool)> =
-            self.begun.iter().filter(is_due).map(|(txn, begun)| (*txn, begun.is_pre_committing)).collect();
-        for (txn, is_pre_committing) in due {
-            // In phase 1 a site without a vote is assumed to have crashed: abort. In phase 2 a site without
-            // an acknowledgement is assumed to have crashed: the others commit.
-            let decision = if is_pre_committing { Decision::Commit } else { Decision::Abort };
-            self.finish(txn, decision, None, out);
+        let due: Vec<TxnId> = self.begun.iter().filter(is_due).map(|(txn, _)| *txn).collect();
+        for txn in due {
+            // A site that has not answered is assumed to have crashed.
+            let begun = &self.begun[&txn];
+            if !begun.is_pre_committing {
+                self.finish(txn, Decision::Abort, None, out);
+            } else if begun.missing.len() < begun.sites.len() {
+                self.finish(txn, Decision::Commit, None, out);
+            } else {
+                // A total failure. The sites will commit if one has stored the pre-commit, and else abort.
+                self.begun.remove(&txn);
+            }
         }
         let is_due = |(_, branch): &(&TxnId, &Branch)| now >= branch.deadline;
         let due: Vec<TxnId> = self.branches.iter().filter(is_due).map(|(txn, _)| *txn).collect();
