@@ -436,6 +436,8 @@ impl MultiPaxos {
             leader.progress.retain(|peer| !peer.is_gone(self.now, self.config.timing.election));
             if self.now >= leader.heartbeat_deadline {
                 self.send_heartbeats(out);
+                // The current round of reads may have waited for a member that was removed.
+                self.maybe_confirm_round(out);
             }
             self.check_barred(out);
         }

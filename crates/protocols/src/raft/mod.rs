@@ -453,7 +453,11 @@ impl Raft {
         self.check_disk(out);
         self.check_quorum(out);
         match &self.state {
-            State::Leader(leader) if self.now >= leader.heartbeat_deadline => self.send_heartbeats(out),
+            State::Leader(leader) if self.now >= leader.heartbeat_deadline => {
+                self.send_heartbeats(out);
+                // The current round of reads may have waited for a member that was removed.
+                self.maybe_confirm_round(out);
+            }
             State::Leader(_) => {}
             _ if self.may_campaign() && self.now >= self.election_timer.deadline => {
                 self.become_pre_candidate(out);

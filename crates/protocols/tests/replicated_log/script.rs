@@ -206,7 +206,7 @@ impl<P: ReplicatedLog> Runner<P> {
     /// | `n1 applied -@1 a@1` | what it has delivered as committed |
     /// | `n1 asks 2..3`, `n1 asks snapshot 5 of n2`, `n1 asks nothing` | its oldest question to the host |
     /// | `no leader`, `some leader` | nobody leads, somebody does |
-    /// | `r1 ready 3`, `r1 ready 3 until 210ms`, `r1 waits`, `r1 done`, `r1 refused busy` | what became of a request (`refused not leader n2` with a hint); with the end of the lease by n1's clock if it rests on one |
+    /// | `r1 ready 3`, `r1 ready 3 until 210ms`, `r1 waits`, `r1 answered`, `r1 done`, `r1 refused busy` | what became of a request (`refused not leader n2` with a hint); with the end of the lease by n1's clock if it rests on one |
     fn expect(&mut self, words: &[&str]) -> Outcome {
         match words {
             ["no", "leader"] => {
@@ -231,7 +231,10 @@ impl<P: ReplicatedLog> Runner<P> {
             Some(Answer::Done) => "done".into(),
             Some(Answer::Refused(why)) => format!("refused {}", refusal(*why)),
         };
-        same(found, rest.join(" "))
+        match rest {
+            ["answered"] if found != "waits" => Ok(()),
+            _ => same(found, rest.join(" ")),
+        }
     }
 
     fn expect_member(&self, id: NodeId, rest: &[&str]) -> Outcome {
