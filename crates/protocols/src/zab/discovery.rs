@@ -167,19 +167,21 @@ impl Zab {
         }
     }
 
-    /// Repeats the request for the history that is being fetched, or abandons it if its owner does not
-    /// answer.
+    /// Repeats the request for the history that is being fetched. Abandons it if its owner does not answer,
+    /// or is no member according to the part that has arrived.
     pub(super) fn repeat_fetch(&mut self, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
-        let Some(learner) = leader.fetching.and_then(|id| leader.learner_mut(id)) else { return };
-        if self.now < learner.heard + self.config.timing.election {
-            if learner.promised.is_some() {
-                let after = leader.fetch_after;
-                self.send_fetch(after, out);
+        let Some(owner) = leader.fetching else { return };
+        if let Some(learner) = leader.learner_mut(owner) {
+            if self.now < learner.heard + self.config.timing.election {
+                if learner.promised.is_some() {
+                    let after = leader.fetch_after;
+                    self.send_fetch(after, out);
+                }
+                return;
             }
-            return;
+            learner.promised = None;
         }
-        learner.promised = None;
         leader.fetching = None;
         self.maybe_choose_history(out);
     }
