@@ -2,7 +2,7 @@
 //! crash. The test acts as the clients.
 //!
 //! `SYNOD_SEED=7` runs one seed, and prints the end of its trace if it fails. `SYNOD_SEEDS=1000` runs that
-//! many, from `SYNOD_SEED` or from 0.
+//! many, from `SYNOD_SEED` or from 0. `SYNOD_TRACE_LINES` sets the length of the printed trace.
 
 use super::network::{Driver, Flying};
 use bytes::Bytes;
