@@ -168,7 +168,7 @@ impl Zab {
     }
 
     /// Repeats the request for the history that is being fetched. Abandons it if its owner does not answer,
-    /// or is no member according to the part that has arrived.
+    /// or is not a member according to the part that has arrived.
     pub(super) fn repeat_fetch(&mut self, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(owner) = leader.fetching else { return };
