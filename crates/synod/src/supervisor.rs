@@ -467,7 +467,9 @@ impl Supervisor {
     }
 
     fn tell_fault(&self, what: &str, a: &str, b: Option<&str>) {
-        let cuts: Vec<_> = lock(&self.shared.told_cuts).keys().cloned().collect();
+        // Sent under the lock, so that the last event of two concurrent actions has the cuts of both.
+        let told = lock(&self.shared.told_cuts);
+        let cuts: Vec<_> = told.keys().cloned().collect();
         let text = [what, a, b.unwrap_or_default()].join(" ");
         self.tell(json!({"k": "fault", "what": what, "a": a, "b": b, "text": text.trim_end(), "cuts": cuts}));
     }

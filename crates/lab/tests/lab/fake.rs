@@ -337,7 +337,7 @@ impl LiveCluster for Fake {
         let name = |i: usize| format!("n{}", i + 1);
         let both = world.cuts.iter().flat_map(|(a, b)| [[name(*a), name(*b)], [name(*b), name(*a)]]);
         let cuts: Vec<_> = both.collect();
-        drop(world);
+        // Under the lock, so that the last event of two concurrent actions has the cuts of both.
         self.say(json!({"t": 3_000_000_000u64, "k": "fault", "what": "cut", "text": "links", "cuts": cuts}));
         Ok(())
     }
