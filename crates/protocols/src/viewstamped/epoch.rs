@@ -193,8 +193,6 @@ impl Viewstamped {
         let view = view.before_first();
         if view > self.views.view {
             self.enter_view(view, out);
-            // Entries that were appended in the previous epoch may be all that it ever has.
-            self.tell_self(out);
         }
     }
 }

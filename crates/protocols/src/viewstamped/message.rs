@@ -60,7 +60,7 @@ pub enum Message {
         view: ViewNumber,
         /// Last stored operation. 0 acknowledges nothing: the sender hears the primary, but its disk is busy.
         op: OpNumber,
-        /// Round of the request.
+        /// Round of the request. To itself: number of truncations of the log in this incarnation.
         round: u64,
     },
     /// Heartbeat of the primary, with the commit-number (section 4.1).

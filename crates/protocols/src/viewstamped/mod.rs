@@ -172,6 +172,8 @@ pub struct Viewstamped {
     /// Last recorded value of `views`.
     views_recorded: Views,
     log: Log,
+    /// Number of times that this incarnation has removed or replaced the end of its log.
+    truncations: u64,
     loopback: Loopback,
     storage_full: bool,
     /// Highest commit-number received from a primary.
@@ -358,7 +360,7 @@ impl Viewstamped {
         match message {
             Message::PreViewChangeOk { view } => self.on_pre_view_change_ok(from, view, out),
             Message::DoViewChange(state) => self.on_do_view_change(from, state, out),
-            Message::PrepareOk { view, op, .. } if to_itself => self.on_stored(view, op, out),
+            Message::PrepareOk { op, round, .. } if to_itself => self.on_stored(round, op, out),
             _ if to_itself => self.ignored += 1,
             Message::PreViewChange { view } => self.on_pre_view_change(from, view, out),
             Message::NewerView { view } => self.on_newer_view(view, out),

@@ -84,6 +84,7 @@ impl Viewstamped {
             views: Views::default(),
             views_recorded: Views::default(),
             log: Log::after(base_op, base_view),
+            truncations: 0,
             loopback: Loopback::default(),
             storage_full: false,
             commit_heard: base_op,

@@ -94,18 +94,18 @@ impl Viewstamped {
 
     /// Sends itself a PrepareOk, which returns when everything so far is durable.
     pub(super) fn tell_self(&mut self, out: &mut Effects<Self>) {
-        let ok = Message::PrepareOk { view: self.views.view, op: self.log.last(), round: 0 };
+        let ok = Message::PrepareOk { view: self.views.view, op: self.log.last(), round: self.truncations };
         self.send_to_self(ok, out);
     }
 
-    /// Handles the report that all entries up to `op` that this log had in `view` are durable.
+    /// Handles the report that all entries up to `op` that this log had after `truncations` truncations are
+    /// durable.
     ///
-    /// In one view only its primary determines the entries, and never removes any. So if the view is still
-    /// the same, the disk holds this log up to `op`. Otherwise the report is ignored; later entries have
-    /// their own reports.
-    pub(super) fn on_stored(&mut self, view: ViewNumber, op: OpNumber, out: &mut Effects<Self>) {
-        // A faulty primary might remove its own entries. These do not count as stored.
-        if view == self.views.view && self.log.store_to(op) {
+    /// If no entry was removed since, the disk holds this log up to `op`. Otherwise the report is ignored;
+    /// later entries have their own reports. The view cannot decide this: a replica that catches up with an
+    /// epoch replaces entries within view 0.
+    pub(super) fn on_stored(&mut self, truncations: u64, op: OpNumber, out: &mut Effects<Self>) {
+        if truncations == self.truncations && self.log.store_to(op) {
             self.maybe_commit(out);
         }
     }

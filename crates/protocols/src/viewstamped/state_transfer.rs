@@ -186,6 +186,7 @@ impl Viewstamped {
                 // The logs differ from here on. The removed entries are replaced in the same record.
                 self.log.truncate(first);
                 self.epochs.truncate(first);
+                self.truncations += 1;
             }
             entries.discard(held);
             self.append(entries, out);
@@ -250,6 +251,7 @@ impl Viewstamped {
             }
             self.log = Log::after(op, view);
             self.epochs.truncate(Index::ZERO);
+            self.truncations += 1;
             let told = Epochs::of(Some(point), self.epochs.current.clone());
             if told.current.epoch >= self.epochs.current.epoch {
                 self.take_epoch(told, out);

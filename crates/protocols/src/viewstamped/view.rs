@@ -176,7 +176,7 @@ impl Viewstamped {
         (&self.epochs, self.change.is_some(), self.told_replaced).hash(digest);
         let handover = self.handover.as_ref();
         handover.map(|handover| (handover.started(), until(handover.repeat))).hash(digest);
-        self.log.hash(digest);
+        (&self.log, self.truncations).hash(digest);
         let marks: (OpNumber, OpNumber, OpNumber, OpNumber) =
             (self.log.stored(), self.log.committed(), self.delivery.delivered(), self.delivery.applied());
         marks.hash(digest);
