@@ -58,9 +58,9 @@
 //!   and a new primary its own DoViewChange, by messages to themselves.
 //! - **Prepares are early**: they are sent before the primary's own disk has the operations. This requires
 //!   that nobody ever proposes again in the same view. A replica only starts a view above its own
-//!   view-number, and counts its own DoViewChange after that number is durable. So a restarted primary has a
-//!   view-number that is not below the view that it led, and is not normal in it. It must change the view
-//!   before it proposes anything.
+//!   view-number, and only after the new number is durable, even if a quorum of others has answered. So a
+//!   restarted primary has a view-number that is not below the view that it led, and is not normal in it. It
+//!   must change the view before it proposes anything.
 //! - **Start of a view change.** In the paper a replica that times out names the next view, and that view's
 //!   primary may be unreachable. Here a replica names the next view of which *it* is the primary, and skips
 //!   the views in between. It does so only after a quorum has answered that it has lost the primary too

@@ -235,7 +235,9 @@ impl Viewstamped {
         if best.as_ref().is_none_or(|(_, best)| order(&state) > order(best)) {
             *best = Some((from, state));
         }
-        if !self.epochs.current.has_quorum(|id| received.contains(&id)) {
+        // Its own DoViewChange proves that the view-number is durable. It can never start this view again.
+        let is_durable = received.contains(&self.config.id);
+        if !is_durable || !self.epochs.current.has_quorum(|id| received.contains(&id)) {
             return;
         }
         let commit = *commit;
