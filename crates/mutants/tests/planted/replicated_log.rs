@@ -104,6 +104,7 @@ planted_log! { viewstamped::Viewstamped {
     epoch_without_its_state: script("vr-epoch-begins-with-its-own-log"),
     in_effect_when_proposed: script("vr-uncommitted-change-is-taken-back"),
     last_normal_before_log: seeds(150),
+    late_report_believed: script("vr-late-report-between-epochs"),
     late_transfer_is_followed: script("vr-lease-is-not-broken-by-a-late-transfer"),
     lease_from_the_answer: script("vr-lease-begins-when-it-was-asked"),
     lease_survives_the_transfer: script("vr-lease-is-void-after-a-transfer"),
@@ -111,6 +112,7 @@ planted_log! { viewstamped::Viewstamped {
     normal_with_a_part: seeds(150),
     old_epoch_goes_on: script("vr-new-replicas-hold-the-last-command"),
     own_disk_not_awaited: seeds(150),
+    own_view_not_awaited: script("vr-primary-counts-itself-when-durably-normal"),
     promise_before_sync: script("vr-promise-waits-for-its-sync"),
     promise_ends_with_the_connection: script("vr-lease-outlives-connections"),
     promise_forgotten: seeds(150),
@@ -118,6 +120,7 @@ planted_log! { viewstamped::Viewstamped {
     recovered_too_early: script("vr-crash-while-recovering"),
     restarted_primary_goes_on: seeds(150),
     truncated_before_state: script("vr-state-transfer-does-not-truncate"),
+    view_started_before_sync: script("vr-view-is-not-started-twice"),
 } }
 
 planted_log! { zab::Zab {

@@ -249,6 +249,8 @@ enum Status {
 struct Primary {
     /// First entry of the primary's view.
     start: OpNumber,
+    /// Last entry that the primary has acknowledged to itself. 0 until it is durably normal in the view.
+    matched: OpNumber,
     heartbeat_deadline: Time,
     /// Earliest time at which a quorum can have been silent for an election timeout.
     quorum_deadline: Time,
@@ -360,7 +362,7 @@ impl Viewstamped {
         match message {
             Message::PreViewChangeOk { view } => self.on_pre_view_change_ok(from, view, out),
             Message::DoViewChange(state) => self.on_do_view_change(from, state, out),
-            Message::PrepareOk { op, round, .. } if to_itself => self.on_stored(round, op, out),
+            Message::PrepareOk { view, op, round } if to_itself => self.on_stored(view, op, round, out),
             _ if to_itself => self.ignored += 1,
             Message::PreViewChange { view } => self.on_pre_view_change(from, view, out),
             Message::NewerView { view } => self.on_newer_view(view, out),

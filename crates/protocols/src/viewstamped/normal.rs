@@ -31,6 +31,7 @@ impl Viewstamped {
         }
         self.status = Status::Primary(Primary {
             start: self.log.last(),
+            matched: Index::ZERO,
             heartbeat_deadline: self.now + self.config.timing.heartbeat,
             quorum_deadline: self.now + self.config.timing.election,
             reads: Rounds::default(),
@@ -239,10 +240,9 @@ impl Viewstamped {
     /// Advances the commit-number to the last entry that a quorum has stored.
     ///
     /// Unlike in Raft, this includes entries of earlier views. A replica that acknowledges them is normal in
-    /// this view, and has recorded that.
+    /// this view, and has recorded that. The same holds for the primary.
     pub(super) fn maybe_commit(&mut self, out: &mut Effects<Self>) {
-        let Status::Primary(Primary { start, .. }) = self.status else { return };
-        let own = if self.log.stored() >= start { self.log.stored() } else { Index::ZERO };
+        let Status::Primary(Primary { matched: own, .. }) = self.status else { return };
         let matched = |peer: &Progress| peer.matched;
         let Some(mut op) = self.reached(&self.epochs.current, own, matched) else { return };
         if let Some(next) = self.ending()

@@ -2,7 +2,7 @@
 
 use super::message::Message;
 use super::record::{Record, ViewNumber};
-use super::{OpNumber, Participation, Viewstamped};
+use super::{OpNumber, Participation, Status, Viewstamped};
 use crate::contract::Effects;
 use crate::log::{Committed, Entries, Index, LogAnswer, LogEvent, Refusal, Ticket};
 
@@ -94,18 +94,31 @@ impl Viewstamped {
 
     /// Sends itself a PrepareOk, which returns when everything so far is durable.
     pub(super) fn tell_self(&mut self, out: &mut Effects<Self>) {
-        let ok = Message::PrepareOk { view: self.views.view, op: self.log.last(), round: self.truncations };
-        self.send_to_self(ok, out);
+        let (view, op) = (self.views.last_normal, self.log.last());
+        self.send_to_self(Message::PrepareOk { view, op, round: self.truncations }, out);
     }
 
-    /// Handles the report that all entries up to `op` that this log had after `truncations` truncations are
-    /// durable.
+    /// Handles the report that the last normal view `view` is durable, and all entries up to `op` that this
+    /// log had after `truncations` truncations.
     ///
     /// If no entry was removed since, the disk holds this log up to `op`. Otherwise the report is ignored;
     /// later entries have their own reports. The view cannot decide this: a replica that catches up with an
     /// epoch replaces entries within view 0.
-    pub(super) fn on_stored(&mut self, truncations: u64, op: OpNumber, out: &mut Effects<Self>) {
-        if truncations == self.truncations && self.log.store_to(op) {
+    pub(super) fn on_stored(
+        &mut self,
+        view: ViewNumber,
+        op: OpNumber,
+        truncations: u64,
+        out: &mut Effects<Self>,
+    ) {
+        if truncations != self.truncations {
+            return;
+        }
+        self.log.store_to(op);
+        if let Status::Primary(primary) = &mut self.status
+            && view == self.views.view
+        {
+            primary.matched = self.log.stored();
             self.maybe_commit(out);
         }
     }

@@ -201,7 +201,7 @@ impl Viewstamped {
         self.transfer.map(|transfer| (transfer.transferee, until(transfer.deadline))).hash(digest);
         if let Status::Primary(primary) = &self.status {
             let deadlines = (until(primary.heartbeat_deadline), until(primary.quorum_deadline));
-            (primary.start, deadlines, self.commit_asked).hash(digest);
+            (primary.start, primary.matched, deadlines, self.commit_asked).hash(digest);
             (primary.lease.void, until(primary.lease.until)).hash(digest);
             for (round, began) in &primary.lease.rounds {
                 (round, ago(*began)).hash(digest);
