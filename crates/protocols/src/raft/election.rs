@@ -208,7 +208,7 @@ impl Raft {
         let granted = request.term == term
             && self.may_vote()
             && self.hard.voted_for.is_none_or(|id| id == from)
-            && (self.now >= self.loyalty.silent_until || request.transfer)
+            && (!self.is_promised() || request.transfer)
             && self.is_up_to_date(&request);
         if granted {
             self.hard.voted_for = Some(from);
@@ -268,9 +268,14 @@ impl Raft {
     pub(super) fn is_loyal(&self) -> bool {
         let election = self.config.timing.election;
         self.is_leader()
-            || self.now < self.loyalty.silent_until
-            || self.config.lease.is_some() && self.now < self.loyalty.promised_until
+            || self.is_promised()
             || self.loyalty.contact.is_some_and(|heard| self.now < heard + election)
+    }
+
+    /// True if a leader's lease may rely on this server not voting. A higher term does not change that.
+    fn is_promised(&self) -> bool {
+        self.now < self.loyalty.silent_until
+            || self.config.lease.is_some() && self.now < self.loyalty.promised_until
     }
 }
 

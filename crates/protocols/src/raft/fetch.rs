@@ -206,12 +206,16 @@ impl Raft {
         if self.log_end() >= fetch.last {
             return self.become_pre_candidate(out);
         }
+        // Entries before the base are not needed, and their terms are unknown.
+        let after = fetch.after.max(self.log.base());
+        let asked = fetch.end().unwrap_or((after, self.log.epoch_at(after).unwrap_or_default()));
+        if asked == fetch.asked {
+            // The voter lacks the entry at the base, and would give the same answer again.
+            return;
+        }
         // The fetch makes progress, so there is no need to start again.
         self.election_timer.restart(self.now);
-        fetch.asked = match fetch.end() {
-            Some(end) => end,
-            None => (fetch.after, self.log.epoch_at(fetch.after).unwrap_or_default()),
-        };
+        fetch.asked = asked;
         self.ask_for_log(fetch, out);
     }
 

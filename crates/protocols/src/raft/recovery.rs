@@ -172,7 +172,7 @@ impl Raft {
         }
         match verdict {
             Verdict::Whole => {}
-            Verdict::LogLost if damaged => {
+            Verdict::LogLost if damaged || self.hard.repairing => {
                 let index = self.log.base();
                 let term = self.log.epoch_at(index).unwrap_or_default();
                 let configuration = self.membership.committed().clone();
@@ -218,10 +218,13 @@ impl Raft {
     pub(super) fn resume_at(&mut self, applied: Index) {
         let (base, last) = (self.log.base(), self.log.last());
         self.log.store_to(last);
-        self.commit_to(applied.clamp(base, last));
-        // During a repair the log is behind the state.
-        let done = if self.hard.repairing { applied.max(base) } else { self.log.committed() };
-        self.delivery = Delivery::after(done);
+        if self.hard.repairing {
+            // The log is behind the state. If it came from a deposed leader, it even has other entries.
+            self.delivery = Delivery::after(applied.max(base));
+        } else {
+            self.commit_to(applied.clamp(base, last));
+            self.delivery = Delivery::after(self.log.committed());
+        }
     }
 
     /// Makes the server abstain, in this and all later incarnations. The flag is recorded, because the host

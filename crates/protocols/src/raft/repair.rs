@@ -110,10 +110,10 @@ impl Raft {
         let (delivered, stored) = (self.delivery.delivered(), self.log.stored());
         if term == self.hard.term
             && self.repair.target.is_some_and(|(of, last)| of == term && last <= matched.min(stored))
-            // The host's state contains only committed entries, and the leader's log contains all of them.
-            && delivered <= stored
+            // The host may have applied entries that a later term committed. Only a leader with these entries
+            // can commit that far.
+            && delivered <= self.log.ready()
         {
-            self.commit_to(delivered);
             // Recorded with this step. After a crash before that, only the end of the repair is repeated.
             self.hard.repairing = false;
             self.draw_election_wait();

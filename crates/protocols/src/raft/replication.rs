@@ -374,6 +374,8 @@ impl Raft {
     /// Handles a message from the leader of this term or a later one.
     pub(super) fn hear_from_leader(&mut self, leader: NodeId, term: Term, out: &mut Effects<Self>) {
         self.become_follower(term, Some(leader), out);
+        // The leader may change the log with which the fetched entries were compared.
+        self.fetch = None;
         self.loyalty.contact = Some(self.now);
         let promised_until = self.now + self.config.timing.election;
         self.loyalty.promised_until = self.loyalty.promised_until.max(promised_until);

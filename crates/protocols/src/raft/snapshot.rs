@@ -144,6 +144,7 @@ impl Raft {
     pub(super) fn begin_log_after(&mut self, index: Index, term: Term, configuration: Configuration) {
         self.log = Log::after(index, term);
         self.truncations += 1;
+        self.fetch = None;
         self.membership = Membership::after(index, configuration);
         self.note_membership();
     }
