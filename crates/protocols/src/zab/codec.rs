@@ -17,7 +17,7 @@ impl Wire for Message {
                 out.push(u8::from(*observer));
             }
             Message::LeaderInfo { epoch } | Message::TakeOver { epoch } => put_varint(out, epoch.0),
-            Message::AckEpoch { epoch, current, last } => {
+            Message::AckEpoch { epoch, current, last, .. } => {
                 put_varint(out, epoch.0);
                 put_varint(out, current.0);
                 last.encode(out);
@@ -93,9 +93,12 @@ impl Wire for Message {
                 observer: input.flag("observer")?,
             },
             3 => Message::LeaderInfo { epoch: epoch(input)? },
-            4 => {
-                Message::AckEpoch { epoch: epoch(input)?, current: epoch(input)?, last: Zxid::decode(input)? }
-            }
+            kind @ (4 | 24) => Message::AckEpoch {
+                epoch: epoch(input)?,
+                current: epoch(input)?,
+                last: Zxid::decode(input)?,
+                observer: kind == 24,
+            },
             5 => Message::FetchHistory { epoch: epoch(input)?, after: Zxid::decode(input)? },
             6 => Message::HistoryPart {
                 epoch: epoch(input)?,
@@ -153,7 +156,7 @@ impl Message {
             Message::Notification(_) => 1,
             Message::FollowerInfo { .. } => 2,
             Message::LeaderInfo { .. } => 3,
-            Message::AckEpoch { .. } => 4,
+            Message::AckEpoch { observer: false, .. } => 4,
             Message::FetchHistory { .. } => 5,
             Message::HistoryPart { .. } => 6,
             Message::Diff { .. } => 7,
@@ -173,6 +176,7 @@ impl Message {
             Message::TakeOver { .. } => 21,
             Message::RequestHistoryEnd { .. } => 22,
             Message::HistoryEnd { .. } => 23,
+            Message::AckEpoch { observer: true, .. } => 24,
         }
     }
 }

@@ -79,9 +79,7 @@ impl Zab {
         }
         self.epochs.accepted = epoch;
         self.epochs.accepted_from = Some(self.config.id);
-        let own =
-            Message::AckEpoch { epoch, current: self.epochs.current, last: Zxid::last_of(&self.history) };
-        self.send_to_self(own, out);
+        self.send_to_self(self.ack_epoch(), out);
         let ServerState::Leading(leader) = &mut self.state else { return };
         leader.epoch = Some(epoch);
         leader.promised = false;
@@ -112,6 +110,7 @@ impl Zab {
         epoch: Epoch,
         current: Epoch,
         last: Zxid,
+        observer: bool,
         out: &mut Effects<Self>,
     ) {
         let ServerState::Leading(leader) = &mut self.state else { return };
@@ -123,6 +122,7 @@ impl Zab {
         }
         learner.hear(self.now);
         learner.promised = Some((current, last));
+        learner.observer |= observer;
         match leader.phase {
             Phase::Discovery => self.maybe_choose_history(out),
             Phase::Synchronization | Phase::Broadcast => self.begin_sync(i, out),
@@ -168,12 +168,12 @@ impl Zab {
     }
 
     /// Repeats the request for the history that is being fetched. Abandons it if its owner does not answer,
-    /// or is not a member according to the part that has arrived.
+    /// has lost it, or is not a member according to the part that has arrived.
     pub(super) fn repeat_fetch(&mut self, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(owner) = leader.fetching else { return };
         if let Some(learner) = leader.learner_mut(owner) {
-            if self.now < learner.heard + self.config.timing.election {
+            if !learner.observer && self.now < learner.heard + self.config.timing.election {
                 if learner.promised.is_some() {
                     let after = leader.fetch_after;
                     self.send_fetch(after, out);
@@ -209,6 +209,10 @@ impl Zab {
         if !is_ascending(after, &entries, last.epoch) || !are_readable(entries.outline()) {
             self.ignored += 1;
             return;
+        }
+        if last.counter < self.history.base() {
+            // The newest history of the quorum lacks committed entries, so there is a later epoch.
+            return self.become_looking(out);
         }
         if !after.is_in(&self.history) || entries.is_empty() && after != last {
             // The last common entry is further back.
@@ -303,9 +307,18 @@ impl Zab {
         self.epochs.accepted = epoch;
         self.epochs.accepted_from = Some(from);
         self.election_timer.restart(self.now);
-        let (current, last) = (self.epochs.current, Zxid::last_of(&self.history));
         // Held: it promises to follow no older leader, and reports a history that must be durable.
-        out.send(from, Message::AckEpoch { epoch, current, last });
+        out.send(from, self.ack_epoch());
+    }
+
+    fn ack_epoch(&self) -> Message {
+        let super::Epochs { accepted: epoch, current, .. } = self.epochs;
+        Message::AckEpoch {
+            epoch,
+            current,
+            last: Zxid::last_of(&self.history),
+            observer: self.has_forgotten(),
+        }
     }
 
     pub(super) fn on_fetch_history(
@@ -317,6 +330,10 @@ impl Zab {
     ) {
         if !self.follows(from, epoch) {
             return;
+        }
+        if self.has_forgotten() {
+            // The leader asks for a history that this member had before the loss.
+            return self.send_follower_info(out);
         }
         let base = Zxid::base_of(&self.history);
         let last = Zxid::last_of(&self.history);

@@ -140,6 +140,12 @@ impl Zab {
             self.history.compact(base.counter, base.epoch);
         } else {
             // The old history is older than the snapshot, or contradicts committed entries.
+            if let ServerState::Leading(leader) = &self.state
+                && (leader.phase != Phase::Discovery || leader.epoch <= Some(base.epoch))
+            {
+                // A peer's state can be newer than the request for it. Another leader has committed it.
+                self.become_looking(out);
+            }
             self.history = History::after(base.counter, base.epoch);
             self.cuts += 1;
             self.membership = Membership::of(point, &self.config.members);

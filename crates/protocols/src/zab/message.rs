@@ -37,6 +37,8 @@ pub enum Message {
         current: Epoch,
         /// Last zxid of the sender's history.
         last: Zxid,
+        /// As in [`Message::FollowerInfo`]. The leader's last one may be from before the loss.
+        observer: bool,
     },
     /// Requests entries from the follower with the newest history, for a prospective leader.
     FetchHistory {
@@ -239,7 +241,7 @@ impl Message {
             Message::FollowerInfo { accepted: epoch, .. }
             | Message::LeaderInfo { epoch }
             | Message::TakeOver { epoch } => epoch.0,
-            Message::AckEpoch { epoch, current, last } => epoch.0.max(current.0).max(of(last)),
+            Message::AckEpoch { epoch, current, last, .. } => epoch.0.max(current.0).max(of(last)),
             Message::FetchHistory { epoch, after: zxid }
             | Message::Diff { epoch, after: zxid }
             | Message::Snap { epoch, point: zxid }
@@ -299,7 +301,7 @@ impl Describe for Message {
             }
             Message::FollowerInfo { accepted, .. } => format!("accepted epoch {}", accepted.0),
             Message::LeaderInfo { epoch } | Message::TakeOver { epoch } => format!("epoch {}", epoch.0),
-            Message::AckEpoch { epoch, current, last } => {
+            Message::AckEpoch { epoch, current, last, .. } => {
                 format!("epoch {}, current epoch {}, history ends {last}", epoch.0, current.0)
             }
             Message::FetchHistory { epoch, after } | Message::Diff { epoch, after } => {

@@ -326,7 +326,9 @@ impl Zab {
                 self.on_follower_info(from, accepted, accepted_from, observer, out);
             }
             Message::LeaderInfo { epoch } => self.on_leader_info(from, epoch, out),
-            Message::AckEpoch { epoch, current, last } => self.on_ack_epoch(from, epoch, current, last, out),
+            Message::AckEpoch { epoch, current, last, observer } => {
+                self.on_ack_epoch(from, epoch, current, last, observer, out);
+            }
             Message::FetchHistory { epoch, after } => self.on_fetch_history(from, epoch, after, out),
             Message::HistoryPart { epoch, after, entries, last } => {
                 self.on_history_part(from, epoch, after, entries, last, out);

@@ -72,10 +72,10 @@ pub enum Record {
         /// The entries; at least one.
         entries: Entries,
     },
-    /// Removes all recorded entries after this position. Either a snapshot has replaced them, or some were
-    /// lost and all are received again.
+    /// Voids all recorded entries. Either a snapshot has replaced them, or some were lost and all are received
+    /// again.
     Truncated {
-        /// Last position to keep.
+        /// Last position that the host's state covers.
         after: Index,
     },
 }

@@ -92,9 +92,11 @@ impl Zab {
                     promises_known = !epochs.uncertain;
                 }
                 Some(_) if !history_known => {}
-                Some(Record::Truncated { after }) => {
+                // The state that replaced these entries is lost.
+                Some(Record::Truncated { after }) if after > base.counter => history_known = false,
+                Some(Record::Truncated { .. }) => {
                     replaced = false;
-                    self.cut_replayed(after.max(base.counter).next());
+                    self.cut_replayed(base.counter.next());
                 }
                 Some(Record::Entries { first, entries }) => {
                     match self.take_entries(first, entries, &mut replaced) {
@@ -121,7 +123,7 @@ impl Zab {
             // Earlier records must not be taken for this history again.
             out.record(Record::Truncated { after: base.counter });
         } else if replaced {
-            out.record(Record::Truncated { after: self.history.last() });
+            out.record(Record::Truncated { after: base.counter });
         }
     }
 

@@ -40,7 +40,8 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
         (info(None, true), vec![2, 0xAC, 2, 0, 1]),
         (info(Some(NodeId(3)), false), vec![2, 0xAC, 2, 3, 0]),
         (Message::LeaderInfo { epoch }, vec![3, 0xAC, 2]),
-        (Message::AckEpoch { epoch, current: Epoch(4), last }, vec![4, 0xAC, 2, 4, 3, 9]),
+        (Message::AckEpoch { epoch, current: Epoch(4), last, observer: false }, vec![4, 0xAC, 2, 4, 3, 9]),
+        (Message::AckEpoch { epoch, current: Epoch(4), last, observer: true }, vec![24, 0xAC, 2, 4, 3, 9]),
         (Message::FetchHistory { epoch, after }, vec![5, 0xAC, 2, 2, 0xC8, 1]),
         (
             Message::HistoryPart { epoch, after, entries: entries(), last },
@@ -155,7 +156,9 @@ fn hostile(rng: &mut Rng, process: &Zab) -> Message {
             observer: rng.chance(1, 4),
         },
         4 => Message::LeaderInfo { epoch },
-        5 | 6 => Message::AckEpoch { epoch, current: Epoch(number(rng, near)), last: zxid(rng) },
+        5 | 6 => {
+            Message::AckEpoch { epoch, current: Epoch(number(rng, near)), last: zxid(rng), observer: false }
+        }
         7 => Message::FetchHistory { epoch, after: zxid(rng) },
         8 | 9 => Message::HistoryPart { epoch, after: zxid(rng), entries: entries(rng), last: zxid(rng) },
         10 => Message::Diff { epoch, after: zxid(rng) },
