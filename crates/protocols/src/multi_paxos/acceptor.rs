@@ -110,7 +110,7 @@ impl MultiPaxos {
             let held = (self.upto.next().0 - first.0) as usize;
             if held < values.len() {
                 values.discard(held);
-                self.accept(values, out);
+                self.accept(values, chosen, out);
             }
             self.learn(chosen);
         }
@@ -140,12 +140,22 @@ impl MultiPaxos {
     /// Creates the acknowledgement of accepted slots for the leader.
     pub(super) fn accepted(&self, read_round: u64, gap: bool) -> Accepted {
         let clear = self.may_promise() && self.log.last() == self.upto;
-        Accepted { ballot: self.pledge.ballot, upto: self.upto, read_round, gap, clear }
+        let accepted = Accepted { ballot: self.pledge.ballot, upto: self.upto, read_round, gap, clear };
+        if !self.has_forgotten() {
+            return accepted;
+        }
+        // The lost disk may have promised a higher ballot. So this answer must neither confirm the leader nor
+        // help it to choose.
+        let upto = if gap { self.upto } else { self.upto.min(self.chosen_heard) };
+        Accepted { upto, read_round: 0, ..accepted }
     }
 
     /// Accepts values at the next slots under the promised ballot, in memory and on disk. A message to itself
     /// reports when they are durable.
-    pub(super) fn accept(&mut self, values: Values, out: &mut Effects<Self>) {
+    ///
+    /// The record also says which of them are chosen, if `chosen` reaches them. A membership change relies on
+    /// that: an acceptor of the seal knows durably that the change is in effect.
+    pub(super) fn accept(&mut self, values: Values, chosen: Index, out: &mut Effects<Self>) {
         assert!(!values.is_empty(), "something is accepted");
         let ballot = self.pledge.ballot;
         let first = self.upto.next();
@@ -157,8 +167,9 @@ impl MultiPaxos {
         };
         self.log.accept(first, ballot, values.clone(), &kept);
         self.writing = ballot;
-        out.record(Record::Accepted { first, ballot, values, kept, chosen: self.log.chosen() });
-        self.send_to_self(Message::Accepted(self.accepted(0, false)), out);
+        let chosen = chosen.min(self.upto).max(self.log.chosen());
+        out.record(Record::Accepted { first, ballot, values, kept, chosen });
+        self.send_to_self(Message::Accepted(Accepted { upto: self.upto, ..self.accepted(0, false) }), out);
     }
 
     /// Learns that the slots up to `chosen` are chosen, as the proposer of the promised ballot knows.

@@ -211,7 +211,7 @@ impl MultiPaxos {
         let count = leader.waiting.len().min((end.0 - self.upto.0) as usize);
         if count > 0 {
             let values = leader.waiting.take(count);
-            self.accept(values, out);
+            self.accept(values, self.log.chosen(), out);
             self.replicate_to_all(out);
         }
     }

@@ -145,8 +145,12 @@ impl MultiPaxos {
             // ballot.
             self.become_follower(self.pledge.ballot, None, out);
         }
+        let is_ahead = point.index > self.log.chosen();
         if !self.begin_after(&point) {
             return;
+        }
+        if is_ahead {
+            out.record(Record::Snapshot { upto: point.index });
         }
         self.delivery.skip_to(point.index);
         if let Some(leader) = self.leader.filter(|leader| *leader != self.config.id) {

@@ -345,7 +345,7 @@ impl MultiPaxos {
         }
         if !learned.is_empty() {
             // Every higher ballot proposes the chosen value, so this member may accept it under its own.
-            self.accept(learned.into(), out);
+            self.accept(learned.into(), promise.chosen, out);
             self.learn(self.upto);
             if let State::Preparing(phase1) = &mut self.state {
                 let first = self.log.chosen().next();

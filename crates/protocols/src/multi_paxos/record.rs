@@ -58,7 +58,7 @@ pub enum Record {
         /// Values at the slots after them, which were accepted under other ballots. They are repeated,
         /// because an acceptor never drops a value that it has accepted.
         kept: Vec<Pvalue>,
-        /// Last slot known to be chosen with the value in this log; before `first`.
+        /// Last slot known to be chosen with the value in this log; at most the last of `values`.
         chosen: Index,
     },
     /// Voids all earlier records of slots, because some of them were lost. The host's state covers the slots
@@ -66,6 +66,12 @@ pub enum Record {
     Restarted {
         /// Slot before the first one in the log.
         after: Index,
+    },
+    /// Marks that a snapshot has replaced the slots up to `upto`. Their values in earlier records may not be
+    /// the chosen ones, so the log is incomplete without a state that covers them. Later slots stay.
+    Snapshot {
+        /// Last slot that the host's state covers.
+        upto: Index,
     },
 }
 
@@ -83,6 +89,10 @@ impl Wire for Record {
             Record::Restarted { after } => {
                 out.push(4);
                 put_varint(out, after.0);
+            }
+            Record::Snapshot { upto } => {
+                out.push(5);
+                put_varint(out, upto.0);
             }
             Record::Accepted { first, ballot, values, kept, chosen } => {
                 out.push(2);
@@ -108,6 +118,7 @@ impl Wire for Record {
                 Ok(Record::Promised(Pledge { ballot, joined, repairing, uncertain }))
             }
             4 => Ok(Record::Restarted { after: Index(input.varint("last slot")?) }),
+            5 => Ok(Record::Snapshot { upto: Index(input.varint("last slot")?) }),
             2 => {
                 let first = Index(input.varint("first slot")?);
                 let chosen = Index(input.varint("chosen")?);
@@ -115,13 +126,13 @@ impl Wire for Record {
                 if first == Index::ZERO || first.0.checked_add(pvalues.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first slot", value: first.0 });
                 }
-                if chosen >= first {
-                    return Err(DecodeError::Invalid { what: "chosen", value: chosen.0 });
-                }
                 let Some(ballot) = pvalues.first().map(|pvalue| pvalue.ballot) else {
                     return Err(DecodeError::Invalid { what: "number of values", value: 0 });
                 };
                 let count = pvalues.iter().take_while(|pvalue| pvalue.ballot == ballot).count();
+                if chosen.0 >= first.0 + count as u64 {
+                    return Err(DecodeError::Invalid { what: "chosen", value: chosen.0 });
+                }
                 let kept = pvalues.split_off(count);
                 Ok(Record::Accepted { first, ballot, values: values_of(pvalues), kept, chosen })
             }
@@ -165,6 +176,7 @@ impl Describe for Record {
             Record::Promised(_) => "Promised",
             Record::Accepted { .. } => "Accepted",
             Record::Restarted { .. } => "Restarted",
+            Record::Snapshot { .. } => "Snapshot",
         }
     }
 
@@ -177,6 +189,7 @@ impl Describe for Record {
                 format!("ballot {}{joined}{repairing}{uncertain}", pledge.ballot)
             }
             Record::Restarted { after } => format!("nothing after {after}"),
+            Record::Snapshot { upto } => format!("covers up to {upto}"),
             Record::Accepted { first, ballot, values, kept, chosen } => {
                 let last = Index(first.0 + (values.len() + kept.len()) as u64).previous();
                 format!("slots {first} to {last} from ballot {ballot}, chosen {chosen}")

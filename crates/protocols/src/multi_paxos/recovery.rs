@@ -72,6 +72,8 @@ impl MultiPaxos {
     ) {
         let point = base.snapshot.clone().unwrap_or_default();
         let (mut promise_is_certain, mut log_is_certain) = (true, true);
+        // Last slot up to which the records say what is chosen.
+        let mut settled = Index::ZERO;
         for record in records {
             match record {
                 None => (promise_is_certain, log_is_certain) = (false, false),
@@ -81,9 +83,14 @@ impl MultiPaxos {
                 }
                 Some(Record::Restarted { after }) => {
                     self.begin_log(&point);
-                    log_is_certain = after <= point.index;
+                    (log_is_certain, settled) = (after <= point.index, after);
+                }
+                Some(Record::Snapshot { upto }) => {
+                    log_is_certain &= upto <= point.index;
+                    settled = settled.max(upto);
                 }
                 Some(Record::Accepted { first, ballot, values, kept, chosen }) => {
+                    settled = settled.max(chosen);
                     let from_the_start = first <= point.index.next();
                     if from_the_start && !log_is_certain {
                         // The record repeats everything accepted after the point, so earlier losses do not
@@ -109,6 +116,9 @@ impl MultiPaxos {
             self.pledge.repairing = true;
             // Earlier records must not be taken for this log again.
             out.record(Record::Restarted { after: point.index });
+        } else if settled < point.index {
+            // A crash may have come between a snapshot and its record.
+            out.record(Record::Snapshot { upto: point.index });
         }
     }
 

@@ -28,7 +28,7 @@ impl ReplicatedLog for MultiPaxos {
 
     fn span(record: &Record) -> Option<(Index, Index)> {
         match record {
-            Record::Promised(_) | Record::Restarted { .. } => None,
+            Record::Promised(_) | Record::Restarted { .. } | Record::Snapshot { .. } => None,
             Record::Accepted { first, values, kept, .. } => {
                 Some((*first, Index(first.0 + (values.len() + kept.len()) as u64).previous()))
             }

@@ -93,6 +93,7 @@ fn records() -> Vec<(Record, Vec<u8>)> {
             vec![3, 3, 2, 7],
         ),
         (Record::Restarted { after: Index(300) }, vec![4, 0xAC, 2]),
+        (Record::Snapshot { upto: Index(300) }, vec![5, 0xAC, 2]),
         (record(values(), Vec::new()), accepted),
         (record(values()[..1].to_vec(), vec![older]), with_kept),
     ]
@@ -118,7 +119,7 @@ fn records_of_nothing_are_refused() {
         &[3, 3, 2, 8],
         &[2, 1, 0, 0],
         &[2, 0, 0, 1, 1, 1, 1, 1, 0],
-        &[2, 1, 1, 1, 1, 1, 1, 1, 0],
+        &[2, 1, 2, 1, 1, 1, 1, 1, 0],
         &[1, 3, 0],
     ] {
         assert!(Record::from_bytes(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
