@@ -300,8 +300,10 @@ impl Viewstamped {
         let after = after.min(self.log.committed());
         let first = self.log.first_in_memory();
         if hint.0 < self.log.base() || after.next() < first {
-            // The host has applied everything that is not in memory. Early: applied entries are committed.
-            return out.send_early(from, Message::Checkpoint { view, op: first.previous() });
+            // After a restart, even uncommitted entries may not be in memory. No checkpoint covers them.
+            let op = first.previous().min(self.log.committed());
+            // Early: it names a committed entry.
+            return out.send_early(from, Message::Checkpoint { view, op });
         }
         let mut entries = self.log.batch(after.next(), self.config.limits.message_bytes_max);
         entries.truncate((self.log.committed().0 - after.0) as usize);
@@ -316,7 +318,7 @@ impl Viewstamped {
     /// Handles the answer: committed entries of earlier epochs.
     pub(super) fn on_epoch_state(&mut self, from: NodeId, state: NewState, out: &mut Effects<Self>) {
         let NewState { view, commit, suffix, .. } = state;
-        if view <= self.view_of_epoch() || self.is_normal() {
+        if view <= self.view_of_epoch() || self.is_normal() || self.storage_full {
             self.ignored += 1;
             return;
         }

@@ -47,7 +47,8 @@ impl Viewstamped {
             return self.refuse(ticket, Refusal::Change(why), out);
         };
         let transferee = best.id;
-        let view = self.next_view_of(transferee);
+        // This view comes before the primary's own next one, so a late request cannot break the lease there.
+        let view = self.epochs.current.next_view_of(transferee, self.views.view);
         let (any, deadline) = (to.is_none(), self.now + election);
         self.transfer = Some(LeadershipTransfer { ticket, transferee, any, deadline });
         self.void_lease();

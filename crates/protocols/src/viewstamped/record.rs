@@ -100,6 +100,9 @@ pub struct Views {
     pub recovering: bool,
     /// True if the replica joined an existing cluster.
     pub joined: bool,
+    /// True if a promise may be lost. The replica takes no part any more. The flag is stored, because later
+    /// records of the views would otherwise pass for certain.
+    pub uncertain: bool,
     /// Op-number up to which the log was known to be committed when the current configuration took effect. It
     /// is stored so that the configuration is still in effect after a crash.
     pub begun: OpNumber,
@@ -133,11 +136,11 @@ pub enum Record {
 impl Wire for Record {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Record::Views(Views { view, last_normal, recovering, joined, begun }) => {
+            Record::Views(Views { view, last_normal, recovering, joined, uncertain, begun }) => {
                 out.push(1);
                 put_varint(out, view.0);
                 put_varint(out, last_normal.0);
-                out.push(u8::from(*recovering) | u8::from(*joined) << 1);
+                out.push(u8::from(*recovering) | u8::from(*joined) << 1 | u8::from(*uncertain) << 2);
                 put_varint(out, begun.0);
             }
             Record::Restart { op, view } => {
@@ -163,12 +166,12 @@ impl Wire for Record {
                     return Err(DecodeError::Invalid { what: "last normal view", value: last_normal.0 });
                 }
                 let flags = input.byte("flags")?;
-                if flags > 3 {
+                if flags > 7 {
                     return Err(DecodeError::Invalid { what: "flags", value: u64::from(flags) });
                 }
-                let (recovering, joined) = (flags & 1 != 0, flags & 2 != 0);
+                let [recovering, joined, uncertain] = [1, 2, 4].map(|flag| flags & flag > 0);
                 let begun = Index(input.varint("the op-number of the members")?);
-                Ok(Record::Views(Views { view, last_normal, recovering, joined, begun }))
+                Ok(Record::Views(Views { view, last_normal, recovering, joined, uncertain, begun }))
             }
             2 => {
                 let first = Index(input.varint("first op-number")?);
@@ -202,12 +205,13 @@ impl Describe for Record {
 
     fn detail(&self) -> String {
         match self {
-            Record::Views(Views { view, last_normal, recovering, joined, begun }) => {
+            Record::Views(Views { view, last_normal, recovering, joined, uncertain, begun }) => {
                 let recovering = if *recovering { ", recovering" } else { "" };
                 let joined = if *joined { ", joined" } else { "" };
+                let uncertain = if *uncertain { ", perhaps more" } else { "" };
                 let begun =
                     if *begun > Index::ZERO { format!(", members known at {begun}") } else { String::new() };
-                format!("view {view}, last normal {last_normal}{recovering}{joined}{begun}")
+                format!("view {view}, last normal {last_normal}{uncertain}{recovering}{joined}{begun}")
             }
             Record::Restart { op, view } => format!("the log begins after {op}@{view}"),
             Record::Entries { first, entries, .. } => {

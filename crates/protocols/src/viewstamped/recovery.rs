@@ -148,8 +148,9 @@ impl Viewstamped {
                 self.epochs.note(*op, entry);
             }
             // Every view begins with an entry, except at the end of an epoch. A replica that was normal in
-            // the view has that entry.
-            let ends = self.epochs.ending(held.log.last()).is_some();
+            // the view has that entry, unless a checkpoint has taken the place of its log.
+            let is_covered = base_op > Index::ZERO && held.log.last() == base_op;
+            let ends = is_covered || self.epochs.ending(held.log.last()).is_some();
             let sound = held.log.last_epoch() <= view
                 && (recovering || last_normal < view || held.log.last_epoch() == view || ends);
             self.log = held.log;
@@ -167,8 +168,11 @@ impl Viewstamped {
             // Applied entries were durable here, so the log has lost them.
             self.participation = Participation::Abstaining;
         }
+        self.views.uncertain = self.participation == Participation::Abstaining;
         self.replayed = applied;
-        let applied = applied.clamp(self.log.base(), self.log.last());
+        // A recovering replica may have its log from a deposed primary, with other entries than it applied.
+        let known = if self.views.recovering { self.log.base() } else { self.log.last() };
+        let applied = applied.clamp(self.log.base(), known);
         self.delivery = Delivery::after(applied);
         self.log.store_to(self.log.last());
         self.log.commit_to(applied);
@@ -228,7 +232,7 @@ impl Held {
         for record in records {
             match record {
                 None => (held.promises_known, held.log_known) = (false, false),
-                Some(Record::Views(views)) => (held.views, held.promises_known) = (views, true),
+                Some(Record::Views(views)) => (held.views, held.promises_known) = (views, !views.uncertain),
                 Some(Record::Restart { op, view }) => {
                     (held.log, held.log_known, begun) = (Log::after(op, view), true, true);
                     held.configurations.clear();
@@ -292,12 +296,13 @@ pub(super) struct Rejoining {
 
 /// Repair.
 impl Viewstamped {
-    /// Asks the primary of the current view for the end of its log, if a recovery needs that.
+    /// Asks the primary of the current view for the end of its log, during a recovery.
+    ///
+    /// The request is repeated after the answer. It also voids late acknowledgements of earlier incarnations.
     pub(super) fn maybe_ask_for_the_end(&mut self, primary: NodeId, out: &mut Effects<Self>) {
         let recently =
             self.recovery.asked.is_some_and(|asked| self.now < asked + self.config.timing.heartbeat);
-        let known = self.recovery.target.is_some_and(|(view, _)| view == self.views.view);
-        if self.participation == Participation::Recovering && !known && !recently {
+        if self.participation == Participation::Recovering && !recently {
             self.recovery.asked = Some(self.now);
             // Early: the request promises nothing.
             out.send_early(primary, Message::Recovery { nonce: self.recovery.nonce });
@@ -321,7 +326,7 @@ impl Viewstamped {
             && self.leader == Some(from);
         if !expected {
             self.ignored += 1;
-        } else if view == self.views.view {
+        } else if view == self.views.view && self.recovery.target.is_none_or(|(of, _)| of != view) {
             self.recovery.target = Some((view, op));
         }
     }
@@ -332,10 +337,11 @@ impl Viewstamped {
         if self.participation == Participation::Recovering
             && self.is_normal()
             && self.recovery.target.is_some_and(complete)
+            // The host may have applied entries that a later view committed. Only a primary with these
+            // entries can commit that far.
+            && self.replayed <= self.log.committed()
         {
             self.participation = Participation::Replica;
-            // The host's state contains only committed entries, and this log now contains all of them.
-            self.log.commit_to(self.replayed.min(self.log.last()));
             // Recorded after the entries.
             self.views.recovering = false;
         }

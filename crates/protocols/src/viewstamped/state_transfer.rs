@@ -63,8 +63,14 @@ impl Viewstamped {
         }
         self.state_asked = Some(StateRequest { at: self.now, hint });
         let (op, op_view) = hint;
-        // Early: the request promises nothing, and this replica was in the view when it sent it.
-        out.send_early(of, Message::GetState { view, op, op_view, round });
+        let round = if self.has_forgotten() { 0 } else { round };
+        let request = Message::GetState { view, op, op_view, round };
+        match round {
+            // Early: the request promises nothing.
+            0 => out.send_early(of, request),
+            // Held: it confirms the view for reads and leases, so the view-number must survive a crash.
+            _ => out.send(of, request),
+        }
     }
 
     /// Allows the next request at once if the suffix answers the last one.

@@ -63,7 +63,14 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
 
 fn records() -> Vec<(Record, Vec<u8>)> {
     let last_normal = ViewNumber(4);
-    let views = |view, recovering, joined, begun| Views { view, last_normal, recovering, joined, begun };
+    let views = |view, recovering, joined, begun| Views {
+        view,
+        last_normal,
+        recovering,
+        joined,
+        uncertain: false,
+        begun,
+    };
     let view = ViewNumber::of(EpochNumber(1), 3);
     let restart = Record::Restart { op: Index(300), view: ViewNumber(2) };
     let log = Record::Entries { first: Index(8), after_view: ViewNumber(2), entries: entries() };
@@ -73,6 +80,7 @@ fn records() -> Vec<(Record, Vec<u8>)> {
             Record::Views(views(view, false, true, Index(8))),
             vec![1, 0x83, 0xA0, 0x94, 0xA5, 0x8D, 29, 4, 2, 8],
         ),
+        (Record::Views(Views { uncertain: true, ..Views::default() }), vec![1, 0, 0, 4, 0]),
         (log, with_entries(&[2, 8, 2])),
         (restart, vec![3, 0xAC, 2, 2]),
     ]
@@ -86,7 +94,7 @@ fn messages_and_records_have_these_bytes() {
 
 #[test]
 fn records_of_nothing_are_refused() {
-    for bytes in [&[2, 0, 0, 1, 1, 0][..], &[2, 1, 0, 0], &[1, 3, 4, 0, 0], &[1, 4, 3, 4, 0], &[3], &[4], &[]]
+    for bytes in [&[2, 0, 0, 1, 1, 0][..], &[2, 1, 0, 0], &[1, 3, 4, 0, 0], &[1, 4, 3, 8, 0], &[3], &[4], &[]]
     {
         assert!(Record::from_bytes(Bytes::from_static(bytes)).is_err(), "{bytes:?}");
     }
