@@ -4,7 +4,7 @@
 //! `SYNOD_SEED=7` runs one seed, and prints the end of its trace if it fails. `SYNOD_SEEDS=1000` runs that
 //! many, from `SYNOD_SEED` or from 0. `SYNOD_TRACE_LINES` sets the length of the printed trace.
 
-use super::network::{Driver, Flying};
+use super::network::{Driver, Flying, Network};
 use bytes::Bytes;
 use std::cell::RefMut;
 use std::ops::Range;
@@ -36,6 +36,19 @@ pub fn each_seed(usual: u64, mut test: impl FnMut(u64)) -> bool {
         }
     }
     count >= usual
+}
+
+/// True if the environment has selected a single seed.
+pub fn is_replay() -> bool {
+    setting("SYNOD_SEED").is_some() && setting("SYNOD_SEEDS").is_none()
+}
+
+/// Prints the end of the trace, if one was recorded.
+pub fn print_trace<P: Process>(network: &Network<P>) {
+    let trace = network.trace.as_deref().unwrap_or_default();
+    let shown = setting("SYNOD_TRACE_LINES").map_or(TRACE_LINES, |lines| lines as usize);
+    let skipped = trace.lines().count().saturating_sub(shown);
+    trace.lines().skip(skipped).for_each(|line| println!("{line}"));
 }
 
 /// Returns a script of the simulator's swarm, with more faults. They all end at its last action.
@@ -82,7 +95,7 @@ impl<'a, D: Driver + 'a> Run<'a, D> {
         let ids = network.ids();
         assert_eq!(ids.len(), usize::from(script.nodes));
         ids.iter().for_each(|id| network.machine(*id).is_slow = true);
-        if setting("SYNOD_SEED").is_some() && setting("SYNOD_SEEDS").is_none() {
+        if is_replay() {
             network.trace = Some(String::new());
         }
         let engine = Engine::new(script, Machines { world, ids: ids.clone() });
@@ -143,10 +156,8 @@ impl<'a, D: Driver + 'a> Run<'a, D> {
 
 impl<D: Driver> Drop for Machines<D> {
     fn drop(&mut self) {
-        if let Some(trace) = self.world.network().trace.as_ref().filter(|_| std::thread::panicking()) {
-            let shown = setting("SYNOD_TRACE_LINES").map_or(TRACE_LINES, |lines| lines as usize);
-            let skipped = trace.lines().count().saturating_sub(shown);
-            trace.lines().skip(skipped).for_each(|line| println!("{line}"));
+        if std::thread::panicking() {
+            print_trace(self.world.network());
         }
     }
 }

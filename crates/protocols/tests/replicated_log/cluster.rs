@@ -283,7 +283,12 @@ impl<P: ReplicatedLog> Cluster<P> {
         let is_whole = how == Start::Resume && !node.segments.was_damaged();
         self.start_as(id, start, base);
         if is_whole {
-            check_recovered(id, self.network.process(id).expect("just started"), &delivered);
+            let process = self.network.process(id).expect("just started");
+            check_recovered(id, process, &delivered);
+            // Zab reports currentEpoch, but acceptedEpoch prevents a second use of an epoch.
+            let led = self.oracle.last_led(id).filter(|_| P::NAME != "zab");
+            let epoch = process.status().epoch;
+            assert!(led <= Some(epoch), "{id} has led {led:?}, and could again: its disk held {epoch:?}");
         }
     }
 

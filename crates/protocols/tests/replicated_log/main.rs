@@ -14,6 +14,7 @@ mod oracle;
 mod random;
 mod random_runs;
 mod recovery;
+mod schedules;
 mod script;
 mod scripts;
 mod segments;

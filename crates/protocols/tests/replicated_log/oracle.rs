@@ -36,6 +36,11 @@ impl Oracle {
         self.leaders.len() as u64
     }
 
+    /// Last epoch that this member has led.
+    pub fn last_led(&self, id: NodeId) -> Option<Epoch> {
+        self.leaders.iter().rev().find(|(_, leader)| **leader == id).map(|(epoch, _)| *epoch)
+    }
+
     /// Number of reads that a running member has neither served nor refused.
     pub fn reads_open(&self) -> usize {
         self.reads.len()

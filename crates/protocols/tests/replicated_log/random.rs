@@ -96,6 +96,21 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
 
 /// Returns the script's timing and leases, with random limits and priorities.
 fn settings(script: &Script, founders: u64, rng: &mut Rng) -> Settings {
+    let limits = limits(rng);
+    let (heartbeat, election) = (script.heartbeat.0, script.election.0);
+    let timing =
+        Timing { heartbeat: Duration::from_nanos(heartbeat), election: Duration::from_nanos(election) };
+    let lease = script.lease.map(|drift| Lease { drift_ppm: drift.0 });
+    let mut settings = Settings { timing, limits, lease, seed: script.seed, ..Settings::default() };
+    if rng.chance(1, 4) {
+        let priority = |id| (NodeId(id), [0, 1, 5][rng.below(3) as usize]);
+        settings.priorities = (1..=founders).map(priority).collect();
+    }
+    settings
+}
+
+/// Returns random limits.
+pub fn limits(rng: &mut Rng) -> LogLimits {
     let mut limits = LogLimits::default();
     if rng.chance(1, 2) {
         // These bounds are so small that all of them are met.
@@ -107,16 +122,7 @@ fn settings(script: &Script, founders: u64, rng: &mut Rng) -> Settings {
         limits.reads_max = 3;
     }
     limits.alpha = [1, 2, 5, 30, 1_024][rng.below(5) as usize];
-    let (heartbeat, election) = (script.heartbeat.0, script.election.0);
-    let timing =
-        Timing { heartbeat: Duration::from_nanos(heartbeat), election: Duration::from_nanos(election) };
-    let lease = script.lease.map(|drift| Lease { drift_ppm: drift.0 });
-    let mut settings = Settings { timing, limits, lease, seed: script.seed, ..Settings::default() };
-    if rng.chance(1, 4) {
-        let priority = |id| (NodeId(id), [0, 1, 5][rng.below(3) as usize]);
-        settings.priorities = (1..=founders).map(priority).collect();
-    }
-    settings
+    limits
 }
 
 /// Acts once as a client, a host or the operator. `number` makes a command unique.
@@ -181,9 +187,8 @@ fn answer_hosts<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>) {
 }
 
 /// Loses a record of a member that is down, unless another member has lost one.
-fn damage<P: ReplicatedLog>(cluster: &mut Cluster<P>, id: NodeId, choice: u64) -> bool {
-    let is_intact = |other: NodeId| other == id || !cluster.node(other).segments.was_damaged();
-    let is_possible = !cluster.network.is_up(id) && cluster.network.ids().into_iter().all(is_intact);
+pub fn damage<P: ReplicatedLog>(cluster: &mut Cluster<P>, id: NodeId, choice: u64) -> bool {
+    let is_possible = may_damage(cluster, id);
     if is_possible {
         let places = cluster.network.machine(id).host.disk.len() + 1;
         cluster.lose_records(id, &[choice as usize % places + 1]);
@@ -191,8 +196,14 @@ fn damage<P: ReplicatedLog>(cluster: &mut Cluster<P>, id: NodeId, choice: u64) -
     is_possible
 }
 
+/// True if the member is down, and no other member has lost anything.
+pub fn may_damage<P: ReplicatedLog>(cluster: &Cluster<P>, id: NodeId) -> bool {
+    let is_intact = |other: NodeId| other == id || !cluster.node(other).segments.was_damaged();
+    !cluster.network.is_up(id) && cluster.network.ids().into_iter().all(is_intact)
+}
+
 /// Returns a random membership change.
-fn change<P: ReplicatedLog>(
+pub fn change<P: ReplicatedLog>(
     cluster: &Cluster<P>,
     leader: NodeId,
     some: NodeId,
@@ -240,11 +251,13 @@ fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration, 
     assert!(run.world().oracle.reads_open() == 0, "a read was never answered");
 }
 
-fn is_applied_everywhere<P: ReplicatedLog>(cluster: &Cluster<P>, command: &Bytes) -> bool {
+pub fn is_applied_everywhere<P: ReplicatedLog>(cluster: &Cluster<P>, command: &Bytes) -> bool {
     let Some(leader) = cluster.leader().and_then(|id| cluster.network.process(id)) else { return false };
     leader.members().iter().all(|member| {
-        let role = cluster.network.process(member.id).map(|process| process.status().role);
+        let process = cluster.network.process(member.id);
+        let Some(status) = process.map(P::status) else { return false };
         let has = |entry: &CommittedEntry| entry.payload == Payload::Command(command.clone());
-        role == Some(Role::Abstaining) || cluster.node(member.id).delivered.iter().rev().any(has)
+        let is_whole = status.role != Role::Abstaining;
+        status.promise_lost || is_whole && cluster.node(member.id).delivered.iter().rev().any(has)
     })
 }

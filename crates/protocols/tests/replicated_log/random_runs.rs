@@ -1,6 +1,7 @@
-//! Seeded random runs of every replicated log: see [`super::random`].
+//! Seeded random runs of every replicated log: see [`super::random`] and [`super::schedules`].
 
 use super::random::{Totals, drive};
+use super::schedules;
 use crate::driver::simulated::each_seed;
 use synod_protocols::log::ReplicatedLog;
 use synod_protocols::multi_paxos::MultiPaxos;
@@ -29,6 +30,26 @@ fn random_runs_of_zab_are_safe_and_recover() {
 }
 
 #[test]
+fn random_schedules_of_raft_are_safe_and_recover() {
+    scheduled::<Raft>();
+}
+
+#[test]
+fn random_schedules_of_multi_paxos_are_safe_and_recover() {
+    scheduled::<MultiPaxos>();
+}
+
+#[test]
+fn random_schedules_of_viewstamped_are_safe_and_recover() {
+    scheduled::<Viewstamped>();
+}
+
+#[test]
+fn random_schedules_of_zab_are_safe_and_recover() {
+    scheduled::<Zab>();
+}
+
+#[test]
 fn a_member_catches_up_on_thousands_of_no_ops_in_the_smallest_messages() {
     drive::<MultiPaxos>(4_162_855, &mut Totals::default());
 }
@@ -42,4 +63,14 @@ fn campaign<P: ReplicatedLog>() {
     let has_leases = [Raft::NAME, Viewstamped::NAME].contains(&P::NAME);
     assert!(!is_whole || has_leases == (total.leased > 0), "{} reads under a lease", total.leased);
     assert!(!is_whole || least > Some(5), "the runs did little");
+}
+
+fn scheduled<P: ReplicatedLog>() {
+    let (mut runs, mut elections, mut committed) = (0, 0, 0);
+    let is_whole = each_seed(1_000, |seed| {
+        let (leaders, last) = schedules::drive::<P>(seed);
+        (runs, elections, committed) = (runs + 1, elections + leaders, committed + last.0);
+    });
+    println!("{}: {runs} runs, {elections} elections, {committed} committed entries", P::NAME);
+    assert!(!is_whole || elections > 2 * runs && committed > 5 * runs, "the runs did little");
 }
