@@ -67,10 +67,10 @@ impl Viewstamped {
         self.prepare([Payload::Membership(next.to_bytes())].into_iter(), out);
     }
 
-    /// Reports the completion of a change: the new members are in effect, and have a primary as far as this
-    /// replica can still know.
+    /// Reports the completion of a change: the new members are in effect, have a primary, and no longer need
+    /// this replica if it was replaced.
     pub(super) fn maybe_finish_change(&mut self, out: &mut Effects<Self>) {
-        let is_let_go = !self.epochs.current.is_replica(self.config.id);
+        let is_let_go = !self.epochs.current.is_replica(self.config.id) && self.handover.is_none();
         if !self.epochs.is_changing()
             && (is_let_go || self.leader.is_some())
             && let Some(ticket) = self.change.take()

@@ -18,8 +18,11 @@
 //! A quorum of the new group has the last command before it is committed. The replaced replicas stay until a
 //! quorum of the new group is normal in the new epoch (EpochStarted). Until then they announce the epoch
 //! (StartEpoch), and provide the earlier log. Every replica that knows a later epoch announces it to senders
-//! of an earlier one. A replica that hears of an unknown epoch stops its work for its own epoch, and requests
-//! the rest of the log (GetState of view 0 of the new epoch).
+//! of an earlier one. A replica that hears of an unknown epoch requests the rest of the log (GetState of view
+//! 0 of the new epoch).
+//!
+//! That replica stays in its own epoch until it has the answer, because the only replica that knows the new
+//! one may fail. A view change in the old epoch then commits the last command again.
 //!
 //! # Differences from the paper
 //!
@@ -262,8 +265,8 @@ impl Viewstamped {
         if view == own {
             return self.maybe_say_started(&[from], out);
         }
-        self.learn_of_epoch(view, out);
         if self.log.epoch_at(op) == Some(op_view) {
+            self.learn_of_epoch(view, out);
             self.log.commit_to(op);
             self.maybe_begin_epoch(out);
         }
@@ -280,7 +283,6 @@ impl Viewstamped {
         hint: Option<(OpNumber, ViewNumber)>,
         out: &mut Effects<Self>,
     ) {
-        self.learn_of_epoch(view, out);
         let hint = hint.unwrap_or((self.log.last(), self.log.last_epoch()));
         self.ask_for_state_of(of, view.before_first(), hint, 0, out);
     }
@@ -318,9 +320,14 @@ impl Viewstamped {
     /// Handles the answer: committed entries of earlier epochs.
     pub(super) fn on_epoch_state(&mut self, from: NodeId, state: NewState, out: &mut Effects<Self>) {
         let NewState { view, commit, suffix, .. } = state;
-        if view <= self.view_of_epoch() || self.is_normal() || self.storage_full {
+        let is_behind = self.views.view < view;
+        if view <= self.view_of_epoch() || self.is_normal() && !is_behind || self.storage_full {
             self.ignored += 1;
             return;
+        }
+        if is_behind {
+            // The current view relies on this log, which may change now.
+            self.enter_view(ViewNumber(self.views.view.0 + 1).max(suffix.last_view()), out);
         }
         self.note_state(&suffix);
         let before = self.log.committed();

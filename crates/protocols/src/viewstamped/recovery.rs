@@ -144,6 +144,9 @@ impl Viewstamped {
             self.log = Log::after(base_op, base_view);
             out.record(Record::Restart { op: base_op, view: base_view });
         } else {
+            if held.is_replaced {
+                out.record(Record::Restart { op: base_op, view: base_view });
+            }
             for (op, entry) in &held.configurations {
                 self.epochs.note(*op, entry);
             }
@@ -206,6 +209,8 @@ struct Held {
     promises_known: bool,
     /// True if no record of the log is missing.
     log_known: bool,
+    /// True if the checkpoint has replaced the log, and no record says so.
+    is_replaced: bool,
     /// Membership entries of the log, with their positions.
     configurations: Vec<(OpNumber, Entry)>,
 }
@@ -226,6 +231,7 @@ impl Held {
             log,
             promises_known: true,
             log_known: true,
+            is_replaced: false,
             configurations: Vec::new(),
         };
         let mut begun = false;
@@ -234,7 +240,8 @@ impl Held {
                 None => (held.promises_known, held.log_known) = (false, false),
                 Some(Record::Views(views)) => (held.views, held.promises_known) = (views, !views.uncertain),
                 Some(Record::Restart { op, view }) => {
-                    (held.log, held.log_known, begun) = (Log::after(op, view), true, true);
+                    // If the checkpoint ends earlier, the state that covered these entries is lost.
+                    (held.log, held.log_known, begun) = (Log::after(op, view), op <= base_op, true);
                     held.configurations.clear();
                 }
                 Some(Record::Entries { .. }) if !held.log_known => {}
@@ -260,7 +267,7 @@ impl Held {
             held.log.compact(base_op, base_view);
         } else {
             // The checkpoint has replaced a log that differed or was shorter.
-            held.log = Log::after(base_op, base_view);
+            (held.log, held.is_replaced) = (Log::after(base_op, base_view), true);
             held.configurations.clear();
         }
         held.configurations.retain(|(op, _)| *op > base_op);

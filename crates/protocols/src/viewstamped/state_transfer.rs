@@ -7,7 +7,7 @@
 use super::configuration::Epochs;
 use super::message::{Message, NewState, Suffix};
 use super::progress::Sending;
-use super::record::{Log, ViewNumber, view_of};
+use super::record::{Log, Record, ViewNumber, view_of};
 use super::view_change::Campaign;
 use super::{OpNumber, Participation, Status, VIEW_MAX, Viewstamped};
 use crate::contract::Effects;
@@ -256,6 +256,8 @@ impl Viewstamped {
                 self.give_up_view(out);
             }
             self.log = Log::after(op, view);
+            // If the state is lost later, the old entries must not be taken for those that it covered.
+            out.record(Record::Restart { op, view });
             self.epochs.truncate(Index::ZERO);
             self.truncations += 1;
             let told = Epochs::of(Some(point), self.epochs.current.clone());
@@ -366,7 +368,11 @@ impl Viewstamped {
     }
 
     /// Truncates the log, because the host's durable state covers it up to `point`.
-    pub(super) fn on_compact(&mut self, point: &SnapshotPoint) {
+    pub(super) fn on_compact(&mut self, point: &SnapshotPoint, out: &mut Effects<Self>) {
+        if self.delivery.delivered() < point.index && point.index <= self.replayed {
+            // The log is being recovered, and the host's state is ahead of it.
+            return self.on_snapshot(point, out);
+        }
         let known = self.log.epoch_at(point.index) == Some(ViewNumber(point.epoch.0));
         if point.index > self.delivery.delivered() || !known {
             self.ignored += 1;
