@@ -100,8 +100,12 @@ impl Zab {
     /// contain. Either records are lost, or the disk was created for a joining member but the id belongs to a
     /// founder.
     pub(super) fn has_forgotten(&self) -> bool {
-        let forgotten = self.epochs.joined && self.config.members.contains(&self.config.id);
-        self.epochs.uncertain || self.epochs.repairing || forgotten
+        self.epochs.repairing || self.may_have_promised()
+    }
+
+    /// True if what this member has forgotten may include a promise.
+    pub(super) fn may_have_promised(&self) -> bool {
+        self.epochs.uncertain || self.epochs.joined && self.config.members.contains(&self.config.id)
     }
 
     /// Adopts the configuration in an entry that was appended at `index`, if it contains one.

@@ -49,15 +49,12 @@ impl Zab {
         let (phase, epoch) = (leader.phase, leader.epoch);
         let Some(learner) = leader.learner_mut(from) else { return self.send_notification(from, out) };
         learner.begin_session(observer, self.now);
-        if !observer {
-            self.accepted_seen = self.accepted_seen.max(accepted);
-        }
+        self.accepted_seen = self.accepted_seen.max(accepted);
         let Some(epoch) = epoch else { return self.maybe_propose_epoch(out) };
         // The learner has promised another leader the same epoch or a later one.
         let taken = accepted > epoch || accepted == epoch && accepted_from != Some(self.config.id);
         match phase {
             _ if !taken => out.send(from, Message::LeaderInfo { epoch }),
-            _ if observer => {}
             Phase::Discovery => self.propose_epoch(out),
             // The learner cannot join under this epoch, so a new one is necessary.
             Phase::Synchronization | Phase::Broadcast => self.become_looking(out),

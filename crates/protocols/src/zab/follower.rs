@@ -196,7 +196,8 @@ impl Zab {
             // lost one, and step down. Urgent: it acknowledges neither entries nor a round of reads.
             out.send_urgent(from, Message::Pong { epoch, round: 0, index: Index::ZERO });
         }
-        let index = if self.agrees() { self.history.last() } else { Index::ZERO };
+        let index = if self.agrees() { self.acknowledgeable() } else { Index::ZERO };
+        let round = if self.may_have_promised() { 0 } else { round };
         // Held, like every acknowledgement. The answer also confirms that this member has promised no later
         // epoch.
         out.send(from, Message::Pong { epoch, round, index });
@@ -222,10 +223,17 @@ impl Zab {
         }
     }
 
+    /// Last position that this member acknowledges. If it may have promised a later epoch, it must not help
+    /// to commit. The leader may not know of the loss.
+    fn acknowledgeable(&self) -> Index {
+        let last = self.history.last();
+        if self.may_have_promised() { last.min(self.commit_heard) } else { last }
+    }
+
     fn acknowledge(&self, out: &mut Effects<Self>) {
         assert!(self.agrees(), "only a part of the leader's history is acknowledged");
         if let Some(leader) = self.leader {
-            let (epoch, index) = (self.epochs.accepted, self.history.last());
+            let (epoch, index) = (self.epochs.accepted, self.acknowledgeable());
             // Held: it acknowledges what this step and earlier ones have recorded.
             out.send(leader, Message::Ack { epoch, index });
         }

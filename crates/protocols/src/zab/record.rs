@@ -72,8 +72,8 @@ pub enum Record {
         /// The entries; at least one.
         entries: Entries,
     },
-    /// Voids all recorded entries. Either a snapshot has replaced them, or some were lost and all are received
-    /// again.
+    /// Voids all recorded entries. Either a snapshot has replaced them, or some were lost and all are
+    /// received again.
     Truncated {
         /// Last position that the host's state covers.
         after: Index,

@@ -74,7 +74,14 @@ impl Zab {
         // True if the records so far contradict the snapshot, which had therefore replaced them.
         let mut replaced = false;
         let (mut promises_known, mut history_known) = (true, true);
+        // Position at which the recorded history ends.
+        let mut end = Index::ZERO;
         for record in records {
+            end = match &record {
+                Some(Record::Truncated { after }) => *after,
+                Some(Record::Entries { first, entries }) => Index(first.previous().0 + entries.len() as u64),
+                Some(Record::Epochs(_)) | None => end,
+            };
             // If a record begins at the base or before it, earlier losses do not matter.
             let begins = match &record {
                 Some(Record::Truncated { after }) => *after <= base.counter,
@@ -122,7 +129,8 @@ impl Zab {
             self.epochs.repairing = true;
             // Earlier records must not be taken for this history again.
             out.record(Record::Truncated { after: base.counter });
-        } else if replaced {
+        } else if replaced || end < base.counter {
+            // A crash may have come between a snapshot and its record.
             out.record(Record::Truncated { after: base.counter });
         }
     }

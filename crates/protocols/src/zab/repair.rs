@@ -26,7 +26,7 @@
 
 use super::Zab;
 use super::message::Message;
-use super::state::{Leader, Phase, ServerState};
+use super::state::{Phase, ServerState};
 use crate::contract::Effects;
 use crate::log::{Epoch, Index};
 use crate::types::NodeId;
@@ -41,20 +41,22 @@ pub(super) struct Repair {
 }
 
 impl Zab {
-    /// Asks the leader for the end of its history, if a repair needs that. Repeated with every PING until it
-    /// answers.
+    /// Asks the leader for the end of its history, during a repair.
+    ///
+    /// The request is repeated with every PING. It also voids late acknowledgements of earlier incarnations.
     pub(super) fn maybe_ask_for_the_end(&mut self, leader: NodeId, out: &mut Effects<Self>) {
-        let known = self.repair.target.is_some_and(|(epoch, _)| epoch == self.epochs.accepted);
-        if self.epochs.repairing && !known {
+        if self.epochs.repairing {
             // Early: the request promises nothing.
             out.send_early(leader, Message::RequestHistoryEnd { nonce: self.repair.nonce });
         }
     }
 
     pub(super) fn on_request_history_end(&mut self, from: NodeId, nonce: u64, out: &mut Effects<Self>) {
-        if let ServerState::Leading(Leader { phase, epoch: Some(epoch), .. }) = self.state
-            && phase != Phase::Discovery
+        if let ServerState::Leading(leader) = &mut self.state
+            && let Some(epoch) = leader.epoch.filter(|_| leader.phase != Phase::Discovery)
+            && let Some(learner) = leader.learner_mut(from)
         {
+            learner.matched = Index::ZERO;
             // Early: if the leader crashes and loses some of these entries, the member waits for more than
             // necessary.
             out.send_early(from, Message::HistoryEnd { nonce, epoch, last: self.history.last() });
