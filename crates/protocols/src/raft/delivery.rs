@@ -23,7 +23,7 @@ impl Raft {
             LogAnswer::Snapshot { point } => return self.on_snapshot(point, out),
         };
         let parts = records.into_iter().filter_map(|record| match record {
-            Record::Entries { first, entries } => Some((first, entries)),
+            Record::Entries { first, entries, .. } => Some((first, entries)),
             Record::HardState(_) | Record::Snapshot { .. } => None,
         });
         let entries = self.log.of_parts(from, parts);

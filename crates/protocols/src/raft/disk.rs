@@ -16,7 +16,7 @@ const LEADER_STALL_TIMEOUTS: u32 = 3;
 impl Raft {
     /// Appends entries to the log, in memory and on disk. A message to itself reports when they are durable.
     pub(super) fn append(&mut self, entries: Entries, out: &mut Effects<Self>) {
-        let first = self.log.last().next();
+        let (first, after_term) = (self.log.last().next(), self.log.last_epoch());
         self.log.append(entries.clone());
         for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
             if let Payload::Membership(bytes) = &entry.payload {
@@ -26,7 +26,7 @@ impl Raft {
                 self.note_membership();
             }
         }
-        out.record(Record::Entries { first, entries });
+        out.record(Record::Entries { first, after_term, entries });
         self.send_to_self(Message::Stored { truncations: self.truncations, index: self.log.last() }, out);
     }
 

@@ -254,7 +254,7 @@ impl Raft {
     /// with a blank disk.
     pub(super) fn may_vote(&self) -> bool {
         let unheard_of = self.hard.joined && !self.membership.lists(self.config.id);
-        !self.hard.uncertain && !self.hard.repairing && !unheard_of
+        !self.hard.uncertain && !self.hard.repairing && !unheard_of && !self.has_forgotten()
     }
 
     /// True if the candidate's log is at least as up to date as this one (section 3.6.1).

@@ -335,11 +335,17 @@ impl Raft {
             Participation::Abstaining
         } else if self.hard.repairing {
             Participation::Repairing
-        } else if self.membership.may_lead(self.config.id) {
+        } else if self.membership.may_lead(self.config.id) && !self.has_forgotten() {
             Participation::Voter
         } else {
             Participation::Learner
         }
+    }
+
+    /// True if this server may have voted or acknowledged under its id on another disk: this disk was created
+    /// for a joining member, but the id belongs to a founder.
+    fn has_forgotten(&self) -> bool {
+        self.hard.joined && self.config.members.contains(&self.config.id)
     }
 
     fn is_leader(&self) -> bool {

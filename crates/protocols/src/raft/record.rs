@@ -71,6 +71,8 @@ pub enum Record {
     Entries {
         /// Position of the first entry; at least 1.
         first: Index,
+        /// Term of the entry before it. 0 if there is none, or if the record does not say.
+        after_term: Term,
         /// The entries; at least one.
         entries: Entries,
     },
@@ -98,9 +100,12 @@ impl Wire for Record {
                     out.push(flags);
                 }
             }
-            Record::Entries { first, entries } => {
-                out.push(2);
+            Record::Entries { first, after_term, entries } => {
+                out.push(if after_term.0 == 0 { 2 } else { 5 });
                 put_varint(out, first.0);
+                if after_term.0 > 0 {
+                    put_varint(out, after_term.0);
+                }
                 entries.encode(out);
             }
             Record::Snapshot { index, term } => {
@@ -126,8 +131,12 @@ impl Wire for Record {
                 let (joined, repairing, uncertain) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
                 Ok(Record::HardState(HardState { term, voted_for, joined, repairing, uncertain }))
             }
-            2 => {
+            kind @ (2 | 5) => {
                 let first = Index(input.varint("first index")?);
+                let after_term = Term(if kind == 2 { 0 } else { input.varint("previous term")? });
+                if kind == 5 && after_term.0 == 0 {
+                    return Err(DecodeError::Invalid { what: "previous term", value: 0 });
+                }
                 let entries = Entries::decode(input)?;
                 if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first index", value: first.0 });
@@ -135,7 +144,7 @@ impl Wire for Record {
                 if entries.is_empty() {
                     return Err(DecodeError::Invalid { what: "number of entries", value: 0 });
                 }
-                Ok(Record::Entries { first, entries })
+                Ok(Record::Entries { first, after_term, entries })
             }
             4 => Ok(Record::Snapshot {
                 index: Index(input.varint("index")?),
@@ -165,7 +174,7 @@ impl Describe for Record {
                 format!("term {}, {vote}{joined}{repairing}{uncertain}", hard.term)
             }
             Record::Snapshot { index, term } => format!("nothing after {index}@{term}"),
-            Record::Entries { first, entries } => {
+            Record::Entries { first, entries, .. } => {
                 let last = Index(first.0 + (entries.len() as u64).saturating_sub(1));
                 let term = entries.last().map_or(Term(0), term_of);
                 if *first == last {

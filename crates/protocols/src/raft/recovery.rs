@@ -62,11 +62,13 @@ impl Replay {
                 self.begin_log(Log::after(index, term));
                 self.log_is_certain = true;
             }
-            Some(Record::Entries { first, entries }) => self.take_entries(first, entries),
+            Some(Record::Entries { first, after_term, entries }) => {
+                self.take_entries(first, after_term, entries)
+            }
         }
     }
 
-    fn take_entries(&mut self, first: Index, entries: Entries) {
+    fn take_entries(&mut self, first: Index, after_term: Term, entries: Entries) {
         let log = match &mut self.log {
             Some(log) if first > log.base() && first <= log.last().next() => {
                 log.truncate(first);
@@ -84,7 +86,7 @@ impl Replay {
                     self.log_is_certain = false;
                 }
                 self.configurations.clear();
-                other.insert(Log::after(first.previous(), Term(0)))
+                other.insert(Log::after(first.previous(), after_term))
             }
         };
         for entry in entries.iter() {
@@ -193,7 +195,7 @@ impl Raft {
             return Verdict::LogLost;
         }
         let follows = match log.epoch_at(index) {
-            // The term of the first record's base is unknown.
+            // The first record does not say which term it follows.
             Some(Term(0)) if index == log.base() => {
                 log.epoch_at(index.next()).is_none_or(|first| first >= term)
             }

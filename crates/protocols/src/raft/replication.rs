@@ -352,7 +352,7 @@ impl Raft {
             out.send_urgent(from, Message::AppendEntriesReply(busy));
         }
         self.commit_heard = self.commit_heard.max(append.commit);
-        let (round, wants_reply) = (append.round, append.reply);
+        let (round, commit, wants_reply) = (append.round, append.commit, append.reply);
         let outcome = self.accept(append, out);
         self.note_repaired(
             from,
@@ -362,13 +362,33 @@ impl Raft {
             },
             out,
         );
-        let reply = match outcome {
-            None => return,
-            Some(Outcome::Matched { .. }) if !wants_reply => return,
-            Some(outcome) => AppendEntriesReply { term: self.hard.term, round, outcome },
-        };
-        // Held: it acknowledges what this step and earlier ones have appended.
-        out.send(from, Message::AppendEntriesReply(reply));
+        match outcome {
+            None => {}
+            Some(Outcome::Matched { .. }) if !wants_reply => {}
+            Some(outcome) => self.answer_leader(from, round, outcome, commit, out),
+        }
+    }
+
+    /// Answers the leader, which has committed its log up to `commit`.
+    pub(super) fn answer_leader(
+        &self,
+        leader: NodeId,
+        mut round: u64,
+        mut outcome: Outcome,
+        commit: Index,
+        out: &mut Effects<Self>,
+    ) {
+        if self.has_forgotten() {
+            // The lost disk may have voted in a later term. So this answer must neither confirm the leader
+            // nor help it to commit.
+            round = 0;
+            if let Outcome::Matched { index } = &mut outcome {
+                *index = commit.min(*index);
+            }
+        }
+        let reply = AppendEntriesReply { term: self.hard.term, round, outcome };
+        // Held: it acknowledges what this step and earlier ones have recorded.
+        out.send(leader, Message::AppendEntriesReply(reply));
     }
 
     /// Handles a message from the leader of this term or a later one.

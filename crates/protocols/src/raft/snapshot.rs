@@ -33,7 +33,7 @@ impl Raft {
         if point.index <= self.delivery.delivered() && self.log.epoch_at(point.index) == Some(term) {
             self.log.compact(point.index, term);
             self.offer_where_cut(out);
-        } else if self.delivery.delivered() > self.log.last() {
+        } else if self.hard.repairing && point.index <= self.delivery.delivered() {
             // The log is under repair, and the host's state is ahead of it.
             self.on_snapshot(point, out);
         } else {
@@ -100,15 +100,15 @@ impl Raft {
             Outcome::Fetching
         };
         self.note_repaired(from, covered.then_some(index), out);
-        // Held: it may acknowledge entries that are not durable yet.
-        out.send(from, Message::AppendEntriesReply(AppendEntriesReply { term, round, outcome }));
+        self.answer_leader(from, round, outcome, index, out);
     }
 
     /// Handles the replacement of the host's state by one that covers the log up to `point`.
     pub(super) fn on_snapshot(&mut self, point: SnapshotPoint, out: &mut Effects<Self>) {
         let (index, term) = (point.index, Term(point.epoch.0));
         let configuration = self.configuration_at(&point);
-        let news = index > self.log.base() && index >= self.delivery.delivered();
+        let delivered = self.delivery.delivered();
+        let news = index > self.log.base() && (index >= delivered || self.hard.repairing);
         let (true, Some(configuration)) = (news, configuration) else {
             self.ignored += 1;
             return;
@@ -127,16 +127,13 @@ impl Raft {
             self.begin_log_after(index, term, configuration);
             out.record(Record::Snapshot { index, term });
         }
-        self.delivery = Delivery::after(index);
+        self.delivery = Delivery::after(index.max(delivered));
         if let Some(leader) = self.leader
             && !self.is_leader()
         {
             self.note_repaired(leader, Some(index), out);
-            let outcome = Outcome::Matched { index };
-            let reply = AppendEntriesReply { term: self.hard.term, round: 0, outcome };
-            // Held, because the record above must come first. The leader's log also contains `index`, because
-            // that entry is committed.
-            out.send(leader, Message::AppendEntriesReply(reply));
+            // The leader's log also contains `index`, because that entry is committed.
+            self.answer_leader(leader, 0, Outcome::Matched { index }, Index::ZERO, out);
         }
     }
 

@@ -23,7 +23,7 @@ impl ReplicatedLog for Raft {
     fn span(record: &Record) -> Option<(Index, Index)> {
         match record {
             Record::HardState(_) | Record::Snapshot { .. } => None,
-            Record::Entries { first, entries } => {
+            Record::Entries { first, entries, .. } => {
                 Some((*first, Index(first.0 + (entries.len() as u64).saturating_sub(1))))
             }
         }

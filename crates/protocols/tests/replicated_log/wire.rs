@@ -93,8 +93,12 @@ fn records() -> Vec<(Record, Vec<u8>)> {
         (flags(true, false, true), vec![3, 3, 0, 5]),
         (Record::Snapshot { index: Index(200), term: Term(3) }, vec![4, 0xC8, 1, 3]),
         (
-            Record::Entries { first: Index(8), entries: entries() },
+            Record::Entries { first: Index(8), after_term: Term(0), entries: entries() },
             vec![2, 8, 3, 2, 0, 3, 1, 3, b's', b'e', b't', 0xAC, 2, 2, 2, 1, 2],
+        ),
+        (
+            Record::Entries { first: Index(8), after_term: Term(1), entries: entries() },
+            vec![5, 8, 1, 3, 2, 0, 3, 1, 3, b's', b'e', b't', 0xAC, 2, 2, 2, 1, 2],
         ),
     ]
 }
