@@ -4,8 +4,10 @@
 //! (*Paxos Made Simple*, section 3: "the state after executing command i specifies who executes instance i +
 //! α"). A proposer proposes a value at a slot only if everything up to α slots before it is chosen, so it
 //! knows the acceptors of that slot. Chosen values therefore determine the configuration of every slot that
-//! may be open. No configuration is ever reverted, and each slot is an instance of Paxos with one set of
-//! acceptors.
+//! may be open. Each slot is an instance of Paxos with one set of acceptors.
+//!
+//! A change from an earlier ballot can be chosen within the window of another, and then replaces that one
+//! before it takes effect. The replaced change is never reported as done.
 //!
 //! A membership entry is complete: it contains the old and the new configuration, with the first slot of
 //! each. A snapshot point within the window has the same format.

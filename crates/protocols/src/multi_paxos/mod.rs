@@ -277,7 +277,7 @@ impl MultiPaxos {
             repair: Repair::default(),
             loopback: Loopback::default(),
             storage_full: false,
-            chosen_heard: start,
+            chosen_heard: Index::ZERO,
             delivery: Delivery::after(start),
             catch_up: HostRead::Idle,
             promise_wanted: None,
