@@ -118,7 +118,7 @@ impl Process for Coordinator {
             Phase::Open | Phase::Preparing => txn.limit.min(txn.resend),
             Phase::Alone | Phase::Committing => txn.resend,
         };
-        self.txns.values().map(due).min()
+        self.txns.values().map(due).min().filter(|_| !self.is_inert)
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
@@ -265,10 +265,11 @@ impl Coordinator {
         if self.is_full {
             return Err(RefusalReason::Storage);
         }
-        let floor = self.floor();
-        let oldest = if floor.epoch == self.epoch { floor.number } else { 0 };
-        let Limits { transactions_max, window_max, .. } = self.config.limits;
-        if self.txns.len() >= transactions_max || self.number + 1 - oldest >= window_max {
+        if self.is_busy() {
+            // A single participant may never answer. Its outcome stays unknown here, as after a restart.
+            self.txns.retain(|_, state| state.phase != Phase::Alone || now < state.limit);
+        }
+        if self.is_busy() {
             return Err(RefusalReason::Busy);
         }
         self.number += 1;
@@ -277,6 +278,14 @@ impl Coordinator {
         let state = Txn { phase: Phase::Open, branches, limit: now + open, resend: now + retry, attempts: 0 };
         self.txns.insert(txn, state);
         Ok(txn)
+    }
+
+    /// True if the limits allow no further transaction.
+    fn is_busy(&self) -> bool {
+        let floor = self.floor();
+        let oldest = if floor.epoch == self.epoch { floor.number } else { 0 };
+        let Limits { transactions_max, window_max, .. } = self.config.limits;
+        self.txns.len() >= transactions_max || self.number + 1 - oldest >= window_max
     }
 
     /// Returns a transaction if it still accepts work.
@@ -325,7 +334,8 @@ impl Coordinator {
             Message::Ask { txn, .. } => self.on_ask(from, txn, out),
             Message::Fenced { coordinator, epoch } if coordinator == self.config.id && epoch > self.epoch => {
                 self.is_inert = true;
-                self.txns.clear();
+                // A checkpoint must still contain the commits.
+                self.txns.retain(|_, state| state.phase == Phase::Committing);
                 out.event(Event::Deposed { epoch });
             }
             _ => self.ignored += 1,

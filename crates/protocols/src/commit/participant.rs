@@ -607,11 +607,16 @@ impl<R: Resource> Participant<R> {
     /// below the floor, and if an earlier incarnation may have voted read-only.
     fn on_ask(&mut self, from: NodeId, txn: TxnId, incarnation: u64, out: &mut Effects<Self>) {
         let is_prepared = self.branches.get(&txn).is_some_and(|branch| branch.is_prepared);
-        let may_be_forgotten =
-            self.is_below_floor(txn) || incarnation != 0 && incarnation != self.incarnation;
+        let has_restarted = incarnation != 0 && incarnation != self.incarnation;
+        let may_be_forgotten = match self.ended.get(&txn) {
+            None => self.is_below_floor(txn) || has_restarted,
+            // It may have refused a late copy of a message, after a read-only vote that it has forgotten.
+            Some(End::Aborted { .. }) => has_restarted,
+            Some(End::Committed { .. } | End::ReadOnly) => false,
+        };
         // A manual decision is not a known outcome.
         let is_heuristic = self.heuristics.contains_key(&txn);
-        if is_prepared || is_heuristic || !self.ended.contains_key(&txn) && may_be_forgotten {
+        if is_prepared || is_heuristic || may_be_forgotten {
             return;
         }
         if !self.ended.contains_key(&txn) {
