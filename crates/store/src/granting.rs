@@ -85,15 +85,20 @@ impl<M: OrderedMap> Store<M> {
         if self.leases.ttl(revoke.id).is_none() {
             return Err(Refusal::LEASE_NOT_FOUND.into());
         }
-        let mut size = Budget::of_deletion();
-        for key in self.lease_keys(revoke.id)? {
-            let key = current_key(&key);
-            if let Some((version, _)) = self.current(&key)? {
-                size.spend(key.len(), version.inline_len())?;
-            }
-        }
+        self.check_fits(revoke.id, Budget::of_deletion())?;
         self.end_lease(revoke.id, &mut Budget::of_deletion())?;
         Ok(LeaseRevokeResponse { header: header(self.meta.revision) })
+    }
+
+    /// Checks that the budget is enough to delete all keys of a lease.
+    fn check_fits(&self, id: i64, mut budget: Budget) -> Result<(), Error<M::Error>> {
+        for key in self.lease_keys(id)? {
+            let key = current_key(&key);
+            if let Some((version, _)) = self.current(&key)? {
+                budget.spend(key.len(), version.inline_len())?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn begin_lease_term(&mut self, begin: &LeaseBegin) -> LeaseRevokeResponse {
@@ -114,10 +119,19 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<LeaseRevokeResponse, Error<M::Error>> {
         let decided_in = LeaseTerm { epoch: expire.epoch, incarnation: expire.incarnation };
         if decided_in == self.leases.term() {
-            let mut budget = Budget::of_deletion();
+            let (mut budget, mut is_first) = (Budget::of_deletion(), true);
             for (id, grant) in expire.ids.iter().zip(&expire.grants) {
                 // Since the decision, a lease may have ended and its id may have been granted again.
-                if self.leases.grant(*id) == Some(*grant) && !self.end_lease(*id, &mut budget)? {
+                if self.leases.grant(*id) != Some(*grant) {
+                    continue;
+                }
+                // A new leader renews every lease, so one that fits into a command must not be ended in part.
+                let may_begin = mem::take(&mut is_first)
+                    || match self.check_fits(*id, budget.clone()) {
+                        Err(Error::Refused(_)) => false,
+                        other => other.map(|()| true)?,
+                    };
+                if !may_begin || !self.end_lease(*id, &mut budget)? {
                     self.leases.leave_unfinished();
                     break;
                 }

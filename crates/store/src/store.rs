@@ -106,6 +106,7 @@ impl Change {
 pub(crate) type VisitPair<'a, E> = &'a mut dyn FnMut(&Bytes, &Bytes) -> Result<ControlFlow<()>, Error<E>>;
 
 /// Remaining number of bytes.
+#[derive(Clone)]
 pub(crate) struct Budget {
     left: usize,
     refusal: fn() -> Refusal,

@@ -209,3 +209,20 @@ fn a_lease_with_very_large_keys_expires_in_several_commands() {
     assert!(!store.leases_mut().take_unfinished());
     assert_eq!((store.key_count(), store.leases().ttl(7)), (0, None));
 }
+
+#[test]
+fn a_small_lease_expires_as_a_whole_beside_a_large_one() {
+    let mut store = with_leases();
+    let value = Bytes::from(vec![7; 1024 * 1024]);
+    for i in 0..258 {
+        let (key, lease) = (Bytes::from(format!("k{i:03}")), if i < 254 { 7 } else { -1 });
+        apply(&mut store, Command::Put(PutRequest { key, value: value.clone(), lease, ..put("", "") }))
+            .unwrap();
+    }
+    apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
+    let both = LeaseExpire { epoch: 2, incarnation: 1, ids: vec![7, -1], grants: vec![1, 2] };
+    apply(&mut store, Command::LeaseExpire(both.clone())).unwrap();
+    assert_eq!((store.key_count(), store.leases_mut().take_unfinished()), (4, true));
+    apply(&mut store, Command::LeaseExpire(both)).unwrap();
+    assert_eq!((store.key_count(), store.leases().ttl(-1)), (0, None));
+}
