@@ -9,8 +9,13 @@ use serde_json::{Value, json};
 pub fn shown(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),
-        Err(_) => json!({"base64": STANDARD.encode(bytes)}),
+        Err(_) => encoded(bytes),
     }
+}
+
+/// Converts bytes to `{"base64": "..."}`, even if they are UTF-8.
+pub fn encoded(bytes: &[u8]) -> Value {
+    json!({"base64": STANDARD.encode(bytes)})
 }
 
 /// Converts JSON from [`shown`] back to bytes. Error messages call the value `what`.

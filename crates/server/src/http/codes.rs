@@ -53,7 +53,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("operation", "The operation on a key is invalid."),
     ("other-cluster", "The messages are for another cluster, or for another process in this cluster."),
     ("parameter-unknown", "The query contains an unknown parameter."),
-    ("participant-in-transaction", "The participant takes part in an open transaction."),
+    ("participant-in-transaction", "The participant takes part in an open transaction or saga."),
     ("participant-unknown", "There is no participant with this name."),
     ("plan", "The plan of the saga is invalid."),
     ("precondition", "The value does not match `if`. Nothing was written."),

@@ -1,7 +1,7 @@
 //! Two-phase commit between clusters: messages from the coordinator of one to a keyspace of another, and
 //! back.
 
-use super::keyspaces::{change, find};
+use super::keyspaces::{change, find, reached};
 use super::leader::redirect;
 use super::level::bad_request;
 #[cfg(test)]
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use synod_node::processes::{COORDINATOR_MIN, coordinator_of};
 use synod_node::spaces::{Command, Contact, SpaceId};
 use synod_protocols::NodeId;
-use synod_protocols::commit::Message;
+use synod_protocols::commit::{Decision, Message};
 
 pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
@@ -35,7 +35,20 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         )
     })?;
     let own = coordinator_of(member.config.cluster_id());
+    let respond_with = |messages| {
+        let reply = transactions::endpoints(member);
+        let answer = Envelope { coordinator, participant, to: To::Coordinator, reply, messages };
+        let text = String::from_utf8_lossy(&answer.encode()).into_owned();
+        Ok(respond(StatusCode::OK, "application/json", text))
+    };
     let ends = match &to {
+        To::Keyspace(there)
+            if there.cluster == own && are_commits(&messages) && is_deleted(member, there).await? =>
+        {
+            // A keyspace cannot be deleted while it is in doubt, so only its acknowledgement was lost.
+            let txns = messages.iter().filter_map(Message::txn);
+            return respond_with(txns.map(|txn| Message::Ack { txn }).collect());
+        }
         To::Keyspace(there) => {
             let space = keyspace(member, own, coordinator, there).await?;
             keys::tell_changed_otherwise(member, &there.name);
@@ -51,11 +64,23 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             (participant, own)
         }
     };
-    let messages = transactions.exchange(ends, messages).await;
-    let reply = transactions::endpoints(member);
-    let answer = Envelope { coordinator, participant, to: To::Coordinator, reply, messages };
-    let text = String::from_utf8_lossy(&answer.encode()).into_owned();
-    Ok(respond(StatusCode::OK, "application/json", text))
+    respond_with(transactions.exchange(ends, messages).await)
+}
+
+fn are_commits(messages: &[Message]) -> bool {
+    let is_commit = |message: &Message| matches!(message, Message::Decide { decision: Decision::Commit, .. });
+    !messages.is_empty() && messages.iter().all(is_commit)
+}
+
+/// True if a keyspace that took part in a transaction no longer exists. Ids are never used again.
+async fn is_deleted(member: &Member, there: &KeyspaceThere) -> Result<bool, ApiError> {
+    let id = SpaceId(there.id.0);
+    let exists = || member.core.borrow().node.machine().registry().spaces().any(|space| space.id == id);
+    if !exists() {
+        // This member may be behind.
+        reached(member).await?;
+    }
+    Ok(!exists())
 }
 
 fn other_cluster(why: &str) -> ApiError {

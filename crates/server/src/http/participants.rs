@@ -119,8 +119,8 @@ fn is_one(left: &KeyspaceThere, right: &KeyspaceThere) -> bool {
     (left.cluster, left.id) == (right.cluster, right.id)
 }
 
-/// Checks that a participant has no open transactions. Otherwise it must not be removed, because it would
-/// never learn their outcome.
+/// Checks that a participant has no open transactions or sagas. Otherwise it must not be removed, because it
+/// would never learn their outcome.
 async fn check_is_free(transactions: &Transactions, outside: &Outside) -> Result<(), ApiError> {
     let conflict = |why: String| Err(ApiError::new(StatusCode::CONFLICT, "participant-in-transaction", why));
     let mut seen = transactions.look().await?.transactions.into_iter().filter(Seen::is_open);
@@ -129,6 +129,13 @@ async fn check_is_free(transactions: &Transactions, outside: &Outside) -> Result
             "{} takes part in the transaction {}: wait until it has \
             ended",
             outside.name, open.txn
+        ));
+    }
+    let mut sagas = transactions.look_at_sagas().await?.into_iter().filter(|saga| saga.is_open());
+    if let Some(open) = sagas.find(|saga| saga.steps.iter().any(|step| step.service == outside.name)) {
+        return conflict(format!(
+            "{} takes part in the saga {}: wait until it has ended, or cancel it",
+            outside.name, open.saga
         ));
     }
     let Ok(Description::Postgres { url }) = Description::parse(&outside.description) else { return Ok(()) };

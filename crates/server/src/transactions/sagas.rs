@@ -49,6 +49,12 @@ pub(crate) struct SagaSeen {
     pub(crate) steps: Vec<StepSeen>,
 }
 
+impl SagaSeen {
+    pub(crate) fn is_open(&self) -> bool {
+        !matches!(self.state, "done" | "compensated")
+    }
+}
+
 /// A step's state, for display.
 #[derive(Clone, Debug)]
 pub(crate) struct StepSeen {

@@ -16,12 +16,13 @@
 
 use super::plan::{Planned, Route, check_key};
 use super::{HostedError, Transactions, ops};
+use crate::base::text;
 use crate::outputs;
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
 use synod_node::spaces::Space;
-use synod_protocols::commit::{Decision, KeyOp, Refusal};
+use synod_protocols::commit::{Decision, KeyOp, READ_BYTES_MAX, Refusal};
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 use synod_protocols::{NodeId, Wire};
 
@@ -231,5 +232,11 @@ fn operations(work: &Bytes, given: &[Given]) -> Result<Vec<KeyOp>, String> {
 /// Converts the values that a step has read to JSON, which later steps can use.
 fn output(read: &Bytes) -> Bytes {
     let values = Vec::<Option<Bytes>>::from_bytes(read.clone()).unwrap_or_default();
-    Bytes::from(ops::shown(&values).to_string())
+    let text = ops::shown(&values).to_string();
+    if text.len() <= 2 * READ_BYTES_MAX {
+        return Bytes::from(text);
+    }
+    // An escaped control character has six bytes. The output must fit into an entry of the log.
+    let encoded = values.iter().map(|value| value.as_deref().map_or(Value::Null, text::encoded));
+    Bytes::from(encoded.collect::<Value>().to_string())
 }

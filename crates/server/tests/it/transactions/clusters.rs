@@ -4,7 +4,7 @@ use super::between::Door;
 use super::*;
 use crate::outside::web::{Answered, WebRequest};
 use std::time::Duration;
-use synod_protocols::commit::{KeyOp, Message, Stamp, TxnId, Vote};
+use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId, Vote};
 use synod_protocols::{NodeId, Wire};
 use synod_server::outside::{Envelope, KeyspaceThere, MESSAGES_PATH, To};
 
@@ -323,4 +323,25 @@ fn a_restarted_coordinator_aborts_undecided_transactions() {
     nothing_is_open(&there[0]);
     nothing_is_open(&here[0]);
     assert_eq!((value(&here[0], "bank1", "x"), value(&there[0], "bank2", "y")), (json!("100"), json!("100")));
+}
+
+#[test]
+fn a_deleted_keyspace_acknowledges_a_repeated_commit() {
+    let (_other, there) = named("there", 1);
+    bank(&there[0], "bank2", &["y"]);
+    let id = surely(&there[0], "GET", "/v1/keyspaces/bank2", &Value::Null).json()["id"].as_u64();
+    let id = NodeId(id.expect("a number"));
+    assert_eq!(surely(&there[0], "DELETE", "/v1/keyspaces/bank2?force=true", &Value::Null).status, 200);
+    let to = To::Keyspace(KeyspaceThere { cluster: coordinator(&there[0]), id, name: "bank2".into() });
+    let txn = TxnId { coordinator: NodeId(u64::MAX >> 1), epoch: 1, number: 1 };
+    let messages =
+        vec![Message::Decide { stamp: Stamp { epoch: 1, floor: txn }, txn, decision: Decision::Commit }];
+    let envelope =
+        Envelope { coordinator: txn.coordinator, participant: NodeId(7), to, reply: Vec::new(), messages };
+    let answered = post(&there[0], &envelope);
+    assert_eq!(answered.status, 200, "{answered:?}");
+    assert_eq!(
+        Envelope::decode(answered.text.as_bytes()).expect("an envelope").messages,
+        [Message::Ack { txn }]
+    );
 }

@@ -298,3 +298,31 @@ fn a_missing_output_refuses_the_step_permanently() {
     assert_eq!(saga(other, &id)["why"], undone["why"]);
     assert_eq!(value(other, "bank1", "ann"), "100");
 }
+
+#[test]
+fn a_step_can_read_a_large_value_of_control_characters() {
+    let (_cluster, endpoints) = cluster();
+    bank(&endpoints[0], "shop", &["price"]);
+    // A million zero bytes.
+    let zeros = json!({"put": {"key": "zeros", "value": {"base64": "AAAA".repeat(340_000)}}});
+    let stored = run(&endpoints[0], &json!({"branches": [{"participant": "shop", "work": [zeros]}]}));
+    assert_eq!(stored.json()["decision"], "commit", "{stored:?}");
+    let look = planned("look", "shop", json!([get("zeros")]), json!([get("price")]));
+    begin(&endpoints[0], &[look, after(step("pay", "shop", "price", 1), &["look"])]);
+    until("the next step has acted", || (value(&endpoints[0], "shop", "price") == "101").then_some(()));
+}
+
+#[test]
+fn a_service_cannot_be_unregistered_while_a_saga_uses_it() {
+    let (_cluster, endpoints) = cluster();
+    let described = json!({"kind": "http", "url": "http://127.0.0.1:1"});
+    assert_eq!(surely(&endpoints[0], "PUT", "/v1/participants/shop", &described).status, 201);
+    let call = json!({"post": {"path": "/order", "body": {}}});
+    let order = json!({"name": "order", "service": "shop", "action": call, "compensation": call, "waits-for-person": true});
+    let id = begin(&endpoints[0], &[order]);
+    let unregister = || surely(&endpoints[0], "DELETE", "/v1/participants/shop", &Value::Null);
+    assert_eq!(unregister().code(), "participant-in-transaction");
+    surely(&endpoints[0], "POST", &format!("/v1/sagas/{id}/cancel"), &Value::Null);
+    until_it_is(&endpoints[0], &id, "compensated");
+    assert_eq!(unregister().status, 200);
+}
