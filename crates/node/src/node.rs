@@ -351,6 +351,8 @@ impl<S: StateMachine> Node<S> {
 
     fn on_event(&mut self, now: Time, event: LogEvent, out: &mut Outbox<S>) {
         match event {
+            // The state may lack the entry that stopped the member.
+            _ if self.stopped => {}
             LogEvent::Committed(committed) => self.on_committed(now, committed, out),
             LogEvent::ReadReady { ticket, index, valid_until } => {
                 self.clients.reads.on_ready(ticket, index, valid_until);

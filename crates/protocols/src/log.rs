@@ -447,8 +447,8 @@ pub enum LogAnswer<R> {
     /// A state fetched from a peer has replaced the host's state, durably. Its point is after the last
     /// delivered entry.
     ///
-    /// If the host's own state already covers the requested index (the log below it was lost), nothing is
-    /// fetched. The host then makes its own state durable and returns that point.
+    /// If the host's own state already covers the requested index (the log below it was lost), the point
+    /// may be the last delivered entry. The host may then make its own state durable instead of fetching one.
     Snapshot {
         /// Point that the state covers.
         point: SnapshotPoint,

@@ -317,7 +317,10 @@ impl<S: StateMachine> Node<S> {
         let fetch = self.snapshots.fetch.take().expect("a fetch ends with its last part");
         let (_, metadata) = fetch.begun.expect("it has begun");
         let point = metadata.point();
-        if point.index <= self.state.delivered {
+        // A log under repair needs the snapshot even if the state is the same.
+        if point.index < self.state.delivered
+            || point.index <= self.state.delivered.min(self.log_status.committed)
+        {
             // The log itself has reached that point in the meantime.
             self.state.machine.unstage();
             return;

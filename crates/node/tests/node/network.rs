@@ -83,6 +83,10 @@ impl Cluster {
             node.step(now, input, &mut out);
         }
         node.flush(now, &mut out);
+        while let Some(ticket) = out.persists.pop() {
+            node.step(now, Input::Persisted { ticket, result: Ok(()) }, &mut out);
+            node.flush(now, &mut out);
+        }
         member.commands.extend(out.disk);
         member.sent.extend(out.sends.into_iter().map(|sent| (sent.to, sent.message.to_bytes())));
         self.replies.extend(out.replies);
