@@ -14,6 +14,7 @@ use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
 use fjall::{KeyspaceCreateOptions, PersistMode};
+use lsm_tree::AbstractTree;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::ops::ControlFlow;
@@ -24,6 +25,8 @@ use synod_node::kv::StateMap;
 use synod_protocols::log::Ticket;
 use synod_store::{WriteBatch, skip_removed};
 
+/// Folder of the tree in which fjall lists all others.
+const TREE_LIST: &str = "keyspaces/0";
 /// Name of the initial tree.
 const FIRST_TREE: &str = "pairs";
 /// Name of the pointer file, which contains the current tree's name.
@@ -99,6 +102,7 @@ fn options() -> KeyspaceCreateOptions {
 
 /// Opens the current tree and removes all others.
 pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree, StateError> {
+    continue_sequence(database, path)?;
     let name = match fs::read_to_string(path.join(POINTER)) {
         Ok(name) => name.trim().to_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => FIRST_TREE.to_owned(),
@@ -114,6 +118,17 @@ pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree,
         }
     }
     Tree::open(database, database.keyspace(&name, options)?)
+}
+
+/// Raises fjall's sequence number above those in its list of trees.
+///
+/// After a restart, fjall continues from the numbers in the trees themselves, and uses the ids of removed
+/// trees again. The old removal could then hide a new tree in the list, and the next start would delete it.
+fn continue_sequence(database: &fjall::Database, path: &Path) -> Result<(), StateError> {
+    // fjall holds its lock, and changes the list only on request.
+    let list = lsm_tree::Config::new(path.join(TREE_LIST), Default::default(), Default::default()).open()?;
+    database.supervisor.seqno.fetch_max(list.get_highest_persisted_seqno().map_or(0, |last| last + 1));
+    Ok(())
 }
 
 fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), StateError> {
@@ -357,6 +372,24 @@ mod tests {
         map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
         map.install(WriteBatch::default()).expect("installs");
         assert_eq!(pairs(&map, None), [("k".into(), "theirs".into())]);
+    }
+
+    #[test]
+    fn an_installed_state_survives_after_an_abandoned_one_and_a_restart() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let theirs = || vec![(Bytes::from("k"), Bytes::from("theirs"))];
+        let mut map = open(directory.path());
+        for _ in 0..3 {
+            map.stage(true, theirs()).expect("stages");
+            map.unstage();
+            drop(map);
+            map = open(directory.path());
+            map.stage(true, theirs()).expect("stages");
+            map.install(WriteBatch::default()).expect("installs");
+            drop(map);
+            map = open(directory.path());
+            assert_eq!(pairs(&map, None), theirs());
+        }
     }
 
     #[test]
