@@ -164,7 +164,6 @@ pub struct Member<S: Service> {
     pub id: NodeId,
     /// Name of the consensus protocol.
     pub protocol: &'static str,
-    directory: Rc<RefCell<Directory>>,
     inbox: RefCell<Vec<Event<S>>>,
     wake: Notify,
     pub core: RefCell<Core<S>>,
@@ -186,6 +185,8 @@ pub struct Member<S: Service> {
     said: RefCell<LiteMap<(NodeId, String), Time>>,
     log: Log,
     stopping: Cell<bool>,
+    /// Dropped last, so that the directory stays locked while the state and the log are closed.
+    directory: Rc<RefCell<Directory>>,
 }
 
 /// State that only a turn changes.

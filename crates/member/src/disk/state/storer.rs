@@ -139,11 +139,13 @@ impl Storer {
                     let begun = Instant::now();
                     if is_quiet && quiet > 0 && begun >= clean_from {
                         let tree = self.published.list().tree.keyspace.clone();
-                        // Ignore errors: the next layer that is stored reports them.
-                        if is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE)
-                            && clean(&self.database, &tree, &self.merges).is_ok()
-                        {
-                            self.publish();
+                        if self.failed.is_some() && is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE) {
+                            match clean(&self.database, &tree, &self.merges) {
+                                Ok(()) => self.publish(),
+                                // It needed more space than there is. The member can do without it.
+                                Err(error) if error.is_denial() => {}
+                                Err(error) => self.fail(error),
+                            }
                         }
                         clean_from = begun + begun.elapsed() * CLEANING_PAUSE_FACTOR;
                     }
@@ -224,9 +226,14 @@ impl Storer {
 
     /// Reports an error that must stop the member, unless there was an earlier one.
     fn fail(&mut self, error: StateError) {
+        let is_damage = error.is_damage();
         if let Some(failed) = self.failed.take() {
             // Ignore send errors: the member has stopped.
             let _ = failed.send(error);
+        }
+        if !is_damage {
+            // After a failed sync, the next layer could overwrite the list of tables that the disk names.
+            self.stored = None;
         }
     }
 
