@@ -35,7 +35,8 @@ pub const PARTS_MAX: u64 = 1 << 16;
 #[derive(Clone, Debug)]
 pub(super) struct Pull {
     from: NodeId,
-    asked: Time,
+    /// Time of the request, or of the last part of its answer.
+    heard: Time,
     /// Updates applied here since the request.
     pub(super) since: CausalContext,
     /// Context of the sender. If a request is answered twice, parts with different contexts must not be
@@ -47,14 +48,14 @@ pub(super) struct Pull {
 impl Replica {
     /// Requests all differences from a peer, unless a pull is in progress.
     pub(super) fn pull<P: WeakReplica>(&mut self, now: Time, from: NodeId, out: &mut Effects<P>) {
-        let is_waiting = |pull: &Pull| now.since(pull.asked) < self.config.timing.pull_max;
+        let is_waiting = |pull: &Pull| now.since(pull.heard) < self.config.timing.pull_max;
         if self.pull.as_ref().is_some_and(is_waiting) {
             return;
         }
         self.rounds += 1;
         self.pull = Some(Pull {
             from,
-            asked: now,
+            heard: now,
             since: CausalContext::new(),
             seen: CausalContext::new(),
             parts: LiteMap::new(),
@@ -124,6 +125,7 @@ impl Replica {
         let Some(pull) = self.pull.as_mut().filter(is_asked).filter(|_| round == self.rounds) else {
             return false;
         };
+        pull.heard = now;
         if pull.seen != answer.seen {
             pull.seen = answer.seen.clone();
             pull.parts.clear();

@@ -162,7 +162,9 @@ impl Eventual {
             return;
         }
         if root == self.replica.store.root() {
-            self.replica.take_over(seen, clock, Changes::default(), out);
+            if self.replica.is_due(now, clock, out) {
+                self.replica.take_over(seen, clock, Changes::default(), out);
+            }
         } else if is_asking {
             self.replica.pull(now, from, out);
         }

@@ -145,7 +145,7 @@ pub struct Timing {
     pub wait_max: Duration,
     /// Maximum clock skew. Updates from further ahead are not accepted before their time. Default 10 s.
     pub skew_max: Duration,
-    /// Time after which an unanswered pull is abandoned. Default 1 s.
+    /// Time without a part of the answer after which a pull is abandoned. Default 1 s.
     pub pull_max: Duration,
 }
 

@@ -116,7 +116,8 @@ impl Replica {
             status: ReplicaStatus::Member,
             reports: Reports::default(),
             pull: None,
-            rounds: 0,
+            // An answer to an earlier incarnation must not fit a pull of this one.
+            rounds: config.incarnation.0 << 32,
             turn: 0,
             next_gossip: now,
             is_full: false,
@@ -358,8 +359,11 @@ impl Replica {
         out: &mut Effects<P>,
     ) -> bool {
         if self.roster.removed.contains(&from) && self.status == ReplicaStatus::Member {
-            let digest = self.digest(CausalContext::new(), false);
-            out.send(from, digest);
+            // A sender that has removed this member would answer in the same way.
+            if !matches!(message, Message::Digest { roster, .. } if roster.removed.contains(&self.config.id))
+            {
+                out.send(from, self.digest(CausalContext::new(), false));
+            }
         } else if let Message::Digest { roster, .. } = message
             && [from, self.config.id].iter().all(|id| roster.members.contains(id))
             && roster.len() <= ROSTER_MAX
@@ -454,6 +458,10 @@ impl Replica {
         for (place, peer) in (0..).zip(&peers) {
             let is_asked = place == self.turn % peers.len() as u64;
             out.send(*peer, self.digest(floor.clone(), is_asked));
+        }
+        if self.status != ReplicaStatus::Member {
+            // A new member may not know yet whose reports it needs.
+            return Some(CausalContext::new());
         }
         let stable = self.reports.stable(self.config.id, &self.roster, &self.seen);
         self.store.bury(&stable);

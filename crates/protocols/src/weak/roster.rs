@@ -4,7 +4,8 @@
 //!
 //! Members can be added and removed on any member, during any partition. So the membership is a convergent
 //! data type as well. It consists of a set of added and a set of removed members, each merged by union.
-//! Member ids are never reused. If two members remove each other at the same time, both are removed.
+//! Member ids are never reused. If two members remove each other at the same time, each ignores the other
+//! from then on. The server avoids this: only the leader of its log changes the members.
 //!
 //! # Causal stability
 //!
@@ -25,8 +26,9 @@
 //!   they have not seen by then will never arrive. Updates that wait for earlier ones have not been seen.
 //!
 //! One case remains: a member introduces another one, and is removed before anybody else hears of it. The new
-//! member is accepted when it names itself, and all members converge. But if a tombstone was removed in
-//! between, an older write of the new member may undo that deletion.
+//! member is accepted when it names itself. But if a tombstone was removed in between, an older write of the
+//! new member may undo that deletion. With causal consistency, members may then differ until the key is
+//! written again.
 //!
 //! A member that does not return must be removed. Otherwise tombstones and logs grow up to their limits.
 

@@ -201,10 +201,13 @@ impl Describe for Message {
             Message::Updates { updates } => described(updates),
             Message::Digest { seen, is_asking: false, .. } => format!("seen {seen}"),
             Message::Digest { seen, .. } => format!("seen {seen}, asks for the rest"),
-            Message::Pull { round, .. } => format!("round {round}"),
+            Message::Pull { round, .. } => format!("round {}", *round as u32),
             Message::Part { answer: Answer { round, part, parts, leaves, objects, .. } } => {
                 let (part, objects, leaves) = (part + 1, objects.len(), leaves.len());
-                format!("round {round}, part {part} of {parts}, {objects} objects of {leaves} leaves")
+                format!(
+                    "round {}, part {part} of {parts}, {objects} objects of {leaves} leaves",
+                    *round as u32
+                )
             }
         }
     }
