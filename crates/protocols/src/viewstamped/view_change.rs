@@ -24,8 +24,6 @@ pub(super) enum Campaign {
         received: Vec<NodeId>,
         /// Best DoViewChange so far, with its sender.
         best: Option<(NodeId, DoViewChange)>,
-        /// Largest commit-number so far.
-        commit: OpNumber,
     },
     /// The replica has the DoViewChanges of a quorum, but lacks entries of the best log.
     Fetching {
@@ -159,8 +157,7 @@ impl Viewstamped {
         self.attempts += 1;
         self.draw_election_wait();
         self.election_timer.restart(self.now);
-        self.campaign =
-            Campaign::Collecting { received: Vec::new(), best: None, commit: self.log.committed() };
+        self.campaign = Campaign::Collecting { received: Vec::new(), best: None };
         let own = DoViewChange {
             suffix: self.suffix(self.log.last(), Entries::default()),
             ..self.do_view_change()
@@ -215,7 +212,7 @@ impl Viewstamped {
 
     pub(super) fn on_do_view_change(&mut self, from: NodeId, state: DoViewChange, out: &mut Effects<Self>) {
         let view = self.views.view;
-        let Campaign::Collecting { received, best, commit } = &mut self.campaign else { return };
+        let Campaign::Collecting { received, best } = &mut self.campaign else { return };
         if state.view != view || received.contains(&from) {
             return;
         }
@@ -230,7 +227,6 @@ impl Viewstamped {
             return;
         }
         received.push(from);
-        *commit = (*commit).max(*committed);
         let order = |state: &DoViewChange| (state.last_normal, state.op);
         if best.as_ref().is_none_or(|(_, best)| order(&state) > order(best)) {
             *best = Some((from, state));
@@ -240,8 +236,9 @@ impl Viewstamped {
         if !is_durable || !self.epochs.current.has_quorum(|id| received.contains(&id)) {
             return;
         }
-        let commit = *commit;
-        let Some((best, DoViewChange { op, op_view, suffix, .. })) = best.take() else { return };
+        // Only the commit-number of the best log is valid for it. Another replica may have entries from the
+        // next epoch's initial state, which a later view committed.
+        let Some((best, DoViewChange { op, op_view, commit, suffix, .. })) = best.take() else { return };
         self.campaign = Campaign::Fetching { best, op, op_view, commit };
         if self.log.epoch_at(op) != Some(op_view) {
             // The end of the best log may be enough to complete this one.
