@@ -86,6 +86,7 @@ impl Zab {
         } else if !self.follows(from, epoch) {
             return;
         }
+        self.commit_heard = self.commit_heard.max(point.counter);
         if point.counter > self.history.committed() {
             out.ask(LogAsk::Snapshot { from, index: point.counter });
         } else {
