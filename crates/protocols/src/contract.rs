@@ -189,7 +189,7 @@ pub struct Emit<E> {
 /// Hosts reuse one value for many steps: [`Effects::clear`] keeps its memory.
 #[derive(Clone, Debug)]
 pub struct Effects<P: Process> {
-    /// Records to make durable, in order.
+    /// Records to make durable, in order. A crash keeps all records of one step, or none.
     pub records: Vec<P::Record>,
     /// Messages to send, in order.
     pub sends: Vec<Send<P::Message>>,

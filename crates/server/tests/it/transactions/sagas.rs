@@ -318,7 +318,9 @@ fn a_service_cannot_be_unregistered_while_a_saga_uses_it() {
     let described = json!({"kind": "http", "url": "http://127.0.0.1:1"});
     assert_eq!(surely(&endpoints[0], "PUT", "/v1/participants/shop", &described).status, 201);
     let call = json!({"post": {"path": "/order", "body": {}}});
-    let order = json!({"name": "order", "service": "shop", "action": call, "compensation": call, "waits-for-person": true});
+    let order = json!({
+        "name": "order", "service": "shop", "action": call, "compensation": call, "waits-for-person": true,
+    });
     let id = begin(&endpoints[0], &[order]);
     let unregister = || surely(&endpoints[0], "DELETE", "/v1/participants/shop", &Value::Null);
     assert_eq!(unregister().code(), "participant-in-transaction");
