@@ -678,6 +678,9 @@ pub struct LogStatus {
     /// True if its disk may have lost a vote or a promise. Such a member takes no part, receives no entries
     /// and must be replaced.
     pub promise_lost: bool,
+    /// True if the member was removed, but the others may not be able to continue without it yet. Its host
+    /// must not stop it.
+    pub is_needed: bool,
     /// Number of malformed, stale or foreign inputs ignored in this incarnation.
     pub ignored: u64,
 }

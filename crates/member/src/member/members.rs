@@ -238,9 +238,13 @@ impl<S: Service> Member<S> {
         }
     }
 
-    /// Closes the links to members that were removed a while ago.
+    /// Closes the links to members that were removed a while ago. If this member was removed, it stays while
+    /// the others need it.
     pub(crate) fn end_leaving(&self, core: &mut Core<S>, now: Time) {
         let over = |at: &Time| *at <= now;
+        if core.members.gone_at.as_ref().is_some_and(over) && core.node.log_status().is_needed {
+            core.members.gone_at = Some(now + FAREWELL);
+        }
         let gone: Vec<NodeId> =
             core.members.leaving.iter().filter(|(_, at)| over(at)).map(|(peer, _)| *peer).collect();
         for peer in gone {

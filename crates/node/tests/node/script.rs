@@ -363,6 +363,7 @@ impl ReplicatedLog for Script {
             committed_heard: self.committed.max(self.committed_heard),
             first_in_memory: Index(1),
             promise_lost: self.promise_lost,
+            is_needed: false,
             ignored: 0,
         }
     }

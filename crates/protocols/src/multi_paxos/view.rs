@@ -49,6 +49,7 @@ impl ReplicatedLog for MultiPaxos {
             committed_heard: self.log.chosen().max(self.chosen_heard),
             first_in_memory: self.log.first_in_memory(),
             promise_lost: self.pledge.uncertain,
+            is_needed: false,
             ignored: self.ignored,
         }
     }

@@ -50,6 +50,7 @@ impl ReplicatedLog for Raft {
             committed_heard: self.log.committed().max(self.commit_heard),
             first_in_memory: self.log.first_in_memory(),
             promise_lost: self.hard.uncertain,
+            is_needed: false,
             ignored: self.ignored,
         }
     }

@@ -48,6 +48,7 @@ impl ReplicatedLog for Viewstamped {
             committed_heard: self.log.committed().max(self.commit_heard),
             first_in_memory: self.log.first_in_memory(),
             promise_lost: self.participation == Participation::Abstaining,
+            is_needed: self.handover.is_some(),
             ignored: self.ignored,
         }
     }

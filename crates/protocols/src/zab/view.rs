@@ -51,6 +51,7 @@ impl ReplicatedLog for Zab {
             committed_heard: self.history.committed().max(self.commit_heard),
             first_in_memory: self.history.first_in_memory(),
             promise_lost: self.epochs.uncertain,
+            is_needed: false,
             ignored: self.ignored,
         }
     }

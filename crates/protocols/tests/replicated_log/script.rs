@@ -197,7 +197,7 @@ impl<P: ReplicatedLog> Runner<P> {
     /// |---|---|
     /// | `n1 leader` (or any role), `n1 leader epoch 2` | n1's role, and its epoch (Raft: term, Viewstamped Replication: view) |
     /// | `n1 epoch 2`, `n1 follows n2`, `n1 follows nobody`, `n1 voted n2` | |
-    /// | `n1 committed 3`, `n1 heard 3`, `n1 durable 3`, `n1 last 3`, `n1 base 3`, `n1 in memory 3`, `n1 ignored 1` | `LogStatus` |
+    /// | `n1 committed 3`, `n1 heard 3`, `n1 durable 3`, `n1 last 3`, `n1 base 3`, `n1 in memory 3`, `n1 ignored 1`, `n1 needed true` | `LogStatus` |
     /// | `n1 log -@1 a@1 b@2` | its log from its base on; `-` is a no-op, `members` a configuration |
     /// | `n1 members n1 n2 n3:leaving n4:entering n5:learner n6:promoting` | the configuration in effect |
     /// | `n1 told n1 n2` | the configuration that its host was told last |
@@ -280,6 +280,7 @@ impl<P: ReplicatedLog> Runner<P> {
             ["durable", n] => (status.durable.to_string(), n.to_string()),
             ["last", n] => (status.last.to_string(), n.to_string()),
             ["in", "memory", n] => (status.first_in_memory.to_string(), n.to_string()),
+            ["needed", is] => (status.is_needed.to_string(), is.to_string()),
             ["ignored", n] => (status.ignored.to_string(), n.to_string()),
             ["epoch", n] => (self.show_epoch(status.epoch), n.to_string()),
             ["follows", leader] => (nobody(status.leader), leader.to_string()),

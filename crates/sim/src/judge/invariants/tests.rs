@@ -26,6 +26,7 @@ fn status(role: Role, epoch: u64) -> LogStatus {
         committed_heard: Index(0),
         first_in_memory: Index(1),
         promise_lost: false,
+        is_needed: false,
         ignored: 0,
     }
 }
