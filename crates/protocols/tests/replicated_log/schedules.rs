@@ -50,6 +50,9 @@ struct Rates {
     damage: u64,
 }
 
+/// A member's role and epoch, and its last and last committed position. Both are `None` while it is down.
+type Progress = (Option<(Role, Epoch)>, Option<(Index, Index)>);
+
 struct Schedule<P: ReplicatedLog> {
     cluster: Cluster<P>,
     ids: Vec<NodeId>,
@@ -133,8 +136,7 @@ impl<P: ReplicatedLog> Schedule<P> {
         }
     }
 
-    /// Returns a member's role and epoch, and its last and last committed position.
-    fn progress(&self, id: NodeId) -> (Option<(Role, Epoch)>, Option<(Index, Index)>) {
+    fn progress(&self, id: NodeId) -> Progress {
         let status = self.cluster.network.process(id).map(P::status);
         status.map(|status| ((status.role, status.epoch), (status.last, status.committed))).unzip()
     }
