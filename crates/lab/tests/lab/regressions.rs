@@ -173,5 +173,6 @@ fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
     );
     page.open(&format!("{}#live", lab.url));
     page.wait_for("no cluster", "document.querySelector('#story h1').textContent.startsWith('There is no')");
-    assert_eq!(page.evaluate("document.querySelector('.inspector').hidden"), true, "no node of another run");
+    // The story changes at once, and the inspector with the next frame.
+    page.wait_for("no node of another run", "document.querySelector('.inspector').hidden");
 }
