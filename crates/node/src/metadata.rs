@@ -94,13 +94,15 @@ pub struct LogStart {
     /// Point up to which the log was truncated; `None` if it is complete. The state machine has always
     /// applied at least this point.
     pub base: Option<SnapshotPoint>,
+    /// Last entry of the last installed snapshot, or zero. It is not after `base`.
+    pub installed: Index,
     /// First segment that the log needs. Earlier segments may still exist.
     pub first: SegmentId,
 }
 
 impl Default for LogStart {
     fn default() -> Self {
-        LogStart { base: None, first: SegmentId(1) }
+        LogStart { base: None, installed: Index::ZERO, first: SegmentId(1) }
     }
 }
 
@@ -109,13 +111,7 @@ impl LogStart {
     pub fn encode(&self) -> Bytes {
         let mut out = vec![OWN_VERSION];
         put_varint(&mut out, self.first.0);
-        match &self.base {
-            None => out.push(0),
-            Some(point) => {
-                out.push(1);
-                encode_point(point, &mut out);
-            }
-        }
+        encode_base(self.base.as_ref(), self.installed, &mut out);
         out.into()
     }
 
@@ -127,10 +123,34 @@ impl LogStart {
         let mut reader = Reader::new(bytes);
         check_version(&mut reader, "the version of the log's start", OWN_VERSION)?;
         let first = SegmentId(reader.varint("the first segment")?);
-        let base =
-            if reader.flag("the flag of a truncated log")? { Some(decode_point(&mut reader)?) } else { None };
+        let (base, installed) = decode_base(&mut reader)?;
         check_end(&reader)?;
-        Ok(LogStart { base, first })
+        Ok(LogStart { base, installed, first })
+    }
+}
+
+/// Encodes the point at which a log begins, and the index of the last installed snapshot.
+pub(crate) fn encode_base(base: Option<&SnapshotPoint>, installed: Index, out: &mut Vec<u8>) {
+    let Some(point) = base else { return out.push(0) };
+    out.push(if installed == Index::ZERO { 1 } else { 2 });
+    encode_point(point, out);
+    if installed > Index::ZERO {
+        put_varint(out, installed.0);
+    }
+}
+
+pub(crate) fn decode_base(input: &mut Reader) -> Result<(Option<SnapshotPoint>, Index), DecodeError> {
+    match input.byte("the kind of the log's start")? {
+        0 => Ok((None, Index::ZERO)),
+        1 => Ok((Some(decode_point(input)?), Index::ZERO)),
+        2 => {
+            let (point, installed) = (decode_point(input)?, input.varint("the installed index")?);
+            if !(1..=point.index.0).contains(&installed) {
+                return Err(DecodeError::Invalid { what: "the installed index", value: installed });
+            }
+            Ok((Some(point), Index(installed)))
+        }
+        kind => Err(DecodeError::Invalid { what: "the kind of the log's start", value: u64::from(kind) }),
     }
 }
 
@@ -199,9 +219,11 @@ mod tests {
     fn the_bytes_of_a_logs_start_never_change() {
         let whole = LogStart::default();
         assert_eq!(whole.encode(), Bytes::from_static(b"\x01\x01\x00"));
-        let cut = LogStart { base: Some(metadata().point()), first: SegmentId(9) };
+        let cut = LogStart { base: Some(metadata().point()), first: SegmentId(9), ..whole };
         assert_eq!(cut.encode(), Bytes::from_static(b"\x01\x09\x01\xc8\x01\x07\x03abc"));
-        for start in [whole, cut] {
+        let fetched = LogStart { installed: Index(5), ..cut.clone() };
+        assert_eq!(fetched.encode(), Bytes::from_static(b"\x01\x09\x02\xc8\x01\x07\x03abc\x05"));
+        for start in [whole, cut, fetched] {
             let bytes = start.encode();
             assert!((0..bytes.len()).all(|len| LogStart::decode(bytes.slice(..len)).is_err()));
             assert_eq!(LogStart::decode(bytes), Ok(start));

@@ -90,7 +90,8 @@ fn try_recover(
         lease: config.lease,
         ..LogConfig::new(config.id, config.members.clone(), config.seed)
     };
-    let base = LogBase { applied: metadata.applied, snapshot: start.base.clone() };
+    let base =
+        LogBase { applied: metadata.applied, snapshot: start.base.clone(), installed: start.installed };
     if config.record {
         let header = Header {
             protocol: protocol.name().into(),

@@ -6,7 +6,7 @@
 
 use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogInput, LogProtocol};
 use crate::changes::{decode_membership_change, encode_membership_change};
-use crate::metadata::{decode_point, encode_point};
+use crate::metadata::{decode_base, decode_point, encode_base, encode_point};
 use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
@@ -313,13 +313,7 @@ fn encode_header(header: &Header, out: &mut Vec<u8>) {
     // Zero means no lease, so the drift is encoded plus one.
     put_varint(out, header.config.lease.map_or(0, |lease| u64::from(lease.drift_ppm) + 1));
     put_varint(out, header.base.applied.0);
-    match &header.base.snapshot {
-        None => out.push(0),
-        Some(point) => {
-            out.push(1);
-            encode_point(point, out);
-        }
-    }
+    encode_base(header.base.snapshot.as_ref(), header.base.installed, out);
     out.push(header.kind as u8);
     put_varint(out, header.now.0);
 }
@@ -351,7 +345,7 @@ fn decode_header(input: &mut Cursor) -> Result<Header, DecodeError> {
         drift => Some(Lease { drift_ppm: u32::try_from(drift - 1).unwrap_or(u32::MAX) }),
     };
     let applied = Index(input.varint("the applied index")?);
-    let snapshot = if input.flag("the flag of a snapshot")? { Some(decode_point(input)?) } else { None };
+    let (snapshot, installed) = decode_base(input)?;
     let kind = match input.byte("the kind of recovery")? {
         0 => RecoveryKind::First,
         1 => RecoveryKind::Join,
@@ -361,7 +355,7 @@ fn decode_header(input: &mut Cursor) -> Result<Header, DecodeError> {
     };
     let now = Time(input.varint("the time of recovery")?);
     let config = LogConfig { id, members, timing, limits, seed, priority, lease };
-    Ok(Header { protocol, config, base: LogBase { applied, snapshot }, kind, now })
+    Ok(Header { protocol, config, base: LogBase { applied, snapshot, installed }, kind, now })
 }
 
 fn encode_input(input: &LogInput, out: &mut Vec<u8>) {

@@ -461,10 +461,16 @@ pub struct LogBase {
     /// Last entry that the state machine has durably applied. It was committed, and must not be delivered
     /// again.
     pub applied: Index,
-    /// Start of the log: the last [`LogRequest::Compact`] or [`LogAnswer::Snapshot`] that became durable.
+    /// Start of the log: the last [`LogRequest::Compact`] or [`LogAnswer::Snapshot`].
     /// Records may still hold earlier entries. After those they may hold entries that contradict the
     /// snapshot; these were replaced.
+    ///
+    /// A compaction need not be durable yet, as long as the records before it still exist. After another
+    /// crash the log then begins earlier again.
     pub snapshot: Option<SnapshotPoint>,
+    /// Point of the last [`LogAnswer::Snapshot`], or zero. The state has applied the entries after it from
+    /// this member's own log.
+    pub installed: Index,
 }
 
 /// A process that implements a replicated log.

@@ -107,7 +107,7 @@ pub fn found_alone<S: StateMachine>(
     if let Some(leases) = machine.leases() {
         leases.forget_term();
     }
-    let start = LogStart { base: Some(metadata.point()), first: SegmentId(1) };
+    let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, first: SegmentId(1) };
     machine.commit(Stored { replicated: metadata.encode(), own: start.encode() })?;
     machine.persist(Salvaged::TICKET)
 }

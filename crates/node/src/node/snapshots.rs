@@ -326,6 +326,7 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         self.state.log_start.base = Some(point.clone());
+        self.state.log_start.installed = point.index;
         self.state.log_start_encoded = self.state.log_start.encode();
         let stored = Stored { replicated: metadata.encode(), own: self.state.log_start_encoded.clone() };
         if let Err(error) = self.state.machine.install(stored) {

@@ -116,9 +116,9 @@ impl MultiPaxos {
             self.pledge.repairing = true;
             // Earlier records must not be taken for this log again.
             out.record(Record::Restarted { after: point.index });
-        } else if settled < point.index {
+        } else if settled < base.installed {
             // A crash may have come between a snapshot and its record.
-            out.record(Record::Snapshot { upto: point.index });
+            out.record(Record::Snapshot { upto: base.installed });
         }
     }
 

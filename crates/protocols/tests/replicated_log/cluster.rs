@@ -66,6 +66,8 @@ pub struct Node {
     pub applied: Index,
     /// Start of the log: the point that was compacted or fetched last.
     pub snapshot: Option<SnapshotPoint>,
+    /// Last position of the snapshot that was fetched last.
+    pub installed: Index,
     /// The configuration that the process reported last in this incarnation.
     pub members: Option<Vec<Member>>,
 }
@@ -84,6 +86,8 @@ pub enum Start {
     Resume,
     /// The state machine is empty, and the log is unchanged.
     Stateless,
+    /// The state machine is empty, because it was never durable. No segment was removed.
+    Reverted,
     Join,
 }
 
@@ -271,15 +275,18 @@ impl<P: ReplicatedLog> Cluster<P> {
         let start = match how {
             Start::First => memory_host::Start::First,
             Start::Join => memory_host::Start::Join,
-            Start::Resume | Start::Stateless => memory_host::Start::Restart,
+            Start::Resume | Start::Stateless | Start::Reverted => memory_host::Start::Restart,
         };
+        if matches!(how, Start::Stateless | Start::Reverted) {
+            (node.applied, node.snapshot, node.installed) = (Index::ZERO, None, Index::ZERO);
+        }
         if how == Start::Stateless {
-            (node.applied, node.snapshot) = (Index::ZERO, None);
             node.segments.lose_beginning(disk);
         }
         let delivered = node.delivered.clone();
         node.delivered.truncate(node.applied.0 as usize);
-        let base = LogBase { applied: node.applied, snapshot: node.snapshot.clone() };
+        let base =
+            LogBase { applied: node.applied, snapshot: node.snapshot.clone(), installed: node.installed };
         let is_whole = how == Start::Resume && !node.segments.was_damaged();
         self.start_as(id, start, base);
         if is_whole {
@@ -340,7 +347,7 @@ impl<P: ReplicatedLog> Cluster<P> {
         self.network.fingerprint(self.network.now, &mut digest);
         for (node, machine) in self.nodes.iter().zip(self.network.machines.values()) {
             (node.delivered.len(), node.applied, machine.host.asks.len()).hash(&mut digest);
-            node.snapshot.hash(&mut digest);
+            (&node.snapshot, node.installed).hash(&mut digest);
         }
         self.oracle.hash_into(&mut digest);
         digest.finish()

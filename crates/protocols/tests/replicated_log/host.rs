@@ -107,7 +107,7 @@ impl<P: ReplicatedLog> Cluster<P> {
         }
         node.applied = Index(node.delivered.len() as u64);
         let point = node.point(node.applied);
-        node.snapshot = Some(point.clone());
+        (node.snapshot, node.installed) = (Some(point.clone()), point.index);
         self.remove_segments(id, point.index);
         self.fetched += 1;
         self.network.note(|| format!("{id} has fetched the state of {from} at {}", point.index));
