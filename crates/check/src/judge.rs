@@ -9,7 +9,7 @@ use crate::answer::anomaly::{self, Family, Rules};
 use crate::answer::explain::counted;
 use crate::answer::{Answer, Reason, explain};
 use crate::coordination;
-use crate::history::{History, Outcome};
+use crate::history::{Header, History, Outcome};
 use crate::model::{Bank, Counter, Election, Etcd, KeyValue, Lock, Model, Sequence, Set};
 use crate::search::linearizable::{self, Contradiction, Limits, Report, Verdict};
 use crate::search::sequential;
@@ -98,11 +98,13 @@ impl Object {
             ["compare", "then", "else"].iter().any(|field| operation.call.more.contains_key(*field))
         };
         if has(&["txn"]) && !history.operations.iter().any(branches) {
-            let appends = |operation: &crate::history::Operation| {
-                let ops = operation.call.more.get("ops").and_then(Value::as_array);
-                ops.into_iter().flatten().any(|op| op[0] == "append")
+            let uses = |function: &str| {
+                let ops =
+                    history.operations.iter().filter_map(|found| found.call.more.get("ops")?.as_array());
+                ops.flatten().any(|op| op[0] == function)
             };
-            return match history.operations.iter().any(appends) {
+            let reads_list = |ops: &Value| ops.as_array().into_iter().flatten().any(|op| op[2].is_array());
+            return match uses("append") || !uses("w") && answers(&"txn", reads_list) {
                 true => Object::ListAppend,
                 false => Object::RwRegister,
             };
@@ -138,6 +140,39 @@ impl Object {
         }
         let keyed = history.operations.iter().any(|operation| operation.call.key.is_some());
         if keyed { Object::Kv } else { Object::Register }
+    }
+
+    /// Describes a name that is not that of an object.
+    pub(crate) fn unknown(name: &str) -> String {
+        let names = Object::names().collect::<Vec<_>>().join(", ");
+        format!("the object {name:?} in the header is unknown; expected one of {names}")
+    }
+
+    /// Returns an error for a field of the header that the checks would otherwise ignore.
+    pub(crate) fn check_header(self, header: &Header) -> Result<(), String> {
+        for (field, value) in header.more.iter().filter(|(_, value)| !value.is_null()) {
+            let expected = match field.as_str() {
+                "real-time" | "expires" | "overdraft" if !value.is_boolean() => "true or false",
+                "revision" | "grace" | "drift-ppm" if value.as_i64().is_none_or(|number| number < 0) => {
+                    "a whole number"
+                }
+                _ => continue,
+            };
+            return Err(format!("`{field}` in the header must be {expected}, found {value}"));
+        }
+        let initial = &header.initial;
+        let expected = match self {
+            _ if initial.is_null() => return Ok(()),
+            // A bank checks its balances itself.
+            Object::Register | Object::Kv | Object::RwRegister | Object::Bank => return Ok(()),
+            Object::Counter if initial.is_i64() => return Ok(()),
+            Object::Set if initial.is_array() => return Ok(()),
+            Object::Counter => "an integer",
+            Object::Set => "an array",
+            _ if initial.as_array().is_some_and(Vec::is_empty) => return Ok(()),
+            _ => "absent, because it starts empty",
+        };
+        Err(format!("`initial` in the header of this {} must be {expected}; found {initial}", self.name()))
     }
 
     /// Models to check by default, strongest first.
@@ -331,7 +366,7 @@ impl Judgement {
 ///
 /// # Errors
 ///
-/// If the object does not support an operation of the history, or if the history's initial state is invalid.
+/// If the object does not support an operation of the history, or if the header is invalid.
 ///
 /// ```
 /// use synod_check::{history::*, judge::*, linearizable::Limits};
@@ -352,7 +387,12 @@ pub fn judge(
     limits: &Limits,
     stop: &mut dyn FnMut() -> bool,
 ) -> Result<Judgement, Error> {
+    let named = &history.header.object;
+    if object.is_none() && !named.is_empty() && Object::named(named).is_none() {
+        return Err(Error::Malformed { line: 1, problem: Object::unknown(named) });
+    }
     let object = object.unwrap_or_else(|| Object::of(history));
+    object.check_header(&history.header).map_err(|problem| Error::Malformed { line: 1, problem })?;
     let real_time = history.header.more.get("real-time") != Some(&Value::Bool(false));
     let wanted: Vec<Consistency> = match model {
         Some(model) => vec![model],
@@ -486,8 +526,7 @@ impl<'a> Judge<'a, '_> {
         if needed > self.limits.bytes_max {
             return plain(Answer::Unknown(linearizable::OUT_OF_MEMORY.into()));
         }
-        let needs_time = matches!(model, Linearizable | StrictSerializable);
-        if needs_time && !self.real_time {
+        if model.needs_time() && !self.real_time {
             return plain(Answer::Unknown("the history has no real-time order".into()));
         }
         match (self.object, model) {

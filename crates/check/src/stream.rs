@@ -50,7 +50,7 @@ impl Default for FollowLimits {
 /// Current verdict on a growing history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Linearizable so far.
+    /// Linearizable so far. Events from [`Follower::waits_at`] on are not checked yet.
     Yes,
     /// Not linearizable; no later event can change that.
     No {
@@ -160,6 +160,13 @@ impl Follower {
         self.watcher.as_ref().map_or(Standing::Yes, |watcher| watcher.standing())
     }
 
+    /// Returns the line of the first operation that has no outcome yet, if any. Later events wait for it.
+    pub fn waits_at(&self) -> Option<u64> {
+        let watcher = self.watcher.as_ref()?;
+        let Waiting::Invoke(id) = watcher.waiting.front()? else { return None };
+        Some(watcher.undecided.get(id)?.invoked.order)
+    }
+
     /// Number of events so far: invocations, returns and notes.
     pub fn events(&self) -> u64 {
         self.events
@@ -187,9 +194,8 @@ fn watcher(header: &Header, limits: FollowLimits) -> Result<Watcher, String> {
         let says = "the header says `\"real-time\": false`, but following a history requires real time";
         return Err(format!("{says}; judge the complete history instead"));
     }
-    let Some(object) = Object::named(&header.object) else {
-        return Err(format!("the object {:?} in the header is unknown", header.object));
-    };
+    let object = Object::named(&header.object).ok_or_else(|| Object::unknown(&header.object))?;
+    object.check_header(header)?;
     // Some objects are not divided into parts: an operation on the whole object may come at any time.
     let (objects, divides) = match object {
         Object::Register | Object::Kv => (Typed::boxed(KeyValue::of(&history)), true),
@@ -316,7 +322,13 @@ impl Watcher {
             Event::Note { .. } => {}
         }
         if self.waiting.len() > self.limits.waiting_max {
-            self.give_up(line, "too many events wait for the outcome of an earlier operation");
+            // An unknown outcome allows the most, so a violation that is found in this way is real.
+            let undecided = self.undecided.clone();
+            self.finish(line);
+            self.undecided = undecided;
+            if self.standing == Standing::Yes {
+                self.give_up(line, "too many events wait for the outcome of an earlier operation");
+            }
         }
         self.drain();
         Ok(())

@@ -322,7 +322,13 @@ fn follow(options: &Check) -> Result<u8, String> {
         }
         if told.elapsed() >= Duration::from_secs(5) {
             told = Instant::now();
-            eprintln!("{shown}: {}, linearizable so far", counted(follower.operations(), "operation"));
+            let operations = counted(follower.operations(), "operation");
+            match follower.waits_at() {
+                None => eprintln!("{shown}: {operations}, linearizable so far"),
+                Some(line) => eprintln!(
+                    "{shown}: {operations}, linearizable before line {line}, whose operation has no outcome yet"
+                ),
+            }
         }
         std::thread::sleep(FOLLOW_INTERVAL);
     }

@@ -425,11 +425,8 @@ impl Parser<'_> {
                     Some((_, 'r')) => text.push('\r'),
                     Some((_, plain @ ('"' | '\\'))) => text.push(plain),
                     Some((at, 'u')) => {
-                        let code =
-                            self.rest.get(at + 2..at + 6).and_then(|code| u32::from_str_radix(code, 16).ok());
-                        let Some(code) = code else { return Err("expected four digits after \\u".into()) };
-                        text.push(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
-                        characters.nth(3);
+                        let length = unescape(&self.rest[at..], &mut text)?;
+                        characters.nth(length - 3);
                     }
                     other => {
                         let found =
@@ -463,4 +460,25 @@ fn number(word: &str) -> Option<Value> {
         return Some(exact::kept(word));
     }
     exact::number(word.strip_suffix(['N', 'M']).unwrap_or(word))
+}
+
+/// Appends the character of the `\u` escape at the start of `rest`, and returns the length of the escape.
+///
+/// A surrogate pair is one character. A single surrogate is kept as its escape, so that strings stay distinct.
+fn unescape(rest: &str, text: &mut String) -> Result<usize, String> {
+    let unit = |at: usize| {
+        let digits = rest.get(at..at + 6)?.strip_prefix("\\u")?;
+        u16::from_str_radix(digits, 16).ok()
+    };
+    let first = unit(0).ok_or("expected four digits after \\u")?;
+    match char::decode_utf16([first].into_iter().chain(unit(6))).next() {
+        Some(Ok(character)) => {
+            text.push(character);
+            Ok(6 * character.len_utf16())
+        }
+        _ => {
+            text.push_str(&rest[..6]);
+            Ok(6)
+        }
+    }
 }

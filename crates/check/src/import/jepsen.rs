@@ -86,8 +86,8 @@ fn read_all(
 ) -> Result<(), Error> {
     let parsed = parallel::map(found, |_, (_, text)| parse_either(text));
     for ((line, text), form) in found.drain(..).zip(parsed) {
-        // Form commented out with `#_`.
-        if text.starts_with("#_") {
+        // `#_` comments out one form. If the text can be parsed, another form follows that one.
+        if text.starts_with("#_") && form.is_err() {
             continue;
         }
         match form.and_then(|form| event(line, form, Some(&mut *unnamed))) {

@@ -55,7 +55,10 @@ pub(super) fn is_operation(text: &str) -> bool {
 }
 
 fn event(line: u64, text: &str) -> Result<Option<Event>, String> {
-    let message = text.split_once(LOGGER).map(|(_, rest)| rest.trim_start_matches([' ', '-', ':']));
+    // After the type of an event, the logger's name is part of a value or of an error.
+    let logged =
+        text.split_once(LOGGER).filter(|(before, _)| !KINDS.iter().any(|kind| before.contains(kind)));
+    let message = logged.map(|(_, rest)| rest.trim_start_matches([' ', '-', ':']));
     // Some versions log the operation as a map.
     if let Some(map) = message.filter(|message| message.starts_with('{') && message.contains(":type ")) {
         return jepsen::event(line, parse(map)?, None).map(Some);
@@ -119,7 +122,18 @@ impl<'a> Columns<'a> {
                 |at: &usize| message[at + kind.len()..].starts_with(' ') && message[..*at].ends_with(' ');
             message.find(kind).filter(ends).map(|at| (at, at + kind.len()))
         };
-        let Some((start, end)) = KINDS.iter().filter_map(|kind| kind_at(kind)).min() else { return Ok(None) };
+        let Some((start, end)) = KINDS.iter().filter_map(|kind| kind_at(kind)).min() else {
+            return match message.split_whitespace().take(4).collect::<Vec<_>>()[..] {
+                [process, kind, function, _]
+                    if process.parse::<u64>().is_ok()
+                        && kind.starts_with(':')
+                        && function.starts_with(':') =>
+                {
+                    Err(format!("expected :invoke, :ok, :fail or :info, found {kind}"))
+                }
+                _ => Ok(None),
+            };
+        };
         let Some(function) = message[end..].trim_start().strip_prefix(':') else { return Ok(None) };
         let before = message[..start].trim();
         // A map inside a sentence.

@@ -271,7 +271,7 @@ impl Operations {
             None => self.bare_failure == BareFailure::OfComparison,
         };
         let outcome = match event.kind.as_str() {
-            "ok" => Outcome::Ok(reply(&function, beside, &value)?),
+            "ok" => Outcome::Ok(reply(&function, beside, &open.value, &value)?),
             "fail" if function == "cas" && compared => Outcome::Ok(Reply::value(false)),
             "fail" => Outcome::Fail { error: reason },
             "info" => Outcome::Unknown { error: reason },
@@ -333,7 +333,11 @@ impl Operations {
                 value.json()
             ),
         };
+        let reads = kind == "invoke" && WITHOUT_ARGUMENT.contains(&function);
         match pair(&value) {
+            None if reads && matches!(&value, Edn::Sequence(items) if matches!(items[..], [_, Edn::Nil])) => {
+                Err(format!("expected an integer, a string or a keyword as the key in {}", value.json()))
+            }
             Some((key, inner)) if self.keys == Keys::Each => Ok((Some(key.name()), inner.clone())),
             // The value of a failed operation is not used.
             None if self.keys == Keys::Each && (kind == "fail" || kind == "info") => Ok((None, value)),
@@ -341,9 +345,7 @@ impl Operations {
                 Ok((None, value))
             }
             None if self.keys == Keys::Each => Err(wrong(&value)),
-            Some((_, Edn::Nil)) if kind == "invoke" && WITHOUT_ARGUMENT.contains(&function) => {
-                Err(wrong(&value))
-            }
+            Some((_, Edn::Nil)) if reads => Err(wrong(&value)),
             _ => Ok((None, value)),
         }
     }
@@ -415,13 +417,21 @@ fn call(function: &str, has_key: bool, value: &Edn) -> Result<Call, String> {
     }
 }
 
-/// Converts a successful return to a reply.
-fn reply(function: &str, has_key: bool, value: &Edn) -> Result<Reply, String> {
+/// Converts a successful return to a reply. `asked` is the value of the invocation.
+fn reply(function: &str, has_key: bool, asked: &Edn, value: &Edn) -> Result<Reply, String> {
     Ok(match function {
         "get" if has_key => Reply::value(text(value)?),
         "read" | "dequeue" => Reply::value(value.json()),
-        "cas" => Reply::value(true),
-        "acquire" if matches!(value, Edn::Integer(_)) => Reply::value(value.json()),
+        "cas" => Reply::value(*value != Edn::Bool(false)),
+        "write" | "enqueue" if matches!((asked, value), (Edn::Integer(a), Edn::Integer(b)) if a != b) => {
+            return Err(format!(
+                "this :{function} returns {}, but it was invoked with {}",
+                value.json(),
+                asked.json()
+            ));
+        }
+        // Most clients repeat the value of the invocation. That is no fencing token.
+        "acquire" if matches!(value, Edn::Integer(_)) && value != asked => Reply::value(value.json()),
         "txn" => Reply::value(transaction(value)?),
         _ => Reply::none(),
     })

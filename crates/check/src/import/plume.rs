@@ -10,10 +10,14 @@ use crate::Error;
 use crate::history::History;
 use crate::history::format::{Lines, ReadLimits};
 
+/// Name of all aborted transactions.
+const ABORTED: &str = "-1";
+
 /// Reads sessions of transactions in Plume's text format.
 ///
 /// The lines of a transaction need not be adjacent. The transactions of a session are in the order of their
-/// first lines. Blank lines and lines that start with `#` are skipped.
+/// first lines. Blank lines and lines that start with `#` are skipped. Transaction -1 marks the operations of
+/// aborted transactions. Every key is initially 0, unless the file both writes 0 and reads null.
 ///
 /// # Errors
 ///
@@ -36,7 +40,8 @@ pub fn plume(input: impl BufRead, limits: ReadLimits) -> Result<History, Error> 
             limits.check(lines.number, sessions.len(), sessions.bytes())?;
         }
     }
-    Ok(sessions.finish("plume"))
+    let starts_at_zero = !(sessions.writes_zero && sessions.reads_null);
+    Ok(sessions.finish("plume", starts_at_zero))
 }
 
 fn line(sessions: &mut Sessions, text: &str) -> Result<(), String> {
@@ -58,6 +63,14 @@ fn line(sessions: &mut Sessions, text: &str) -> Result<(), String> {
         "null" | "nil" => Value::Null,
         _ => value.parse::<i64>().map_or_else(|_| Value::from(value), Value::from),
     };
-    sessions.add(session, transaction, writes, key, value);
+    if transaction != ABORTED {
+        sessions.add(session, transaction, writes, key, value);
+    } else if writes {
+        // It is unknown which of these writes belong together. No name in the file has a comma.
+        let name = format!(",{}", sessions.len());
+        let at = sessions.transaction(session, &name);
+        sessions.abort(at);
+        sessions.add(session, &name, writes, key, value);
+    }
     Ok(())
 }

@@ -32,7 +32,8 @@ pub(super) struct Sessions {
     known: WordMap<(String, String), usize>,
     /// The transaction of the last line. The lines of a transaction are usually next to each other.
     latest: Option<((String, String), usize)>,
-    writes_zero: bool,
+    pub(super) writes_zero: bool,
+    pub(super) reads_null: bool,
     reads_and_writes: usize,
 }
 
@@ -50,6 +51,7 @@ impl Sessions {
     /// Adds a read or a write to a transaction.
     pub(super) fn add(&mut self, session: &str, transaction: &str, writes: bool, key: &str, value: Value) {
         self.writes_zero |= writes && value == 0;
+        self.reads_null |= value.is_null();
         self.reads_and_writes += 1;
         let at = self.transaction(session, transaction);
         let function = if writes { "w" } else { "r" };
@@ -83,13 +85,13 @@ impl Sessions {
     /// database probably executed them at the same time, and the checks are fast if the order of the history
     /// is close to that of the execution.
     ///
-    /// The header says that only the order within each session is known. If no transaction writes zero, the
-    /// initial value is zero; null also stands for the initial value.
-    pub(super) fn finish(self, source: &str) -> History {
+    /// The header says that only the order within each session is known. Null always stands for the initial
+    /// value.
+    pub(super) fn finish(self, source: &str, starts_at_zero: bool) -> History {
         let mut header = Header::new("rw-register");
         header.source = Some(source.to_owned());
         header.more.insert("real-time".to_owned(), Value::Bool(false));
-        if !self.writes_zero {
+        if starts_at_zero {
             header.initial = 0.into();
         }
         let initial = header.initial.clone();

@@ -119,6 +119,11 @@ impl Model for Election {
                 state.leader.is_some().then(|| state.clone())
             }
             (ElectionOp::Campaign(_, who), _) => match &state.leader {
+                // The answer that was lost may have had a larger term.
+                Some(leader) if leader != who && answer.is_none() && state.term.is_some() => {
+                    let term = state.term.map(|term| term.saturating_add(1));
+                    Some(Leadership { leader: Some(who.clone()), term })
+                }
                 Some(leader) if leader != who => answer.is_none().then(|| state.clone()),
                 _ => Some(Leadership { leader: Some(who.clone()), ..state.clone() }),
             },

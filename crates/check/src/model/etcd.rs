@@ -155,6 +155,14 @@ impl Etcd {
     }
 }
 
+/// Creates a read of the keys from `key` up to `end`.
+pub(super) fn range(key: String, end: &str) -> Result<EtcdOp, String> {
+    if end == "\0" {
+        return Err("a `range` without an upper bound is not supported; give an `end` above all keys".into());
+    }
+    Ok(EtcdOp::Range(key, end.to_owned()))
+}
+
 pub(super) fn optional(fields: &Map<String, Value>, name: &str) -> Result<Option<i64>, String> {
     fields.get(name).filter(|value| !value.is_null()).map(|value| integer(name, value)).transpose()
 }
@@ -270,7 +278,7 @@ impl Model for Etcd {
         let op = match &*call.op {
             "get" => EtcdOp::Get(key()?),
             "range" => match call.more.get("end") {
-                Some(Value::String(end)) => EtcdOp::Range(key()?, end.clone()),
+                Some(Value::String(end)) => range(key()?, end)?,
                 _ => return Err("`range` needs an `end`, the first key after the range".into()),
             },
             "put" => EtcdOp::Put(key()?, argument(call)?),
@@ -298,6 +306,9 @@ impl Model for Etcd {
             (EtcdOp::Cas(..), Some(Value::Bool(done))) => answer.done = Some(*done),
             (EtcdOp::Cas(..), _) => return Err("the answer to `cas` is true or false".into()),
             (EtcdOp::Delete(_), Some(Value::Bool(done))) => answer.done = Some(*done),
+            (EtcdOp::Delete(_), Some(other)) if !other.is_null() => {
+                return Err(format!("the answer to `delete` is true, false or none, found {other}"));
+            }
             (EtcdOp::Delete(_) | EtcdOp::Put(..), _) => {}
         }
         Ok((op, Some(answer)))

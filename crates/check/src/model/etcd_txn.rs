@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-use super::etcd::{EtcdAnswer, EtcdOp, EtcdState, Has, Held, key_items, optional, seen};
+use super::etcd::{EtcdAnswer, EtcdOp, EtcdState, Has, Held, key_items, optional, range, seen};
 use super::integer;
 use crate::history::{Call, Reply};
 
@@ -205,7 +205,7 @@ fn branch(ops: &[Value]) -> Result<Vec<EtcdOp>, String> {
         let texts: Vec<Option<&str>> = fields.iter().map(Value::as_str).collect();
         found.push(match (texts.as_slice(), fields.last()) {
             ([Some("get"), Some(key)], _) => EtcdOp::Get((*key).to_owned()),
-            ([Some("range"), Some(key), Some(end)], _) => EtcdOp::Range((*key).to_owned(), (*end).to_owned()),
+            ([Some("range"), Some(key), Some(end)], _) => range((*key).to_owned(), end)?,
             ([Some("put"), Some(key), _], Some(value)) if !value.is_null() => {
                 written.push(key);
                 EtcdOp::Put((*key).to_owned(), value.clone())

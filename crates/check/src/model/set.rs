@@ -152,9 +152,7 @@ impl Model for Set {
                 // Sets with different keys share one state only in incremental checks.
                 let shows = |seen: &Vec<String>| {
                     seen == state
-                        || !self.by_key
-                            && !key.is_empty()
-                            && state.iter().filter(|element| key_of(element) == key).eq(seen)
+                        || !self.by_key && state.iter().filter(|element| key_of(element) == key).eq(seen)
                 };
                 match answer {
                     Some(SetAnswer::All(seen)) if !shows(seen) => None,

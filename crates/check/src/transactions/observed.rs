@@ -84,6 +84,9 @@ pub(crate) fn micros(operation: &Operation) -> Result<Vec<Micro<'_>>, String> {
     };
     let needs = || format!("`{}` needs a `value` which is not null", call.op);
     match &*call.op {
+        "get" | "read" if reply.is_some_and(|reply| reply.value.is_none()) => {
+            Err(format!("a `{}` that succeeded needs a `value`, null for none", call.op))
+        }
         "get" | "read" => Ok(vec![Micro::Read(key, reply.and_then(|reply| reply.value.as_ref()))]),
         "put" | "write" => Ok(vec![Micro::Write(key, call.value.as_ref().ok_or_else(needs)?)]),
         "cas" if reply.is_some_and(|reply| reply.value == Some(Value::Bool(true))) => {
@@ -110,17 +113,16 @@ pub(crate) fn micros(operation: &Operation) -> Result<Vec<Micro<'_>>, String> {
     }
 }
 
-/// Returns an error if a transaction's answer lacks a write that was requested: that write would count as not
-/// made.
+/// Returns an error unless a transaction's answer has the requested writes in their order. Only the answer is
+/// checked.
 pub(crate) fn says_what_was_asked(asked: &Value, answered: &[Value]) -> Result<(), String> {
     let asked = asked.as_array().ok_or("the `ops` of a `txn` are an array")?;
-    let is_write = |op: &Value| op[0] == "append" || op[0] == "w";
-    let is_missing =
-        |(place, op): &(usize, &Value)| answered.get(*place) != Some(*op) && !answered.contains(op);
-    match asked.iter().enumerate().filter(|(_, op)| is_write(op)).find(is_missing) {
-        Some((_, op)) => Err(format!("a `txn` requested {op}, but its answer does not contain it")),
-        None => Ok(()),
+    let is_write = |op: &&Value| op[0] == "append" || op[0] == "w";
+    let mut made = answered.iter().filter(is_write);
+    if let Some(op) = asked.iter().filter(is_write).find(|op| made.next() != Some(op)) {
+        return Err(format!("a `txn` requested {op}, but its answer does not contain it at that place"));
     }
+    made.next().map_or(Ok(()), |op| Err(format!("the answer of a `txn` has {op}, which was not requested")))
 }
 
 fn micro(op: &Value, answered: bool) -> Result<Micro<'_>, String> {

@@ -2,7 +2,7 @@
 //! object.
 
 use synod_check::answer::Answer;
-use synod_check::judge::judge;
+use synod_check::judge::{Consistency, judge};
 use synod_check::linearizable::Limits;
 use synod_check::{ReadLimits, import};
 
@@ -923,4 +923,103 @@ fn transactions_of_one_client_that_overlap_have_no_order() {
     };
     // The first transaction read what the second appended.
     assert_all(&[(overlapping("[1]"), Holds), (overlapping("[]"), Holds), (overlapping("[2]"), Violated)]);
+}
+
+#[test]
+fn aborted_writes_and_zeros_in_plumes_format() {
+    assert_all(&[
+        ("w(1,5,0,-1)\nr(1,5,1,1)\n".into(), Violated),
+        ("w(1,5,0,-1)\nw(1,1,0,0)\nw(2,6,0,-1)\nr(3,9,0,-1)\nr(1,1,0,1)\nr(2,0,0,1)\n".into(), Holds),
+        ("w(1,0,0,0)\nr(2,0,1,1)\n".into(), Holds),
+        ("w(1,0,0,0)\nr(1,null,0,1)\n".into(), Violated),
+    ]);
+}
+
+#[test]
+fn the_order_of_lines_does_not_decide_convergence_without_real_time() {
+    let text = "w(1,1,0,0)\nr(1,0,1,1)\nr(1,1,2,2)\n";
+    let history = import::plume(text.as_bytes(), ReadLimits::default()).expect("it is valid");
+    let judgement = judge(&history, None, Some(Consistency::Eventual), &Limits::default(), &mut || false);
+    assert!(!judgement.expect("it is valid").findings[0].answer.is_no());
+}
+
+#[test]
+fn a_read_without_an_answer_satisfies_no_model() {
+    let text = ours(r#""object":"kv""#, &[("a", r#""op":"get","key":"x""#, r#","result":9"#)]);
+    let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("the lines are valid");
+    for model in [Consistency::Sequential, Consistency::Causal, Consistency::Eventual] {
+        let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false);
+        assert!(!judgement.is_ok_and(|judgement| judgement.findings[0].answer.is_yes()), "{model}");
+    }
+}
+
+#[test]
+fn returns_that_repeat_or_contradict_their_invocations() {
+    let acquires = |process, value| (process, "acquire", value, ":ok", value);
+    let (smile, frown) = (r#""\uD83D\uDE00""#, r#""\uD83D\uDE21""#);
+    in_both(&[
+        (&[acquires("1", "1"), acquires("2", "2")], Violated),
+        (&[acquires("1", "7"), ("1", "release", "7", ":ok", "7"), acquires("2", "7")], Holds),
+        (&[("1", "write", "3", ":ok", "5")], Unusable("invoked with 3")),
+        (&[WROTE_1, ("1", "cas", "[1 2]", ":ok", "false"), ("2", "read", "nil", ":ok", "2")], Violated),
+        (&[("1", "read", "[[:a 1] nil]", ":ok", "[[:a 1] nil]")], Unusable("as the key")),
+        (&[("1", "write", smile, ":ok", smile), ("2", "read", "nil", ":ok", frown)], Violated),
+        (&[("1", "write", smile, ":ok", smile), ("2", "read", "nil", ":ok", "\"\u{1F600}\"")], Holds),
+        (&[("1", "txn", "[[:r 1 nil]]", ":ok", "[[:r 1 []]]")], Holds),
+        (&[("1", "txn", "[[:r 1 nil]]", ":ok", "[[:append 1 1]]")], Open("not requested")),
+        (&[("1", "txn", "[[:w 1 1] [:w 1 2]]", ":ok", "[[:w 1 2] [:w 1 1]]")], Open("at that place")),
+    ]);
+}
+
+#[test]
+fn no_event_is_dropped_in_silence() {
+    let reads_1 = "1\t:invoke\t:read\tnil\n1\t:ok\t:read\t1\n";
+    let asks = "{:process 2 :type :invoke :f :read :value nil}";
+    assert_all(&[
+        (format!("0\t:invoke\t:write\t1\n0\t:fail\t:write\t1\tat jepsen.util$retry\n{reads_1}"), Violated),
+        ("1 :invoke :read nil\n1 :okay :read 9\n".into(), Unusable(":okay")),
+        (format!("{asks}\n#_ 17 {{:process 2 :type :ok :f :read :value 9}}\n"), Violated),
+    ]);
+}
+
+#[test]
+fn no_field_of_a_header_is_ignored() {
+    let with = |header| ours(header, &[("a", r#""op":"read""#, r#","value":0"#)]);
+    assert_all(&[
+        (with(r#""object":"Counter""#), Unusable("expected one of")),
+        (with(r#""object":"counter","initial":5.0"#), Unusable("an integer")),
+        (with(r#""object":"set","initial":1"#), Unusable("an array")),
+        (with(r#""object":"queue","initial":[1]"#), Unusable("starts empty")),
+        (with(r#""object":"etcd","revision":"7""#), Unusable("a whole number")),
+        (with(r#""object":"lock","expires":"false""#), Unusable("true or false")),
+    ]);
+}
+
+#[test]
+fn neighbouring_floats_differ() {
+    let write = ("a", r#""op":"write","value":940.332225878902"#, "");
+    let read = ("a", r#""op":"read""#, r#","value":940.3322258789021"#);
+    assert_all(&[(ours(r#""object":"register""#, &[write, read]), Violated)]);
+}
+
+#[test]
+fn a_campaign_of_unknown_outcome_may_win_a_later_term() {
+    let after = |first| {
+        let campaign = r#""op":"campaign""#;
+        let sees_b = ("c", r#""op":"leader""#, r#","value":"b""#);
+        ours(
+            r#""object":"election""#,
+            &[("a", campaign, first), ("b", campaign, r#""event":"unknown""#), sees_b],
+        )
+    };
+    assert_all(&[(after(r#","value":1"#), Holds), (after(""), Violated)]);
+}
+
+#[test]
+fn etcd_operations_that_the_model_cannot_express_are_refused() {
+    let one = |call, outcome| ours(r#""object":"etcd""#, &[("a", call, outcome)]);
+    assert_all(&[
+        (one(r#""op":"delete","key":"x""#, r#","value":1"#), Unusable("true, false or none")),
+        (one(r#""op":"range","key":"a","end":"\u0000""#, r#","value":[]"#), Unusable("upper bound")),
+    ]);
 }

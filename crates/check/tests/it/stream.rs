@@ -129,3 +129,35 @@ fn lines_that_cannot_be_followed_are_reported_with_their_number() {
         assert!(error.contains(words), "{error}");
     }
 }
+
+#[test]
+fn an_operation_without_an_outcome_hides_no_violation() {
+    let mut follower = Follower::new(FollowLimits { waiting_max: 3, ..FollowLimits::default() });
+    for line in [
+        r#"{"synod-history":1,"object":"kv"}"#,
+        r#"{"event":"invoke","id":0,"client":"a","op":"get","key":"y"}"#,
+        r#"{"event":"invoke","id":1,"client":"b","op":"get","key":"x"}"#,
+        r#"{"event":"ok","id":1,"value":9}"#,
+    ] {
+        follower.line(line).expect("it is valid");
+    }
+    assert_eq!(follower.waits_at(), Some(2));
+    follower.line(r#"{"event":"invoke","id":2,"client":"b","op":"get","key":"x"}"#).expect("it is valid");
+    assert!(matches!(follower.standing(), Standing::No { line: 4, .. }), "{:?}", follower.standing());
+    follower.line(r#"{"event":"ok","id":0,"value":null}"#).expect("it is still open");
+}
+
+#[test]
+fn a_set_without_a_key_is_separate_from_those_with_keys() {
+    let mut follower = Follower::new(FollowLimits::default());
+    for line in [
+        r#"{"synod-history":1,"object":"set"}"#,
+        r#"{"event":"invoke","id":0,"client":"a","op":"add","key":"k","value":1}"#,
+        r#"{"event":"ok","id":0}"#,
+        r#"{"event":"invoke","id":1,"client":"a","op":"read"}"#,
+        r#"{"event":"ok","id":1,"value":[]}"#,
+    ] {
+        follower.line(line).expect("it is valid");
+    }
+    assert_eq!(follower.standing(), Standing::Yes);
+}
