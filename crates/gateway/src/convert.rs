@@ -10,17 +10,30 @@ use synod_store::{Code, Refusal};
 /// Responses have the names of the schema. Requests may also have the names in `camelCase`.
 const FORM: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
+/// Maximum number of JSON values in a body. Each takes some hundred bytes of memory while it is converted.
+const VALUES_MAX: usize = 100_000;
+/// Maximum number of requests in the body of a streamed call.
+const REQUESTS_MAX: usize = 10_000;
+
 /// Converts the JSON objects of a body to encoded requests. A method that takes only one request ignores the
 /// rest, and an empty body is a request without fields, as in etcd.
 ///
 /// # Errors
-/// `InvalidArgument` with the reason, if the body is not a valid request.
+/// `InvalidArgument` with the reason, if the body is not a valid request or exceeds a limit.
 pub fn requests(body: &[u8], method: &MethodDescriptor) -> Result<Vec<Bytes>, Refusal> {
+    let too_many = |limit: usize, what: &str| {
+        Refusal::new(Code::InvalidArgument, format!("the body has more than {limit} {what}: split it"))
+    };
+    // Keys and values are base64, which has none of these characters.
+    if body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count() > VALUES_MAX {
+        return Err(too_many(VALUES_MAX, "JSON values"));
+    }
     let form = method.input();
     let objects = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     let mut requests = objects.map(|object| request(object, &form));
     if method.is_client_streaming() {
-        return requests.collect();
+        let first = requests.by_ref().take(REQUESTS_MAX).collect::<Result<_, _>>()?;
+        return requests.next().map_or(Ok(first), |_| Err(too_many(REQUESTS_MAX, "requests")));
     }
     Ok(vec![requests.next().transpose()?.unwrap_or_default()])
 }
@@ -95,6 +108,15 @@ mod tests {
             assert_eq!(requests, [Bytes::from(expected.encode_to_vec())], "{body}");
         }
         assert_eq!(converted("/v3/kv/range", " "), Ok(vec![Bytes::new()]));
+    }
+
+    #[test]
+    fn the_numbers_of_values_and_of_requests_are_limited() {
+        let values = format!(r#"{{"x":[{}0]}}"#, "0,".repeat(VALUES_MAX));
+        assert!(converted("/v3/kv/range", &values).expect_err("too many").message.contains("JSON values"));
+        let keep_alives = |count| converted("/v3/lease/keepalive", &"{}".repeat(count));
+        assert_eq!(keep_alives(REQUESTS_MAX).map(|requests| requests.len()), Ok(REQUESTS_MAX));
+        assert!(keep_alives(REQUESTS_MAX + 1).expect_err("too many").message.contains("requests"));
     }
 
     #[test]

@@ -21,6 +21,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const CONNECTION_BYTES: usize = 64 << 10;
 /// Flow-control window for responses, in bytes.
 const WINDOW_BYTES: u32 = 256 << 10;
+/// The window for streamed responses. They may be many and small, and each has an overhead while it waits.
+const STREAM_WINDOW_BYTES: u32 = 32 << 10;
+/// Overhead of small frames at which h2 closes the connection. It is so high that flow control acts first.
+const FRAME_BUDGET_BYTES: usize = 64 * WINDOW_BYTES as usize;
 /// Size above which a response is large, in bytes.
 const LARGE_BYTES: usize = 256 << 10;
 /// Maximum number of large responses that are received and converted at the same time. Others wait as unread
@@ -74,7 +78,14 @@ impl Responses {
         // As in etcd, calls of the JSON API need a token, also with a certificate.
         etcd::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        builder
+            .initial_window_size(if method.is_server_streaming() {
+                STREAM_WINDOW_BYTES
+            } else {
+                WINDOW_BYTES
+            })
+            .initial_connection_window_size(WINDOW_BYTES)
+            .data_frame_budget(FRAME_BUDGET_BYTES);
         let (client, connection) = builder.handshake::<_, Bytes>(near).await.map_err(stopped)?;
         spawn_local(async move {
             // Ignore errors: the call fails too.
