@@ -45,6 +45,14 @@ impl SpacesMachine {
         Ok(members.into_iter().collect())
     }
 
+    /// Clears all alarms, because their members are not in the new cluster.
+    pub(super) fn clear_alarms(&mut self) {
+        for member in &self.alarms | &self.lasting_alarms {
+            self.set_alarm(member, false, false);
+            self.set_alarm(member, false, true);
+        }
+    }
+
     /// Raises or clears the alarm of a member, or its lasting one.
     pub(super) fn set_alarm(&mut self, member: NodeId, is_raised: bool, is_lasting: bool) {
         let (alarms, key) = match is_lasting {

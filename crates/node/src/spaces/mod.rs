@@ -314,6 +314,7 @@ impl SpacesMachine {
         }
         self.forget_journal(ProcessId::Coordinator)?;
         self.forget_journal(ProcessId::Orchestrator)?;
+        self.clear_alarms();
         self.registry.found_by(member);
         self.kv.store_mut().node_put(REGISTRY_KEY, self.registry.to_bytes());
         self.generation += 1;

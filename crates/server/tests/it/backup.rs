@@ -229,3 +229,19 @@ fn a_restored_directory_is_private_and_does_not_start_without_its_last_file() {
     let why = Server::start(config).expect_err("it is incomplete").to_string();
     assert!(why.contains("contains data, but no file IDENTITY"), "{why}");
 }
+
+#[test]
+fn the_alarms_of_the_old_cluster_are_not_restored() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    let (action, alarm) = (pb::alarm_request::AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
+    let raise = pb::AlarmRequest { action, member_id: 3, alarm };
+    let _: pb::AlarmResponse =
+        call(&endpoint, "/etcdserverpb.Maintenance/Alarm", &raise, CALL).expect("raised");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("a.snapshot");
+    save(&endpoint, &file);
+    let (new, _) = restored("raft", &file);
+    put_surely(&new.endpoint(0), "b", "1");
+}

@@ -131,6 +131,12 @@ fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
     [&endpoint, &etcd.endpoint].iter().for_each(|endpoint| put_surely(endpoint, "last", "4"));
     let [expected, found] = [&endpoint, &etcd.endpoint].map(|endpoint| keys(endpoint, 0).expect("all keys"));
     assert_eq!(found.kvs, expected.kvs);
+    // etcd keeps Synod's bucket, which is outdated now.
+    save(&etcd.endpoint, &file);
+    let refused = synod_server::verify_snapshot(&file).expect_err("it is of etcd").to_string();
+    assert!(refused.contains("--from-etcd"), "{refused}");
+    let (back, _) = restored("raft", &file);
+    assert_eq!(get_surely(&back.endpoint(0), "last").as_deref(), Some("4"));
 }
 
 /// Writes a snapshot of a server to a file.

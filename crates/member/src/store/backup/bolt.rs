@@ -34,6 +34,8 @@ pub(super) struct Database<F> {
     bytes: u64,
     page_bytes: u64,
     root: u64,
+    /// Number of the last transaction. It is 0 in a file that Synod has written.
+    pub(super) transaction: u64,
 }
 
 /// A page, with its additional pages.
@@ -63,8 +65,8 @@ impl<F: Read + Seek> Database<F> {
     ///
     /// Uses the first of the two meta pages. In a snapshot they are equal.
     pub(super) fn open(file: F, bytes: u64) -> Result<Database<F>, String> {
-        let mut database = Database { file, bytes, page_bytes: 0, root: 0 };
-        let mut meta = database.read(0, 48)?;
+        let mut database = Database { file, bytes, page_bytes: 0, root: 0, transaction: 0 };
+        let mut meta = database.read(0, 72)?;
         meta.advance(HEADER_BYTES);
         let (magic, version) = (meta.get_u32_le(), meta.get_u32_le());
         if magic != MAGIC || version != VERSION {
@@ -73,6 +75,9 @@ impl<F: Read + Seek> Database<F> {
         database.page_bytes = u64::from(meta.get_u32_le());
         meta.advance(4);
         database.root = meta.get_u64_le();
+        // The sequence number of the root's bucket, the free pages, and the end.
+        meta.advance(24);
+        database.transaction = meta.get_u64_le();
         if !(512..=1 << 20).contains(&database.page_bytes) {
             return Err(format!("its pages cannot have {} bytes", database.page_bytes));
         }

@@ -98,8 +98,10 @@ pub(super) struct OwnParts<'a, F> {
 impl<F: Read + Seek> OwnParts<'_, F> {
     /// Reads the header. Error messages begin with a verb: their subject is the file.
     pub(super) fn open(database: &mut Database<F>) -> Result<(Header, OwnParts<'_, F>), String> {
+        // If etcd was restored from Synod, its own snapshots have an outdated copy of this bucket.
+        let is_own = database.transaction == 0;
         let mut parts = database.bucket(BUCKET.as_bytes()).map_err(|why| damaged(&why))?;
-        match parts.next_pair().map_err(|why| damaged(&why))? {
+        match parts.next_pair().map_err(|why| damaged(&why))?.filter(|_| is_own) {
             Some(pair) if pair.key == HEADER => {
                 Ok((Header::decode(pair.value)?, OwnParts { parts, last: None }))
             }
