@@ -306,12 +306,16 @@ impl Judge {
         if stamp.main > self.target {
             return Ok(Verdict::Needed);
         }
-        if mem::replace(&mut self.is_settled, true) {
+        let was_settled = mem::replace(&mut self.is_settled, true);
+        // A watcher may begin at the target. A transaction can change a key twice in that revision.
+        if stamp.main == self.target {
+            return Ok(Verdict::Needed);
+        }
+        if was_settled {
             return Ok(Verdict::Superseded);
         }
         if Record::is_tombstone(record) {
-            let is_watchable = stamp.main == self.target;
-            return Ok(if is_watchable { Verdict::Needed } else { Verdict::DeadTombstone });
+            return Ok(Verdict::DeadTombstone);
         }
         if is_first {
             let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;

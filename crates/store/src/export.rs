@@ -117,11 +117,9 @@ impl Readable {
         if !is_old {
             return true;
         }
-        if mem::replace(&mut self.is_settled, true) {
-            return false;
-        }
-        // A watcher may begin at the revision of the compaction, and must see its deletions.
-        if change.is_deletion { change.revision == self.compacted } else { !self.is_current_old }
+        let was_settled = mem::replace(&mut self.is_settled, true);
+        // A watcher may begin at the revision of the compaction, and must see all its changes.
+        change.revision == self.compacted || !(was_settled || change.is_deletion || self.is_current_old)
     }
 }
 
@@ -133,7 +131,7 @@ mod tests {
     fn only_changes_that_clients_can_read_are_selected() {
         // Revisions of a key from the newest to the oldest, negative for deletions, and the needed ones. The
         // compaction has revision 5.
-        let cases: [(&[i64], &[i64]); 8] = [
+        let cases: [(&[i64], &[i64]); 10] = [
             (&[9, 7, 4, 3], &[9, 7, 4]),
             (&[5, 4, 3], &[5]),
             (&[4, 3], &[4]),
@@ -142,6 +140,8 @@ mod tests {
             (&[-7, 4, 3], &[-7, 4]),
             (&[8, -4, 3], &[8]),
             (&[8, -5, 3], &[8, -5]),
+            (&[-5, 5, 3], &[-5, 5]),
+            (&[8, 5, -5, 3], &[8, 5, -5]),
         ];
         let mut readable = Readable::new(Revision(5));
         for (key, (changes, needed)) in (b'a'..).zip(cases) {

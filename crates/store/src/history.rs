@@ -50,6 +50,22 @@ impl<M: OrderedMap> Store<M> {
     /// Reads up to `entries_max` entries, at least one. Returns true after the last one.
     pub(crate) fn history_part(
         &self,
+        reader: &mut HistoryReader,
+        span: Span<'_>,
+        entries_max: usize,
+    ) -> Result<bool, Error<M::Error>> {
+        let is_complete = self.collect_changes(reader, span, entries_max)?;
+        // Newer versions come first, and older ones displace most of them. So values are read only now.
+        for Change { event, unread } in reader.oldest.events.values_mut() {
+            if let (Some(kv), Some(version)) = (&mut event.kv, unread.take()) {
+                kv.value = self.value(&version)?;
+            }
+        }
+        Ok(is_complete)
+    }
+
+    fn collect_changes(
+        &self,
         HistoryReader { oldest, cursor }: &mut HistoryReader,
         span: Span<'_>,
         entries_max: usize,
@@ -60,9 +76,7 @@ impl<M: OrderedMap> Store<M> {
             let from = if cursor.is_empty() { first } else { cursor.clone() };
             let next = self.scan_up_to(&mut left, (&from[..], &end[..]), |entry, record| {
                 let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-                oldest.offer::<M::Error>(version.modified, || {
-                    self.key_value(user_key(entry), &version).map(put)
-                })
+                oldest.offer::<M::Error>(version.modified, || Ok(put(user_key(entry), version)))
             })?;
             if let Some(next) = next {
                 *cursor = next;
@@ -76,7 +90,7 @@ impl<M: OrderedMap> Store<M> {
             oldest.offer::<M::Error>(stamp, || {
                 let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
                 Ok(match Record::decode(record).map_err(corrupt(OLD_VERSIONS))? {
-                    Record::Live(version) => put(self.key_value(key, &version)?),
+                    Record::Live(version) => put(key, version),
                     Record::Tombstone => delete(key, stamp),
                 })
             })
@@ -112,12 +126,18 @@ impl<M: OrderedMap> Store<M> {
         reader: HistoryReader,
         with_previous: bool,
     ) -> Result<(Vec<Event>, i64), Error<M::Error>> {
-        let Oldest { events, through, .. } = reader.oldest;
-        let mut events: Vec<Event> = events.into_values().collect();
-        if with_previous {
-            for event in &mut events {
-                event.prev_kv = self.previous(event)?;
+        let Oldest { events: changes, through, limits, .. } = reader.oldest;
+        let (mut events, mut bytes, mut last) = (Vec::with_capacity(changes.len()), 0, 0);
+        for ((revision, _), Change { mut event, .. }) in changes {
+            // Previous values count towards the limit too.
+            if revision != last && bytes > limits.bytes {
+                return Ok((events, revision - 1));
             }
+            if with_previous {
+                event.prev_kv = self.previous(&event)?;
+            }
+            (bytes, last) = (bytes + event_bytes(&event), revision);
+            events.push(event);
         }
         Ok((events, through))
     }
@@ -138,13 +158,28 @@ impl<M: OrderedMap> Store<M> {
     }
 }
 
-fn put(kv: KeyValue) -> Event {
-    Event { r#type: EventType::Put as i32, kv: Some(kv), prev_kv: None }
+/// A collected change.
+#[derive(Debug)]
+struct Change {
+    event: Event,
+    /// The version of a put whose value is not in the event yet.
+    unread: Option<Version>,
 }
 
-fn delete(key: Bytes, stamp: Stamp) -> Event {
-    let kv = KeyValue { key, mod_revision: stamp.main, ..KeyValue::default() };
-    Event { r#type: EventType::Delete as i32, kv: Some(kv), prev_kv: None }
+impl Change {
+    fn bytes(&self) -> usize {
+        event_bytes(&self.event) + self.unread.as_ref().map_or(0, |version| version.value.len())
+    }
+}
+
+fn put(key: Bytes, version: Version) -> Change {
+    let kv = Some(version.to_key_value(key, Bytes::new()));
+    Change { event: Event { r#type: EventType::Put as i32, kv, prev_kv: None }, unread: Some(version) }
+}
+
+fn delete(key: Bytes, stamp: Stamp) -> Change {
+    let kv = Some(KeyValue { key, mod_revision: stamp.main, ..KeyValue::default() });
+    Change { event: Event { r#type: EventType::Delete as i32, kv, prev_kv: None }, unread: None }
 }
 
 /// Collects the oldest changes within the limits.
@@ -154,7 +189,7 @@ struct Oldest {
     /// Last revision whose changes may be collected.
     through: i64,
     limits: HistoryLimits,
-    events: BTreeMap<(i64, u32), Event>,
+    events: BTreeMap<(i64, u32), Change>,
     bytes: usize,
 }
 
@@ -162,16 +197,16 @@ impl Oldest {
     fn offer<E>(
         &mut self,
         stamp: Stamp,
-        event: impl FnOnce() -> Result<Event, Error<E>>,
+        change: impl FnOnce() -> Result<Change, Error<E>>,
     ) -> Result<(), Error<E>> {
         if stamp.main < self.from || stamp.main > self.through {
             return Ok(());
         }
-        let event = event()?;
-        self.bytes += event_bytes(&event);
+        let change = change()?;
+        self.bytes += change.bytes();
         // A version may have moved to the other table since it was read.
-        if let Some(same) = self.events.insert((stamp.main, stamp.sub), event) {
-            self.bytes -= event_bytes(&same);
+        if let Some(same) = self.events.insert((stamp.main, stamp.sub), change) {
+            self.bytes -= same.bytes();
         }
         while (self.events.len() > self.limits.events || self.bytes > self.limits.bytes) && self.drop_newest()
         {
@@ -181,11 +216,11 @@ impl Oldest {
 
     /// Drops the changes of the newest revision. Returns false if there is only one revision.
     fn drop_newest(&mut self) -> bool {
-        let revision = |pair: Option<(&(i64, u32), &Event)>| pair.map(|((main, _), _)| *main);
+        let revision = |pair: Option<(&(i64, u32), &Change)>| pair.map(|((main, _), _)| *main);
         let (first, last) = (revision(self.events.first_key_value()), revision(self.events.last_key_value()));
         let Some(last) = last.filter(|last| first != Some(*last)) else { return false };
-        for (_, event) in self.events.split_off(&(last, 0)) {
-            self.bytes -= event_bytes(&event);
+        for (_, change) in self.events.split_off(&(last, 0)) {
+            self.bytes -= change.bytes();
         }
         self.through = last - 1;
         true

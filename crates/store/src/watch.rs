@@ -71,6 +71,8 @@ pub enum Watched {
 #[derive(Debug, Default)]
 pub struct Watchers {
     watchers: BTreeMap<WatcherId, Watcher>,
+    /// Size of their keys and ends of ranges, in bytes.
+    key_bytes: usize,
     /// Watchers that have received everything.
     synced: Index,
     /// Watchers that begin after the next revision, by their first one.
@@ -108,6 +110,16 @@ impl Watchers {
     /// Size of the buffer of recent changes, in bytes; at most [`RECENT_BYTES_MAX`] and one revision.
     pub fn recent_bytes(&self) -> usize {
         self.recent_bytes
+    }
+
+    /// Size of the keys and ends of ranges of all watchers, in bytes.
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    /// Returns the key and the end of the range of a watcher.
+    pub fn keys_of(&self, id: WatcherId) -> Option<(Bytes, Bytes)> {
+        self.watchers.get(&id).map(|watcher| (watcher.key.clone(), watcher.range_end.clone()))
     }
 
     /// Adds a watcher. It begins at the requested revision, or with the next change. Its id must be unused.
@@ -150,6 +162,7 @@ impl Watchers {
         } else {
             self.behind.insert(id, start);
         }
+        self.key_bytes += watcher.key.len() + watcher.range_end.len();
         self.watchers.insert(id, watcher);
         Ok(())
     }
@@ -157,6 +170,7 @@ impl Watchers {
     /// Removes a watcher. Returns false if it does not exist.
     pub fn remove(&mut self, id: WatcherId) -> bool {
         let Some(watcher) = self.watchers.remove(&id) else { return false };
+        self.key_bytes -= watcher.key.len() + watcher.range_end.len();
         if self.behind.remove(&id).is_none() && !self.future.remove(&(watcher.start, id)) {
             self.synced.remove(&watcher, id);
         }
@@ -340,7 +354,7 @@ impl Watchers {
                 return (events, last);
             }
             last = revision;
-            if event.kv.as_ref().is_some_and(|kv| watcher.span().contains(&kv.key)) {
+            if watcher.wants(event) && event.kv.as_ref().is_some_and(|kv| watcher.span().contains(&kv.key)) {
                 bytes += event_bytes(event);
                 events.push(event.clone());
             }
@@ -354,11 +368,15 @@ impl Watcher {
         Span::new(&self.key, &self.range_end)
     }
 
-    fn filter(&self, events: &mut Vec<Event>) {
-        events.retain(|event| match event.r#type() {
+    fn wants(&self, event: &Event) -> bool {
+        match event.r#type() {
             EventType::Put => self.has_puts,
             EventType::Delete => self.has_deletes,
-        });
+        }
+    }
+
+    fn filter(&self, events: &mut Vec<Event>) {
+        events.retain(|event| self.wants(event));
         if !self.has_previous {
             events.iter_mut().for_each(|event| event.prev_kv = None);
         }

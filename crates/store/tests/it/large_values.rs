@@ -95,3 +95,22 @@ fn the_first_watcher_of_previous_values_gets_them_for_earlier_changes_too() {
         watchers.update(&mut store);
     }
 }
+
+#[test]
+fn a_watcher_reads_only_the_values_of_its_batch() {
+    let mut store = Store::open(MemoryMap::new()).unwrap();
+    for key in ["z", "k"] {
+        store.apply(&Command::Put(PutRequest { value: vec![7; 1 << 20].into(), ..put(key, "") })).unwrap();
+    }
+    store.commit().unwrap();
+    // The newer value is visited first. Every read of it fails.
+    let mut map = store.into_map();
+    let newer = map.iter().map(|(key, _)| key.clone()).filter(|key| key[0] == LARGE_VALUES).last();
+    map.replace(newer.unwrap(), None);
+    let mut store = Store::open(map).unwrap();
+    let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 1, watch: 0 });
+    let all = WatchCreateRequest { range_end: "zz".into(), start_revision: 2, ..Default::default() };
+    watchers.add(id, &all, &mut store).unwrap();
+    assert!(matches!(watchers.next(id, &store), Ok(Watched::Events { through: 2, .. })));
+    assert!(watchers.next(id, &store).is_err());
+}

@@ -1,9 +1,9 @@
 //! Watchers: complete, in order and without duplicates, however far they are behind.
 
-use crate::support::{Random, compact, delete, put, range};
+use crate::support::{Random, compact, delete, delete_op, put, put_op, range, txn};
 use bytes::Bytes;
-use synod_store::proto::etcdserverpb::WatchCreateRequest;
 use synod_store::proto::etcdserverpb::watch_create_request::FilterType;
+use synod_store::proto::etcdserverpb::{PutRequest, WatchCreateRequest};
 use synod_store::proto::mvccpb::Event;
 use synod_store::proto::mvccpb::event::EventType;
 use synod_store::{Command, Limits, MemoryMap, Revision, Store, Watched, WatcherId, Watchers, validate};
@@ -276,4 +276,36 @@ fn a_watcher_of_all_changes_can_rebuild_the_state() {
             state.into_iter().map(|kv| (kv.key, (kv.mod_revision, kv.value))).collect();
         assert_eq!(known, state, "seed {seed}");
     }
+}
+
+#[test]
+fn both_changes_of_a_key_in_the_revision_of_a_compaction_are_kept() {
+    let mut store = with(&["b"]);
+    let twice = txn(vec![], vec![put_op("b", "1"), delete_op("a", "\0")], vec![]);
+    store.apply(&Command::Txn(twice)).unwrap();
+    store.apply(&compact(3)).unwrap();
+    while store.is_sweeping() {
+        store.commit().unwrap();
+    }
+    let mut watchers = Watchers::default();
+    watchers.add(ONE, &watch("b", "", 3), &mut store).unwrap();
+    let expected = [change(3, "b", EventType::Put), change(3, "b", EventType::Delete)];
+    assert_eq!(short(&next(&mut watchers, ONE, &store)), expected);
+}
+
+#[test]
+fn previous_values_count_towards_the_size_of_a_batch() {
+    let mut store = with(&[]);
+    for key in ["a", "b", "c"] {
+        store.apply(&Command::Put(PutRequest { value: vec![0; 1 << 20].into(), ..put(key, "") })).unwrap();
+    }
+    ["a", "b", "c"].iter().for_each(|key| do_delete(&mut store, key, ""));
+    let mut watchers = Watchers::default();
+    watchers.add(ONE, &WatchCreateRequest { prev_kv: true, ..watch("a", "d", 5) }, &mut store).unwrap();
+    for (revision, key) in [(5, "a"), (6, "b"), (7, "c")] {
+        assert_eq!(short(&next(&mut watchers, ONE, &store)), [change(revision, key, EventType::Delete)]);
+    }
+    assert_eq!(watchers.key_bytes(), 2);
+    watchers.remove(ONE);
+    assert_eq!(watchers.key_bytes(), 0);
 }
