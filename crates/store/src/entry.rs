@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `20` | [`AuthChange`]: a change to users and roles |
 //! | `21` | revision in eight bytes, and the command or change that was checked against it |
+//! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -18,6 +19,7 @@ use crate::store::{Store, header};
 
 const CHANGE: u8 = 0x20;
 const CHECKED: u8 = 0x21;
+const CHECKED_WITH_USER: u8 = 0x22;
 const REVISION_BYTES: usize = 8;
 
 /// Encodes a change to users and roles for the log. Passwords must be hashes.
@@ -38,14 +40,46 @@ pub fn checked_entry(revision: u64, entry: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Splits an entry into the revision that [`checked_entry`] has added, and the command or change.
-pub fn checked_revision(mut entry: Bytes) -> (Option<u64>, Bytes) {
-    if entry.first() != Some(&CHECKED) || entry.len() < 1 + REVISION_BYTES {
-        return (None, entry);
+/// Like [`checked_entry`], for a command with a lease. The store checks that `user` may write all keys of the
+/// lease when it applies the command, because keys can be attached until then.
+pub fn checked_lease_entry(revision: u64, user: Option<&str>, entry: &[u8]) -> Bytes {
+    let user = user.unwrap_or_default();
+    let mut out = BytesMut::new();
+    out.put_u8(CHECKED_WITH_USER);
+    out.put_u64(revision);
+    out.put_u32(user.len() as u32);
+    out.put_slice(user.as_bytes());
+    out.put_slice(entry);
+    out.freeze()
+}
+
+/// Splits an entry into the revision at which it was permitted, and the command or change.
+pub fn checked_revision(entry: Bytes) -> (Option<u64>, Bytes) {
+    split(&entry).map_or((None, entry), |(revision, _, rest)| (Some(revision), rest))
+}
+
+/// Splits a checked entry into its revision, its user if it names one, and the rest.
+fn split(entry: &Bytes) -> Option<(u64, Option<Bytes>, Bytes)> {
+    let kind = *entry.first().filter(|kind| [CHECKED, CHECKED_WITH_USER].contains(kind))?;
+    let mut rest = entry.slice(1..);
+    let revision = rest.try_get_u64().ok()?;
+    if kind == CHECKED {
+        return Some((revision, None, rest));
     }
-    entry.advance(1);
-    let revision = entry.get_u64();
-    (Some(revision), entry)
+    let len = rest.try_get_u32().ok()? as usize;
+    (len <= rest.len()).then(|| (revision, Some(rest.split_to(len)), rest))
+}
+
+impl Command {
+    /// Returns the lease whose keys the command's user must be permitted to write. As in etcd, puts within
+    /// transactions have none.
+    pub fn guarded_lease(&self) -> Option<i64> {
+        match self {
+            Command::Put(put) if put.lease != 0 => Some(put.lease),
+            Command::LeaseRevoke(revoke) => Some(revoke.id),
+            _ => None,
+        }
+    }
 }
 
 impl Auth {
@@ -72,7 +106,10 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// As [`Store::apply`].
     pub fn apply_entry(&mut self, entry: Bytes) -> Result<Response, Error<M::Error>> {
-        let (checked, entry) = checked_revision(entry);
+        let (checked, user, entry) = match split(&entry) {
+            Some((revision, user, rest)) => (Some(revision), user, rest),
+            None => (None, None, entry),
+        };
         if entry.first() != Some(&CHANGE) {
             let command = Command::decode(entry)?;
             // Leases that were not renewed end without a user.
@@ -81,6 +118,9 @@ impl<M: OrderedMap> Store<M> {
                 Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_)
             );
             self.auth.admit(checked, needs_user)?;
+            if let (Some(user), Some(lease)) = (user, command.guarded_lease()) {
+                self.check_lease_keys(str::from_utf8(&user).ok().filter(|user| !user.is_empty()), lease)?;
+            }
             return self.apply(&command);
         }
         let malformed = || {

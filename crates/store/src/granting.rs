@@ -47,14 +47,15 @@ impl<M: OrderedMap> Store<M> {
 
     /// Checks if a user may write all keys of a lease. As in etcd, the revocation of the lease and a put with
     /// it need this.
-    ///
-    /// # Errors
-    /// The refusal for the client, and errors of the map.
-    pub fn check_lease_keys(&self, user: Option<&str>, id: i64) -> Result<(), Error<M::Error>> {
-        for key in self.lease_keys(id)? {
-            self.auth.check_write(user, &key, &[])?;
+    pub(crate) fn check_lease_keys(&self, user: Option<&str>, id: i64) -> Result<(), Error<M::Error>> {
+        if self.auth.check_admin(user).is_ok() {
+            return Ok(());
         }
-        Ok(())
+        let prefix = attached_key(id, b"");
+        self.scan(&prefix, &end_of_prefix(&prefix), &mut |entry, _| {
+            self.auth.check_write(user, &key_of_attached(entry), &[])?;
+            Ok(ControlFlow::Continue(()))
+        })
     }
 
     pub(crate) fn grant_lease(

@@ -108,7 +108,7 @@ mod watch;
 
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
 pub use cost::TXN_COST_MAX;
-pub use entry::{change_entry, checked_entry, checked_revision};
+pub use entry::{change_entry, checked_entry, checked_lease_entry, checked_revision};
 pub use export::{Readable, StoredChange};
 pub use hash::HashReader;
 pub use history::HistoryReader;

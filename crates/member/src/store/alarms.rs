@@ -33,7 +33,7 @@ pub(super) fn serve(member: &Rc<Member>, message: Bytes, responder: Responder) {
     if request.action == AlarmAction::Get as i32 {
         return respond(responder, raised(member, request.alarm()));
     }
-    let checked = member.core.borrow().node.machine().store().auth().checked();
+    let checked = auth::checked(member);
     let member = Rc::clone(member);
     spawn_local(async move {
         match change(&member, &request, checked).await {

@@ -62,7 +62,7 @@ pub(super) async fn command(client: &Client, command: &Command) -> Result<Respon
     loop {
         client.permit(&|auth, user| auth.check_command(user, command)).await?;
         admit(member, command)?;
-        let entry = auth::stamped(member, command.encode());
+        let entry = auth::stamped(member, &client.credentials, command, command.encode())?;
         match ask(member, Request::Command(entry)).await? {
             Outcome::Applied { response: Applied::Store(response), .. } => match response {
                 Ok(mut response) => {

@@ -167,7 +167,7 @@ fn call_in_session(
     spawn_local(async move {
         let session = async {
             let session = session(&member, &shown).await?;
-            if is_local_read(&member, method, &message) {
+            if is_local_read(&member, method, &message, &credentials) {
                 let left = deadline.map_or(WAIT, |deadline| deadline.since(clock::now()).min(WAIT));
                 member.catch_up(session.seen, left).await.map_err(|error| not_in_session(&error))?;
             }
@@ -223,10 +223,10 @@ fn not_in_session(error: &SessionError) -> Refusal {
     Refusal::new(code, error.to_string())
 }
 
-fn is_local_read(member: &Member, method: Method, message: &Bytes) -> bool {
+fn is_local_read(member: &Member, method: Method, message: &Bytes, credentials: &Credentials) -> bool {
     let request = match method {
         Method::Range => range(member, message.clone()),
-        Method::Write(kind) => write(member, kind, message.clone()),
+        Method::Write(kind) => write(member, kind, message.clone(), credentials),
         _ => return false,
     };
     matches!(request, Ok(Request::LocalRead(_)))
@@ -234,14 +234,12 @@ fn is_local_read(member: &Member, method: Method, message: &Bytes) -> bool {
 
 /// Checks if the user of a call may make it now. As in etcd, everybody may ask for members, alarms and
 /// leases, grant leases, and transfer the leadership. A client that asks for a new token may still send its
-/// old one. `is_up_to_date` is true if this member has applied everything that was acknowledged before the
-/// call.
+/// old one.
 fn permit(
     member: &Member,
     method: Method,
     message: &Bytes,
     credentials: &Credentials,
-    is_up_to_date: bool,
 ) -> Result<(), Refusal> {
     if let Method::Status
     | Method::Leases
@@ -259,8 +257,7 @@ fn permit(
         return auth::permit(member, call, message, user);
     }
     let core = member.core.borrow();
-    let store = core.node.machine().store();
-    let auth = store.auth();
+    let auth = core.node.machine().store().auth();
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -274,21 +271,7 @@ fn permit(
         Method::Write(kind) => {
             let command = Command::decode_request(kind, message.clone())?;
             validate(&command, &limits(member))?;
-            auth.check_command(user, &command)?;
-            let lease = match &command {
-                Command::Put(put) => put.lease,
-                Command::LeaseRevoke(revoke) => revoke.id,
-                _ => 0,
-            };
-            if lease == 0 || auth.check_admin(user).is_ok() {
-                return Ok(());
-            }
-            // Before it is up to date, this member may not know all keys of the lease.
-            if !is_up_to_date {
-                return Err(Refusal::PERMISSION_DENIED);
-            }
-            let checked = store.check_lease_keys(user, lease);
-            checked.map_err(|error| error.refusal().cloned().unwrap_or(STOPPED))
+            auth.check_command(user, &command)
         }
         _ => auth.check_admin(user),
     }
@@ -327,27 +310,24 @@ fn dispatch(
         ),
         false => responder,
     };
-    let is_denied = match permit(member, method, &message, &credentials, false) {
+    match permit(member, method, &message, &credentials) {
         Ok(()) if is_checked_later(method) => {
-            return execute(member, method, message, responder, deadline, session);
+            return execute(member, method, message, responder, deadline, session, &credentials);
         }
-        Ok(()) => false,
-        Err(refusal) if !auth::is_denial(&refusal) || is_local_read(member, method, &message) => {
+        Err(refusal)
+            if !auth::is_denial(&refusal) || is_local_read(member, method, &message, &credentials) =>
+        {
             return refuse(member, responder, &refusal);
         }
-        Err(_) => true,
-    };
-    // Another member may have changed the permissions meanwhile, or a key of the lease may be missing here.
+        _ => {}
+    }
+    // Another member may have changed the permissions meanwhile.
     let member = Rc::clone(member);
     spawn_local(async move {
-        let permitted = match auth::up_to_date(&member).await {
-            Err(refusal) if is_denied || method == Method::Snapshot => Err(refusal),
-            // A damaged member cannot read, but it can forward changes of the members. Without a leader, they
-            // fail anyway.
-            _ => permit(&member, method, &message, &credentials, true),
-        };
+        let permitted =
+            auth::up_to_date(&member).await.and_then(|()| permit(&member, method, &message, &credentials));
         match permitted {
-            Ok(()) => execute(&member, method, message, responder, deadline, session),
+            Ok(()) => execute(&member, method, message, responder, deadline, session, &credentials),
             Err(refusal) => refuse(&member, responder, &refusal),
         }
     });
@@ -386,11 +366,12 @@ fn execute(
     responder: Responder,
     deadline: Option<Time>,
     session: Option<Session>,
+    credentials: &Credentials,
 ) {
     let mut kind = ResponseKind::Data;
     let request = match method {
         Method::Range => range(member, message),
-        Method::Write(kind) => write(member, kind, message),
+        Method::Write(kind) => write(member, kind, message, credentials),
         Method::HashKv => match decode::<HashKvRequest>(message) {
             Ok(hash) => {
                 let read = LongRead::Hash(Revision(hash.revision));
@@ -446,7 +427,12 @@ fn range(member: &Member, message: Bytes) -> Result<Request<Query>, Refusal> {
     Ok(if local { Request::LocalRead(query) } else { Request::Read(query) })
 }
 
-fn write(member: &Member, kind: CommandKind, message: Bytes) -> Result<Request<Query>, Refusal> {
+fn write(
+    member: &Member,
+    kind: CommandKind,
+    message: Bytes,
+    credentials: &Credentials,
+) -> Result<Request<Query>, Refusal> {
     let command = Command::decode_request(kind, message.clone())?;
     admit(member, &command)?;
     let is_read_only = command.is_read_only();
@@ -456,7 +442,7 @@ fn write(member: &Member, kind: CommandKind, message: Bytes) -> Result<Request<Q
             let query = Query::Store(kv::Query::Txn(txn));
             Ok(if local { Request::LocalRead(query) } else { Request::Read(query) })
         }
-        _ => Ok(Request::Command(stamped(member, Command::wrap(kind, &message)))),
+        _ => Ok(Request::Command(stamped(member, credentials, &command, Command::wrap(kind, &message))?)),
     }
 }
 

@@ -7,10 +7,11 @@
 use super::ask::Client;
 use super::calls::STOPPED;
 use super::etcd::header;
-use super::{Core, Member};
+use super::{Core, Member, auth};
 use crate::base::spawn_local;
 use bytes::Bytes;
 use prost::Message;
+use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,6 +27,8 @@ use tokio::time::{Instant, sleep_until};
 const PROGRESS_EVERY: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of watchers of a member. More are cancelled at once, with the reason.
 const WATCHERS_MAX: usize = 1_000_000;
+/// Maximum size of the keys and ends of ranges of all watchers of a member, in bytes.
+const WATCHED_BYTES_MAX: usize = 256 << 20;
 /// Number of sessions that are woken before other tasks run.
 const WOKEN_AT_ONCE: usize = 64;
 /// Number of entries of the history that are read without a turn of the event loop in between.
@@ -156,9 +159,9 @@ impl WatchSet {
                 return Err(STOPPED);
             }
             match self.next_part(id)? {
-                Some(Watched::Nothing) => {}
+                // Finding nothing can take as long as finding changes.
+                Some(Watched::Nothing) | None => yield_now().await,
                 Some(watched) => return Ok(Some((id.watch, watched))),
-                None => yield_now().await,
             }
         }
         Ok(None)
@@ -229,6 +232,61 @@ struct Watch {
     has_progress: bool,
     /// True if nothing was sent since the last time for progress notifications.
     is_idle: bool,
+    /// First revision that the client has asked for, or 0.
+    start: i64,
+    /// Number of the watcher among all that its session has created.
+    number: u64,
+    /// Users and roles by which it was permitted, see [`auth::checked`].
+    checked: Option<u64>,
+}
+
+impl Watch {
+    /// True if a progress notification may have this revision. A client resumes after it, so it must not be
+    /// before the start.
+    fn has_reached(&self, revision: i64) -> bool {
+        self.start <= revision + 1
+    }
+}
+
+/// Finds out if the watchers of a session were permitted by current users and roles.
+///
+/// A watcher begins at once, also without a leader. A linearizable read follows. If users and roles are the
+/// same after it, the watcher is confirmed. Any other watcher is checked again before each response.
+#[derive(Default)]
+struct Confirmations {
+    /// Number of watchers that were created.
+    created: u64,
+    is_reading: bool,
+    /// For each state of users and roles, the last watcher that was created before a read that found it.
+    found: HashMap<Option<u64>, u64>,
+}
+
+impl Confirmations {
+    /// Returns the number of a new watcher, and begins a read unless one is in progress.
+    fn add(shared: &Rc<RefCell<Confirmations>>, member: &Rc<Member>) -> u64 {
+        let mut confirmations = shared.borrow_mut();
+        confirmations.created += 1;
+        if !std::mem::replace(&mut confirmations.is_reading, true) {
+            spawn_local(Confirmations::read(Rc::clone(shared), Rc::clone(member)));
+        }
+        confirmations.created
+    }
+
+    async fn read(shared: Rc<RefCell<Confirmations>>, member: Rc<Member>) {
+        while shared.borrow().is_reading {
+            let last = shared.borrow().created;
+            let is_current = auth::up_to_date(&member).await.is_ok();
+            let mut confirmations = shared.borrow_mut();
+            if is_current {
+                confirmations.found.insert(auth::checked(&member), last);
+            }
+            confirmations.is_reading = confirmations.created > last;
+        }
+    }
+
+    fn confirm(&self, watch: &Watch) -> bool {
+        self.found.get(&watch.checked).is_some_and(|last| watch.number <= *last)
+    }
 }
 
 /// A client's session: requests in, responses out.
@@ -236,6 +294,7 @@ pub(super) struct WatchSession {
     client: Rc<Client>,
     set: WatchSet,
     watches: HashMap<i64, Watch>,
+    confirmations: Rc<RefCell<Confirmations>>,
     next_id: i64,
     /// Responses to send before any further changes.
     ready: VecDeque<WatchResponse>,
@@ -253,6 +312,7 @@ impl WatchSession {
             client: Rc::clone(client),
             set: WatchSet::open(member),
             watches: HashMap::new(),
+            confirmations: Rc::default(),
             next_id: 0,
             ready: VecDeque::new(),
             progress_asked: 0,
@@ -270,7 +330,7 @@ impl WatchSession {
     pub(super) async fn take(&mut self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
-            Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
+            Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id, String::new()),
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.progress_asked = self.progress_asked.saturating_add(1);
             }
@@ -278,12 +338,22 @@ impl WatchSession {
         }
     }
 
-    /// Ends a watcher at the client's request. As in etcd, there is no response if it does not exist.
-    fn cancel(&mut self, id: i64) {
+    /// Checks the permission of a watcher that is not confirmed.
+    fn check_again(&self, id: i64) -> Result<(), Refusal> {
+        if self.watches.get(&id).is_none_or(|watch| self.confirmations.borrow().confirm(watch)) {
+            return Ok(());
+        }
+        let keys = self.set.member.calls.borrow().watches.watchers.keys_of(self.set.id(id));
+        let (key, range_end) = keys.unwrap_or_default();
+        self.client.check(&|auth, user| auth.check_read(user, &key, &range_end))
+    }
+
+    /// Ends a watcher. As in etcd, there is no response if it does not exist.
+    fn cancel(&mut self, id: i64, cancel_reason: String) {
         if self.watches.remove(&id).is_some() {
             self.set.remove(id);
             let response = self.response(id, None);
-            self.ready.push_back(WatchResponse { canceled: true, ..response });
+            self.ready.push_back(WatchResponse { canceled: true, cancel_reason, ..response });
         }
     }
 
@@ -301,6 +371,10 @@ impl WatchSession {
             }
             match self.set.next().await? {
                 Some((id, Watched::Events { events, through })) => {
+                    if let Err(refusal) = self.check_again(id) {
+                        self.cancel(id, reason_of(&refusal));
+                        continue;
+                    }
                     let response = WatchResponse { events, ..self.response(id, Some(through)) };
                     let Some(watch) = self.watches.get_mut(&id) else { continue };
                     watch.is_idle = false;
@@ -311,7 +385,7 @@ impl WatchSession {
                 }
                 Some((id, Watched::Compacted { revision })) => self.cancel_compacted(id, Revision(revision)),
                 Some((_, Watched::Nothing)) => {}
-                None if self.progress_asked > 0 => {
+                None if self.progress_asked > 0 && self.have_all_begun() => {
                     self.progress_asked -= 1;
                     let response = self.response(NO_WATCHER, self.synced());
                     self.ready.push_back(response);
@@ -333,8 +407,7 @@ impl WatchSession {
         let permitted = self.client.permit(&|auth, user| auth.check_read(user, key, range_end)).await;
         let chosen = match permitted {
             Ok(()) => self.choose_id(&request).map_err(str::to_owned),
-            // The text of an error in Go, as in etcd. Its clients compare it.
-            Err(Refusal { code, message }) => Err(format!("rpc error: code = {code:?} desc = {message}")),
+            Err(refusal) => Err(reason_of(&refusal)),
         };
         let response = self.response(NO_WATCHER, None);
         let id = match chosen {
@@ -345,8 +418,14 @@ impl WatchSession {
             }
         };
         let added = self.set.add(id, &request);
-        let watch =
-            Watch { has_fragments: request.fragment, has_progress: request.progress_notify, is_idle: true };
+        let watch = Watch {
+            has_fragments: request.fragment,
+            has_progress: request.progress_notify,
+            is_idle: true,
+            start: request.start_revision,
+            number: Confirmations::add(&self.confirmations, &self.set.member),
+            checked: auth::checked(&self.set.member),
+        };
         self.watches.insert(id, watch);
         self.ready.push_back(WatchResponse { watch_id: id, created: true, ..response });
         if let Err(compacted) = added {
@@ -365,7 +444,8 @@ impl WatchSession {
         if !request.range_end.is_empty() && !is_from_key && request.key >= request.range_end {
             return Err("mvcc: watcher range is empty");
         }
-        if self.set.member.calls.borrow().watches.watchers.len() >= WATCHERS_MAX {
+        let watchers = &self.set.member.calls.borrow().watches.watchers;
+        if watchers.len() >= WATCHERS_MAX || watchers.key_bytes() >= WATCHED_BYTES_MAX {
             return Err("this member has the maximum number of watchers: use another member");
         }
         if request.watch_id != 0 {
@@ -396,15 +476,19 @@ impl WatchSession {
         let synced = self.synced();
         let mut idle = Vec::new();
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.has_progress) {
-            if watch.is_idle {
+            if watch.is_idle && synced.is_some_and(|revision| watch.has_reached(revision)) {
                 idle.push(*id);
             }
             watch.is_idle = true;
         }
-        if synced.is_some() {
-            let responses: Vec<_> = idle.into_iter().map(|id| self.response(id, synced)).collect();
-            self.ready.extend(responses);
-        }
+        let responses: Vec<_> = idle.into_iter().map(|id| self.response(id, synced)).collect();
+        self.ready.extend(responses);
+    }
+
+    /// True unless a watcher begins at a revision that this member has not reached.
+    fn have_all_begun(&self) -> bool {
+        let seen = self.set.member.calls.borrow().watches.watchers.seen();
+        self.watches.values().all(|watch| watch.has_reached(seen))
     }
 
     /// Returns the revision for a progress notification, if all watchers have received everything up to it.
@@ -419,6 +503,11 @@ impl WatchSession {
         header.revision = revision.unwrap_or(header.revision);
         WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() }
     }
+}
+
+/// Returns the text of an error in Go, as in etcd. Its clients compare it.
+fn reason_of(Refusal { code, message }: &Refusal) -> String {
+    format!("rpc error: code = {code:?} desc = {message}")
 }
 
 /// Splits a response into parts of at most `bytes_max`, each with at least one event.

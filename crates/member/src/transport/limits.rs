@@ -370,18 +370,22 @@ impl ClientConnection {
     /// # Errors
     /// A refusal if there are too many unread answers on this connection, of this client address, or in all.
     fn count(&self, answer: Bytes) -> Result<Bytes, Refusal> {
-        // The first answer may have any size.
-        let exceeds = |unread: usize, limit: usize| unread > 0 && unread + answer.len() > limit;
-        if exceeds(self.unread.bytes.load(Ordering::Relaxed), self.unread_bytes_max())
-            || exceeds(self.load.unread_bytes.load(Ordering::Relaxed), self.share(self.all.unread_bytes_max))
-            || exceeds(self.all.unread_bytes(), self.all.unread_bytes_max)
-        {
+        if !self.has_room(answer.len()) {
             return Err(Refusal::new(
                 Code::ResourceExhausted,
                 "too many answers are waiting for slow clients: read them, or ask for less at a time",
             ));
         }
         Ok(self.unread.count(answer))
+    }
+
+    /// True if an answer of this size, in bytes, can be counted.
+    fn has_room(&self, bytes: usize) -> bool {
+        // The first answer may have any size.
+        let fits = |unread: usize, limit: usize| unread == 0 || unread + bytes <= limit;
+        fits(self.unread.bytes.load(Ordering::Relaxed), self.unread_bytes_max())
+            && fits(self.load.unread_bytes.load(Ordering::Relaxed), self.share(self.all.unread_bytes_max))
+            && fits(self.all.unread_bytes(), self.all.unread_bytes_max)
     }
 }
 
@@ -395,6 +399,12 @@ impl InProgress {
     /// See [`ClientConnection::count`]. Small answers count only in streams.
     pub(crate) fn count(&self, answer: Bytes) -> Result<Bytes, Refusal> {
         if answer.len() < COUNTED_BYTES && !self.is_stream { Ok(answer) } else { self.client.count(answer) }
+    }
+
+    /// Like [`InProgress::count`], but creates the answer only if there is room for its `bytes`.
+    pub(crate) fn count_if_room(&self, bytes: usize, answer: impl FnOnce() -> Bytes) -> Option<Bytes> {
+        let is_small = bytes < COUNTED_BYTES && !self.is_stream;
+        (is_small || self.client.has_room(bytes)).then(|| self.count(answer()).ok())?
     }
 
     /// Returns the answers that the client has not read.

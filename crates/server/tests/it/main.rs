@@ -5,6 +5,7 @@
 mod common;
 
 mod alarms;
+mod auth;
 mod auto_compaction;
 mod backup;
 #[allow(dead_code, reason = "each area of the API uses its part")]

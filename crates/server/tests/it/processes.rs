@@ -77,8 +77,12 @@ fn a_member_with_a_damaged_log_refuses_clients(protocol: &str) {
     let (code, health) = page("/health").expect("an answer");
     assert!(code == 503 && health == "{\"health\":\"false\"}", "{health}");
     let serializable = pb::RangeRequest { key: "k1".into(), serializable: true, ..Default::default() };
+    // It does not know who may change the members now.
+    let add = pb::MemberAddRequest { peer_urls: vec!["http://127.0.0.1:1".into()], ..Default::default() };
+    let added =
+        call::<_, pb::MemberAddResponse>(&at, "/etcdserverpb.Cluster/MemberAdd", &add, CALL).map(drop);
     for refused in
-        [put(&at, "new", "1").map(drop), get(&at, "k1").map(drop), range(&at, &serializable).map(drop)]
+        [put(&at, "new", "1").map(drop), get(&at, "k1").map(drop), range(&at, &serializable).map(drop), added]
     {
         let refused = refused.expect_err("it abstains");
         assert_eq!(refused.code, 14, "{refused:?}");

@@ -130,3 +130,18 @@ fn previous_values_and_progress_are_sent_on_request() {
     let revision = progress.header.expect("a header").revision;
     assert_eq!((progress.watch_id, progress.events.len(), revision), (-1, 0, 4));
 }
+
+#[test]
+fn no_progress_is_reported_before_the_start_of_a_watcher() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    let mut stream = Watch::open(&endpoint);
+    stream.create(pb::WatchCreateRequest { start_revision: 4, ..watch("a") });
+    stream.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+    ["2", "3"].iter().for_each(|value| put_surely(&endpoint, "a", value));
+    for _ in ["the change", "the progress"] {
+        let response: pb::WatchResponse = stream.0.next();
+        assert!(response.header.expect("a header").revision >= 3, "a client resumes after this revision");
+    }
+}

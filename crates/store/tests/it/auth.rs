@@ -8,7 +8,9 @@ use synod_store::proto::authpb::permission::Type;
 use synod_store::proto::etcdserverpb::auth_change::Change;
 use synod_store::proto::etcdserverpb::*;
 use synod_store::proto::synodpb::LeaseExpire;
-use synod_store::{Command, MemoryMap, Refusal, Store, change_entry, checked_entry, checked_revision};
+use synod_store::{
+    Command, MemoryMap, Refusal, Store, change_entry, checked_entry, checked_lease_entry, checked_revision,
+};
 
 type Memory = Store<MemoryMap>;
 
@@ -171,15 +173,21 @@ fn a_command_is_refused_if_users_or_roles_have_changed_since_its_check() {
 fn a_lease_needs_permissions_for_all_its_keys_and_expires_without_a_user() {
     let mut store = enabled(&[(Type::Write, "a", "")]);
     apply(&mut store, Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 }).encode()).unwrap();
-    let check =
-        |store: &Memory| store.check_lease_keys(Some("u"), 7).map_err(|error| error.refusal().cloned());
-    for (key, expected) in [("a", Ok(())), ("b", Err(Some(Refusal::PERMISSION_DENIED)))] {
-        let command = Command::Put(PutRequest { lease: 7, ..put(key, "1") }).encode();
-        let revision = store.auth().revision();
-        apply(&mut store, checked_entry(revision, &command)).unwrap();
-        assert_eq!(check(&store), expected, "{key}");
-    }
+    let revision = store.auth().revision();
+    let put_of = |key| Command::Put(PutRequest { lease: 7, ..put(key, "1") }).encode();
     let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }).encode();
+    for (user, command, expected) in [
+        (Some("u"), put_of("a"), Ok(())),
+        (Some("u"), put_of("a"), Ok(())),
+        (Some(ROOT), put_of("b"), Ok(())),
+        (Some("u"), put_of("a"), Err(Refusal::PERMISSION_DENIED)),
+        (Some("u"), revoke.clone(), Err(Refusal::PERMISSION_DENIED)),
+        (None, revoke.clone(), Err(Refusal::USER_EMPTY)),
+    ] {
+        let entry = checked_lease_entry(revision, user, &command);
+        assert_eq!(checked_revision(entry.clone()), (Some(revision), command));
+        assert_eq!(apply(&mut store, entry), expected, "{user:?}");
+    }
     assert_eq!(apply(&mut store, revoke), Err(Refusal::USER_EMPTY), "it was never checked");
     let expire = LeaseExpire { ids: vec![7], grants: vec![1], ..LeaseExpire::default() };
     apply(&mut store, Command::LeaseExpire(expire).encode()).unwrap();

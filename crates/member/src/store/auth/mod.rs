@@ -26,7 +26,7 @@ use synod_store::proto::etcdserverpb::{
     AuthUserGetRequest, AuthUserGetResponse, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
     ResponseHeader,
 };
-use synod_store::{Code, Refusal, change_entry, checked_entry};
+use synod_store::{Code, Command, Refusal, change_entry, checked_entry, checked_lease_entry};
 use tokens::{Token, Used};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -145,10 +145,24 @@ pub(super) fn remember(member: &Member, ticket: Ticket) {
 }
 
 /// Adds to a command that it is permitted now. The log refuses it if users or roles have changed meanwhile.
-pub(super) fn stamped(member: &Member, command: Bytes) -> Bytes {
-    let core = member.core.borrow();
-    let auth = core.node.machine().store().auth();
-    if auth.is_enabled() { checked_entry(auth.revision(), &command) } else { command }
+pub(super) fn stamped(
+    member: &Member,
+    credentials: &Credentials,
+    command: &Command,
+    encoded: Bytes,
+) -> Result<Bytes, Refusal> {
+    Ok(match (checked(member), command.guarded_lease()) {
+        (None, _) => encoded,
+        (Some(revision), None) => checked_entry(revision, &encoded),
+        (Some(revision), Some(_)) => {
+            checked_lease_entry(revision, user(member, credentials)?.as_deref(), &encoded)
+        }
+    })
+}
+
+/// Returns the revision of users and roles at this member, if permissions are checked.
+pub(super) fn checked(member: &Member) -> Option<u64> {
+    member.core.borrow().node.machine().store().auth().checked()
 }
 
 /// Returns the log index that this member has to apply before it can verify a call's token.
@@ -204,7 +218,7 @@ pub(super) fn permit(
 
 /// Executes a call that is permitted now.
 pub(super) fn serve(member: &Rc<Member>, call: AuthCall, message: Bytes, responder: Responder) {
-    let checked = member.core.borrow().node.machine().store().auth().checked();
+    let checked = checked(member);
     let member = Rc::clone(member);
     spawn_local(async move {
         let member = &*member;
@@ -355,8 +369,10 @@ async fn authenticate(member: &Member, message: Bytes) -> Result<AuthenticateRes
         if !auth.is_enabled() {
             return Err(Refusal::AUTH_NOT_ENABLED);
         }
-        // A user without a password has no hash.
-        let stored = auth.user(&name).filter(|user| !user.password.is_empty());
+        // A user without a password cannot log in, even if a password was set later.
+        let stored = auth.user(&name).filter(|user| {
+            !user.password.is_empty() && !user.options.as_ref().is_some_and(|options| options.no_password)
+        });
         (auth.revision(), stored.map(|user| String::from_utf8_lossy(&user.password).into_owned()))
     };
     let is_known = stored.is_some();

@@ -62,11 +62,12 @@ impl Messages {
     /// Sends a message, and counts it as unread until the connection has sent it. Waits while there are too
     /// many unread answers, because a refusal would end the whole response. Has no timeout.
     pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Disconnected> {
-        let frame = encoded(message);
+        let bytes = super::PREFIX_BYTES + message.encoded_len();
         let counted = loop {
-            match self.request.count(frame.clone()) {
-                Ok(counted) => break counted,
-                Err(_) => tokio::select! {
+            // Waiting messages share their values. Each encoded one is a copy.
+            match self.request.count_if_room(bytes, || encoded(message)) {
+                Some(counted) => break counted,
+                None => tokio::select! {
                     () = sleep(ROOM_PAUSE) => {}
                     () = self.disconnected() => return Err(Disconnected),
                 },

@@ -1,0 +1,80 @@
+//! Permissions at members that do not know the current users and roles.
+
+use crate::common::streams::Watch;
+use crate::common::*;
+use synod_store::proto::authpb::UserAddOptions;
+use synod_store::proto::etcdserverpb as pb;
+
+/// Calls a method of the Auth service whose response has only a header.
+fn change(endpoint: &str, method: &str, request: &impl prost::Message) {
+    let path = format!("/etcdserverpb.Auth/{method}");
+    let _: pb::AuthEnableResponse = call(endpoint, &path, request, CALL).expect(method);
+}
+
+fn enable(endpoint: &str) {
+    let root = pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), options: None };
+    change(endpoint, "UserAdd", &root);
+    change(endpoint, "UserGrantRole", &pb::AuthUserGrantRoleRequest { user: root.name, role: "root".into() });
+    change(endpoint, "AuthEnable", &pb::AuthEnableRequest {});
+}
+
+#[test]
+fn a_watch_that_an_outdated_member_has_permitted_receives_nothing_later() {
+    let cluster = Cluster::steady(3);
+    let leader = cluster.leader();
+    let (current, outdated) = (cluster.endpoint(leader), cluster.endpoint((leader + 1) % 3));
+    let names = format!(r#"["n{}","n{}"]"#, leader + 1, (leader + 2) % 3 + 1);
+    assert_eq!(post_fault(&outdated, &format!(r#"{{"block":{names}}}"#)).0, 200);
+    put_surely(&current, "a", "1");
+    enable(&current);
+    let mut watch = Watch::prefix(&outdated, "a", 0);
+    assert_eq!(post_fault(&outdated, &format!(r#"{{"unblock":{names}}}"#)).0, 200);
+    // The member may apply the put before the later entries. That change was not protected.
+    let token = authenticate(&current, "root", "secret").expect("a token");
+    let put = r#"{"key":"YQ==","value":"Mg=="}"#;
+    let answer = crate::client::exchange(&current, "POST", "/v3/kv/put", &[("authorization", &token)], put);
+    assert_eq!(answer.expect("an answer").status, 200);
+    let ended = until("the watch ends", || {
+        let response: pb::WatchResponse = watch.0.next();
+        assert!(response.events.iter().filter_map(|event| event.kv.as_ref()).all(|kv| kv.value == "1"));
+        response.canceled.then_some(response)
+    });
+    assert!(ended.cancel_reason.contains("user name is empty"), "{ended:?}");
+}
+
+#[test]
+fn a_watch_that_began_before_permissions_were_enabled_continues() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "b", "1");
+    let mut watch = Watch::prefix(&endpoint, "a", 0);
+    get_surely(&endpoint, "b");
+    enable(&endpoint);
+    let token = authenticate(&endpoint, "root", "secret").expect("a token");
+    let put = r#"{"key":"YQ==","value":"Mg=="}"#;
+    crate::client::exchange(&endpoint, "POST", "/v3/kv/put", &[("authorization", &token)], put);
+    assert_eq!(watch.values(1)[0].1, "2");
+}
+
+fn authenticate(endpoint: &str, name: &str, password: &str) -> Answer<String> {
+    let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+    call(endpoint, "/etcdserverpb.Auth/Authenticate", &request, CALL)
+        .map(|response: pb::AuthenticateResponse| response.token)
+}
+
+#[test]
+fn a_user_without_a_password_never_logs_in() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "ready", "yes");
+    let options = Some(UserAddOptions { no_password: true });
+    change(
+        &endpoint,
+        "UserAdd",
+        &pb::AuthUserAddRequest { name: "ann".into(), options, ..Default::default() },
+    );
+    let empty = pb::AuthUserChangePasswordRequest { name: "ann".into(), password: String::new() };
+    change(&endpoint, "UserChangePassword", &empty);
+    enable(&endpoint);
+    assert!(authenticate(&endpoint, "ann", "").is_err());
+}
