@@ -464,7 +464,7 @@ fn number(word: &str) -> Option<Value> {
 
 /// Appends the character of the `\u` escape at the start of `rest`, and returns the length of the escape.
 ///
-/// A surrogate pair is one character. A single surrogate is kept as its escape, so that strings stay distinct.
+/// A surrogate pair is one character. A single surrogate stays an escape, so strings stay distinct.
 fn unescape(rest: &str, text: &mut String) -> Result<usize, String> {
     let unit = |at: usize| {
         let digits = rest.get(at..at + 6)?.strip_prefix("\\u")?;
