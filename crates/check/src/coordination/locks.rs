@@ -1,6 +1,8 @@
 //! Revisions as fencing tokens, and the holders of locks.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+
+use serde_json::Value;
 
 use super::log::{Event, Log, Write};
 use super::violation;
@@ -68,8 +70,9 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
     let writes: HashMap<u64, usize> = log.writes.iter().map(|write| write.revision).zip(0..).collect();
     let mut gaps = seen.gaps().into_iter().peekable();
     let mut held: Vec<Held<'a>> = Vec::new();
-    // Keys that exist, with their lock in `held` if they are one.
-    let mut present: HashMap<&'a str, Option<usize>> = HashMap::new();
+    let mut present = Present::new();
+    // Writes of unknown outcome that have taken effect.
+    let mut applied: HashSet<usize> = HashSet::new();
     for revision in seen.revisions() {
         let changes = &seen.changes[&revision];
         while gaps.next_if(|gap| *gap <= revision).is_some() {
@@ -78,8 +81,14 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
             present.clear();
         }
         let write = writes.get(&revision).map(|at| &log.writes[*at]);
-        if let Some(write) = write {
-            same_changes(write, changes, &present)?;
+        match write {
+            Some(write) if !has_made(&write.changes, &changes.events, &present) => {
+                let words =
+                    format!("A client received other changes of revision {revision} than were written.");
+                return Err(violation([write.operation, changes.operation], words));
+            }
+            Some(_) => {}
+            None => explain_unacknowledged(log, changes, &present, &mut applied)?,
         }
         for event in &changes.events {
             let before = present.remove(event.key);
@@ -87,12 +96,16 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
                 if let Some(Some(at)) = before {
                     let lock = &mut held[at];
                     lock.until = Some(revision);
-                    lock.is_released = write.is_some() || log.maybe_released.contains(lock.value);
+                    lock.is_released = write.is_some()
+                        || log.maybe_released.contains(lock.value)
+                        || log.maybe_deleted.contains(lock.key);
                 }
                 continue;
             }
             let value = event.value.as_str().unwrap_or_default();
             let Some(acquire) = log.acquires.get(value).filter(|acquire| acquire.key == event.key) else {
+                // A put detaches the key from its lease.
+                before.flatten().into_iter().for_each(|at| held[at].is_released = true);
                 present.insert(event.key, None);
                 continue;
             };
@@ -116,22 +129,47 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
             });
         }
     }
+    if gaps.next().is_some() {
+        present.values().flatten().for_each(|at| held[*at].is_released = true);
+    }
     Ok(held)
 }
 
-/// Checks that clients received exactly the changes that a write made.
-fn same_changes(
-    write: &Write<'_>,
-    changes: &Changes<'_>,
-    present: &HashMap<&str, Option<usize>>,
-) -> Result<(), Reason> {
-    let is_written = |event: &Event<'_>| write.changes.get(event.key) == Some(&event.value);
+/// Keys that exist, with the index of their lock if they are one.
+type Present<'a> = HashMap<&'a str, Option<usize>>;
+
+/// True if the events are exactly the changes that a write has made. Their keys are distinct.
+fn has_made(written: &HashMap<&str, &Value>, events: &[Event<'_>], present: &Present<'_>) -> bool {
     // The deletion of a missing key is no change.
-    let expected =
-        write.changes.iter().filter(|(key, value)| !value.is_null() || present.contains_key(*key)).count();
-    if changes.events.len() >= expected && changes.events.iter().all(is_written) {
+    let is_change = |key: &str, value: &Value| !value.is_null() || present.contains_key(key);
+    let expected = written.iter().filter(|(key, value)| is_change(key, value)).count();
+    events.iter().all(|event| written.get(event.key) == Some(&event.value))
+        && events.iter().filter(|event| is_change(event.key, event.value)).count() == expected
+}
+
+/// Checks a revision that no answer names. If it puts a value of a recorded client, it must be the whole of a
+/// write of unknown outcome, which takes effect only once.
+fn explain_unacknowledged(
+    log: &Log<'_>,
+    Changes { operation, events }: &Changes<'_>,
+    present: &Present<'_>,
+    applied: &mut HashSet<usize>,
+) -> Result<(), Reason> {
+    let Some(sources) = events.iter().find_map(|event| log.sources.get(&(event.key, event.value))) else {
         return Ok(());
-    }
-    let words = format!("A client received other changes of revision {} than were written.", write.revision);
-    Err(violation([write.operation, changes.operation], words))
+    };
+    let fitting = sources.iter().filter(|source| !applied.contains(&source.operation)).filter_map(|source| {
+        let written = source.unknown.as_ref().filter(|written| has_made(written, events, present))?;
+        Some((written.len(), source.operation))
+    });
+    // A write with further deletions may be needed for a later revision.
+    let Some((_, source)) = fitting.min() else {
+        let words = format!(
+            "A client received revision {}, whose write has failed, has another revision, or has other changes.",
+            events[0].revision
+        );
+        return Err(violation(sources.iter().map(|source| source.operation).chain([*operation]), words));
+    };
+    applied.insert(source);
+    Ok(())
 }

@@ -20,6 +20,13 @@ pub(super) struct Write<'a> {
     pub(super) changes: HashMap<&'a str, &'a Value>,
 }
 
+/// An operation that puts a value, whatever its outcome.
+pub(super) struct Source<'a> {
+    pub(super) operation: usize,
+    /// Its changes, if its outcome is unknown. Otherwise it has a revision, or it has had no effect.
+    pub(super) unknown: Option<HashMap<&'a str, &'a Value>>,
+}
+
 /// A change, as a watching client received it.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Event<'a> {
@@ -60,6 +67,10 @@ pub(super) struct Lease {
 pub(super) struct Log<'a> {
     pub(super) history: &'a History,
     pub(super) writes: Vec<Write<'a>>,
+    /// All attempts to put each key and value.
+    pub(super) sources: HashMap<(&'a str, &'a Value), Vec<Source<'a>>>,
+    /// Keys that a `write` of unknown outcome deletes.
+    pub(super) maybe_deleted: HashSet<&'a str>,
     pub(super) watches: Vec<Watch<'a>>,
     /// Attempts to acquire a lock, by the value that they write.
     pub(super) acquires: HashMap<&'a str, Acquire<'a>>,
@@ -83,6 +94,8 @@ impl<'a> Log<'a> {
         let mut log = Log {
             history,
             writes: Vec::new(),
+            sources: HashMap::new(),
+            maybe_deleted: HashSet::new(),
             watches: Vec::new(),
             acquires: HashMap::new(),
             maybe_released: HashSet::new(),
@@ -127,6 +140,7 @@ impl<'a> Log<'a> {
         match &*call.op {
             "write" => {
                 let changes = changes(call)?;
+                self.take_source(index, &changes, is_unknown);
                 if let Some(reply) = reply {
                     let revision = number("the `revision` of a write", reply.more.get("revision"))?;
                     self.writes.push(Write { operation: index, revision, changes });
@@ -138,6 +152,7 @@ impl<'a> Log<'a> {
                 if self.acquires.insert(value, Acquire { operation: index, key, lease }).is_some() {
                     return Err(format!("each `acquire` writes another value, but {value:?} occurs again"));
                 }
+                self.take_source(index, &call.value.iter().map(|value| (key, value)).collect(), is_unknown);
                 self.take_write(index, key, call.value.as_ref(), reply)?;
             }
             "release" => {
@@ -147,7 +162,14 @@ impl<'a> Log<'a> {
                 }
                 self.take_write(index, key, None, reply)?;
             }
-            "grant" | "renew" => self.take_renewal(index, key(call)?, reply, is_unknown)?,
+            "grant" | "renew" => {
+                let name = key(call)?;
+                let is_granted = &*call.op == "grant" && reply.map(accepted).transpose()?.flatten().is_some();
+                if is_granted && self.leases.get(name).is_some_and(|lease| lease.relied.is_some()) {
+                    return Err(format!("each `grant` names another lease, but {name:?} occurs again"));
+                }
+                self.take_renewal(index, name, reply, is_unknown)?;
+            }
             "watch" => {
                 let from = number("the `value` of a watch, the next revision,", call.value.as_ref())?;
                 if let Some(reply) = reply {
@@ -174,6 +196,17 @@ impl<'a> Log<'a> {
             }
         }
         Ok(())
+    }
+
+    fn take_source(&mut self, operation: usize, changes: &HashMap<&'a str, &'a Value>, is_unknown: bool) {
+        for (key, value) in changes {
+            if !value.is_null() {
+                let source = Source { operation, unknown: is_unknown.then(|| changes.clone()) };
+                self.sources.entry((key, value)).or_default().push(source);
+            } else if is_unknown {
+                self.maybe_deleted.insert(key);
+            }
+        }
     }
 
     /// Adds the change of a lock, unless it was refused.

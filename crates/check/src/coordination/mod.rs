@@ -42,6 +42,10 @@ fn check(log: &Log<'_>) -> Result<Answer, Reason> {
     if let Some(why) = watches::unfinished(log, &seen) {
         return Ok(Answer::Unknown(why));
     }
+    let is_acquire = |write: &log::Write<'_>| &*log.history.operations[write.operation].call.op == "acquire";
+    if held.is_empty() && log.writes.iter().any(is_acquire) {
+        return Ok(Answer::Unknown("locks were acquired, but no watch shows any of them".to_owned()));
+    }
     Ok(Answer::yes(format!(
         "{} clients received {} revisions completely and in order; {} locks were held, of which {expired} ended \
          with their leases",

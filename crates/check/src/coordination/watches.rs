@@ -121,6 +121,11 @@ fn take<'a>(seen: &mut Seen<'a>, at: usize, operation: usize, together: &[Event<
     }
     match seen.changes.entry(revision) {
         Entry::Vacant(entry) => {
+            let mut keys = HashSet::new();
+            if let Some(Event { key, .. }) = together.iter().find(|event| !keys.insert(event.key)) {
+                let words = format!("{client} received two changes of {key} in revision {revision}.");
+                return Err(violation([operation], words));
+            }
             entry.insert(Changes { operation, events: together.to_vec() });
         }
         Entry::Occupied(entry) if entry.get().events != together => {

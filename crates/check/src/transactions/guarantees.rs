@@ -19,11 +19,12 @@ use std::collections::{BTreeMap, HashMap};
 use serde_json::Value;
 
 use super::graph::Graph;
-use super::observed::{Micro, Observed, Read, micros};
+use super::observed::{Micro, Observed, Read, Transaction, micros};
 use crate::answer::explain::{at, client, key_name, numbered};
 use crate::answer::{Answer, Dependency, Link, Reason, anomaly};
 use crate::hash::WordMap;
 use crate::history::{History, Operation, OperationIndex, Outcome};
+use crate::model::NEVER;
 
 /// A session guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(crate) fn decide(history: &History, observed: &Observed, guarantee: Guarante
     }
     let mut chains: Vec<Vec<u32>> = vec![Vec::new(); observed.chains];
     for (index, transaction) in (0..).zip(&observed.transactions) {
-        chains[transaction.chain as usize].push(index);
+        chains[place_in_session(observed, transaction).0 as usize].push(index);
     }
     let own_reads = matches!(guarantee, Guarantee::ReadYourWrites | Guarantee::MonotonicReads);
     let mut all = Vec::new();
@@ -78,8 +79,20 @@ pub(crate) fn decide(history: &History, observed: &Observed, guarantee: Guarante
     }
     match circle(history, observed, &all) {
         Some(found) => Answer::No(found),
+        None if guarantee == Guarantee::MonotonicWrites => {
+            Answer::yes("every value read was written; reads of single keys cannot show more")
+        }
         None => Answer::yes("every read respects this guarantee"),
     }
+}
+
+/// Returns the chain of a transaction's session and its place there. The last field is true if its outcome is
+/// unknown: it then follows the transaction at that place, and precedes nothing.
+fn place_in_session(observed: &Observed, transaction: &Transaction) -> (u32, u32, bool) {
+    let is_unknown = transaction.ret == NEVER;
+    let previous = transaction.previous.filter(|_| is_unknown);
+    let anchor = previous.map_or(transaction, |previous| &observed.transactions[previous as usize]);
+    (anchor.chain, anchor.place, is_unknown)
 }
 
 /// Collects the constraints of one session. The error is a read of the initial value that violates the
@@ -114,8 +127,7 @@ fn shown(observed: &Observed, chain: &[u32], guarantee: Guarantee) -> Result<Vec
                     older.extend(before.map(|(from, to)| Older { key: *key, from, to, reader: None }));
                 }
                 Guarantee::WritesFollowReads => {
-                    let before = read.get(key).filter(|before| *before != node);
-                    older.extend(before.map(|from| Older {
+                    older.extend(read.get(key).map(|from| Older {
                         key: *key,
                         from: *from,
                         to: *node,
@@ -124,7 +136,9 @@ fn shown(observed: &Observed, chain: &[u32], guarantee: Guarantee) -> Result<Vec
                 }
                 Guarantee::ReadYourWrites | Guarantee::MonotonicReads => {}
             }
-            wrote.insert(*key, *node);
+            if transaction.ret != NEVER {
+                wrote.insert(*key, *node);
+            }
         }
     }
     Ok(older)
@@ -142,15 +156,21 @@ fn circle(history: &History, observed: &Observed, older: &[Older]) -> Option<Rea
     };
     let mut edges: Vec<(u32, u32)> =
         older.iter().map(|pair| (id(pair.key, pair.from), id(pair.key, pair.to))).collect();
-    let in_chain = |((key, node), id): ((u32, u32), u32)| {
-        let transaction = &observed.transactions[node as usize];
-        (key, transaction.chain, transaction.place, id)
+    let in_session = |((key, node), id): ((u32, u32), u32)| {
+        (key, place_in_session(observed, &observed.transactions[node as usize]), id)
     };
-    let mut all: Vec<(u32, u32, u32, u32)> = nodes.into_iter().map(in_chain).collect();
+    let mut all: Vec<_> = nodes.into_iter().map(in_session).collect();
     all.sort_unstable();
-    let same_chain = all.windows(2).filter(|pair| (pair[0].0, pair[0].1) == (pair[1].0, pair[1].1));
-    edges.extend(same_chain.map(|pair| (pair[0].3, pair[1].3)));
-    let cycle = Graph::new(names.len(), edges.iter().copied()).cycle()?;
+    for session in all.chunk_by(|one, next| (one.0, one.1.0) == (next.0, next.1.0)) {
+        let mut last = None;
+        for (_, (.., is_unknown), id) in session {
+            edges.extend(last.map(|last| (last, *id)));
+            last = if *is_unknown { last } else { Some(*id) };
+        }
+    }
+    // A session can read the value of its own later write.
+    let own = edges.iter().find(|(from, to)| from == to).map(|(node, _)| vec![*node]);
+    let cycle = own.or_else(|| Graph::new(names.len(), edges.iter().copied()).cycle())?;
     let operation = |node: u32| observed.transactions[names[node as usize] as usize].operation;
     let (mut links, mut operations) = (Vec::new(), Vec::new());
     for (from, to) in cycle.iter().zip(cycle.iter().cycle().skip(1)) {

@@ -158,3 +158,55 @@ fn a_client_that_missed_the_end_leaves_the_verdict_open() {
     let nobody: Vec<Told> = CORRECT.into_iter().filter(|told| !told.2.contains("watch")).collect();
     assert_eq!(verdict(&text(&nobody)).0, "unknown");
 }
+
+/// Returns the verdict on a history whose first operation ends with this event.
+fn verdict_after(event: &str, told: &[Told]) -> &'static str {
+    verdict(&text(told).replacen(r#""event":"ok""#, &format!(r#""event":"{event}""#), 1)).0
+}
+
+#[test]
+fn a_write_takes_effect_whole_and_at_most_once_unless_it_has_failed() {
+    let write = ("a", 0, r#""op":"write","ops":[["x",1],["y",2],["z",null]]"#, r#""revision":2"#);
+    for (event, received, expected) in [
+        ("ok", r#""value":[[[2,"x",1],[2,"x",1]]]"#, "no"),
+        ("ok", r#""value":[[[2,"x",1],[2,"z",null]]]"#, "no"),
+        ("ok", r#""value":[[[2,"x",1],[2,"y",2]],[[3,"x",1],[3,"y",2]]]"#, "no"),
+        ("fail", r#""value":[[[2,"x",1],[2,"y",2]]]"#, "no"),
+        ("unknown", r#""value":[[[2,"x",1],[2,"y",2]]]"#, "yes"),
+        ("unknown", r#""value":[[[2,"x",1]]]"#, "no"),
+        ("unknown", r#""value":[[[2,"x",1],[2,"y",2]],[[3,"x",1],[3,"y",2]]]"#, "no"),
+        ("unknown", r#""value":[[[2,"of another client",1]]]"#, "yes"),
+    ] {
+        let found = verdict_after(event, &[write, ("a", 10, r#""op":"watch","value":2"#, received)]);
+        assert_eq!(found, expected, "{event}: {received}");
+    }
+}
+
+#[test]
+fn a_lock_that_was_refused_or_never_seen_is_not_held() {
+    let [grant, acquire, ..] = ABANDONED;
+    let watch = |received| ("b", 20, r#""op":"watch","value":2"#, received);
+    let refused = (acquire.0, acquire.1, acquire.2, r#""value":false"#);
+    assert_eq!(verdict_after("ok", &[grant, refused, watch(r#""value":[[[2,"lock","a1"]]]"#)]), "no");
+    assert_eq!(verdict_after("ok", &[grant, acquire, watch(r#""value":[]"#)]), "unknown");
+    assert_eq!(verdict_after("ok", &[grant, ("a", 5000, grant.2, grant.3)]), "refused");
+}
+
+#[test]
+fn a_lease_is_not_blamed_for_what_clients_did_or_missed() {
+    let [grant, acquire, first, second, _] = ABANDONED;
+    let watch = |from, received| ("c", 9100, from, received);
+    let (from_2, acquired) = (r#""op":"watch","value":2"#, r#""value":[[[2,"lock","a1"]]]"#);
+    let compacted = ("c", 9200, r#""op":"watch","value":3"#, r#""value":false"#);
+    let resumed = ("c", 9300, r#""op":"watch","value":5"#, r#""value":[]"#);
+    let told = [grant, acquire, first, second, watch(from_2, acquired), compacted, resumed];
+    assert_eq!(verdict_after("ok", &told), "yes");
+
+    let overwrite = ("b", 3000, r#""op":"write","ops":[["lock",1]]"#, r#""revision":3"#);
+    let all = r#""value":[[[2,"lock","a1"],[3,"lock",1],[4,"x",2]]]"#;
+    assert_eq!(verdict_after("ok", &[grant, acquire, overwrite, second, watch(from_2, all)]), "yes");
+
+    let delete = ("b", 0, r#""op":"write","ops":[["lock",null]]"#, r#""error":"timeout""#);
+    let early = ("c", 100, from_2, r#""value":[[[2,"lock","a1"],[3,"lock",null]]]"#);
+    assert_eq!(verdict_after("unknown", &[delete, ("a", 5, grant.2, grant.3), acquire, early]), "yes");
+}

@@ -1023,3 +1023,27 @@ fn etcd_operations_that_the_model_cannot_express_are_refused() {
         (one(r#""op":"range","key":"a","end":"\u0000""#, r#","value":[]"#), Unusable("upper bound")),
     ]);
 }
+
+#[test]
+fn a_write_of_unknown_outcome_follows_the_earlier_operations_of_its_session() {
+    let (write_1, write_2, read) =
+        (r#""op":"write","value":1"#, r#""op":"write","value":2"#, r#""op":"read""#);
+    let (one, two, unknown) = (r#","value":1"#, r#","value":2"#, r#""event":"unknown""#);
+    let (reads, follows) = (Consistency::MonotonicReads, Consistency::WritesFollowReads);
+    for (model, told, holds) in [
+        (
+            reads,
+            &[("a", write_1, ""), ("a", write_2, unknown), ("b", read, two), ("b", read, one)][..],
+            false,
+        ),
+        (reads, &[("a", write_1, unknown), ("a", write_2, ""), ("b", read, two), ("b", read, one)], true),
+        (follows, &[("a", read, two), ("a", write_1, unknown), ("b", read, one), ("b", write_2, "")], false),
+        (follows, &[("a", read, one), ("a", write_1, "")], false),
+    ] {
+        let text = ours(r#""object":"register""#, told);
+        let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("it is valid");
+        let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false).expect("valid");
+        let answer = &judgement.findings[0].answer;
+        assert_eq!((answer.is_yes(), answer.is_no()), (holds, !holds), "{model}: {text}");
+    }
+}
