@@ -87,7 +87,7 @@ pub trait StateMachine {
     fn persisted(&mut self, _ticket: Ticket) {}
 
     /// Returns the state as of the last commit. Later commits do not change the view. Only a few views exist
-    /// at a time.
+    /// at a time. For a peer's snapshot, the node first commits everything that is applied.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
 
     /// Reads the part of a view that begins at `from`; empty means the beginning.

@@ -133,7 +133,12 @@ impl<S: StateMachine> Node<S> {
         if let Some(at) = self.snapshots.serving.views.iter().position(shared) {
             return Some(at);
         }
-        if self.state.committed.applied < index || self.snapshots.serving.views.len() == VIEWS_MAX {
+        // A state machine in memory cannot leave out what it has applied since its last commit.
+        self.store(now, out);
+        if self.stopped
+            || self.state.committed.applied < index
+            || self.snapshots.serving.views.len() == VIEWS_MAX
+        {
             return None;
         }
         let view = match self.state.machine.view() {

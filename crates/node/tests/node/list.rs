@@ -93,7 +93,8 @@ impl StateMachine for List {
 
     fn view(&mut self) -> Result<Vec<Bytes>, Infallible> {
         let committed = self.commits.last().map_or(0, |(len, _)| *len);
-        Ok(self.commands[..committed].to_vec())
+        assert_eq!(committed, self.commands.len(), "a view follows a commit");
+        Ok(self.commands.clone())
     }
 
     fn read(&self, view: &Vec<Bytes>, from: &Bytes, bytes_max: usize) -> Result<Part, Infallible> {

@@ -307,3 +307,16 @@ fn the_log_waits_for_those_who_are_fetching() {
     fill(&mut source);
     assert!(source.disk.ids()[0] > 1, "but not for ever");
 }
+
+#[test]
+fn a_snapshot_that_is_requested_in_the_turn_of_a_command_covers_that_command() {
+    let (mut source, mut target) = pair(2);
+    target.say([Op::Fetch(ME, 2)]);
+    source.put("applied, but not committed");
+    source.flush();
+    let synced = source.pending.remove(0).execute(&mut source.disk);
+    source.step(Input::Disk(synced));
+    assert_eq!(source.node.machine().commands.len(), 3);
+    talk(&mut source, &mut target, whole);
+    assert_eq!(target.node.machine().commands.len(), 3);
+}
