@@ -252,6 +252,11 @@ impl Coordinator {
             Request::Abort { txn, .. } => {
                 // A transaction can be aborted until it is decided, even while votes are collected.
                 let phase = self.txns.get(&txn).map(|state| state.phase);
+                if let Some(state) = self.txns.get_mut(&txn).filter(|state| state.phase == Phase::Alone) {
+                    // The participant may have committed. If not, it must not begin the work long after the
+                    // client has given up. Without the work, it reports its outcome or aborts.
+                    state.branches.iter_mut().for_each(|(_, branch)| branch.work = None);
+                }
                 if !matches!(phase, Some(Phase::Open | Phase::Preparing)) {
                     return Err(RefusalReason::NotOpen);
                 }

@@ -12,6 +12,9 @@ use litemap::LiteMap;
 /// Maximum bytes that one piece of work may read. What it reads is recorded with it.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 
+/// Maximum length of a key, in bytes. Hosts have lower limits. This one protects their storage.
+const KEY_BYTES_MAX: usize = 16 << 10;
+
 /// An operation on a [`Keyspace`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KeyOp {
@@ -43,7 +46,8 @@ pub enum KeyOp {
         /// Minimum result. If the result would be lower, the work is refused as an overdraft.
         at_least: Option<u64>,
     },
-    /// Sets a key to the data that this piece of work has read so far, encoded like its answer.
+    /// Sets a key to the data that this piece of work has read so far, encoded like its answer. A piece has
+    /// at most one.
     Keep {
         /// The key.
         key: String,
@@ -126,6 +130,10 @@ impl Resource for Keyspace {
     fn work(&mut self, txn: TxnId, work: &Vec<KeyOp>) -> Result<Bytes, Refusal> {
         let mut changed = self.changes.get(&txn).cloned().unwrap_or_default();
         let (mut read, mut bytes): (Vec<Option<Bytes>>, usize) = (Vec::new(), 0);
+        let keeps = work.iter().filter(|op| matches!(op, KeyOp::Keep { .. })).count();
+        if keeps > 1 || work.iter().any(|op| op.key().len() > KEY_BYTES_MAX) {
+            return Err(Refusal::TooMuch);
+        }
         for op in work {
             let key = op.key();
             self.locks.check(txn, key, op.writes())?;

@@ -118,6 +118,9 @@ fn a_keyspace_keeps_what_work_has_read_and_bounds_it() {
     assert_eq!(keys.values()["kept"], answer);
     assert_eq!(keys.take_committed(), [("kept".to_owned(), Some(answer))].into());
     assert!(keys.take_committed().is_empty(), "it was taken");
+    let keep = |key: String| KeyOp::Keep { key };
+    assert_eq!(keys.work(txn(2), &vec![keep("1".into()), keep("2".into())]), Err(Refusal::TooMuch));
+    assert_eq!(keys.work(txn(2), &vec![keep("k".repeat(70_000))]), Err(Refusal::TooMuch));
     let large = Bytes::from(vec![b'x'; READ_BYTES_MAX / 2 + 1]);
     keys.work(txn(2), &vec![KeyOp::Put { key: "a".into(), value: Some(large) }]).expect("no conflict");
     keys.commit(txn(2));

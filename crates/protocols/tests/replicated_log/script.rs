@@ -12,7 +12,7 @@
 //! | `elect n1` | `timeout n1`, `run`, and n1 must lead |
 //! | `restart n1 damaged [2 5]` | restarts n1 without the second and fifth record; without numbers, the end of the log is lost |
 //! | `restart n1 stateless` | restarts n1 without its state machine's state |
-//! | `restart n1 reverted` | the same, but the state was not durable yet, and the log is known to be complete |
+//! | `restart n1 reverted` | the same, but the state was not durable yet, and the log is complete |
 //! | `restart n1 joining` | restarts n1 as if it had never started |
 //! | `segment n1` | begins a new segment of the log, with the hard state repeated |
 //! | `compact n1 [3]` | makes n1's state durable, and compacts the log up to there or up to 3 |

@@ -42,8 +42,8 @@ impl From<HostedError> for ApiError {
             HostedError::UnknownOutcome => ApiError::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "unknown-outcome",
-                "the outcome was not known in time: the transaction may have committed or aborted. Read \
-                 before you repeat it",
+                "the outcome was not known in time: the transaction may have committed or aborted, or may \
+                 still be open. Wait until it is no longer listed, and read before you repeat it",
             ),
         }
     }

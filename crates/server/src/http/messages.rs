@@ -9,15 +9,15 @@ use super::openapi::{answer as said, body, elsewhere, operation};
 use super::{Call, keys, no_such_path};
 use crate::outside::{Description, Envelope, KeyspaceThere, To, admitted};
 use crate::store::Member;
-use crate::transactions::{self, Transactions};
+use crate::transactions::{self, Transactions, check_key};
 use crate::transport::http1::{ApiError, Content, respond};
 use http::{Method, Response, StatusCode};
 #[cfg(test)]
 use serde_json::{Value, json};
 use synod_node::processes::{COORDINATOR_MIN, coordinator_of};
 use synod_node::spaces::{Command, Contact, SpaceId};
-use synod_protocols::NodeId;
-use synod_protocols::commit::{Decision, Message};
+use synod_protocols::commit::{Decision, KeyOp, Message};
+use synod_protocols::{NodeId, Wire};
 
 pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
@@ -34,6 +34,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             "a message belongs to another coordinator, or its kind does not fit its receiver".to_owned(),
         )
     })?;
+    messages.iter().try_for_each(check_work)?;
     let own = coordinator_of(member.config.cluster_id());
     let respond_with = |messages| {
         let reply = transactions::endpoints(member);
@@ -65,6 +66,19 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         }
     };
     respond_with(transactions.exchange(ends, messages).await)
+}
+
+/// Checks the keys of a message's work, as the other cluster should have done. The keyspace refuses work that
+/// cannot be decoded.
+fn check_work(message: &Message) -> Result<(), ApiError> {
+    let (Message::Work { work, .. }
+    | Message::Prepare { work: Some(work), .. }
+    | Message::OnePhase { work: Some(work), .. }) = message
+    else {
+        return Ok(());
+    };
+    let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
+    ops.iter().try_for_each(|op| check_key(op.key())).map_err(|error| bad_request(error.code, error.why))
 }
 
 fn are_commits(messages: &[Message]) -> bool {
