@@ -1,7 +1,9 @@
 //! Connection pool for PostgreSQL, with timeouts and error classification.
 
 use super::Timing;
+use super::work::ANSWER_BYTES_MAX;
 use litemap::LiteMap;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use synod_protocols::commit::{Refusal, one_line};
@@ -22,6 +24,9 @@ const WORKING_MAX: usize = 16;
 const DECIDING_MAX: usize = 8;
 /// Maximum number of prepared statements per session. When it is reached, all are dropped.
 const STATEMENTS_MAX: usize = 64;
+
+/// Undoes what a client's statements can do to a session. Prepared statements stay.
+const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SELECT pg_advisory_unlock_all()";
 
 /// Returns the TLS configuration for a connection, or the reason why there is none.
 pub type LoadTls = fn() -> Result<rustls::ClientConfig, String>;
@@ -88,6 +93,8 @@ pub(super) struct Session {
     client: Client,
     own: LiteMap<&'static str, Statement>,
     statements: LiteMap<String, Prepared>,
+    /// True if a client's statements have run since the last reset. They can change settings and take locks.
+    pub(super) has_worked: bool,
     timing: Timing,
     driver: JoinHandle<()>,
     _permit: Option<OwnedSemaphorePermit>,
@@ -157,7 +164,15 @@ impl Session {
         let mut statement = self.within(self.client.prepare(sql)).await?;
         let gives_rows = !statement.columns().is_empty();
         if gives_rows {
-            let as_json = format!("WITH given AS ({sql}\n) SELECT row_to_json(given)::text FROM given");
+            let mut names = BTreeSet::new();
+            if let Some(column) = statement.columns().iter().find(|column| !names.insert(column.name())) {
+                let why = format!("two columns have the name {:?}: rename one with AS", column.name());
+                return Err(Failure::Declined(why));
+            }
+            // A row that is too large is cut before it is sent, and then refused.
+            let (sql, most) = (sql.trim_end().trim_end_matches(';'), ANSWER_BYTES_MAX + 1);
+            let as_json =
+                format!("WITH given AS ({sql}\n) SELECT left(row_to_json(given.*)::text, {most}) FROM given");
             statement = self.within(self.client.prepare(&as_json)).await?;
         }
         if self.statements.len() >= STATEMENTS_MAX {
@@ -209,6 +224,12 @@ impl Sessions {
             let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
             match idle {
                 Some(mut session) if !session.client.is_closed() => {
+                    if std::mem::take(&mut session.has_worked) {
+                        let reset = format!("{RESET}; {}", self.settings());
+                        if session.execute(&reset).await.is_err() {
+                            continue;
+                        }
+                    }
                     session._permit = Some(permit);
                     return Ok(session);
                 }
@@ -227,6 +248,19 @@ impl Sessions {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(session);
     }
 
+    /// Returns the statements that configure a session.
+    fn settings(&self) -> String {
+        let timing = self.timing;
+        // An acknowledged commit must be durable, even if the database's default is asynchronous.
+        format!(
+            "SET lock_timeout = {}; SET statement_timeout = {}; SET idle_in_transaction_session_timeout = {}; \
+             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local')",
+            timing.lock.as_millis(),
+            timing.statement.as_millis(),
+            timing.open.as_millis(),
+        )
+    }
+
     async fn connect(&self) -> Result<Session, Failure> {
         let (client, driver) = match self.config.get_ssl_mode() {
             SslMode::Require => {
@@ -241,19 +275,12 @@ impl Sessions {
             client,
             own: LiteMap::new(),
             statements: LiteMap::new(),
+            has_worked: false,
             timing,
             driver,
             _permit: None,
         };
-        // An acknowledged commit must be durable, even if the database's default is asynchronous.
-        let settings = format!(
-            "SET lock_timeout = {}; SET statement_timeout = {}; SET idle_in_transaction_session_timeout = {}; \
-             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local')",
-            timing.lock.as_millis(),
-            timing.statement.as_millis(),
-            timing.open.as_millis(),
-        );
-        match session.execute(&settings).await {
+        match session.execute(&self.settings()).await {
             Ok(()) => Ok(session),
             Err(failure) => Err(Failure::Unreachable(match failure.refusal() {
                 Refusal::Declined { why } => why,

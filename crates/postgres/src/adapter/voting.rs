@@ -234,7 +234,9 @@ impl Postgres {
                 Ok((session, answer)) => self.commit_with(session, name, answer).await,
                 Err(failure) => Err(failure),
             },
-            (None, _) => Err(Failure::Declined("its earlier work was lost in a crash".into())),
+            (None, _) => {
+                Err(Failure::Declined("its work was lost in a crash, or did not arrive in time".into()))
+            }
         };
         match done {
             Ok(answer) => Ok(Some(finished(txn, Mark::Committed { answer }))),

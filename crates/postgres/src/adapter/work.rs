@@ -13,7 +13,9 @@ const STATEMENTS_MAX: usize = 64;
 /// Maximum number of rows that a statement can return.
 const ROWS_MAX: usize = 1_000;
 /// Maximum size of the JSON result of a piece of work, in bytes.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+pub(super) const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// Number of decimal digits that a floating-point number always keeps.
+const EXACT_DIGITS: usize = f64::DIGITS as usize;
 /// Allowed first keywords of a statement. None of them can begin or end a transaction.
 const ALLOWED: [&str; 8] = ["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "VALUES", "TABLE"];
 
@@ -39,6 +41,9 @@ pub(super) fn parse(work: &[u8]) -> Result<Vec<Sql>, Failure> {
         return Err(Failure::Declined(format!("wrong number of statements: use 1 to {STATEMENTS_MAX}")));
     }
     for statement in &statements {
+        if statement.sql.contains('\0') {
+            return Err(Failure::Declined("a statement contains a zero byte: remove it".into()));
+        }
         let word: String =
             statement.sql.trim_start().chars().take_while(|letter| letter.is_ascii_alphabetic()).collect();
         if !ALLOWED.iter().any(|allowed| allowed.eq_ignore_ascii_case(&word)) {
@@ -54,6 +59,7 @@ pub(super) fn parse(work: &[u8]) -> Result<Vec<Sql>, Failure> {
 pub(super) async fn run(session: &mut Session, work: &[Sql]) -> Result<Bytes, Failure> {
     let mut answers = Vec::with_capacity(work.len());
     let mut bytes = 0;
+    session.has_worked = true;
     for (place, statement) in work.iter().enumerate() {
         let (rows, values) = run_one(session, statement, &mut bytes).await?;
         if statement.rows.is_some_and(|expected| expected != rows) {
@@ -102,9 +108,41 @@ async fn run_one(
                 format!("the result has more than {ROWS_MAX} rows or {ANSWER_BYTES_MAX} bytes: select less");
             return Err(Failure::Declined(why));
         }
-        values.push(serde_json::from_str(&text).unwrap_or(Value::String(text)));
+        values.push(serde_json::from_str(&quote_long_numbers(&text)).unwrap_or(Value::String(text)));
     }
     Ok((values.len() as u64, Some(values)))
+}
+
+/// True if a number in JSON's notation stays the same in a 64-bit integer or a floating-point number.
+fn is_exact(number: &str) -> bool {
+    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+    let digits = mantissa.trim_start_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
+    digits <= EXACT_DIGITS || number.parse::<i64>().is_ok()
+}
+
+/// Turns the numbers of a JSON text into strings if parsing could round them.
+fn quote_long_numbers(json: &str) -> String {
+    let (mut quoted, mut rest) = (String::with_capacity(json.len()), json);
+    while let Some(first) = rest.chars().next() {
+        let is_number = first == '-' || first.is_ascii_digit();
+        let mut is_escaped = true;
+        let len = match first {
+            '"' => rest
+                .find(|c| {
+                    let ends = c == '"' && !is_escaped;
+                    is_escaped = c == '\\' && !is_escaped;
+                    ends
+                })
+                .map(|end| end + 1),
+            _ if is_number => rest.find(|c: char| !c.is_ascii_digit() && !"+-.eE".contains(c)),
+            _ => Some(first.len_utf8()),
+        };
+        let (token, after) = rest.split_at(len.unwrap_or(rest.len()));
+        let quote = if is_number && !is_exact(token) { "\"" } else { "" };
+        quoted.extend([quote, token, quote]);
+        rest = after;
+    }
+    quoted
 }
 
 async fn next(
@@ -123,6 +161,16 @@ impl Parameter {
         match value {
             Value::Null => Ok(Parameter(None)),
             Value::String(text) => Ok(Parameter(Some(text.clone()))),
+            // The request was parsed already, so further digits may be lost.
+            Value::Number(number)
+                if number.is_f64()
+                    && (!is_exact(&number.to_string())
+                        || number.as_f64().is_some_and(|x| x.abs() >= 1e15)) =>
+            {
+                Err(Failure::Declined(format!(
+                    "the parameter {value} may have been rounded: send it as a string"
+                )))
+            }
             Value::Bool(_) | Value::Number(_) => Ok(Parameter(Some(value.to_string()))),
             Value::Array(_) | Value::Object(_) => Err(Failure::Declined(format!(
                 "the parameter {value} is invalid: use a string, a number, true, false or null"
@@ -151,4 +199,15 @@ impl ToSql for Parameter {
     }
 
     to_sql_checked!();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_numbers_that_would_be_rounded_become_strings() {
+        let row = r#"[12345678901234567.89,-0.5,9223372036854775807,1e+20,"\\\" 0.12345678901234567"]"#;
+        assert_eq!(quote_long_numbers(row), row.replace("12345678901234567.89", "\"12345678901234567.89\""));
+    }
 }

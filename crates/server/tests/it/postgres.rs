@@ -275,6 +275,10 @@ fn refused_work_is_rolled_back_with_a_reason() {
             (sql("COMMIT"), "cannot begin with \"COMMIT\""),
             (sql("select 1; commit"), "multiple commands"),
             (sql("select * from generate_series(1, 2000)"), "select less"),
+            (sql("select repeat('x', 1000000)"), "select less"),
+            (sql("select 1 as a, 2 as a"), "two columns have the name"),
+            (sql("select 'a\0'"), "zero byte"),
+            (work(serde_json::json!([{"sql": "select $1::numeric", "parameters": [1e21]}])), "as a string"),
             (sql("select * from missing"), "does not exist"),
             (sql("select $1::text"), "takes 1 parameters, but 0 were given"),
             (sql("select pg_sleep(3)"), "the statement took too long"),
@@ -856,5 +860,22 @@ fn a_no_vote_aborts_the_transfer_at_the_other_participant() {
         assert!(why.detail().contains("no_overdraft"), "{}", why.detail());
         banks.until_nothing_is_in_doubt().await;
         assert_eq!((banks.balance(ONE, "b").await, banks.balance(TWO, "b").await), (0, 0));
+    });
+}
+
+#[test]
+fn the_settings_of_one_transaction_do_not_reach_the_next() {
+    run(async {
+        let Some(banks) = Banks::start().await else { return };
+        for (number, sql) in [
+            (1, "select set_config('synchronous_commit', 'off', false);"),
+            (2, "select 1 as given where current_setting('synchronous_commit') <> 'off'"),
+        ] {
+            let work = Bytes::from(serde_json::json!([{ "sql": sql, "rows": 1 }]).to_string());
+            let answer = say(banks.one(), SAYS.one_phase(number, &work)).await;
+            let is_committed =
+                matches!(answer, Some(Message::Finished { outcome: Outcome::Committed { .. }, .. }));
+            assert!(is_committed, "{answer:?}");
+        }
     });
 }
