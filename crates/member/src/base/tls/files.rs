@@ -6,6 +6,8 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use x509_cert::crl::CertificateList;
+use x509_cert::der::Decode;
 
 /// Maximum size of a file, in bytes. Larger ones are refused.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -68,7 +70,16 @@ pub(super) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationL
     let found: Result<Vec<CertificateRevocationListDer<'static>>, pem::Error> =
         CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
     match found {
-        Ok(lists) if !lists.is_empty() => Ok(lists),
+        Ok(mut lists) if !lists.is_empty() => {
+            // Only the first list of each issuer is used, so it must be the newest. On a tie, the last.
+            lists.sort_by_cached_key(|list| {
+                CertificateList::from_der(list)
+                    .ok()
+                    .map(|list| list.tbs_cert_list.this_update.to_unix_duration())
+            });
+            lists.reverse();
+            Ok(lists)
+        }
         _ => Err(format!(
             "{} has no revocation list: use a PEM file that begins with -----BEGIN X509 CRL-----",
             path.display()

@@ -6,7 +6,7 @@ use super::provider;
 use super::reload::Reloading;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
@@ -21,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 
@@ -119,9 +120,12 @@ fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, 
     let Some(trusted) = &security.trusted_ca_file else { return Ok(None) };
     let mut builder =
         WebPkiClientVerifier::builder_with_provider(Arc::new(authorities(trusted)?), provider());
+    let mut authorities = certificates(trusted)?;
     if let Some(path) = &security.crl_file {
+        let lists = revocation_lists(path)?;
+        authorities.retain(|authority| !is_revoked(authority, &lists));
         // As in etcd, a certificate that no list covers is not revoked.
-        builder = builder.with_crls(revocation_lists(path)?).allow_unknown_revocation_status();
+        builder = builder.with_crls(lists).allow_unknown_revocation_status();
     }
     let inner = builder.build().map_err(|error| error.to_string())?;
     let host = |name: &String| {
@@ -130,7 +134,17 @@ fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, 
     };
     let hosts = security.allowed_hostname.iter().map(host).collect::<Result<_, _>>()?;
     let common_names = security.allowed_cn.clone();
-    Ok(Some(Arc::new(Verifier { inner, authorities: certificates(trusted)?, common_names, hosts })))
+    Ok(Some(Arc::new(Verifier { inner, authorities, common_names, hosts })))
+}
+
+/// True if a list of the certificate's issuer has its serial number.
+fn is_revoked(certificate: &CertificateDer<'_>, lists: &[CertificateRevocationListDer<'_>]) -> bool {
+    let Ok(parsed) = x509_cert::Certificate::from_der(certificate) else { return false };
+    let lists = lists.iter().filter_map(|list| Some(CertificateList::from_der(list).ok()?.tbs_cert_list));
+    lists
+        .filter(|list| list.issuer == parsed.tbs_certificate.issuer)
+        .flat_map(|list| list.revoked_certificates.unwrap_or_default())
+        .any(|revoked| revoked.serial_number == parsed.tbs_certificate.serial_number)
 }
 
 /// Accepts the certificates that `inner` accepts, and as in etcd, those of the authorities themselves: some
@@ -240,6 +254,53 @@ mod tests {
         assert!(allows("other", "n1.example"));
         assert!(!allows("membe", "n1"));
         assert!(!allows("n1.example", "member"), "a host is no common name, and the reverse");
+    }
+
+    #[test]
+    fn an_appended_list_revokes_clients_and_the_authority_itself() {
+        let named = |name: &str, serial: u64| {
+            let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("names");
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.serial_number = Some(serial.into());
+            params
+        };
+        let (mut params, key) = (named("authority", 1), KeyPair::generate().expect("a key"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority = params.self_signed(&key).expect("a certificate");
+        let issuer = rcgen::Issuer::new(params, key);
+        let client =
+            named("client", 2).signed_by(&KeyPair::generate().expect("a key"), &issuer).expect("signed");
+        let list = |year, serials: &[u64]| {
+            let revoked = serials.iter().map(|serial| rcgen::RevokedCertParams {
+                serial_number: (*serial).into(),
+                revocation_time: date_time_ymd(year, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            });
+            let params = rcgen::CertificateRevocationListParams {
+                this_update: date_time_ymd(year, 1, 1),
+                next_update: date_time_ymd(4000, 1, 1),
+                crl_number: 1u64.into(),
+                issuing_distribution_point: None,
+                revoked_certs: revoked.collect(),
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            params.signed_by(&issuer).expect("a list").pem().expect("PEM")
+        };
+        let directory = tempfile::tempdir().expect("a directory");
+        let (trusted, lists) = (directory.path().join("ca.pem"), directory.path().join("crl.pem"));
+        std::fs::write(&trusted, authority.pem()).expect("written");
+        let security =
+            Security { trusted_ca_file: Some(trusted), crl_file: Some(lists.clone()), ..Security::default() };
+        let (old, new) = (list(2023, &[]), list(2024, &[1, 2]));
+        for (text, is_accepted) in [(old.clone(), true), (old.clone() + &new, false), (new + &old, false)] {
+            std::fs::write(&lists, text).expect("written");
+            let verifier = verifier(&security).expect("usable").expect("one");
+            for certificate in [&authority, &client] {
+                let verified = verifier.verify_client_cert(certificate.der(), &[], UnixTime::now());
+                assert_eq!(verified.is_ok(), is_accepted);
+            }
+        }
     }
 
     #[test]
