@@ -52,6 +52,27 @@ impl Policy {
         }
     }
 
+    /// Checks a request that arrived on another interface without TLS. Programs may use any host name there.
+    /// But a page counts as one of this server only under the server's own names.
+    ///
+    /// # Errors
+    /// As [`Policy::check_local`].
+    ///
+    /// ```
+    /// # use synod_origin::Policy;
+    /// let request = || http::Request::post("/").header("host", "evil.example");
+    /// assert!(Policy::default().check_plain(&request().body(())?).is_ok());
+    /// let from_page = request().header("origin", "http://evil.example").body(())?;
+    /// assert!(Policy::default().check_plain(&from_page).is_err());
+    /// # Ok::<(), http::Error>(())
+    /// ```
+    pub fn check_plain<B>(&self, request: &Request<B>) -> Result<Option<HeaderValue>, Refused> {
+        match self.check_origin(request)? {
+            None if request.headers().contains_key(ORIGIN) => self.check_local(request),
+            allowed => Ok(allowed),
+        }
+    }
+
     /// Checks the origin of a request. Returns the origin if it is in [`Policy::origins`], and `None` if the
     /// request was sent by a program or by a page of this server.
     ///

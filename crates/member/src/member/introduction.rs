@@ -9,7 +9,7 @@ use crate::base::keys;
 use crate::base::tls::Stream;
 use crate::transport::{
     CHALLENGE_BYTES, FrameBuffer, Hello, Kind, MAGIC, Met, Purpose, Refused, Transcript, Verdict,
-    connection_key, expect, first_frame, put_frame, refuse, send,
+    connection_key, expect, first_frame, printable, put_frame, refuse, send,
 };
 use bytes::Bytes;
 use std::rc::Rc;
@@ -72,6 +72,7 @@ pub(crate) async fn welcome<S: Service>(
     let mine = hello(member, theirs.from, number)?;
     let was_removed = member.core.borrow().members.was_removed(theirs.from);
     if let Err(why) = mine.check(&theirs, was_removed || member.knows(theirs.from)) {
+        let why = printable(why.as_bytes());
         refuse(&mut stream, &why).await?;
         return Err(Refused::Because(why));
     }

@@ -320,6 +320,6 @@ async fn read_frame(stream: &mut Stream, buffer: &mut FrameBuffer) -> Result<(Ki
 }
 
 /// Makes text from an unauthenticated peer safe for the log: no control characters, at most 500 characters.
-fn printable(text: &[u8]) -> String {
+pub(crate) fn printable(text: &[u8]) -> String {
     String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).take(500).collect()
 }

@@ -18,12 +18,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_origin::Policy;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// Timeout for a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the next part of a request's body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size that is reserved for a body of unknown length, in bytes.
 const UNKNOWN_BODY_BYTES: u64 = 1 << 20;
 /// Maximum size of a request's headers, in bytes.
@@ -46,8 +44,15 @@ pub async fn serve(
     let answer = &answer;
     let is_local =
         stream.socket().local_addr().map_or(true, |address| address.ip().to_canonical().is_loopback());
+    let is_plain = matches!(stream, Stream::Plain(_));
     let service = service_fn(|request: Request<Incoming>| async move {
-        let sender = if is_local { policy.check_local(&request) } else { policy.check_origin(&request) };
+        let sender = if is_local {
+            policy.check_local(&request)
+        } else if is_plain {
+            policy.check_plain(&request)
+        } else {
+            policy.check_origin(&request)
+        };
         let bytes =
             request.body().size_hint().upper().unwrap_or(UNKNOWN_BODY_BYTES).min(body_bytes_max as u64);
         let has_room = client.hold(bytes as usize) || bytes == 0;
@@ -115,11 +120,11 @@ pub(crate) async fn refuse(stream: Stream, error: &ApiError) {
     let _ = http.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 
-/// Reads a request's whole body, up to `bytes_max` bytes.
-pub async fn body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, ApiError> {
-    let mut bytes = BytesMut::new();
+/// Reads a request's whole body, up to `bytes_max` bytes. All of it must arrive within `wait`.
+pub async fn body(mut body: Incoming, bytes_max: usize, wait: Duration) -> Result<Bytes, ApiError> {
+    let (mut bytes, deadline) = (BytesMut::new(), Instant::now() + wait);
     loop {
-        let frame = timeout(BODY_TIMEOUT, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
+        let frame = timeout_at(deadline, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
         let frame = frame.map_err(|_| ApiError::malformed("the request did not arrive in time"))?;
         let Some(frame) = frame else { return Ok(bytes.freeze()) };
         let frame = frame.map_err(|_| ApiError::malformed("the request was incomplete"))?;

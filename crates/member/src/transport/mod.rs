@@ -22,7 +22,7 @@ pub use frame::{CHALLENGE_BYTES, FrameBuffer, Hello, Kind, Verdict, put_frame};
 pub(crate) use frame::{FRAME_BYTES_MAX, FrameError, MAGIC};
 pub(crate) use handshake::{
     HELLO_TIMEOUT, Met, Purpose, Refused, Strangers, Transcript, accept, answer_as, apply, connect,
-    connection_key, expect, first_frame, refuse, send,
+    connection_key, expect, first_frame, printable, refuse, send,
 };
 pub use limits::{ClientConnection, Clients};
 pub(crate) use link::tune;

@@ -181,7 +181,7 @@ async fn taken_apart(member: &Member, request: Request<Incoming>) -> Result<Call
         segments.remove(0);
     }
     let path = segments.iter().map(|part| String::from_utf8_lossy(part).into_owned()).collect();
-    let body = body(incoming, bytes_max).await?;
+    let body = body(incoming, bytes_max, member.config.answer_timeout).await?;
     Ok(Call { method: parts.method, target, path, segments, query, headers: parts.headers, body })
 }
 

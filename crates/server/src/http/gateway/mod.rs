@@ -50,8 +50,9 @@ async fn forward(
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
     // The only other error is an incomplete body. Then the client has disconnected.
-    let body =
-        body(incoming, body_bytes_max(&member.config)).await.map_err(|_| Refusal::REQUEST_TOO_LARGE)?;
+    let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout)
+        .await
+        .map_err(|_| Refusal::REQUEST_TOO_LARGE)?;
     let requests = convert::run(body.len(), move || synod_gateway::requests(&body, method)).await?;
     let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
