@@ -72,7 +72,8 @@ pub(super) async fn proclaim(
     ProclaimRequest { leader, value }: ProclaimRequest,
 ) -> Result<ProclaimResponse, Refusal> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
-    let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+    let put =
+        PutRequest { key: key.clone(), value, lease, ignore_lease: lease == 0, ..PutRequest::default() };
     let put = txn(client, if_created_at(key, rev, Request::RequestPut(put))).await?;
     match put.succeeded {
         true => Ok(ProclaimResponse { header: put.header }),
@@ -203,11 +204,13 @@ struct Candidate {
     /// True if the key is deleted when the wait ends early, so that the next one is not held up. False while
     /// an earlier call with the same lease may have got the lock with this key.
     is_waiting: bool,
+    /// Revision at which this call has written the key. A repeated call takes it over with a write.
+    written: i64,
 }
 
 impl Candidate {
     /// Creates the candidate's key, or finds it if the lease has one already. An existing key gets the new
-    /// value, if there is one.
+    /// value, and keeps its place.
     ///
     /// If this is cancelled, it still continues to its end: only then it is known which key to delete.
     async fn enter(
@@ -233,28 +236,20 @@ impl Candidate {
             lease => lease,
         };
         let key = Bytes::from([&prefix[..], hex(lease).as_bytes()].concat());
-        let put = |value: Option<Bytes>| {
-            let (key, value) = (key.clone(), value.unwrap_or_default());
-            Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
-        };
+        let value = value.unwrap_or_default();
+        let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let failure = vec![op(Request::RequestRange(get))];
-        let enter = TxnRequest { failure, ..if_created_at(key.clone(), 0, put(value.clone())) };
+        let failure = vec![op(Request::RequestRange(get)), op(put.clone())];
+        let enter = TxnRequest { failure, ..if_created_at(key.clone(), 0, put) };
         let entered = txn(client, enter).await?;
         let found = entered.responses.first().and_then(|first| match &first.response {
             Some(Response::ResponseRange(range)) => range.kvs.first(),
             _ => None,
         });
-        let created = entered.header.unwrap_or_default().revision;
-        let revision = found.map_or(created, |kv| kv.create_revision);
-        let place = Place { prefix, key: key.clone(), revision, lease };
-        let candidate = Candidate { client: Rc::clone(client), place, is_waiting: found.is_none() };
-        if let (Some(found), Some(value)) = (found, value)
-            && found.value != value
-        {
-            txn(client, if_created_at(key.clone(), revision, put(Some(value)))).await?;
-        }
-        Ok(candidate)
+        let written = entered.header.unwrap_or_default().revision;
+        let revision = found.map_or(written, |kv| kv.create_revision);
+        let place = Place { prefix, key, revision, lease };
+        Ok(Candidate { client: Rc::clone(client), place, is_waiting: found.is_none(), written })
     }
 
     /// Waits until no older key with the prefix exists.
@@ -298,10 +293,16 @@ impl Candidate {
 impl Drop for Candidate {
     fn drop(&mut self) {
         if self.is_waiting && !self.client.member.is_stopping() {
-            let (client, place) = (Rc::clone(&self.client), self.place.clone());
+            let client = Rc::clone(&self.client);
+            let mut delete = delete_created_at(self.place.key.clone(), self.place.revision);
+            delete.compare.push(Compare {
+                target: CompareTarget::Mod.into(),
+                target_union: Some(TargetUnion::ModRevision(self.written)),
+                ..delete.compare[0].clone()
+            });
             spawn_local(async move {
                 // After an error, the key is deleted with its lease.
-                let _ = txn(&client, delete_created_at(place.key, place.revision)).await;
+                let _ = txn(&client, delete).await;
             });
         }
     }

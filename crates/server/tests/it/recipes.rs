@@ -119,7 +119,8 @@ fn an_elected_candidate_is_observed_until_it_resigns() {
         let request = election::ProclaimRequest { leader: Some(leader.clone()), value: "uno".into() };
         call::<_, election::ProclaimResponse>(&endpoint, "/v3electionpb.Election/Proclaim", &request, TIMEOUT)
     };
-    proclaim(&first).expect("it leads");
+    proclaim(&election::LeaderKey { lease: 0, ..first.clone() }).expect("it leads");
+    assert_eq!(leader().expect("somebody leads").kv.expect("a key").lease, first.lease);
     assert_eq!(observed(&mut observer), "uno");
     let resign = election::ResignRequest { leader: Some(first.clone()) };
     let _: election::ResignResponse =
@@ -153,4 +154,29 @@ fn a_slow_observer_misses_no_leader() {
     }
     assert_eq!(observed(&mut observer).len(), large.len());
     assert_eq!([(); 2].map(|()| observed(&mut observer)), ["two", "three"]);
+}
+
+#[test]
+fn a_call_that_ends_leaves_the_key_of_a_repeated_call() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "ready", "yes");
+    let (holder, other) = (grant(&endpoint, 60), grant(&endpoint, 60));
+    let held = acquire(&endpoint, holder).expect("nobody has it");
+    let own = pb::RangeRequest { key: format!("job/{other:x}").into(), ..Default::default() };
+    let [first, mut repeated] = [1, 2].map(|version| {
+        let mut call = Stream::open(&endpoint, "/v3lockpb.Lock/Lock");
+        call.send(&lock::LockRequest { name: "job".into(), lease: other });
+        until("it waits", || {
+            assert!(call.next_within::<lock::LockResponse>(Duration::from_millis(10)).is_none());
+            range(&endpoint, &own).ok()?.kvs.pop().filter(|kv| kv.version == version)
+        });
+        call
+    });
+    drop(first);
+    assert!(repeated.next_within::<lock::LockResponse>(Duration::from_millis(200)).is_none());
+    let _: lock::UnlockResponse =
+        call(&endpoint, "/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: held.key }, TIMEOUT)
+            .expect("free");
+    assert_eq!(repeated.next::<lock::LockResponse>().key, own.key);
 }
