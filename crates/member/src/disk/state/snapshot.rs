@@ -112,6 +112,8 @@ pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree,
         let why = format!("the tree {name:?} with the state is missing");
         return Err(io::Error::other(why).into());
     }
+    // The last process may have been killed before its change of the pointer was durable.
+    sync_directory(path)?;
     for other in database.list_keyspace_names() {
         if *other != *name {
             remove_tree(database, &other)?;
