@@ -37,6 +37,11 @@ pub struct HashReader {
 }
 
 impl HashReader {
+    /// Returns the revision that is hashed, and that of the last compaction before it.
+    pub fn revisions(&self) -> (Revision, Revision) {
+        (Revision(self.at), Revision(self.compacted))
+    }
+
     /// Returns the hash, once [`Store::hash_part`] has returned true.
     pub fn finish(self) -> u64 {
         mix(self.sum)

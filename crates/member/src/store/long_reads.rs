@@ -134,12 +134,18 @@ async fn answer(
             if !in_parts(member, responder, |store| store.hash_part(&mut reader, PART_KEYS)).await? {
                 return Ok(None);
             }
+            let (Revision(hashed), Revision(compact_revision)) = reader.revisions();
             let hash = reader.finish();
+            let mut header = header(member);
+            if revision.0 <= 0 {
+                // Clients compare members at the revision of the header.
+                header.revision = hashed;
+            }
             Ok(Some(Answer::Hash(HashKvResponse {
-                header: Some(header(member)),
+                header: Some(header),
                 // Combines both halves, so that a difference in either changes the result.
                 hash: (hash ^ (hash >> 32)) as u32,
-                compact_revision: member.core.borrow().node.machine().store().compacted_revision().0,
+                compact_revision,
             })))
         }
     }
