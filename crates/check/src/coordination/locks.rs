@@ -158,18 +158,23 @@ fn explain_unacknowledged(
     let Some(sources) = events.iter().find_map(|event| log.sources.get(&(event.key, event.value))) else {
         return Ok(());
     };
-    let fitting = sources.iter().filter(|source| !applied.contains(&source.operation)).filter_map(|source| {
-        let written = source.unknown.as_ref().filter(|written| has_made(written, events, present))?;
-        Some((written.len(), source.operation))
+    let operations = &log.history.operations;
+    let received = operations[*operation].returned.map_or(u64::MAX, |moment| moment.order);
+    let mut fitting = sources.iter().filter(|source| {
+        !applied.contains(&source.operation)
+            && operations[source.operation].invoked.order < received
+            && source.unknown.as_ref().is_some_and(|written| has_made(written, events, present))
     });
-    // A write with further deletions may be needed for a later revision.
-    let Some((_, source)) = fitting.min() else {
+    let Some(source) = fitting.next() else {
         let words = format!(
-            "A client received revision {}, whose write has failed, has another revision, or has other changes.",
+            "A client received revision {}, whose write has failed, or has another revision or content.",
             events[0].revision
         );
         return Err(violation(sources.iter().map(|source| source.operation).chain([*operation]), words));
     };
-    applied.insert(source);
+    // If different writes fit, each of them may be needed for a later revision.
+    if fitting.all(|other| other.unknown == source.unknown) {
+        applied.insert(source.operation);
+    }
     Ok(())
 }

@@ -430,7 +430,7 @@ fn reply(function: &str, has_key: bool, asked: &Edn, value: &Edn) -> Result<Repl
                 asked.json()
             ));
         }
-        // Most clients repeat the value of the invocation. That is no fencing token.
+        // Most clients repeat the value of the invocation. That is not a fencing token.
         "acquire" if matches!(value, Edn::Integer(_)) && value != asked => Reply::value(value.json()),
         "txn" => Reply::value(transaction(value)?),
         _ => Reply::none(),

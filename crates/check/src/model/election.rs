@@ -44,6 +44,8 @@ pub struct Leadership {
     pub leader: Option<String>,
     /// Largest term so far.
     pub term: Option<i64>,
+    /// True once a campaign has succeeded without a term.
+    pub lacks_terms: bool,
 }
 
 impl Model for Election {
@@ -114,18 +116,21 @@ impl Model for Election {
     ) -> Option<Leadership> {
         match (op, answer) {
             (ElectionOp::Campaign(_, who), Some(ElectionAnswer::Term(term))) => (state.term < Some(*term))
-                .then(|| Leadership { leader: Some(who.clone()), term: Some(*term) }),
+                .then(|| Leadership { leader: Some(who.clone()), term: Some(*term), ..*state }),
             (ElectionOp::Campaign(..), Some(ElectionAnswer::Refused)) => {
                 state.leader.is_some().then(|| state.clone())
             }
             (ElectionOp::Campaign(_, who), _) => match &state.leader {
                 // The answer that was lost may have had a larger term.
-                Some(leader) if leader != who && answer.is_none() && state.term.is_some() => {
+                Some(leader) if leader != who && answer.is_none() && !state.lacks_terms => {
                     let term = state.term.map(|term| term.saturating_add(1));
-                    Some(Leadership { leader: Some(who.clone()), term })
+                    Some(Leadership { leader: Some(who.clone()), term, ..*state })
                 }
                 Some(leader) if leader != who => answer.is_none().then(|| state.clone()),
-                _ => Some(Leadership { leader: Some(who.clone()), ..state.clone() }),
+                _ => {
+                    let lacks_terms = state.lacks_terms || answer.is_some();
+                    Some(Leadership { leader: Some(who.clone()), lacks_terms, ..*state })
+                }
             },
             (ElectionOp::Resign(_, who), _) => {
                 let leads = state.leader.as_ref() == Some(who);

@@ -1013,6 +1013,10 @@ fn a_campaign_of_unknown_outcome_may_win_a_later_term() {
         )
     };
     assert_all(&[(after(r#","value":1"#), Holds), (after(""), Violated)]);
+    let (lost, sees) = (r#""event":"unknown""#, |who| ("c", r#""op":"leader""#, who));
+    let runs = |who| (who, r#""op":"campaign""#, lost);
+    let told = [runs("a"), sees(r#","value":"a""#), runs("b"), sees(r#","value":"b""#)];
+    assert_all(&[(ours(r#""object":"election""#, &told), Holds)]);
 }
 
 #[test]
