@@ -675,6 +675,7 @@ async function open() {
       /** @type {HTMLElement} */ (el).hidden = true;
     });
     openCarried();
+    draw();
     lab.dataset.ready = 'true';
     return;
   }
@@ -691,6 +692,7 @@ async function open() {
     .catch(() => {});
   arrive();
   await navigate();
+  if (state.trace) draw();
   lab.dataset.ready = 'true';
 }
 
