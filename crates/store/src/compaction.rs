@@ -6,7 +6,7 @@
 //! Clients cannot see how far the sweep is, so replicas may sweep at different speeds.
 //!
 //! A version is still needed if it is newer than C. It is also needed if it is the newest of its key up to C,
-//! is not a tombstone, and the current value is newer than C. A tombstone of revision C itself is kept until
+//! is not a tombstone, and the current value is newer than C. All changes of revision C itself are kept until
 //! the next compaction, because a watcher may begin at C. A tombstone is removed only after all older
 //! versions of its key. Otherwise a deleted value could reappear between two steps.
 //!

@@ -48,14 +48,16 @@ impl<M: OrderedMap> Store<M> {
     /// Checks if a user may write all keys of a lease. As in etcd, the revocation of the lease and a put with
     /// it need this.
     pub(crate) fn check_lease_keys(&self, user: Option<&str>, id: i64) -> Result<(), Error<M::Error>> {
-        if self.auth.check_admin(user).is_ok() {
-            return Ok(());
+        let end = end_of_prefix(&attached_key(id, b""));
+        let mut next = Some(Vec::new());
+        // Every member does this. So it reads one key for each range of permissions, not all keys.
+        while let Some(from) = next.take() {
+            self.scan(&attached_key(id, &from), &end, &mut |entry, _| {
+                next = self.auth.writable_until(user, &key_of_attached(entry))?;
+                Ok(ControlFlow::Break(()))
+            })?;
         }
-        let prefix = attached_key(id, b"");
-        self.scan(&prefix, &end_of_prefix(&prefix), &mut |entry, _| {
-            self.auth.check_write(user, &key_of_attached(entry), &[])?;
-            Ok(ControlFlow::Continue(()))
-        })
+        Ok(())
     }
 
     pub(crate) fn grant_lease(

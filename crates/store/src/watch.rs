@@ -266,6 +266,11 @@ impl Watchers {
         all().find(|id| after.is_none_or(|after| id.watch > after)).or_else(|| all().next())
     }
 
+    /// True if a watcher of this stream begins later than with the next revision.
+    pub fn has_future(&self, stream: u64) -> bool {
+        self.future.iter().any(|(start, id)| id.stream == stream && *start > self.seen + 1)
+    }
+
     /// Returns the next changes for a watcher.
     ///
     /// # Errors

@@ -328,6 +328,13 @@ fn dispatch(
             auth::up_to_date(&member).await.and_then(|()| permit(&member, method, &message, &credentials));
         match permitted {
             Ok(()) => execute(&member, method, message, responder, deadline, session, &credentials),
+            // Nothing was proposed, but clients take a timeout for an unknown outcome.
+            Err(refusal)
+                if matches!(method, Method::Members(_)) && refusal == failure(ClientError::Timeout) =>
+            {
+                let text = "this member is behind, so nothing was changed: use another member";
+                refuse(&member, responder, &Refusal::new(Code::Unavailable, text));
+            }
             Err(refusal) => refuse(&member, responder, &refusal),
         }
     });

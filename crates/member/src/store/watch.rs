@@ -21,10 +21,14 @@ use synod_store::proto::mvccpb::Event;
 use synod_store::{Code, HistoryReader, KEY_BYTES_MAX, Refusal, Revision, Watched, WatcherId, Watchers};
 use tokio::sync::{Mutex, Notify};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Interval of progress notifications for watchers without changes, as in etcd.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10 * 60);
+/// Pause before a deferred progress request or a failed confirmation is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Number of watchers without wanted changes that are served before other tasks run.
+const FILTERED_AT_ONCE: usize = 16;
 /// Maximum number of watchers of a member. More are cancelled at once, with the reason.
 const WATCHERS_MAX: usize = 1_000_000;
 /// Maximum size of the keys and ends of ranges of all watchers of a member, in bytes.
@@ -152,6 +156,7 @@ impl WatchSet {
     /// The state cannot be read, or the member stops.
     async fn next(&mut self) -> Result<Option<(i64, Watched)>, Refusal> {
         let history = Rc::clone(&self.member.calls.borrow().watches.history);
+        let mut filtered = 0;
         while let Some(id) = self.next_behind() {
             let needs_history = self.member.calls.borrow().watches.watchers.needs_history(id);
             let _turn = if needs_history { Some(history.lock().await) } else { None };
@@ -159,8 +164,12 @@ impl WatchSet {
                 return Err(STOPPED);
             }
             match self.next_part(id)? {
+                Some(Watched::Nothing) if filtered < FILTERED_AT_ONCE => filtered += 1,
                 // Finding nothing can take as long as finding changes.
-                Some(Watched::Nothing) | None => yield_now().await,
+                Some(Watched::Nothing) | None => {
+                    filtered = 0;
+                    yield_now().await;
+                }
                 Some(watched) => return Ok(Some((id.watch, watched))),
             }
         }
@@ -232,20 +241,10 @@ struct Watch {
     has_progress: bool,
     /// True if nothing was sent since the last time for progress notifications.
     is_idle: bool,
-    /// First revision that the client has asked for, or 0.
-    start: i64,
     /// Number of the watcher among all that its session has created.
     number: u64,
     /// Users and roles by which it was permitted, see [`auth::checked`].
     checked: Option<u64>,
-}
-
-impl Watch {
-    /// True if a progress notification may have this revision. A client resumes after it, so it must not be
-    /// before the start.
-    fn has_reached(&self, revision: i64) -> bool {
-        self.start <= revision + 1
-    }
 }
 
 /// Finds out if the watchers of a session were permitted by current users and roles.
@@ -273,13 +272,15 @@ impl Confirmations {
     }
 
     async fn read(shared: Rc<RefCell<Confirmations>>, member: Rc<Member>) {
-        while shared.borrow().is_reading {
+        // The other reference is that of the session.
+        while shared.borrow().is_reading && Rc::strong_count(&shared) > 1 {
             let last = shared.borrow().created;
-            let is_current = auth::up_to_date(&member).await.is_ok();
-            let mut confirmations = shared.borrow_mut();
-            if is_current {
-                confirmations.found.insert(auth::checked(&member), last);
+            if auth::up_to_date(&member).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+                continue;
             }
+            let mut confirmations = shared.borrow_mut();
+            confirmations.found.insert(auth::checked(&member), last);
             confirmations.is_reading = confirmations.created > last;
         }
     }
@@ -340,7 +341,8 @@ impl WatchSession {
 
     /// Checks the permission of a watcher that is not confirmed.
     fn check_again(&self, id: i64) -> Result<(), Refusal> {
-        if self.watches.get(&id).is_none_or(|watch| self.confirmations.borrow().confirm(watch)) {
+        let is_confirmed = |watch| self.confirmations.borrow().confirm(watch);
+        if auth::checked(&self.set.member).is_none() || self.watches.get(&id).is_none_or(is_confirmed) {
             return Ok(());
         }
         let keys = self.set.member.calls.borrow().watches.watchers.keys_of(self.set.id(id));
@@ -392,6 +394,7 @@ impl WatchSession {
                 }
                 None => tokio::select! {
                     () = self.set.changed() => {}
+                    () = sleep(RETRY_PAUSE), if self.progress_asked > 0 => {}
                     () = sleep_until(self.progress_at) => self.notify_progress(),
                 },
             }
@@ -422,7 +425,6 @@ impl WatchSession {
             has_fragments: request.fragment,
             has_progress: request.progress_notify,
             is_idle: true,
-            start: request.start_revision,
             number: Confirmations::add(&self.confirmations, &self.set.member),
             checked: auth::checked(&self.set.member),
         };
@@ -473,10 +475,10 @@ impl WatchSession {
     /// Reports the progress of the watchers that had no changes since the last time.
     fn notify_progress(&mut self) {
         self.progress_at = Instant::now() + PROGRESS_EVERY;
-        let synced = self.synced();
+        let synced = self.synced().filter(|_| self.have_all_begun());
         let mut idle = Vec::new();
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.has_progress) {
-            if watch.is_idle && synced.is_some_and(|revision| watch.has_reached(revision)) {
+            if watch.is_idle && synced.is_some() {
                 idle.push(*id);
             }
             watch.is_idle = true;
@@ -485,10 +487,10 @@ impl WatchSession {
         self.ready.extend(responses);
     }
 
-    /// True unless a watcher begins at a revision that this member has not reached.
+    /// True unless a watcher begins at a revision that this member has not reached. A client resumes after
+    /// a progress notification, so none may be sent until then.
     fn have_all_begun(&self) -> bool {
-        let seen = self.set.member.calls.borrow().watches.watchers.seen();
-        self.watches.values().all(|watch| watch.has_reached(seen))
+        !self.set.member.calls.borrow().watches.watchers.has_future(self.set.number)
     }
 
     /// Returns the revision for a progress notification, if all watchers have received everything up to it.

@@ -139,9 +139,7 @@ fn no_progress_is_reported_before_the_start_of_a_watcher() {
     let mut stream = Watch::open(&endpoint);
     stream.create(pb::WatchCreateRequest { start_revision: 4, ..watch("a") });
     stream.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-    ["2", "3"].iter().for_each(|value| put_surely(&endpoint, "a", value));
-    for _ in ["the change", "the progress"] {
-        let response: pb::WatchResponse = stream.0.next();
-        assert!(response.header.expect("a header").revision >= 3, "a client resumes after this revision");
-    }
+    ["2", "3"].iter().for_each(|value| put_surely(&endpoint, "b", value));
+    let progress: pb::WatchResponse = stream.0.next();
+    assert!(progress.header.expect("a header").revision >= 3, "a client resumes after this revision");
 }

@@ -97,26 +97,39 @@ impl Auth {
         }
     }
 
+    /// Checks if a user may write a key. Returns the first later key that the user may not write, if any.
+    pub(crate) fn writable_until(&self, user: Option<&str>, key: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
+        self.check_write(user, key, &[])?;
+        let limited = user.and_then(|name| self.users.get(name)).filter(|_| self.check_admin(user).is_err());
+        Ok(limited.and_then(|user| self.reach(user, key, Type::Write)).map(Cow::into_owned))
+    }
+
     /// True if the permissions of a user cover a range together.
     fn covers(&self, user: &User, wanted: Span<'_>, access: Type) -> bool {
+        let (begin, end) = bounds(wanted);
+        // A range without keys needs a permission for its beginning.
+        self.reach(user, begin, access)
+            .is_none_or(|covered| *covered > *begin && end.is_some_and(|end| covered >= end))
+    }
+
+    /// Returns the first key from `begin` on that the permissions of a user do not cover, if any.
+    fn reach<'a>(&'a self, user: &User, begin: &'a [u8], access: Type) -> Option<Cow<'a, [u8]>> {
         let permissions = user.roles.iter().filter_map(|role| self.roles.get(role));
         let permissions = permissions.flat_map(|role| &role.key_permission);
         let grants = |has: &&Permission| [access as i32, Type::Readwrite as i32].contains(&has.perm_type);
         let mut granted: Vec<_> =
             permissions.filter(grants).map(|has| bounds(Span::new(&has.key, &has.range_end))).collect();
         granted.sort();
-        let (begin, end) = bounds(wanted);
         let mut covered = Cow::Borrowed(begin);
         for (from, to) in granted {
             match to {
                 _ if from > &*covered => break,
                 // This permission has no end.
-                None => return true,
+                None => return None,
                 Some(to) => covered = covered.max(to),
             }
         }
-        // A range without keys needs a permission for its beginning.
-        *covered > *begin && end.is_some_and(|end| covered >= end)
+        Some(covered)
     }
 }
 
