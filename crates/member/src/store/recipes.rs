@@ -263,10 +263,23 @@ impl Candidate {
             let found = read_txn(&self.client, read).await?;
             let read_at = found.header.unwrap_or_default().revision;
             let [before, own] = first_keys(found);
-            if own.is_none_or(|own| own.create_revision != *revision) {
+            let Some(own) = own.filter(|own| own.create_revision == *revision) else {
                 return Err(Refusal::new(Code::Unknown, "mutex: session is expired"));
-            }
+            };
             let Some(before) = before else {
+                if own.mod_revision != self.written {
+                    // Another call with this lease has written the key, and may delete it when it ends.
+                    let put =
+                        PutRequest { key: own.key, value: own.value, lease: own.lease, ..Default::default() };
+                    let taken =
+                        txn(&self.client, if_created_at(key.clone(), *revision, Request::RequestPut(put)))
+                            .await?;
+                    if !taken.succeeded {
+                        continue;
+                    }
+                    self.written = taken.header.unwrap_or_default().revision;
+                    return Ok(ResponseHeader { revision: self.written, ..header(&self.client.member) });
+                }
                 return Ok(ResponseHeader { revision: read_at, ..header(&self.client.member) });
             };
             self.is_waiting = true;

@@ -180,3 +180,28 @@ fn a_call_that_ends_leaves_the_key_of_a_repeated_call() {
             .expect("free");
     assert_eq!(repeated.next::<lock::LockResponse>().key, own.key);
 }
+
+#[test]
+fn a_call_that_gets_a_lock_takes_its_key_back_from_a_later_call() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "ready", "yes");
+    let (holder, lease) = (grant(&endpoint, 60), grant(&endpoint, 60));
+    let held = acquire(&endpoint, holder).expect("nobody has it");
+    let own = pb::RangeRequest { key: format!("job/{lease:x}").into(), ..Default::default() };
+    let mut waiting = Stream::open(&endpoint, "/v3lockpb.Lock/Lock");
+    waiting.send(&lock::LockRequest { name: "job".into(), lease });
+    until("it waits", || {
+        assert!(waiting.next_within::<lock::LockResponse>(Duration::from_millis(10)).is_none());
+        range(&endpoint, &own).ok()?.kvs.pop()
+    });
+    // The write of a call at a paused member. That call deletes the key unless it was written again.
+    let late = pb::PutRequest { key: own.key.clone(), lease, ..Default::default() };
+    let late: pb::PutResponse = call(&endpoint, "/etcdserverpb.KV/Put", &late, TIMEOUT).expect("written");
+    let _: lock::UnlockResponse =
+        call(&endpoint, "/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: held.key }, TIMEOUT)
+            .expect("free");
+    waiting.next::<lock::LockResponse>();
+    let key = range(&endpoint, &own).expect("a read").kvs.remove(0);
+    assert!(key.mod_revision > late.header.expect("a header").revision);
+}
