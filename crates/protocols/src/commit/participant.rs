@@ -59,6 +59,18 @@ struct Branch {
     asked: u32,
 }
 
+/// Maximum number of pieces of work of one transaction.
+const PIECES_MAX: usize = 1_024;
+/// Size of a transaction's work and answers at which further pieces are refused, in bytes.
+const HELD_BYTES_MAX: usize = 16 << 20;
+
+impl Branch {
+    fn is_full(&self) -> bool {
+        let bytes: usize = self.work.iter().chain(&self.answers).map(Bytes::len).sum();
+        self.work.len() >= PIECES_MAX || bytes >= HELD_BYTES_MAX
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum End {
     Committed { answer: Bytes },
@@ -411,6 +423,9 @@ impl<R: Resource> Participant<R> {
         // An earlier piece is missing: it was lost in a crash, with its locks.
         if sequence > self.branches.get(&txn).map_or(0, |branch| branch.work.len() as u64) {
             return Err(Refusal::Over);
+        }
+        if self.branches.get(&txn).is_some_and(Branch::is_full) {
+            return Err(Refusal::TooMuch);
         }
         let parsed = R::Work::from_bytes(work.clone()).map_err(|_| Refusal::Malformed)?;
         let answer = self.resource.work(txn, &parsed)?;

@@ -103,7 +103,7 @@ pub enum Refusal {
         /// Name of the value.
         name: String,
     },
-    /// The work reads more bytes than one transaction may.
+    /// The work reads more bytes, or is larger, than one transaction may.
     TooMuch,
     /// An external system declined the work, for its own reason.
     Declined {
@@ -153,7 +153,7 @@ impl Describe for Refusal {
             Refusal::Malformed => "the work is invalid or too large".into(),
             Refusal::Busy => "too many transactions are in progress, or the disk is full".into(),
             Refusal::Over => "the transaction has already ended here".into(),
-            Refusal::TooMuch => "the transaction reads too many bytes".into(),
+            Refusal::TooMuch => "the transaction reads too many bytes, or has too much work".into(),
             Refusal::NoNumber { name } => alloc::format!("the value of {name} is not a whole number"),
             Refusal::Declined { why } => why.clone(),
         }

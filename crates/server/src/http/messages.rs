@@ -78,6 +78,9 @@ fn check_work(message: &Message) -> Result<(), ApiError> {
         return Ok(());
     };
     let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
+    if ops.iter().any(|op| matches!(op, KeyOp::Keep { .. })) {
+        return Err(ApiError::malformed("only the sagas of this cluster may keep what they have read"));
+    }
     ops.iter().try_for_each(|op| check_key(op.key())).map_err(|error| bad_request(error.code, error.why))
 }
 
