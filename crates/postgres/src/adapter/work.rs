@@ -116,8 +116,9 @@ async fn run_one(
 /// True if a number in JSON's notation stays the same in a 64-bit integer or a floating-point number.
 fn is_exact(number: &str) -> bool {
     let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
-    let digits = mantissa.trim_start_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
-    digits <= EXACT_DIGITS || number.parse::<i64>().is_ok()
+    let digits = mantissa.trim_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
+    let is_in_range = digits == 0 || number.parse().is_ok_and(f64::is_normal);
+    digits <= EXACT_DIGITS && is_in_range || number.parse::<i64>().is_ok()
 }
 
 /// Turns the numbers of a JSON text into strings if parsing could round them.
@@ -208,6 +209,7 @@ mod tests {
     #[test]
     fn only_numbers_that_would_be_rounded_become_strings() {
         let row = r#"[12345678901234567.89,-0.5,9223372036854775807,1e+20,"\\\" 0.12345678901234567"]"#;
+        assert!(is_exact("1.5000000000000000") && !is_exact("1e-400"));
         assert_eq!(quote_long_numbers(row), row.replace("12345678901234567.89", "\"12345678901234567.89\""));
     }
 }
