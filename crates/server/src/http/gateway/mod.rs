@@ -49,10 +49,12 @@ async fn forward(
     request: Request<Incoming>,
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
-    // The only other error is an incomplete body. Then the client has disconnected.
-    let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout)
-        .await
-        .map_err(|_| Refusal::REQUEST_TOO_LARGE)?;
+    let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
+        |error| match error.response().status() {
+            StatusCode::PAYLOAD_TOO_LARGE => Refusal::REQUEST_TOO_LARGE,
+            _ => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time"),
+        },
+    )?;
     let requests = convert::run(body.len(), move || synod_gateway::requests(&body, method)).await?;
     let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
