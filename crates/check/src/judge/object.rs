@@ -1,0 +1,200 @@
+//! Types of objects that a history can record, and the models that apply to each.
+
+use serde_json::Value;
+
+use super::Consistency;
+use crate::history::{Header, History, Outcome};
+
+/// Type of object that a history records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[allow(missing_docs)]
+pub enum Object {
+    Register,
+    Kv,
+    Etcd,
+    Set,
+    Counter,
+    Queue,
+    Stack,
+    Mutex,
+    Lock,
+    Election,
+    ListAppend,
+    RwRegister,
+    Bank,
+    Watch,
+}
+
+const OBJECTS: [(Object, &str); 14] = [
+    (Object::Register, "register"),
+    (Object::Kv, "kv"),
+    (Object::Etcd, "etcd"),
+    (Object::Set, "set"),
+    (Object::Counter, "counter"),
+    (Object::Queue, "queue"),
+    (Object::Stack, "stack"),
+    (Object::Mutex, "mutex"),
+    (Object::Lock, "lock"),
+    (Object::Election, "election"),
+    (Object::ListAppend, "list-append"),
+    (Object::RwRegister, "rw-register"),
+    (Object::Bank, "bank"),
+    (Object::Watch, "watch"),
+];
+
+impl Object {
+    /// Returns the object with this name.
+    pub fn named(name: &str) -> Option<Object> {
+        OBJECTS.iter().find(|(_, other)| *other == name).map(|(object, _)| *object)
+    }
+
+    /// Returns the name, such as `rw-register`.
+    pub fn name(self) -> &'static str {
+        OBJECTS.iter().find(|(object, _)| *object == self).map_or("", |(_, name)| name)
+    }
+
+    /// Returns the names of all objects.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        OBJECTS.iter().map(|(_, name)| *name)
+    }
+
+    /// Returns the object named in the history's header; otherwise infers it from the operations.
+    ///
+    /// ```
+    /// use synod_check::{history::*, judge::Object};
+    /// let mut recorder = Recorder::new(Header::new(""));
+    /// drop(recorder.invoke(Nanos(0), "a", Call::new("dequeue")));
+    /// assert_eq!(Object::of(&recorder.finish()), Object::Queue);
+    /// ```
+    pub fn of(history: &History) -> Object {
+        if let Some(named) = Object::named(&history.header.object) {
+            return named;
+        }
+        let has =
+            |names: &[&str]| history.operations.iter().any(|operation| names.contains(&&*operation.call.op));
+        let answers = |operation: &&str, is: fn(&Value) -> bool| {
+            history.operations.iter().filter(|found| &*found.call.op == *operation).any(
+                |found| matches!(&found.outcome, Outcome::Ok(reply) if reply.value.as_ref().is_some_and(is)),
+            )
+        };
+        let branches = |operation: &crate::history::Operation| {
+            ["compare", "then", "else"].iter().any(|field| operation.call.more.contains_key(*field))
+        };
+        if has(&["txn"]) && !history.operations.iter().any(branches) {
+            let uses = |function: &str| {
+                let ops =
+                    history.operations.iter().filter_map(|found| found.call.more.get("ops")?.as_array());
+                ops.flatten().any(|op| op[0] == function)
+            };
+            let reads_list = |ops: &Value| ops.as_array().into_iter().flatten().any(|op| op[2].is_array());
+            return match uses("append") || !uses("w") && answers(&"txn", reads_list) {
+                true => Object::ListAppend,
+                false => Object::RwRegister,
+            };
+        }
+        let kinds: [(&[&str], Object); 5] = [
+            (&["transfer"], Object::Bank),
+            (&["enqueue", "dequeue"], Object::Queue),
+            (&["push", "pop"], Object::Stack),
+            (&["campaign", "resign", "leader"], Object::Election),
+            (&["contains", "remove"], Object::Set),
+        ];
+        if let Some((_, object)) = kinds.iter().find(|(names, _)| has(names)) {
+            return *object;
+        }
+        if has(&["acquire", "release"]) {
+            return if has(&["use"]) || answers(&"acquire", Value::is_number) {
+                Object::Lock
+            } else {
+                Object::Mutex
+            };
+        }
+        if has(&["add", "increment", "decrement", "inc", "dec"]) {
+            let sets = answers(&"read", Value::is_array);
+            return if sets || !(has(&["read"]) || answers(&"add", Value::is_number)) {
+                Object::Set
+            } else {
+                Object::Counter
+            };
+        }
+        let revisions = |operation: &crate::history::Operation| matches!(&operation.outcome, Outcome::Ok(reply) if reply.more.contains_key("revision"));
+        if has(&["range", "txn"]) || history.operations.iter().any(revisions) {
+            return Object::Etcd;
+        }
+        let keyed = history.operations.iter().any(|operation| operation.call.key.is_some());
+        if keyed { Object::Kv } else { Object::Register }
+    }
+
+    /// Describes a name that is not that of an object.
+    pub(crate) fn unknown(name: &str) -> String {
+        let names = Object::names().collect::<Vec<_>>().join(", ");
+        format!("the object {name:?} in the header is unknown; expected one of {names}")
+    }
+
+    /// Returns an error for a field of the header that the checks would otherwise ignore.
+    pub(crate) fn check_header(self, header: &Header) -> Result<(), String> {
+        for (field, value) in header.more.iter().filter(|(_, value)| !value.is_null()) {
+            let expected = match field.as_str() {
+                "real-time" | "expires" | "overdraft" if !value.is_boolean() => "true or false",
+                "revision" | "grace" | "drift-ppm" if value.as_i64().is_none_or(|number| number < 0) => {
+                    "a whole number"
+                }
+                _ => continue,
+            };
+            return Err(format!("`{field}` in the header must be {expected}, found {value}"));
+        }
+        let initial = &header.initial;
+        let expected = match self {
+            _ if initial.is_null() => return Ok(()),
+            // A bank checks its balances itself.
+            Object::Register | Object::Kv | Object::RwRegister | Object::Bank => return Ok(()),
+            Object::Counter if initial.is_i64() => return Ok(()),
+            Object::Set if initial.is_array() => return Ok(()),
+            Object::Counter => "an integer",
+            Object::Set => "an array",
+            _ if initial.as_array().is_some_and(Vec::is_empty) => return Ok(()),
+            _ => "absent, because it starts empty",
+        };
+        Err(format!("`initial` in the header of this {} must be {expected}; found {initial}", self.name()))
+    }
+
+    /// Models to check by default, strongest first.
+    pub(super) fn ladder(self) -> &'static [Consistency] {
+        use Consistency::*;
+        match self {
+            Object::Register | Object::Kv => &[
+                Linearizable,
+                Sequential,
+                CausalConvergence,
+                CausalMemory,
+                Causal,
+                ReadYourWrites,
+                MonotonicReads,
+                MonotonicWrites,
+                WritesFollowReads,
+                Eventual,
+            ],
+            Object::ListAppend => &[
+                StrictSerializable,
+                StrongSessionSerializable,
+                Serializable,
+                StrongSessionSnapshotIsolation,
+                SnapshotIsolation,
+                ReadCommitted,
+            ],
+            Object::RwRegister => &[
+                StrictSerializable,
+                StrongSessionSerializable,
+                Serializable,
+                StrongSessionSnapshotIsolation,
+                SnapshotIsolation,
+                CausalConvergence,
+                Causal,
+                ReadCommitted,
+            ],
+            Object::Bank => &[Linearizable, Sequential, Conservation],
+            Object::Watch => &[Coordination],
+            _ => &[Linearizable, Sequential],
+        }
+    }
+}
