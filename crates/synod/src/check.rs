@@ -326,7 +326,7 @@ fn follow(options: &Check) -> Result<u8, String> {
             match follower.waits_at() {
                 None => eprintln!("{shown}: {operations}, linearizable so far"),
                 Some(line) => eprintln!(
-                    "{shown}: {operations}, linearizable before line {line}, whose operation has no outcome yet"
+                    "{shown}: {operations}, linearizable before line {line}, which has no outcome yet"
                 ),
             }
         }

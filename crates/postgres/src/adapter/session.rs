@@ -253,8 +253,10 @@ impl Sessions {
         let timing = self.timing;
         // An acknowledged commit must be durable, even if the database's default is asynchronous.
         format!(
-            "SET lock_timeout = {}; SET statement_timeout = {}; SET idle_in_transaction_session_timeout = {}; \
-             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local')",
+            "SET lock_timeout = {}; SET statement_timeout = {}; \
+             SET idle_in_transaction_session_timeout = {}; \
+             SELECT set_config('synchronous_commit', 'on', false) \
+             WHERE current_setting('synchronous_commit') IN ('off', 'local')",
             timing.lock.as_millis(),
             timing.statement.as_millis(),
             timing.open.as_millis(),
