@@ -53,6 +53,12 @@ pub trait Disk {
     /// may leave all, part or none of them.
     fn write(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault>;
 
+    /// Like [`Disk::write`], at the end of the log. It may also overwrite later bytes of the segment with
+    /// zeros.
+    fn append(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
+        self.write(segment, offset, bytes)
+    }
+
     /// Makes everything written to the segment durable.
     fn sync(&mut self, segment: SegmentId) -> Result<(), DiskFault>;
 
@@ -134,7 +140,7 @@ impl DiskCommand {
                     Some(size) => disk.create(segment, size),
                     None => Ok(()),
                 }
-                .and_then(|()| disk.write(segment, offset, &bytes))
+                .and_then(|()| disk.append(segment, offset, &bytes))
                 .and_then(|()| if sync { disk.sync(segment) } else { Ok(()) });
                 DiskReply::Appended { ticket, result }
             }

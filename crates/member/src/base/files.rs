@@ -1,4 +1,4 @@
-//! The process's limit of open files.
+//! The process's limit of open files, and their use of the page cache.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -22,6 +22,13 @@ pub(crate) fn raise_file_limit(connections: usize) {
 /// Returns the limit of open files.
 pub(crate) fn file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Removes the synced contents of a file from the page cache. Does nothing on macOS.
+pub(crate) fn evict_from_cache(_file: &std::fs::File) {
+    // Ignore errors: only speed depends on this.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
 #[cfg(test)]

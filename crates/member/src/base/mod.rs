@@ -21,7 +21,7 @@ pub use config::{
     parse_duration, parse_size,
 };
 pub use error::Error;
-pub(crate) use files::{file_limit, raise_file_limit};
+pub(crate) use files::{evict_from_cache, file_limit, raise_file_limit};
 pub(crate) use histogram::Histogram;
 pub use log::{Audit, Level, LogMessage};
 pub use memory::resident_bytes;

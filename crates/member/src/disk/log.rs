@@ -22,12 +22,14 @@ use tokio::sync::mpsc as async_mpsc;
 
 /// Pause between two parts of the zeros for the next segment. A segment of 16 MiB then takes 1.5 s.
 const ZEROS_PAUSE: Duration = Duration::from_millis(100);
+/// Size of a block of the usual file systems, in bytes. Only speed depends on it.
+const BLOCK_BYTES: u64 = 4 << 10;
 
 /// A member's log, stored in files.
 #[derive(Debug)]
 pub(crate) struct FileDisk {
     directory: PathBuf,
-    files: LiteMap<SegmentId, File>,
+    files: LiteMap<SegmentId, SegmentFile>,
     /// Size of most segments: the smallest size requested so far. A segment is larger only if a single write
     /// needs more.
     usual: u64,
@@ -36,6 +38,33 @@ pub(crate) struct FileDisk {
     next: Option<Next>,
     /// The thread that removes segments, and its queue. It ends when the queue is dropped, or after an error.
     removing: Option<(async_mpsc::UnboundedSender<Removal>, Helper)>,
+}
+
+/// An open segment.
+#[derive(Debug)]
+struct SegmentFile {
+    file: File,
+    /// Length in bytes, which never changes.
+    len: u64,
+}
+
+impl SegmentFile {
+    /// Writes `bytes`. If they begin a block, fills the rest of it with zeros.
+    ///
+    /// Before the kernel changes a part of a block that is not in the page cache, it reads the block from the
+    /// disk. Clients would wait for that.
+    fn append(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let end = offset + bytes.len() as u64;
+        let last_block = end - end % BLOCK_BYTES;
+        if !(offset..end).contains(&last_block) || last_block + BLOCK_BYTES > self.len {
+            return self.file.write_all_at(bytes, offset);
+        }
+        let (head, tail) = bytes.split_at((last_block - offset) as usize);
+        let mut block = [0; BLOCK_BYTES as usize];
+        block[..tail.len()].copy_from_slice(tail);
+        self.file.write_all_at(head, offset)?;
+        self.file.write_all_at(&block, last_block)
+    }
 }
 
 type Helper = thread::JoinHandle<io::Result<()>>;
@@ -100,12 +129,13 @@ impl FileDisk {
         segments::path(&self.directory, segment)
     }
 
-    fn file(&mut self, segment: SegmentId) -> io::Result<&File> {
-        let path = self.path(segment);
+    fn file(&mut self, segment: SegmentId) -> io::Result<&SegmentFile> {
         match self.files.entry(segment) {
             litemap::Entry::Occupied(entry) => Ok(entry.into_mut()),
             litemap::Entry::Vacant(entry) => {
-                Ok(entry.insert(OpenOptions::new().read(true).write(true).open(path)?))
+                let path = segments::path(&self.directory, segment);
+                let file = OpenOptions::new().read(true).write(true).open(path)?;
+                Ok(entry.insert(SegmentFile { len: file.metadata()?.len(), file }))
             }
         }
     }
@@ -214,7 +244,7 @@ impl Disk for FileDisk {
     }
 
     fn read(&mut self, segment: SegmentId, offset: u64, len: usize) -> Result<Bytes, DiskFault> {
-        let read = |file: &File| -> io::Result<Bytes> {
+        let read = |SegmentFile { file, .. }: &SegmentFile| -> io::Result<Bytes> {
             let length = file.metadata()?.len();
             let len = len.min(usize::try_from(length.saturating_sub(offset)).unwrap_or(usize::MAX));
             let mut bytes = BytesMut::zeroed(len);
@@ -229,14 +259,18 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
-        self.file(segment).and_then(|file| file.write_all_at(bytes, offset)).map_err(fault("writing"))
+        self.file(segment).and_then(|open| open.file.write_all_at(bytes, offset)).map_err(fault("writing"))
+    }
+
+    fn append(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
+        self.file(segment).and_then(|open| open.append(offset, bytes)).map_err(fault("writing"))
     }
 
     fn sync(&mut self, segment: SegmentId) -> Result<(), DiskFault> {
         // A failed sync must not be retried: the kernel may have dropped the pages, and the next sync would
         // succeed without them.
         self.file(segment)
-            .and_then(|file| file.sync_data())
+            .and_then(|open| open.file.sync_data())
             .map_err(|error| DiskFault::Failed(format!("syncing the log: {error}")))
     }
 
@@ -328,6 +362,33 @@ mod tests {
         assert_eq!(again.read(segment, 9, 7).expect("read"), Bytes::from_static(b"\0synod\0"));
         assert_eq!(again.read(segment, 2_999_999, 100).expect("read").len(), 1, "fewer at the end");
         assert_eq!(again.read(segment, 4_000_000, 100).expect("read").len(), 0, "none behind it");
+    }
+
+    #[test]
+    fn appends_keep_earlier_bytes_and_the_length_of_the_segment() {
+        let (_directory, mut disk) = disk();
+        let log: Vec<u8> = (0..20_000).map(|at| (at % 251 + 1) as u8).collect();
+        for (segment, step) in (1..).map(SegmentId).zip([8, 350, 2048, 4096, 4097, 9000]) {
+            disk.create(segment, log.len() as u64).expect("created");
+            for (offset, bytes) in (0..).step_by(step).zip(log.chunks(step)) {
+                disk.append(segment, offset, bytes).expect("written");
+            }
+            assert!(disk.read(segment, 0, 30_000).expect("read") == log, "in steps of {step}");
+        }
+    }
+
+    #[test]
+    fn an_append_writes_each_new_block_completely() {
+        let (_directory, mut disk) = disk();
+        let segment = SegmentId(1);
+        disk.create(segment, 3 * BLOCK_BYTES).expect("created");
+        disk.write(segment, 0, &[7; 3 * 4096]).expect("written");
+        let bytes = vec![1; 100].into();
+        let ticket = Ticket(1);
+        DiskCommand::Append { ticket, segment, create: None, offset: 4000, bytes, sync: true }
+            .execute(&mut disk);
+        let expected = [&[7; 4000][..], &[1; 100], &[0; 4092], &[7; 4096]].concat();
+        assert!(disk.read(segment, 0, usize::MAX).expect("read") == expected);
     }
 
     #[test]

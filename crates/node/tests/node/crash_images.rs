@@ -65,7 +65,7 @@ fn every_tear_of_every_write_of_a_small_log_recovers_what_was_acknowledged() {
                     if let Some(size) = create {
                         torn.create(segment, size).expect("there is room");
                     }
-                    torn.write(segment, offset, &bytes).expect("there is room");
+                    torn.append(segment, offset, &bytes).expect("there is room");
                     let crashes = torn.crashes();
                     images += crashes.len();
                     check_crashes(&crashes, acknowledged, emitted);
@@ -113,7 +113,7 @@ fn random_tears_of_large_batches_recover_what_was_acknowledged() {
             if let Some(size) = create {
                 disk.create(*segment, *size).expect("there is room");
             }
-            disk.write(*segment, *offset, bytes).expect("there is room");
+            disk.append(*segment, *offset, bytes).expect("there is room");
         }
         let image = disk.crash(|n| rng.below(n as u64) as usize);
         let again = Host::start_with(config.clone(), image, List::default())
@@ -289,7 +289,7 @@ fn interrupted_starts() -> impl Iterator<Item = MemoryDisk> {
             panic!("a beginning is written")
         };
         create.into_iter().for_each(|size| second.disk.create(segment, size).expect("there is room"));
-        second.disk.write(segment, offset, &bytes).expect("there is room");
+        second.disk.append(segment, offset, &bytes).expect("there is room");
         second.disk.crashes()
     })
 }

@@ -148,6 +148,15 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
+    /// Fills the last sector with zeros, as the server fills a block.
+    fn append(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
+        self.write(segment, offset, bytes)?;
+        let end = offset as usize + bytes.len();
+        let file = self.files.get_mut(&segment).expect("it was written");
+        file.bytes.iter_mut().take(end.next_multiple_of(SECTOR)).skip(end).for_each(|byte| *byte = 0);
+        Ok(())
+    }
+
     fn sync(&mut self, segment: SegmentId) -> Result<(), DiskFault> {
         let file = self.files.get_mut(&segment).ok_or_else(|| DiskFault::Failed("no such segment".into()))?;
         let dirty = std::mem::take(&mut file.dirty);

@@ -171,7 +171,7 @@ fn acknowledged_updates_survive_a_crash_during_any_write() {
                 if let Some(size) = create {
                     torn.create(segment, size).expect("room");
                 }
-                torn.write(segment, offset, &bytes).expect("room");
+                torn.append(segment, offset, &bytes).expect("room");
             }
             for image in torn.crashes() {
                 images += 1;

@@ -17,6 +17,7 @@
 //! log needs the segment earlier, the rest of the file is only allocated. Syncs there take longer, because
 //! the file system has to record which blocks are in use.
 
+use crate::base::evict_from_cache;
 use crate::disk::sync_directory;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, OpenOptions};
@@ -91,6 +92,8 @@ pub(super) fn retire(directory: &Path, segment: SegmentId, bytes: u64, spares: u
     let file = OpenOptions::new().write(true).open(&retired)?;
     file.write_all_at(&[0; SEGMENT_HEADER_BYTES], 0)?;
     file.sync_data()?;
+    // Large batches have left large folios, see `ZEROS_BYTES`.
+    evict_from_cache(&file);
     fs::rename(retired, place)
 }
 
