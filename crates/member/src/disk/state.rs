@@ -52,6 +52,7 @@ use synod_node::kv::AnyMap;
 use synod_protocols::log::Ticket;
 use synod_store::{CURRENT, OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
+use values::LARGE_KEYS;
 
 pub(crate) use error::StateError;
 pub(crate) use turns::Turn;
@@ -108,6 +109,8 @@ pub struct FileMap {
     turn: Cell<Option<Turn>>,
     /// True if the storing thread must not wait for the turn, because the member waits for the thread.
     hurry: Arc<AtomicBool>,
+    /// See [`Storer::has_removals`].
+    has_removals: Arc<AtomicBool>,
     /// True after a call has met damaged data.
     is_damaged: Cell<bool>,
 }
@@ -171,6 +174,7 @@ impl FileMap {
         let (tell, stored) = mpsc::channel();
         let (failed, failure) = mpsc::channel();
         let hurry = Arc::new(AtomicBool::new(false));
+        let has_removals = Arc::new(AtomicBool::new(false));
         let merges = Arc::new(Merges::default());
         let storer = Storer {
             database: database.clone(),
@@ -179,6 +183,7 @@ impl FileMap {
             progress: Arc::clone(&progress),
             merges: Arc::clone(&merges),
             hurry: Arc::clone(&hurry),
+            has_removals: Arc::clone(&has_removals),
             persisted: Box::new(persisted),
             stored: Some(tell),
             failed: Some(failed),
@@ -209,6 +214,7 @@ impl FileMap {
             staging: None,
             turn: Cell::new(None),
             hurry,
+            has_removals,
             is_damaged: Cell::new(false),
         })
     }
@@ -499,6 +505,9 @@ impl OrderedMap for FileMap {
         self.layer.write(&mut borrowed(&writes));
         for (key, value) in writes.range(&[CURRENT], Some(&[CURRENT + 1])) {
             self.recent.get_mut().set(key, value.map(|value| &value[..]));
+        }
+        if writes.range(LARGE_KEYS.0, Some(LARGE_KEYS.1)).any(|(_, value)| value.is_none()) {
+            self.has_removals.store(true, Ordering::Relaxed);
         }
         if !self.sealed.is_empty() && self.is_layer_full() {
             self.hurry.store(true, Ordering::Relaxed);

@@ -25,7 +25,7 @@ use std::any::Any;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -79,6 +79,9 @@ pub(super) struct Storer {
     pub(super) merges: Arc<Merges>,
     /// True if the thread must not wait for its turn.
     pub(super) hurry: Arc<AtomicBool>,
+    /// True if the member has removed large values since the thread last looked. With few writes, a sweep of
+    /// the history takes longer than [`IDLE`] to fill a layer.
+    pub(super) has_removals: Arc<AtomicBool>,
     pub(super) persisted: Box<dyn Fn(Ticket) + Send>,
     /// Reports each stored layer. `None` after one has failed.
     pub(super) stored: Option<mpsc::Sender<Stored>>,
@@ -121,8 +124,9 @@ impl Storer {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    if is_quiet {
-                        // No more values are being removed.
+                    // Otherwise this thread would copy values and pairs that the next layer removes.
+                    let is_idle = is_quiet && !self.has_removals.swap(false, Ordering::Relaxed);
+                    if is_idle {
                         self.published.list().tree.values().begin_layer();
                     }
                     self.progress.begin();
@@ -137,7 +141,7 @@ impl Storer {
                         self.publish();
                     }
                     let begun = Instant::now();
-                    if is_quiet && quiet > 0 && begun >= clean_from {
+                    if is_idle && quiet > 0 && begun >= clean_from {
                         let tree = self.published.list().tree.keyspace.clone();
                         if self.failed.is_some() && is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE) {
                             match clean(&self.database, &tree, &self.merges) {
@@ -163,6 +167,7 @@ impl Storer {
                 if let Some(turn) = turn {
                     turn.wait(&self.hurry);
                 }
+                self.has_removals.store(false, Ordering::Relaxed);
                 tree.values().begin_layer();
                 let result = self.store(&tree, &layer);
                 // Drop this reference first, so that the map holds the last one.

@@ -97,6 +97,25 @@ fn the_space_of_removed_values_is_freed_after_the_last_view() {
 }
 
 #[test]
+fn values_are_not_copied_while_a_slow_sweep_removes_them() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut map = open(directory.path()).expect("opens");
+    store(&mut map, 0..100, 0..0);
+    store(&mut map, 0..0, 0..60);
+    // Without a layer for twelve seconds, the storing thread checks if the member is idle.
+    for number in 60..90 {
+        let mut writes = WriteBatch::default();
+        writes.remove(key(number));
+        map.commit(writes).expect("commits");
+        std::thread::sleep(Duration::from_millis(450));
+    }
+    assert!(!folder(&map).join("2").exists(), "the values were copied");
+    store(&mut map, 0..0, 0..0);
+    store(&mut map, 0..0, 0..0);
+    wait_for_bytes(&folder(&map), 10 * VALUE_BYTES);
+}
+
+#[test]
 fn random_writes_collections_and_restarts_keep_all_values() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path()).expect("opens");
