@@ -14,6 +14,8 @@
 
 mod client;
 mod files;
+#[cfg(test)]
+mod in_memory;
 mod options;
 #[doc(hidden)]
 pub mod outgoing;

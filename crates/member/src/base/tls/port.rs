@@ -128,13 +128,7 @@ fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, 
         builder = builder.with_crls(lists).allow_unknown_revocation_status();
     }
     let inner = builder.build().map_err(|error| error.to_string())?;
-    let host = |name: &String| {
-        ServerName::try_from(name.clone())
-            .map_err(|_| format!("allowed-hostname: {name:?} is not a host name"))
-    };
-    let hosts = security.allowed_hostname.iter().map(host).collect::<Result<_, _>>()?;
-    let common_names = security.allowed_cn.clone();
-    Ok(Some(Arc::new(Verifier { inner, authorities, common_names, hosts })))
+    Ok(Some(Arc::new(Verifier { inner, authorities, names: AllowedNames::of(security)? })))
 }
 
 /// True if a list of the certificate's issuer has its serial number.
@@ -154,8 +148,7 @@ fn is_revoked(certificate: &CertificateDer<'_>, lists: &[CertificateRevocationLi
 struct Verifier {
     inner: Arc<dyn ClientCertVerifier>,
     authorities: Vec<CertificateDer<'static>>,
-    common_names: Vec<String>,
-    hosts: Vec<ServerName<'static>>,
+    names: AllowedNames,
 }
 
 impl Verifier {
@@ -165,6 +158,33 @@ impl Verifier {
         matches!(error, Error::InvalidCertificate(CertificateError::Other(why))
             if why.to_string() == "CaUsedAsEndEntity")
             && self.authorities.iter().any(|authority| authority.as_ref() == certificate.as_ref())
+    }
+}
+
+/// The names of `allowed-cn` and `allowed-hostname`.
+#[derive(Debug)]
+pub(super) struct AllowedNames {
+    common_names: Vec<String>,
+    hosts: Vec<ServerName<'static>>,
+}
+
+impl AllowedNames {
+    pub(super) fn of(security: &Security) -> Result<AllowedNames, String> {
+        let host = |name: &String| {
+            ServerName::try_from(name.clone())
+                .map_err(|_| format!("allowed-hostname: {name:?} is not a host name"))
+        };
+        let hosts = security.allowed_hostname.iter().map(host).collect::<Result<_, _>>()?;
+        let common_names = security.allowed_cn.clone();
+        Ok(AllowedNames { common_names, hosts })
+    }
+
+    /// Checks that a certificate has one of the names, if there are any.
+    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+        match self.allow(certificate)? {
+            true => Ok(()),
+            false => Err(CertificateError::ApplicationVerificationFailure.into()),
+        }
     }
 
     fn allow(&self, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -201,10 +221,7 @@ impl ClientCertVerifier for Verifier {
             Err(error) if self.is_authority(end_entity, &error) => ClientCertVerified::assertion(),
             verified => verified?,
         };
-        match self.allow(end_entity)? {
-            true => Ok(verified),
-            false => Err(CertificateError::ApplicationVerificationFailure.into()),
-        }
+        self.names.check(end_entity).map(|()| verified)
     }
 
     fn verify_tls12_signature(
@@ -242,9 +259,7 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, "member");
         let certificate = params.self_signed(&key).expect("a certificate");
         let allows = |common_name: &str, host: &str| {
-            let names = Verifier {
-                inner: Arc::new(rustls::server::NoClientAuth),
-                authorities: Vec::new(),
+            let names = AllowedNames {
                 common_names: vec![common_name.to_owned()],
                 hosts: vec![ServerName::try_from(host.to_owned()).expect("a name")],
             };

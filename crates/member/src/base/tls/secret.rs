@@ -206,35 +206,13 @@ impl ClientCertVerifier for OnlyKey {
 
 #[cfg(test)]
 mod tests {
+    use super::super::in_memory::handshake;
     use super::*;
-    use rustls::{ClientConnection, Connection, ServerConnection};
-
-    /// Carries everything that one side has to say to the other.
-    fn carry(from: &mut Connection, to: &mut Connection) -> Result<(), Error> {
-        let mut wire = Vec::new();
-        while from.wants_write() {
-            from.write_tls(&mut wire).expect("a vector grows as needed");
-        }
-        let mut rest = wire.as_slice();
-        while !rest.is_empty() {
-            to.read_tls(&mut rest).expect("a slice is readable");
-            to.process_new_packets()?;
-        }
-        Ok(())
-    }
 
     fn shake_hands(dialler: &str, acceptor: &str) -> Result<(), Error> {
         let key = |secret: &str| SharedKey::derive(secret.as_bytes()).expect("a key");
         let (dialling, accepting) = (key(dialler).dialling(), key(acceptor).accepting());
-        let name = ServerName::try_from("n1.example").expect("a name");
-        let client = ClientConnection::new(Arc::new(dialling.expect("a configuration")), name)?;
-        let server = ServerConnection::new(Arc::new(accepting.expect("a configuration")))?;
-        let (mut client, mut server) = (Connection::from(client), Connection::from(server));
-        while client.is_handshaking() || server.is_handshaking() {
-            carry(&mut client, &mut server)?;
-            carry(&mut server, &mut client)?;
-        }
-        Ok(())
+        handshake(dialling.expect("a configuration"), accepting.expect("a configuration"))
     }
 
     #[test]
