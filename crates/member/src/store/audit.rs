@@ -142,10 +142,14 @@ mod tests {
 
     #[test]
     fn changes_of_users_and_roles_are_described_without_passwords() {
-        let add = AuthUserAddRequest { name: "ann".into(), password: "hunter2".into(), options: None };
+        let add = AuthUserAddRequest { name: "ann".into(), password: "hunter2".into(), ..Default::default() };
         let described = of_users(ChangeCall::UserAdd, &add.encode_to_vec().into());
         assert_eq!(described, ("UserAdd", "user ann".to_owned()));
-        let change = AuthUserChangePasswordRequest { name: "ann".into(), password: "hunter2".into() };
+        let change = AuthUserChangePasswordRequest {
+            name: "ann".into(),
+            password: "hunter2".into(),
+            ..Default::default()
+        };
         let described = of_users(ChangeCall::UserChangePassword, &change.encode_to_vec().into());
         assert_eq!(described, ("UserChangePassword", "user ann".to_owned()));
         let mut permission = Permission { key: "a\n".into(), range_end: "b".into(), ..Default::default() };

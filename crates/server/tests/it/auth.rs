@@ -12,7 +12,8 @@ fn change(endpoint: &str, method: &str, request: &impl prost::Message) {
 }
 
 fn enable(endpoint: &str) {
-    let root = pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), options: None };
+    let root =
+        pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
     change(endpoint, "UserAdd", &root);
     change(endpoint, "UserGrantRole", &pb::AuthUserGrantRoleRequest { user: root.name, role: "root".into() });
     change(endpoint, "AuthEnable", &pb::AuthEnableRequest {});
@@ -73,8 +74,26 @@ fn a_user_without_a_password_never_logs_in() {
         "UserAdd",
         &pb::AuthUserAddRequest { name: "ann".into(), options, ..Default::default() },
     );
-    let empty = pb::AuthUserChangePasswordRequest { name: "ann".into(), password: String::new() };
+    let empty = pb::AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        password: String::new(),
+        ..Default::default()
+    };
     change(&endpoint, "UserChangePassword", &empty);
     enable(&endpoint);
     assert!(authenticate(&endpoint, "ann", "").is_err());
+}
+
+#[test]
+fn a_hashed_password_does_not_become_an_empty_one() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "ready", "yes");
+    let post = |path, body| crate::client::exchange(&endpoint, "POST", path, &[], body).expect(path).status;
+    let hashed = r#"{"name":"ann","hashedPassword":"JDJhJDEw"}"#;
+    assert_eq!(post("/v3/auth/user/add", hashed), 400);
+    assert_eq!(post("/v3/auth/user/add", r#"{"name":"ann","password":"own"}"#), 200);
+    assert_eq!(post("/v3/auth/user/changepw", hashed), 400);
+    enable(&endpoint);
+    assert!(authenticate(&endpoint, "ann", "").is_err() && authenticate(&endpoint, "ann", "own").is_ok());
 }

@@ -104,7 +104,7 @@ fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
     let endpoint = both.synod.endpoint(0);
     ["1", "2", "3"].iter().for_each(|value| put_surely(&endpoint, "last", value));
     let last = both.revision + 3;
-    let ann = pb::AuthUserAddRequest { name: "ann".into(), password: "secret".into(), options: None };
+    let ann = pb::AuthUserAddRequest { name: "ann".into(), password: "secret".into(), ..Default::default() };
     let _: pb::AuthUserAddResponse =
         call(&endpoint, "/etcdserverpb.Auth/UserAdd", &ann, CALL).expect("added");
     let directory = tempfile::tempdir().expect("a directory");

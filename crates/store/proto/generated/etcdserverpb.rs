@@ -1014,6 +1014,9 @@ pub struct AuthUserAddRequest {
     /// Options for the user.
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<super::authpb::UserAddOptions>,
+    /// Internal field of etcd 3.5. Must be empty.
+    #[prost(string, tag = "4")]
+    pub hashed_password: ::prost::alloc::string::String,
 }
 /// Response to UserAdd.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1072,6 +1075,9 @@ pub struct AuthUserChangePasswordRequest {
     /// New password.
     #[prost(string, tag = "2")]
     pub password: ::prost::alloc::string::String,
+    /// Internal field of etcd 3.5. Must be empty.
+    #[prost(string, tag = "3")]
+    pub hashed_password: ::prost::alloc::string::String,
 }
 /// Response to UserChangePassword.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -25,7 +25,7 @@ fn change(store: &mut Memory, change: Change) -> Result<(), Refusal> {
 }
 
 fn add_user(name: &str) -> Change {
-    Change::UserAdd(AuthUserAddRequest { name: name.into(), password: "hash".into(), options: None })
+    Change::UserAdd(AuthUserAddRequest { name: name.into(), password: "hash".into(), ..Default::default() })
 }
 
 fn give_role(user: &str, role: &str) -> Change {
@@ -202,7 +202,8 @@ fn tokens_end_with_their_password_and_when_permissions_are_disabled() {
     let first = now(&store);
     change(&mut store, add_role("other")).unwrap();
     assert!(accepts(&store, first) && !store.auth().accepts_token("x", first));
-    let password = AuthUserChangePasswordRequest { name: "u".into(), password: "new".into() };
+    let password =
+        AuthUserChangePasswordRequest { name: "u".into(), password: "new".into(), ..Default::default() };
     change(&mut store, Change::UserChangePassword(password)).unwrap();
     let second = now(&store);
     assert!(!accepts(&store, first) && accepts(&store, second));

@@ -23,8 +23,8 @@ use synod_protocols::log::{Index, Ticket};
 use synod_store::proto::etcdserverpb::auth_change::Change;
 use synod_store::proto::etcdserverpb::{
     AuthEnableResponse, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
-    AuthUserGetRequest, AuthUserGetResponse, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
-    ResponseHeader,
+    AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
+    AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
 use synod_store::{Code, Command, Refusal, change_entry, checked_entry, checked_lease_entry};
 use tokens::{Token, Used};
@@ -319,6 +319,14 @@ async fn change(
 ) -> Result<AuthEnableResponse, Refusal> {
     let mut change = requested(call, message)?;
     match &mut change {
+        // If the field were ignored, the user would get an empty password.
+        Change::UserAdd(AuthUserAddRequest { hashed_password, .. })
+        | Change::UserChangePassword(AuthUserChangePasswordRequest { hashed_password, .. })
+            if !hashed_password.is_empty() =>
+        {
+            let why = "hashedPassword is not supported: send the password itself in `password`";
+            return Err(Refusal::new(Code::InvalidArgument, why));
+        }
         Change::UserAdd(add) if !add.options.as_ref().is_some_and(|options| options.no_password) => {
             add.password = hash(member, std::mem::take(&mut add.password)).await?;
         }
