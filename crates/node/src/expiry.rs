@@ -42,6 +42,13 @@ struct Counted {
     is_expired: bool,
 }
 
+impl Counted {
+    /// False if this leader has decided the expiry, or if an earlier one has deleted some of the keys.
+    fn is_alive(&self) -> bool {
+        !self.is_expired && !self.ttl.is_zero()
+    }
+}
+
 /// Time of all leases, during one term of a leader.
 #[derive(Debug, Default)]
 pub struct Expiry {
@@ -81,7 +88,7 @@ impl Expiry {
     ///
     /// The caller must have confirmed its leadership after the client's request arrived.
     pub fn renew(&mut self, now: Time, id: i64) -> Option<LeaseTime> {
-        let counted = self.leases.get(&id).copied().filter(|counted| !counted.is_expired)?;
+        let counted = self.leases.get(&id).copied().filter(|counted| counted.is_alive())?;
         self.order.remove(&(counted.at, id));
         self.count(id, Counted { at: now + with_drift(counted.ttl), ..counted });
         Some(LeaseTime { granted: counted.ttl, left: counted.ttl })
@@ -89,7 +96,7 @@ impl Expiry {
 
     /// Returns the time that a lease has left. `None` if there is no such lease, or if its time is over.
     pub fn time(&self, now: Time, id: i64) -> Option<LeaseTime> {
-        let counted = self.leases.get(&id).filter(|counted| !counted.is_expired)?;
+        let counted = self.leases.get(&id).filter(|counted| counted.is_alive())?;
         Some(LeaseTime { granted: counted.ttl, left: counted.at.since(now).min(counted.ttl) })
     }
 
@@ -188,6 +195,13 @@ mod tests {
         expiry.set(at(9.3), 3, None);
         expiry.set(at(9.3), 1, None);
         assert_eq!(expiry.deadline(), None);
+    }
+
+    #[test]
+    fn a_new_leader_ends_a_partly_deleted_lease_and_does_not_renew_it() {
+        let mut expiry = Expiry::begin(at(1.0), [(1, 0)]);
+        assert_eq!((expiry.renew(at(1.0), 1), expiry.time(at(1.0), 1)), (None, None));
+        assert_eq!(expiry.take_due(at(1.0), RETRY, 9), [1]);
     }
 
     #[test]

@@ -128,7 +128,7 @@ impl<M: OrderedMap> Store<M> {
                 if self.leases.grant(*id) != Some(*grant) {
                     continue;
                 }
-                // A new leader renews every lease, so one that fits into a command must not be ended in part.
+                // A lease that fits into a command ends in one revision.
                 let may_begin = mem::take(&mut is_first)
                     || match self.check_fits(*id, budget.clone()) {
                         Err(Error::Refused(_)) => false,
@@ -144,7 +144,7 @@ impl<M: OrderedMap> Store<M> {
     }
 
     /// Deletes the keys of a lease, and then the lease. Returns false if the budget was not enough: the lease
-    /// and some of its keys remain.
+    /// and some of its keys remain, but no leader renews it.
     fn end_lease(&mut self, id: i64, budget: &mut Budget) -> Result<bool, Error<M::Error>> {
         let mut change = self.begin_change();
         mem::swap(&mut change.deleted, budget);
@@ -165,6 +165,8 @@ impl<M: OrderedMap> Store<M> {
         if is_ended {
             self.map.remove(lease_key(id));
             self.leases.remove(id);
+        } else if let Some(number) = self.leases.mark_expired(id) {
+            self.map.put(lease_key(id), encode_numbers(&[0, number]));
         }
         Ok(is_ended)
     }

@@ -92,6 +92,7 @@ impl Leases {
     }
 
     /// Returns the granted time to live of a lease in seconds, or `None` if the lease does not exist.
+    /// It is zero if the lease has expired, and only some of its keys are deleted yet.
     pub fn ttl(&self, id: i64) -> Option<i64> {
         self.granted.get(&id).map(|granted| granted.ttl)
     }
@@ -149,6 +150,13 @@ impl Leases {
         self.granted.insert(id, Granted { ttl, number: self.last });
         self.changed.push(id);
         self.last
+    }
+
+    /// Sets the time to live of a lease to zero. Returns the number of its grant.
+    pub(crate) fn mark_expired(&mut self, id: i64) -> Option<u64> {
+        let granted = self.granted.get_mut(&id)?;
+        granted.ttl = 0;
+        Some(granted.number)
     }
 
     pub(crate) fn remove(&mut self, id: i64) {

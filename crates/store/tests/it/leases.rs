@@ -204,7 +204,10 @@ fn a_lease_with_very_large_keys_expires_in_several_commands() {
     apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
     apply(&mut store, expire(2, 1, 1)).unwrap();
     assert!(store.leases_mut().take_unfinished());
-    assert!(store.leases().ttl(7).is_some() && (1..10).contains(&store.key_count()));
+    assert!((1..10).contains(&store.key_count()));
+    store.commit().unwrap();
+    let restarted = Store::open(store.map().clone()).unwrap();
+    assert_eq!([store.leases().ttl(7), restarted.leases().ttl(7)], [Some(0); 2], "no leader may renew it");
     apply(&mut store, expire(2, 1, 1)).unwrap();
     assert!(!store.leases_mut().take_unfinished());
     assert_eq!((store.key_count(), store.leases().ttl(7)), (0, None));
