@@ -27,6 +27,10 @@ const PAST_KEYS_MAX: usize = 256;
 /// read all at once. With a higher limit, each value is read with its key.
 const DEFERRED_VALUES_MAX: usize = 1000;
 
+/// Further pairs for which a sorted range needs room in the response, as a divisor of its limit. Without that
+/// room, it is refused as too large.
+const EXCESS_DIVISOR: usize = 16;
+
 /// A key and its value, found by a scan.
 pub(crate) struct Found<'a> {
     /// Map key in the table of current values.
@@ -364,11 +368,12 @@ impl<'a> Wanted<'a> {
         let defers = needs_value && may_be_cut && !is_compared && matches!(version.value, Value::Large(_));
         let value = if needs_value && !defers { store.value(&version)? } else { Bytes::new() };
         let pair = (version.to_key_value(found.key(), value), defers.then(|| Box::new(version)));
-        if self.is_overfull(PAST_KEYS_MAX) {
+        if self.is_overfull(|limit| limit.max(PAST_KEYS_MAX)) {
             self.sort_and_cut(budget);
         }
         if budget.spend(pair.0.key.len(), value_len(&pair)).is_err() {
-            if self.is_overfull(1) {
+            // Sorting for every further pair would take quadratic time.
+            if self.is_overfull(|limit| limit.div_ceil(EXCESS_DIVISOR)) {
                 self.sort_and_cut(budget);
             }
             budget.spend(pair.0.key.len(), value_len(&pair))?;
@@ -377,10 +382,10 @@ impl<'a> Wanted<'a> {
         Ok(())
     }
 
-    /// True if sorting and truncating now pays off, because at least half of the pairs exceed the limit.
-    fn is_overfull(&self, kvs_min: usize) -> bool {
+    /// True if sorting and truncating now pays off, because `excess_min(limit)` pairs exceed the limit.
+    fn is_overfull(&self, excess_min: fn(usize) -> usize) -> bool {
         let Some(limit) = self.limit else { return false };
-        self.kvs_max.is_none() && self.kvs.len() / 2 >= limit.max(kvs_min)
+        self.kvs_max.is_none() && self.kvs.len().saturating_sub(limit) >= excess_min(limit)
     }
 
     fn passes(&self, version: &Version) -> bool {

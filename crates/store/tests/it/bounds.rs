@@ -182,3 +182,17 @@ fn a_range_read_in_parts_survives_a_compaction_unless_it_asked_for_a_revision() 
     let response = read_in_parts(&mut store, &past, 20, |store| compact_once(&mut is_done, store));
     assert_eq!(response, Err(Error::Refused(Refusal::COMPACTED)));
 }
+
+#[test]
+fn a_sorted_range_with_a_limit_may_fill_most_of_a_response() {
+    let mut store = with_keys(0, &[]);
+    let value = Bytes::from(vec![7; 1 << 20]);
+    for i in 0..80 {
+        let key = Bytes::from(format!("k{i:02}"));
+        store.apply(&Command::Put(PutRequest { key, value: value.clone(), ..put("", "") })).unwrap();
+    }
+    let last = |limit| store.range(&RangeRequest { limit, sort_order: 2, ..range("k", "l") });
+    let keys: Vec<Bytes> = last(58).unwrap().kvs.into_iter().map(|kv| kv.key).collect();
+    assert_eq!(keys, (22..80).rev().map(|i| format!("k{i}")).collect::<Vec<_>>());
+    assert!(last(64).is_err());
+}
