@@ -163,6 +163,25 @@ fn another_member_can_take_over_after_every_entry() {
 }
 
 #[test]
+fn the_deletion_of_a_keyspace_leaves_no_commit_open_for_the_next_leader() {
+    for entries in 0.. {
+        let (mut log, mut old) = Log::new();
+        let (_, late) = log.run(&mut old, run(2, transfer(30)), entries);
+        let delete = Command::Drop { name: "two".into(), force: true };
+        log.apply(&delete);
+        let mut new = host(2);
+        log.run(&mut new, Input::Role { leads: true }, usize::MAX);
+        log.settle(&mut new);
+        assert_eq!(new.coordinator().map(Coordinator::open), Some(0), "after {entries} entries");
+        log.apply(&delete);
+        assert!(log.state.registry().space("two").is_none(), "after {entries} entries");
+        if late.is_empty() {
+            break;
+        }
+    }
+}
+
+#[test]
 fn a_detached_state_has_every_transaction_completely_or_not_at_all() {
     let (mut moved, mut unmoved) = (0, 0);
     for entries in 0.. {

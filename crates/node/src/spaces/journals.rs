@@ -9,10 +9,11 @@ use super::{Entry, Journal, SpaceId, SpacesMachine, Verdict, value_key};
 use crate::kv::KvError;
 use bytes::Bytes;
 use litemap::LiteMap;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use synod_protocols::commit::Changes;
+use synod_protocols::commit::{Changes, CoordinatorRecord};
 use synod_protocols::log::Index;
-use synod_protocols::{DecodeError, Reader, Wire, wire_format};
+use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 use synod_store::Error;
 
 /// Id of a process that is hosted on the log.
@@ -170,6 +171,25 @@ impl SpacesMachine {
             true => Ok(records),
             false => Err(Error::Corrupt { table: "journals", what: "a record cannot be read" }),
         }
+    }
+
+    /// True if the coordinator's records have a commit with this keyspace, and not its end. The next leader
+    /// would wait for the keyspace's acknowledgement, even if an earlier one has received it.
+    pub(super) fn is_in_open_commit(&self, space: SpaceId) -> Result<bool, KvError> {
+        let mut open = BTreeSet::new();
+        for record in self.records(ProcessId::Coordinator)? {
+            match CoordinatorRecord::from_bytes(record) {
+                Ok(CoordinatorRecord::Committed { txn, participants })
+                    if participants.contains(&NodeId(space.0)) =>
+                {
+                    open.insert(txn);
+                }
+                Ok(CoordinatorRecord::Ended { txn }) => _ = open.remove(&txn),
+                // The coordinator's host reports unreadable records.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(!open.is_empty())
     }
 
     /// Returns the number of entries in the journals of all processes, and their size in bytes. Only

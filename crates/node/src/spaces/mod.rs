@@ -338,7 +338,7 @@ impl SpacesMachine {
             && let Some(space) = self.registry.space(name)
         {
             let id = space.id;
-            if self.resolution(id)? == Resolution::InDoubt {
+            if self.resolution(id)? == Resolution::InDoubt || self.is_in_open_commit(id)? {
                 return Ok(Err(Refusal::InTransaction(name.clone())));
             }
             if !force && !self.values(id, b"", b"", 1)?.is_empty() {
