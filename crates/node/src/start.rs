@@ -140,6 +140,26 @@ fn try_recover(
     Ok(Some(Recovered { process, effects, end, index, start, starts, tape, losses }))
 }
 
+/// Reads all intact records of a log. Returns them in runs, with lost records between each two.
+pub(crate) fn intact_runs(
+    protocol: LogProtocol,
+    config: &NodeConfig,
+    disk: &mut dyn Disk,
+    start: &LogStart,
+) -> Result<Vec<Vec<AnyRecord>>, StartError> {
+    let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
+    let mut source = Source::new(protocol, Scanner::open(disk, identity, start.first)?);
+    let (mut runs, mut run) = (Vec::new(), Vec::new());
+    while let Some(record) = source.next_record()? {
+        match record {
+            Some(record) => run.push(record),
+            None => runs.push(std::mem::take(&mut run)),
+        }
+    }
+    runs.push(run);
+    Ok(runs)
+}
+
 fn not_of_one_piece(applied: Index, last: Index) -> StartError {
     StartError::Machine(format!(
         "it has applied the log up to entry {applied}, but the log ends with entry {last}: the log and the state come from \

@@ -2,15 +2,16 @@
 
 use super::apply::AppliedState;
 use super::{Node, StartError};
-use crate::any_log::LogProtocol;
+use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogProtocol};
 use crate::disk::{Disk, SegmentId};
 use crate::interface::{NodeConfig, Notice, Outbox};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::sessions::Sessions;
+use crate::start::intact_runs;
 use bytes::Bytes;
-use synod_protocols::log::{Committed, Entry, Epoch, Index, Ticket};
-use synod_protocols::{NodeId, Time};
+use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, Ticket};
+use synod_protocols::{NodeId, Recovery, Time};
 
 /// State that can found another cluster.
 #[derive(Debug)]
@@ -34,7 +35,8 @@ impl Salvaged<()> {
 /// Turns the state of a stopped member into the start of a new cluster with this member alone.
 ///
 /// All entries of its log are applied, even those that may never have been committed: their clients were not
-/// told that they failed. Entries that only other members had acknowledged are lost.
+/// told that they failed. Entries that only other members had acknowledged are lost. A damaged log is
+/// applied up to the first entry that is neither readable nor in the state.
 ///
 /// The host then does the following:
 ///
@@ -59,10 +61,12 @@ pub fn salvage<S: StateMachine>(
     let (now, mut out) = (Time(1), Outbox::default());
     let mut node = Node::start(protocol, config, disk, machine, now, &mut out)?;
     let committed = node.log_status.committed.max(node.state.metadata.applied);
-    let first = node.state.metadata.applied.next();
-    let entries = (first.0..).map_while(|index| node.process.entry(Index(index)));
-    let entries = entries.map(|(epoch, payload)| Entry { epoch, payload: payload.clone() }).collect();
-    node.on_committed(now, Committed { first, entries }, &mut out);
+    if node.log.damaged {
+        let runs = intact_runs(protocol, &node.config, disk, &node.state.log_start)?;
+        node.apply_runs(now, runs, &mut out);
+    } else {
+        node.on_committed(now, entries(node.process(), node.applied().next(), Index(u64::MAX)), &mut out);
+    }
     let (mut losses, mut failure) = (Vec::new(), None);
     for notice in out.notices {
         match notice {
@@ -110,4 +114,38 @@ pub fn found_alone<S: StateMachine>(
     let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, first: SegmentId(1) };
     machine.commit(Stored { replicated: metadata.encode(), own: start.encode() })?;
     machine.persist(Salvaged::TICKET)
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Applies the intact runs of a damaged log, as far as they continue the state.
+    ///
+    /// A protocol drops a damaged log, because it expects to fetch the entries from its peers. So each run is
+    /// recovered as a log of its own, whose earlier segments were compacted.
+    fn apply_runs(&mut self, now: Time, runs: Vec<Vec<AnyRecord>>, out: &mut Outbox<S>) {
+        let first_of = |run: &Vec<AnyRecord>| run.iter().filter_map(|record| Some(record.span()?.0)).min();
+        let firsts: Vec<Option<Index>> = runs.iter().map(first_of).collect();
+        for (number, run) in runs.into_iter().enumerate() {
+            let applied = self.applied();
+            // Earlier records of the run follow a gap, and this one replaces them.
+            let continues =
+                |record: &AnyRecord| record.span().is_some_and(|(first, _)| first <= applied.next());
+            let mut records = run.into_iter().skip_while(|record| !continues(record));
+            let snapshot = (applied > Index::ZERO).then(|| self.state.metadata.point());
+            let base = LogBase { applied, snapshot, installed: self.state.log_start.installed };
+            let NodeConfig { id, members, seed, log, .. } = &self.config;
+            let config = LogConfig { limits: *log, ..LogConfig::new(*id, members.clone(), *seed) };
+            let from = Recovery::Resume { records: &mut records };
+            let log = self.protocol.recover(config, from, base, now, &mut LogEffects::default());
+            // A later record replaces all entries from its first one on.
+            let replaced = firsts[number + 1..].iter().flatten().min().copied().unwrap_or(Index(u64::MAX));
+            self.on_committed(now, entries(&*log, applied.next(), replaced), out);
+        }
+    }
+}
+
+/// Returns the entries `first..end`, as far as the log has them.
+fn entries(log: &dyn AnyLog, first: Index, end: Index) -> Committed {
+    let entries = (first.0..end.0).map_while(|index| log.entry(Index(index)));
+    let entries = entries.map(|(epoch, payload)| Entry { epoch, payload: payload.clone() }).collect();
+    Committed { first, entries }
 }

@@ -86,3 +86,42 @@ fn an_empty_directory_cannot_be_salvaged() {
         salvage(named("raft"), config, &mut MemoryDisk::default(), List::default(), Default::default());
     assert!(matches!(nothing, Err(StartError::Blank)));
 }
+
+/// Returns the number of salvaged commands after one flipped bit, for many places in the order of the log.
+/// The log has 20 commands, and the state the first `stored` of them.
+fn salvaged_after_damage(protocol: LogProtocol, stored: usize) -> Vec<usize> {
+    let (disk, mut machine) = left_behind(protocol, 20, stored == 0);
+    while machine.commands.len() > stored {
+        machine = machine.crash(1);
+    }
+    let end = disk.bytes(SegmentId(1)).iter().rposition(|byte| *byte != 0).expect("something is written");
+    let salvaged = |place: usize| {
+        let mut disk = disk.clone();
+        disk.flip(SegmentId(1), 8 * place);
+        let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
+        let salvaged = salvage(protocol, existing, &mut disk, machine.clone(), "alone".into());
+        let commands = salvaged.map(|salvaged| salvaged.machine.commands).unwrap_or_default();
+        assert!(commands.iter().zip(0..).all(|(command, number)| *command == number.to_string()));
+        commands.len()
+    };
+    (0..end).step_by(16).map(salvaged).collect()
+}
+
+#[test]
+fn damage_that_the_state_covers_loses_nothing() {
+    for protocol in protocols() {
+        let counts = salvaged_after_damage(protocol, 15);
+        assert!(counts[..counts.len() / 2].iter().all(|count| *count == 20), "{protocol:?}: {counts:?}");
+    }
+}
+
+#[test]
+fn the_entries_before_a_damaged_one_are_kept() {
+    for protocol in protocols() {
+        let mut counts = salvaged_after_damage(protocol, 0);
+        // Some frames have no entry.
+        counts.retain(|count| *count < 20);
+        counts.dedup();
+        assert_eq!(counts, Vec::from_iter(0..20), "{protocol:?}");
+    }
+}
