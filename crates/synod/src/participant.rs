@@ -35,7 +35,7 @@ pub enum ParticipantCommand {
     /// List the external participants
     List(Cluster),
     /// Remove an external participant that no open transaction needs
-    Remove(ParticipantName),
+    Remove(ParticipantRemove),
 }
 
 /// Options of `synod participant add`.
@@ -72,11 +72,14 @@ pub struct ParticipantAdd {
     pub cluster: Cluster,
 }
 
-/// Name of an external participant.
+/// Options of `synod participant remove`.
 #[derive(Args, Debug)]
-pub struct ParticipantName {
+pub struct ParticipantRemove {
     /// Name of the participant
     pub name: String,
+    /// Also remove an unreachable database. Aborted transactions may stay prepared in it
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -116,8 +119,8 @@ fn list(cluster: &Cluster) -> Done {
     Ok(())
 }
 
-fn remove(options: &ParticipantName) -> Done {
-    let path = format!("/v1/participants/{}", segment(&options.name));
+fn remove(options: &ParticipantRemove) -> Done {
+    let path = format!("/v1/participants/{}?force={}", segment(&options.name), options.force);
     let answer = api::call(&options.cluster, Method::DELETE, &path, None)?;
     match options.cluster.json {
         true => println!("{answer}"),

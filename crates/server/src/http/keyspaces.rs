@@ -51,11 +51,7 @@ pub(super) async fn answer(member: &Rc<Member>, call: &Call) -> Result<Response<
 }
 
 async fn drop_space(member: &Rc<Member>, call: &Call, name: &str) -> Result<Response<Content>, ApiError> {
-    let force = match call.query("force") {
-        None | Some("false") => false,
-        Some("true") => true,
-        Some(other) => return Err(bad_request("force", format!("`force` is `{other}`: use true or false"))),
-    };
+    let force = is_forced(call)?;
     let space = find(member, name).await?;
     // The content of a weak keyspace is not in the log, so each member can check only what it has seen.
     if !force && !space.model.is_on_log() && super::keys::weak_holds_keys(member, &space) {
@@ -64,6 +60,15 @@ async fn drop_space(member: &Rc<Member>, call: &Call, name: &str) -> Result<Resp
     match change(member, Command::Drop { name: name.to_owned(), force }).await? {
         Done::Space(space) => Ok(json_response(StatusCode::OK, &shown(&space))),
         _ => unreachable!("a drop is answered by what was dropped"),
+    }
+}
+
+/// Returns the query parameter `force`.
+pub(super) fn is_forced(call: &Call) -> Result<bool, ApiError> {
+    match call.query("force") {
+        None | Some("false") => Ok(false),
+        Some("true") => Ok(true),
+        Some(other) => Err(bad_request("force", format!("`force` is `{other}`: use true or false"))),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Registration of external participants.
 
-use super::keyspaces::{change, reached};
+use super::keyspaces::{change, is_forced, reached};
 use super::leader::redirect;
 use super::level::bad_request;
 #[cfg(test)]
-use super::openapi::{answer as said, body, operation, path_parameter};
+use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
 use super::{Call, no_such_path};
 use crate::outside::{Description, Found, KeyspaceThere, database, find_keyspace};
 use crate::store::Member;
@@ -40,7 +40,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             redirect(member, call)?;
             reached(member).await?;
             let outside = known(member, name).ok_or_else(|| unknown(name))?;
-            check_is_free(transactions, &outside).await?;
+            check_is_free(transactions, &outside, is_forced(call)?).await?;
             change(member, Command::Unregister { name: outside.name.clone() }).await?;
             Ok(json_response(StatusCode::OK, &shown(&outside)))
         }
@@ -61,8 +61,11 @@ async fn register(
     let before = known(member, name);
     look(member, name, &mut description).await?;
     let written = description.written();
-    if let Some(before) = before.as_ref().filter(|before| before.description != written) {
-        check_is_free(transactions, before).await?;
+    // Open transactions may need a new password to end.
+    if let Some(before) = &before
+        && !Description::parse(&before.description).is_ok_and(|old| old.is_same_place(&description))
+    {
+        check_is_free(transactions, before, false).await?;
     }
     if let Description::Postgres { url } = &description {
         let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
@@ -120,8 +123,8 @@ fn is_one(left: &KeyspaceThere, right: &KeyspaceThere) -> bool {
 }
 
 /// Checks that a participant has no open transactions or sagas. Otherwise it must not be removed, because it
-/// would never learn their outcome.
-async fn check_is_free(transactions: &Transactions, outside: &Outside) -> Result<(), ApiError> {
+/// would never learn their outcome. With `force`, a database that cannot be asked counts as free.
+async fn check_is_free(transactions: &Transactions, outside: &Outside, force: bool) -> Result<(), ApiError> {
     let conflict = |why: String| Err(ApiError::new(StatusCode::CONFLICT, "participant-in-transaction", why));
     let mut seen = transactions.look().await?.transactions.into_iter().filter(Seen::is_open);
     if let Some(open) = seen.find(|open| open.participants.contains(&outside.name)) {
@@ -149,7 +152,12 @@ async fn check_is_free(transactions: &Transactions, outside: &Outside) -> Result
                 outside.name
             ))
         }
-        Err(why) => conflict(format!("it is unknown if {} has prepared transactions: {why}", outside.name)),
+        Err(_) if force => Ok(()),
+        Err(why) => conflict(format!(
+            "it is unknown if {} has prepared transactions: {why}. If its password has changed, register it \
+             again with the new one. If the database is lost for good, remove it with force",
+            outside.name
+        )),
     }
 }
 
@@ -250,7 +258,15 @@ pub(super) fn paths() -> Value {
             "delete": operation(
                 "Remove a participant",
                 "Refused while the participant takes part in a transaction.",
-                [participant()],
+                [
+                    participant(),
+                    query_parameter(
+                        "force",
+                        "Also removes an unreachable database. Aborted transactions may stay prepared in it.",
+                        json!({"type": "boolean"}),
+                        json!(true),
+                    ),
+                ],
                 [said(200, "The participant was removed.", schema())],
             ),
         },

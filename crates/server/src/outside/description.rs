@@ -63,6 +63,16 @@ impl Description {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
+    /// True if both descriptions are equal, except for a password after the user in a URL.
+    pub(crate) fn is_same_place(&self, other: &Description) -> bool {
+        match (self, other) {
+            (Description::Postgres { url }, Description::Postgres { url: other }) => {
+                around_password(url) == around_password(other)
+            }
+            _ => self.written() == other.written(),
+        }
+    }
+
     /// Validates the description without contacting the participant.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
@@ -115,4 +125,11 @@ impl Description {
             }
         }
     }
+}
+
+/// Returns the user of a database's URL, and everything from the host on. It splits as `tokio-postgres` does.
+fn around_password(url: &str) -> (&str, &str) {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let (credentials, place) = rest.split_once('@').unwrap_or(("", rest));
+    (credentials.split_once(':').map_or(credentials, |(user, _)| user), place)
 }

@@ -207,3 +207,26 @@ fn only_transactions_in_doubt_can_be_resolved_at_a_database() {
         assert_eq!(resolve("ledger", true).code(), "not-in-doubt");
     }
 }
+
+#[test]
+fn a_database_gets_a_new_password_and_is_removed_with_force_when_it_is_lost() {
+    let Some(mut ledger) = Ledger::open() else { return };
+    let (_cluster, endpoints) = cluster();
+    let (endpoint, path) = (&endpoints[0], "/v1/participants/ledger");
+    bank(endpoint, "bank1", &["x"]);
+    assert_eq!(ledger.register(endpoint).status, 201);
+    ledger.execute("ALTER USER keeper PASSWORD 'renewed'");
+    let register = |database| {
+        let url = ledger.server.url(database).replace(PASSWORD, "renewed");
+        surely(endpoint, "PUT", path, &json!({"kind": "postgres", "url": url})).status
+    };
+    assert_eq!(register("postgres"), 409, "the old database may have prepared transactions");
+    assert_eq!(register("bank"), 200);
+    let mut alone = payment(1);
+    alone["branches"].as_array_mut().expect("a list").truncate(1);
+    assert_eq!(run(endpoint, &alone).json()["decision"], "commit");
+
+    ledger.server.kill();
+    assert_eq!(surely(endpoint, "DELETE", path, &Value::Null).status, 409);
+    assert_eq!(surely(endpoint, "DELETE", &format!("{path}?force=true"), &Value::Null).status, 200);
+}
