@@ -1,20 +1,34 @@
 #!/usr/bin/env bash
 # Measures etcd and Synod one after the other, without and with TLS. Each has three members on this machine.
 #
-#   bash benches/etcd.sh [--quick] [FOLDER]
+#   bash benches/etcd.sh [--quick] [--overwriting] [FOLDER]
 #
 # `etcd` and `synod` must be in the PATH. FOLDER is a folder on the disk to measure; the default is the current
 # one. --quick checks in seconds that everything works; its figures mean nothing.
+#
+# --overwriting measures only puts without TLS, after ten minutes of them with compaction of the history. It
+# takes half an hour. On Linux, it also prints the bytes that the disk has received.
 set -euo pipefail
 
 rows=(--for 3s)
 watchers=(--for 5s)
 leases=(--for 20s)
+load_seconds=600
+row_seconds=60
 if [ "${1:-}" = --quick ]; then
   shift
   rows=(--clients 4 --for 200ms --warmup 100ms)
   watchers=(--watchers 20 --clients 4 --for 200ms --warmup 0s)
   leases=(--leases 20 --ttl 5s --for 200ms --warmup 0s)
+  load_seconds=1
+  row_seconds=3
+fi
+schemes=(http https)
+compaction=()
+if [ "${1:-}" = --overwriting ]; then
+  shift
+  schemes=(http)
+  compaction=(--auto-compaction-retention 1m)
 fi
 # Ports for clients, then for members.
 read -r c1 c2 c3 p1 p2 p3 <<< "${PORTS:-12371 12372 12373 12381 12382 12383}"
@@ -61,9 +75,34 @@ measure() { # title, command and its options
   synod "${@:2}" --server-pid "$(IFS=,; echo "${pids[*]}")"
 }
 
-for scheme in http https; do
+sectors_written() { # prints nothing if they are unknown
+  { awk '{ print $7 }' "/sys/dev/block/$(stat -c %Hd:%Ld .)/stat"; } 2> /dev/null || true
+}
+
+measure_puts() { # title, seconds, options
+  local before
+  before=$(sectors_written)
+  measure "$1" bench --for "$2s" --warmup 0s --keep "${@:3}" | tee row
+  [ -z "$before" ] || awk -v bytes=$((($(sectors_written) - before) * 512)) -v seconds="$2" \
+    '$3 + 0 > 0 { printf "bytes/put at the device: %d\n", bytes / ($3 * seconds); exit }' row
+}
+
+measure_overwriting() { # title
+  local endpoint
+  measure_puts "$1" $load_seconds --clients 64 --outstanding 16
+  measure_puts "$1" $row_seconds --clients 64 --outstanding 16
+  measure_puts "$1" $row_seconds --clients 256
+  measure_puts "$1" $row_seconds --clients 64
+  # A single client is faster at the leader, so it uses each member.
+  for endpoint in ${SYNOD_ENDPOINTS//,/ }; do
+    measure_puts "$1" $((row_seconds / 3)) --clients 1 --endpoints "$endpoint"
+  done
+  synod status
+}
+
+for scheme in "${schemes[@]}"; do
   export SYNOD_ENDPOINTS="$scheme://127.0.0.1:$c1,$scheme://127.0.0.1:$c2,$scheme://127.0.0.1:$c3"
-  options=()
+  options=("${compaction[@]}")
   [ $scheme = http ] || options=("${with_tls[@]}")
   for server in etcd synod; do
     "start_$server" $scheme "${options[@]}"
@@ -77,6 +116,11 @@ for scheme in http https; do
       sleep 0.5
     done
     title="$server, $scheme"
+    if [ ${#compaction[@]} -gt 0 ]; then
+      measure_overwriting "$title"
+      stop
+      continue
+    fi
     measure "$title" bench "${rows[@]}"
     measure "$title" bench "${rows[@]}" --reads 100
     if [ $scheme = http ]; then
