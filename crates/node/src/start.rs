@@ -140,23 +140,36 @@ fn try_recover(
     Ok(Some(Recovered { process, effects, end, index, start, starts, tape, losses }))
 }
 
-/// Reads all intact records of a log. Returns them in runs, with lost records between each two.
+/// Consecutive records that hold the log positions `first..=last`, each once.
+pub(crate) struct IntactRun {
+    pub(crate) first: Index,
+    pub(crate) last: Index,
+    pub(crate) records: Vec<AnyRecord>,
+}
+
+/// Reads all intact records of a log that hold entries, in the order in which they were written.
 pub(crate) fn intact_runs(
     protocol: LogProtocol,
     config: &NodeConfig,
     disk: &mut dyn Disk,
     start: &LogStart,
-) -> Result<Vec<Vec<AnyRecord>>, StartError> {
+) -> Result<Vec<IntactRun>, StartError> {
     let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
     let mut source = Source::new(protocol, Scanner::open(disk, identity, start.first)?);
-    let (mut runs, mut run) = (Vec::new(), Vec::new());
+    let (mut runs, mut is_after_loss) = (Vec::<IntactRun>::new(), false);
     while let Some(record) = source.next_record()? {
-        match record {
-            Some(record) => run.push(record),
-            None => runs.push(std::mem::take(&mut run)),
+        is_after_loss |= record.is_none();
+        let Some(record) = record else { continue };
+        let Some((first, last)) = record.span() else { continue };
+        match runs.last_mut() {
+            Some(run) if !is_after_loss && first == run.last.next() => {
+                run.last = last;
+                run.records.push(record);
+            }
+            _ => runs.push(IntactRun { first, last, records: vec![record] }),
         }
+        is_after_loss = false;
     }
-    runs.push(run);
     Ok(runs)
 }
 

@@ -2,13 +2,13 @@
 
 use super::apply::AppliedState;
 use super::{Node, StartError};
-use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogProtocol};
+use crate::any_log::{AnyLog, LogEffects, LogProtocol};
 use crate::disk::{Disk, SegmentId};
 use crate::interface::{NodeConfig, Notice, Outbox};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::sessions::Sessions;
-use crate::start::intact_runs;
+use crate::start::{IntactRun, intact_runs};
 use bytes::Bytes;
 use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, Ticket};
 use synod_protocols::{NodeId, Recovery, Time};
@@ -63,7 +63,7 @@ pub fn salvage<S: StateMachine>(
     let committed = node.log_status.committed.max(node.state.metadata.applied);
     if node.log.damaged {
         let runs = intact_runs(protocol, &node.config, disk, &node.state.log_start)?;
-        node.apply_runs(now, runs, &mut out);
+        node.apply_runs(now, &runs, &mut out);
     } else {
         node.on_committed(now, entries(node.process(), node.applied().next(), Index(u64::MAX)), &mut out);
     }
@@ -121,15 +121,15 @@ impl<S: StateMachine> Node<S> {
     ///
     /// A protocol drops a damaged log, because it expects to fetch the entries from its peers. So each run is
     /// recovered as a log of its own, whose earlier segments were compacted.
-    fn apply_runs(&mut self, now: Time, runs: Vec<Vec<AnyRecord>>, out: &mut Outbox<S>) {
-        let first_of = |run: &Vec<AnyRecord>| run.iter().filter_map(|record| Some(record.span()?.0)).min();
-        let firsts: Vec<Option<Index>> = runs.iter().map(first_of).collect();
-        for (number, run) in runs.into_iter().enumerate() {
+    ///
+    /// The runs lack the records by which an earlier start has dropped the log. The protocol itself drops a
+    /// run that contradicts the state.
+    fn apply_runs(&mut self, now: Time, runs: &[IntactRun], out: &mut Outbox<S>) {
+        loop {
             let applied = self.applied();
-            // Earlier records of the run follow a gap, and this one replaces them.
-            let continues =
-                |record: &AnyRecord| record.span().is_some_and(|(first, _)| first <= applied.next());
-            let mut records = run.into_iter().skip_while(|record| !continues(record));
+            let continues = |run: &IntactRun| run.first <= applied.next() && applied < run.last;
+            let Some(latest) = runs.iter().rposition(continues) else { return };
+            let mut records = runs[latest].records.iter().cloned();
             let snapshot = (applied > Index::ZERO).then(|| self.state.metadata.point());
             let base = LogBase { applied, snapshot, installed: self.state.log_start.installed };
             let NodeConfig { id, members, seed, log, .. } = &self.config;
@@ -137,8 +137,12 @@ impl<S: StateMachine> Node<S> {
             let from = Recovery::Resume { records: &mut records };
             let log = self.protocol.recover(config, from, base, now, &mut LogEffects::default());
             // A later record replaces all entries from its first one on.
-            let replaced = firsts[number + 1..].iter().flatten().min().copied().unwrap_or(Index(u64::MAX));
+            let later = runs[latest + 1..].iter().map(|run| run.first);
+            let replaced = later.filter(|first| *first > applied).min().unwrap_or(Index(u64::MAX));
             self.on_committed(now, entries(&*log, applied.next(), replaced), out);
+            if self.stopped || self.applied() == applied {
+                return;
+            }
         }
     }
 }

@@ -95,10 +95,22 @@ fn salvaged_after_damage(protocol: LogProtocol, stored: usize) -> Vec<usize> {
         machine = machine.crash(1);
     }
     let end = disk.bytes(SegmentId(1)).iter().rposition(|byte| *byte != 0).expect("something is written");
+    // Each start reads the whole segment.
+    let mut small = MemoryDisk::default();
+    small.create(SegmentId(1), 16 << 10).expect("there is room");
+    small.write(SegmentId(1), 0, &disk.bytes(SegmentId(1))[..=end]).expect("there is room");
     let salvaged = |place: usize| {
-        let mut disk = disk.clone();
+        let mut disk = small.clone();
         disk.flip(SegmentId(1), 8 * place);
         let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
+        // Usually a start discovers the damage, and records that it does not trust the log.
+        let (now, mut out) = (Time::from_millis(1), Outbox::default());
+        if let Ok(mut node) =
+            Node::start(protocol, existing.clone(), &mut disk, machine.clone(), now, &mut out)
+        {
+            node.flush(now, &mut out);
+            out.disk.into_iter().for_each(|command| drop(command.execute(&mut disk)));
+        }
         let salvaged = salvage(protocol, existing, &mut disk, machine.clone(), "alone".into());
         let commands = salvaged.map(|salvaged| salvaged.machine.commands).unwrap_or_default();
         assert!(commands.iter().zip(0..).all(|(command, number)| *command == number.to_string()));
