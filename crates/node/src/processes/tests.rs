@@ -79,6 +79,8 @@ impl Log {
         while let Some(input) = next {
             let mut out = Outbox::default();
             host.step(self.now, input, &self.state, &mut out);
+            // A participant in doubt may also ask a keyspace that was deleted.
+            out.messages.retain(|sent| !matches!(sent.message, commit::Message::Ask { .. }));
             assert!(out.messages.is_empty() && out.services.is_empty(), "all processes are on this log");
             replies.extend(out.replies);
             self.notices.extend(out.notices);
@@ -318,4 +320,22 @@ fn requests_about_sagas_beyond_the_limit_are_refused_at_once() {
     }
     let busy = Reply { ticket: Ticket(limit), outcome: Outcome::Failed(Failure::Busy) };
     assert_eq!(log.run(&mut leader, ask(limit), 0).0, [busy]);
+}
+
+#[test]
+fn a_participant_is_removed_only_after_the_end_of_its_commits() {
+    use commit::CoordinatorRecord::{Committed, Ended};
+    let (mut log, _) = Log::new();
+    log.apply(&Command::Register { name: "ledger".into(), description: "{}".into() });
+    let (process, participants) = (ProcessId::Coordinator, vec![NodeId(log.index.0)]);
+    let txn = TxnId { coordinator: coordinator_of(CLUSTER), epoch: 1, number: 9 };
+    for (record, remaining) in [(Committed { txn, participants }, 1), (Ended { txn }, 0)] {
+        let Journal { incarnation, entries } = log.state.journal(process).expect("it is in memory");
+        let records = vec![record.to_bytes()];
+        let entry =
+            Entry::Records { incarnation: incarnation.0, sequence: entries, replaces: false, records };
+        log.apply(&Command::Process { step: Step::new(process, entry) });
+        log.apply(&Command::Unregister { name: "ledger".into() });
+        assert_eq!(log.state.registry().outside().count(), remaining);
+    }
 }

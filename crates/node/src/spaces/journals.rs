@@ -173,8 +173,8 @@ impl SpacesMachine {
         }
     }
 
-    /// True if the coordinator's records have a commit with this keyspace, and not its end. The next leader
-    /// would wait for the keyspace's acknowledgement, even if an earlier one has received it.
+    /// True if the coordinator's records have a commit with this participant, and not its end. The next
+    /// leader would wait for its acknowledgement, even if an earlier one has received it.
     pub(super) fn is_in_open_commit(&self, space: SpaceId) -> Result<bool, KvError> {
         let mut open = BTreeSet::new();
         for record in self.records(ProcessId::Coordinator)? {

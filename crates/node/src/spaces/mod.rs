@@ -346,6 +346,12 @@ impl SpacesMachine {
             }
             self.forget_space(id)?;
         }
+        if let Command::Unregister { name } = &command
+            && let Some(outside) = self.registry.outside().find(|outside| outside.name == *name)
+            && self.is_in_open_commit(outside.id)?
+        {
+            return Ok(Err(Refusal::InCommit(name.clone())));
+        }
         if let Command::Contact { space, coordinator, contact } = &command {
             let kept = self.keep_contact(*space, *coordinator, contact)?;
             return Ok(kept.map(|()| Done::Contact));

@@ -158,6 +158,8 @@ pub enum Refusal {
     HoldsKeys(String),
     /// The keyspace takes part in an unfinished transaction.
     InTransaction(String),
+    /// The external participant takes part in a commit that is not acknowledged by all.
+    InCommit(String),
     /// The number or length of a coordinator's endpoints is invalid.
     Endpoints,
     /// The keyspace knows the maximum number of coordinators.
@@ -201,6 +203,9 @@ impl fmt::Display for Refusal {
                 "the keyspace `{name}` takes part in an open transaction: wait until it has ended. If its \
                  coordinator is lost for good, resolve it manually"
             ),
+            Refusal::InCommit(name) => {
+                write!(f, "`{name}` takes part in an open commit: wait until all participants have it")
+            }
             Refusal::Endpoints => write!(
                 f,
                 "the endpoints of the coordinator are invalid: use 1 to {CONTACT_ENDPOINTS_MAX}, of at most \
