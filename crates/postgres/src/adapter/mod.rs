@@ -60,7 +60,7 @@ use session::{Failure, Session, Sessions};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Message, Peer, Refusal, Stamp, TxnId, Vote};
@@ -87,7 +87,7 @@ pub struct Postgres {
     incarnation: u64,
     sessions: Sessions,
     timing: Timing,
-    memory: Mutex<Memory>,
+    memory: Arc<Mutex<Memory>>,
 }
 
 /// State that the adapter can lose: it can be queried again, or a new instance does not need it.

@@ -2,9 +2,9 @@
 
 use super::marks::{self, Name, TABLES};
 use super::session::{Failure, LoadTls, Session, Sessions};
-use super::{BEGIN, Memory, Postgres, Reply, Timing, new_incarnation, words};
+use super::{BEGIN, Postgres, Reply, Timing, new_incarnation, words};
 use std::fmt;
-use std::sync::Mutex;
+use std::sync::Arc;
 use synod_protocols::NodeId;
 use synod_protocols::commit::TxnId;
 use tokio_postgres::Config;
@@ -86,7 +86,7 @@ impl Postgres {
             incarnation: new_incarnation(),
             sessions: Sessions::new(config, timing),
             timing,
-            memory: Mutex::new(Memory::default()),
+            memory: Arc::default(),
         })
     }
 
@@ -95,6 +95,12 @@ impl Postgres {
     pub fn with_tls(mut self, load: LoadTls) -> Postgres {
         self.sessions.tls = load;
         self
+    }
+
+    /// Continues the work of an adapter for the same database, after a change of the password. Otherwise a
+    /// late answer about a commit that `old` has acknowledged would count as heuristic damage.
+    pub fn continue_from(&mut self, old: &Postgres) {
+        (self.incarnation, self.memory) = (old.incarnation, Arc::clone(&old.memory));
     }
 
     /// Checks if the database can take part, creates missing tables, and tests a prepared transaction. Can be

@@ -63,7 +63,7 @@ impl Description {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// True if both descriptions are equal, except for a password after the user in a URL.
+    /// True if both descriptions are equal, except for a database's password.
     pub(crate) fn is_same_place(&self, other: &Description) -> bool {
         match (self, other) {
             (Description::Postgres { url }, Description::Postgres { url: other }) => {
@@ -127,9 +127,24 @@ impl Description {
     }
 }
 
-/// Returns the user of a database's URL, and everything from the host on. It splits as `tokio-postgres` does.
-fn around_password(url: &str) -> (&str, &str) {
+/// Returns the parts of a database's URL without its password. It splits as `tokio-postgres` does.
+fn around_password(url: &str) -> Vec<&str> {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let (credentials, place) = rest.split_once('@').unwrap_or(("", rest));
-    (credentials.split_once(':').map_or(credentials, |(user, _)| user), place)
+    let (credentials, rest) = rest.split_once('@').unwrap_or(("", rest));
+    let (user, _) = credentials.split_once(':').unwrap_or((credentials, ""));
+    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let options = query.split_terminator('&').filter(|option| !option.starts_with("password="));
+    [user, place].into_iter().chain(options).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_password_does_not_belong_to_a_place() {
+        let is_same = |url| around_password(url) == around_password("postgres://ann:old@host/bank");
+        assert!(is_same("postgres://ann:new@host/bank") && is_same("postgres://ann@host/bank?password=new"));
+        assert!(!is_same("postgres://bob:old@host/bank") && !is_same("postgres://ann:old@host/bank?port=1"));
+    }
 }

@@ -22,6 +22,8 @@ impl Postgres {
         ""
     }
 
+    pub(crate) fn continue_from(&mut self, _old: &Postgres) {}
+
     pub(crate) async fn register(&self) -> Result<(), &'static str> {
         Err(MISSING)
     }

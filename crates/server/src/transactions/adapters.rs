@@ -131,8 +131,15 @@ impl Adapters {
         {
             return Some(Arc::clone(&known.adapter));
         }
-        let Ok(Description::Postgres { url }) = Description::parse(&outside.description) else { return None };
-        let adapter = Arc::new(database(&url, id).ok()?);
+        let new = Description::parse(&outside.description).ok()?;
+        let Description::Postgres { url } = &new else { return None };
+        let mut adapter = database(url, id).ok()?;
+        if let Some(known) = self.databases.get(&id)
+            && Description::parse(&known.description).is_ok_and(|old| old.is_same_place(&new))
+        {
+            adapter.continue_from(&known.adapter);
+        }
+        let adapter = Arc::new(adapter);
         let (description, known) = (outside.description.clone(), Arc::clone(&adapter));
         self.databases.insert(id, Database { description, adapter: known });
         Some(adapter)
