@@ -25,6 +25,7 @@ use crate::layout::{
     version_key,
 };
 use crate::map::OrderedMap;
+use crate::parts::VisitEntry;
 use crate::proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use crate::refusal::{Error, Refusal};
 use crate::store::{OLD_VERSIONS, Store, corrupt, header};
@@ -200,7 +201,7 @@ impl<M: OrderedMap> Store<M> {
         &self,
         (from, to): (&[u8], &[u8]),
         mut count: usize,
-        visit: VisitEntry<'_, M::Error>,
+        visit: VisitEntry<'_, ControlFlow<()>, M::Error>,
     ) -> Result<Option<Bytes>, Error<M::Error>> {
         let mut last = Ok(None);
         let mut counted = |entry: &Bytes, record: Option<&Bytes>| {
@@ -212,9 +213,6 @@ impl<M: OrderedMap> Store<M> {
         last
     }
 }
-
-/// Callback for a map key with its record. A removed entry has none.
-type VisitEntry<'a, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<ControlFlow<()>, Error<E>>;
 
 /// Versions that a step removes.
 #[derive(Default)]
@@ -284,7 +282,7 @@ impl Judge {
         Ok(Self { target, next_target: target, prefix, is_first: false, is_settled: stamp.main <= target })
     }
 
-    pub(crate) fn is_of_another_key<E>(&self, entry: &Bytes) -> Result<bool, Error<E>> {
+    fn is_of_another_key<E>(&self, entry: &Bytes) -> Result<bool, Error<E>> {
         let (prefix, _) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
         Ok(prefix != self.prefix)
     }

@@ -1,26 +1,23 @@
 //! Hash of everything that clients can read, to compare replicas.
 
 use alloc::vec::Vec;
-use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::compaction::{Judge, Verdict};
 use crate::layout::{
-    CURRENT, LARGE_VALUE_BYTES_MIN, Record, Stamp, VERSIONS, Value, Version, current_key, large_value_key,
-    split_version_key, unescape_version_prefix, user_key, version_prefix,
+    CURRENT, LARGE_VALUE_BYTES_MIN, Record, Stamp, VERSIONS, Value, Version, current_key, end_of_prefix,
+    large_value_key, split_version_key, unescape_version_prefix, user_key, version_prefix,
 };
 use crate::map::OrderedMap;
+use crate::parts::{PART_ENTRIES, Work};
 use crate::refusal::{Error, Refusal};
 use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Revision, Store, corrupt};
 
-/// Number of entries of each table in one part of a hash that is computed at once. It bounds the memory.
-const PART_ENTRIES: usize = 4_096;
-
 /// A hash that is computed in parts, so that the caller can do other work in between.
 ///
-/// A part contains all entries of some keys. Later changes of these keys do not change the hash, because they
-/// are newer than its revision.
+/// A key's current value is in the same part as its newest old version. So a later change, which moves the
+/// value before that version, does not change the hash.
 pub struct HashReader {
     asked: Revision,
     at: i64,
@@ -28,12 +25,21 @@ pub struct HashReader {
     compacted: i64,
     /// First key of the next part. `None` after the last one.
     next: Option<Bytes>,
+    /// Position among the versions of the key before `next`, if some of them are left.
+    unfinished: Option<Position>,
     /// Map key of the next large value after the compacted revision. Clients can read all of these, so they
     /// are added last and in their own order, which is much faster. `None` after the last one.
     next_value: Option<Bytes>,
     /// A sum, which does not depend on the order: a version may be in either table, depending on later
     /// writes.
     sum: u64,
+}
+
+/// Position between two entries of the table of versions.
+struct Position {
+    /// Empty before the first version of a key.
+    last: Bytes,
+    next: Bytes,
 }
 
 impl HashReader {
@@ -45,6 +51,10 @@ impl HashReader {
     /// Returns the hash, once [`Store::hash_part`] has returned true.
     pub fn finish(self) -> u64 {
         mix(self.sum)
+    }
+
+    fn add(&mut self, hash: u64) {
+        self.sum = self.sum.wrapping_add(hash);
     }
 }
 
@@ -78,11 +88,19 @@ impl<M: OrderedMap> Store<M> {
         let compacted = self.meta.compacted;
         let sum = mix(at as u64).wrapping_add(mix(!compacted as u64));
         let next_value = Some(first_value_after(compacted));
-        Ok(HashReader { asked: revision, at, compacted, next: Some(Bytes::new()), next_value, sum })
+        Ok(HashReader {
+            asked: revision,
+            at,
+            compacted,
+            next: Some(Bytes::new()),
+            unfinished: None,
+            next_value,
+            sum,
+        })
     }
 
-    /// Adds the next part, with about `entries_max` entries of each table, and at least one key. Returns true
-    /// if it was the last one. Begins again after a compaction.
+    /// Adds the next part, with about `entries_max` entries of each table. Returns true if it was the last
+    /// one. Begins again after a compaction.
     ///
     /// # Errors
     /// As [`Store::hash_at`].
@@ -90,78 +108,122 @@ impl<M: OrderedMap> Store<M> {
         if reader.compacted != self.meta.compacted {
             *reader = self.begin_hash(reader.asked)?;
         }
-        let Some(first) = reader.next.take() else { return self.hash_values(reader, entries_max.max(1)) };
-        let (at, entries_max) = (reader.at, entries_max.max(1));
-        // Key at which this part ends.
-        let mut end: Option<Bytes> = None;
-        let mut current: Vec<(Bytes, u64)> = Vec::new();
-        self.scan(&current_key(&first), &[CURRENT + 1], &mut |entry, record| {
-            if current.len() == entries_max {
-                end = Some(user_key(entry));
-                return Ok(ControlFlow::Break(()));
-            }
-            let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-            let key = user_key(entry);
-            if version.modified.main <= at {
-                let hash = self.version_hash(&version_prefix(&key), version.modified, record)?;
-                current.push((key, hash));
-            } else {
-                current.push((key, 0));
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        let versions_end =
-            end.as_ref().map_or(Bytes::from_static(&[VERSIONS + 1]), |end| version_prefix(end));
-        let mut judge = Judge::resume(self.meta.compacted, &Bytes::new())?;
-        let mut visited = 0;
-        self.scan(&version_prefix(&first), &versions_end, &mut |entry, record| {
-            let (prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
-            if visited >= entries_max && judge.is_of_another_key(entry)? {
-                end = Some(unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?);
-                return Ok(ControlFlow::Break(()));
-            }
-            visited += 1;
-            if judge.judge(self, entry, record)? == Verdict::Needed && stamp.main <= at {
-                reader.sum = reader.sum.wrapping_add(self.version_hash(prefix, stamp, record)?);
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        for (_, hash) in current.iter().filter(|(key, _)| end.as_ref().is_none_or(|end| key < end)) {
-            reader.sum = reader.sum.wrapping_add(*hash);
+        if let Some(position) = reader.unfinished.take() {
+            let end = end_of_prefix(prefix_of(&position.next)?);
+            reader.unfinished = self.hash_versions(reader, position, &end, entries_max)?;
+        } else if let Some(first) = reader.next.take() {
+            self.hash_keys(reader, &first, entries_max)?;
+        } else {
+            return self.hash_values(reader, entries_max);
         }
-        reader.next = end;
         Ok(false)
     }
 
-    /// Adds up to `left` large values. Returns true after the last one.
-    fn hash_values(&self, reader: &mut HashReader, mut left: usize) -> Result<bool, Error<M::Error>> {
-        let Some(from) = reader.next_value.take() else { return Ok(true) };
-        self.scan(&from, &first_value_after(reader.at), &mut |key, value| {
-            if left == 0 {
-                reader.next_value = Some(key.clone());
-                return Ok(ControlFlow::Break(()));
+    /// Adds the current values and old versions of some keys, beginning with `first`.
+    fn hash_keys(
+        &self,
+        reader: &mut HashReader,
+        first: &[u8],
+        entries_max: usize,
+    ) -> Result<(), Error<M::Error>> {
+        let (mut current, mut work) = (Vec::new(), Work::new(entries_max));
+        let next =
+            self.scan_part((&current_key(first), &[CURRENT + 1]), &mut work, &mut |entry, record| {
+                let Some(record) = record else { return Ok(0) };
+                let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
+                if version.modified.main <= reader.at {
+                    current.push((user_key(entry), version.modified, record.clone()));
+                }
+                Ok(version.value.len())
+            })?;
+        // Key at which this part ends.
+        let mut end = next.as_ref().map(user_key);
+        let to = end.as_ref().map_or(Bytes::from_static(&[VERSIONS + 1]), |end| version_prefix(end));
+        let from = Position { last: Bytes::new(), next: version_prefix(first) };
+        if let Some(position) = self.hash_versions(reader, from, &to, entries_max)? {
+            let prefix = prefix_of(&position.next)?;
+            let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
+            if position.last.starts_with(prefix) {
+                end = Some([&key[..], &[0]].concat().into());
+                reader.unfinished = Some(position);
+            } else {
+                end = Some(key);
             }
-            left -= 1;
-            reader.sum = reader.sum.wrapping_add(value_hash(key, value));
-            Ok(ControlFlow::Continue(()))
+        }
+        current.retain(|(key, ..)| end.as_ref().is_none_or(|end| key < end));
+        for (key, stamp, record) in current {
+            self.hash_version(reader, &version_prefix(&key), stamp, &record)?;
+        }
+        reader.next = end;
+        Ok(())
+    }
+
+    /// Adds some old versions before the map key `to`. Returns the position after them, if more are left.
+    fn hash_versions(
+        &self,
+        reader: &mut HashReader,
+        Position { mut last, next }: Position,
+        to: &[u8],
+        entries_max: usize,
+    ) -> Result<Option<Position>, Error<M::Error>> {
+        let mut judge = Judge::resume(self.meta.compacted, &last)?;
+        let next = self.scan_part((&next, to), &mut Work::new(entries_max), &mut |entry, record| {
+            last = entry.clone();
+            let Some(record) = record else { return Ok(0) };
+            let (prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
+            if judge.judge(self, entry, record)? != Verdict::Needed || stamp.main > reader.at {
+                return Ok(0);
+            }
+            self.hash_version(reader, prefix, stamp, record)
         })?;
+        Ok(next.map(|next| Position { last, next }))
+    }
+
+    /// Adds some large values. Returns true after the last one.
+    fn hash_values(&self, reader: &mut HashReader, entries_max: usize) -> Result<bool, Error<M::Error>> {
+        let Some(from) = reader.next_value.take() else { return Ok(true) };
+        let to = first_value_after(reader.at);
+        reader.next_value =
+            self.scan_part((&from, &to), &mut Work::new(entries_max), &mut |key, value| {
+                let Some(value) = value else { return Ok(0) };
+                reader.add(value_hash(key, value));
+                Ok(value.len())
+            })?;
         Ok(reader.next_value.is_none())
     }
 
-    /// Returns the hash of a version, without what [`Store::hash_values`] adds. The sum of both is the same
-    /// if the record contains a large value itself, as in the first format.
-    fn version_hash(&self, prefix: &[u8], stamp: Stamp, record: &Bytes) -> Result<u64, Error<M::Error>> {
+    /// Adds a version, without what [`Store::hash_values`] adds. The sum of both is the same if the record
+    /// contains a large value itself, as in the first format. Returns the size of a large value that it adds.
+    fn hash_version(
+        &self,
+        reader: &mut HashReader,
+        prefix: &[u8],
+        stamp: Stamp,
+        record: &Bytes,
+    ) -> Result<usize, Error<M::Error>> {
         let version = match Record::decode(record).map_err(corrupt(OLD_VERSIONS))? {
             Record::Live(version) if version.value.len() >= LARGE_VALUE_BYTES_MIN => version,
-            _ => return Ok(entry_hash(prefix, stamp, record)),
+            _ => {
+                reader.add(entry_hash(prefix, stamp, record));
+                return Ok(0);
+            }
         };
-        let of_value = match version.value {
-            Value::Large(_) if stamp.main > self.meta.compacted => 0,
-            _ => value_hash(&large_value_key(stamp), &self.value(&version)?),
-        };
-        let record = Version { value: Value::Large(version.value.len() as u32), ..version }.encode();
-        Ok(entry_hash(prefix, stamp, &record).wrapping_add(of_value))
+        let len = version.value.len();
+        reader.add(entry_hash(
+            prefix,
+            stamp,
+            &Version { value: Value::Large(len as u32), ..version }.encode(),
+        ));
+        if matches!(version.value, Value::Large(_)) && stamp.main > self.meta.compacted {
+            return Ok(0);
+        }
+        reader.add(value_hash(&large_value_key(stamp), &self.value(&version)?));
+        Ok(len)
     }
+}
+
+fn prefix_of<E>(entry: &[u8]) -> Result<&[u8], Error<E>> {
+    Ok(split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?.0)
 }
 
 fn first_value_after(revision: i64) -> Bytes {

@@ -6,14 +6,14 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::layout::{
-    Record, Span, Stamp, VERSIONS, Version, split_version_key, unescape_version_prefix, user_key,
+    Record, Span, Stamp, VERSIONS, Version, current_key, split_version_key, unescape_version_prefix, user_key,
 };
 use crate::map::OrderedMap;
+use crate::parts::Work;
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::refusal::Error;
@@ -70,13 +70,15 @@ impl<M: OrderedMap> Store<M> {
         span: Span<'_>,
         entries_max: usize,
     ) -> Result<bool, Error<M::Error>> {
-        let mut left = entries_max.max(1);
+        let mut work = Work::new(entries_max);
         if cursor.first() != Some(&VERSIONS) {
             let (first, end) = span.in_current();
             let from = if cursor.is_empty() { first } else { cursor.clone() };
-            let next = self.scan_up_to(&mut left, (&from[..], &end[..]), |entry, record| {
+            let next = self.scan_part((&from, &end), &mut work, &mut |entry, record| {
+                let Some(record) = record else { return Ok(0) };
                 let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-                oldest.offer::<M::Error>(version.modified, || Ok(put(user_key(entry), version)))
+                oldest.offer::<M::Error>(version.modified, || Ok(put(user_key(entry), version)))?;
+                Ok(0)
             })?;
             if let Some(next) = next {
                 *cursor = next;
@@ -85,7 +87,8 @@ impl<M: OrderedMap> Store<M> {
             *cursor = span.in_versions().0;
         }
         let end = span.in_versions().1;
-        let next = self.scan_up_to(&mut left, (&cursor[..], &end[..]), |entry, record| {
+        let next = self.scan_part((cursor, &end), &mut work, &mut |entry, record| {
+            let Some(record) = record else { return Ok(0) };
             let (prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
             oldest.offer::<M::Error>(stamp, || {
                 let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
@@ -93,31 +96,12 @@ impl<M: OrderedMap> Store<M> {
                     Record::Live(version) => put(key, version),
                     Record::Tombstone => delete(key, stamp),
                 })
-            })
+            })?;
+            Ok(0)
         })?;
         let is_complete = next.is_none();
         *cursor = next.unwrap_or_default();
         Ok(is_complete)
-    }
-
-    /// Visits up to `left` entries and subtracts their number. Returns the next entry, if there is one.
-    fn scan_up_to(
-        &self,
-        left: &mut usize,
-        (from, end): (&[u8], &[u8]),
-        mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), Error<M::Error>>,
-    ) -> Result<Option<Bytes>, Error<M::Error>> {
-        let mut next = None;
-        self.scan(from, end, &mut |entry, record| {
-            if *left == 0 {
-                next = Some(entry.clone());
-                return Ok(ControlFlow::Break(()));
-            }
-            *left -= 1;
-            visit(entry, record)?;
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(next)
     }
 
     /// Returns the changes that were read, in order, and the revision up to which they are complete.
@@ -149,12 +133,8 @@ impl<M: OrderedMap> Store<M> {
         if before < self.meta.compacted {
             return Ok(None);
         }
-        let mut previous = None;
-        self.visit(Span::One(key), before, self.meta.revision, &mut |found| {
-            previous = Some(self.key_value(key.clone(), &found.version()?)?);
-            Ok(ControlFlow::Break(()))
-        })?;
-        Ok(previous)
+        let version = self.version_at(&current_key(key), before, self.meta.revision)?;
+        version.map(|(version, _)| self.key_value(key.clone(), &version)).transpose()
     }
 }
 

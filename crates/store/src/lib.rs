@@ -97,6 +97,7 @@ mod layout;
 mod leases;
 mod map;
 mod overlay;
+mod parts;
 pub mod proto;
 mod range;
 mod refusal;

@@ -1,6 +1,7 @@
 //! Reads of the current and of earlier revisions.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::ControlFlow;
@@ -8,10 +9,11 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::layout::{
-    Record, Span, Stamp, Value, Version, current_key, split_version_key, unescape_version_prefix, user_key,
-    version_key,
+    Record, Span, Stamp, Value, Version, current_key, end_of_prefix, split_version_key,
+    unescape_version_prefix, user_key, version_key,
 };
 use crate::map::OrderedMap;
+use crate::parts::{PART_ENTRIES, Work};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::proto::mvccpb::KeyValue;
@@ -19,9 +21,11 @@ use crate::refusal::{Error, Refusal};
 use crate::store::{Budget, CURRENT_VALUES, OLD_VERSIONS, Store, corrupt, header};
 use crate::validate::check_range;
 
-/// Maximum number of keys from the table of versions that a read of an earlier revision buffers to merge them
-/// with the current values.
-const PAST_KEYS_MAX: usize = 256;
+/// Number of versions of one key after which a scan seeks instead. A seek takes about as long.
+const PASSED_VERSIONS_MAX: usize = 32;
+
+/// Minimum number of pairs beyond the limit of a sorted range at which they are sorted and cut.
+const SORTED_EXCESS_MIN: usize = 256;
 
 /// Highest limit of a sorted range whose large values are read only for the keys that remain. They are then
 /// read all at once. With a higher limit, each value is read with its key.
@@ -48,7 +52,16 @@ impl Found<'_> {
     }
 }
 
-pub(crate) type Visit<'a, E> = &'a mut dyn FnMut(Found<'_>) -> Result<ControlFlow<()>, Error<E>>;
+pub(crate) type Visit<'a, T, E> = &'a mut dyn FnMut(Found<'_>) -> Result<T, Error<E>>;
+
+/// Records of some keys at an earlier revision.
+#[derive(Default)]
+struct Past {
+    /// By map keys of the table of current values.
+    records: BTreeMap<Bytes, Bytes>,
+    /// First such map key that was not read; `None` at the end of the range.
+    end: Option<Bytes>,
+}
 
 /// A range request that is read in parts, so that the caller can do other work in between.
 ///
@@ -87,13 +100,18 @@ impl<M: OrderedMap> Store<M> {
         Ok(RangeReader { request, now, at, next: Some(request.key.clone()), count: 0, wanted, budget })
     }
 
-    /// Reads the next part, with up to `keys_max` keys (at least one). Returns true if it was the last one.
+    /// Reads the next part, with about `entries_max` entries of each table. Old versions and removed entries
+    /// count too, and large values count several times. Returns true if it was the last part.
     ///
     /// If a compaction removes the revision, a request without a revision begins again at the current one.
     ///
     /// # Errors
     /// As [`Store::range`].
-    pub fn read_part(&self, reader: &mut RangeReader<'_>, keys_max: usize) -> Result<bool, Error<M::Error>> {
+    pub fn read_part(
+        &self,
+        reader: &mut RangeReader<'_>,
+        entries_max: usize,
+    ) -> Result<bool, Error<M::Error>> {
         let now = self.meta.revision;
         if reader.at < self.meta.compacted && reader.request.revision <= 0 {
             *reader = self.begin_range(reader.request)?;
@@ -101,16 +119,10 @@ impl<M: OrderedMap> Store<M> {
         let at = self.revision_to_read(reader.at, now)?;
         let Some(first) = reader.next.take() else { return Ok(true) };
         let RangeReader { request, next, count, wanted, budget, .. } = reader;
-        let mut visited = 0;
-        self.visit(Span::new(&first, &request.range_end), at, now, &mut |found| {
-            if visited == keys_max.max(1) {
-                *next = Some(found.key());
-                return Ok(ControlFlow::Break(()));
-            }
-            visited += 1;
+        let span = Span::new(&first, &request.range_end);
+        *next = self.visit_part(span, (at, now), entries_max, &mut |found| {
             *count += 1;
-            wanted.offer(self, &found, budget)?;
-            Ok(ControlFlow::Continue(()))
+            wanted.offer(self, &found, budget)
         })?;
         if next.is_none() {
             wanted.complete(self, budget)?;
@@ -142,11 +154,17 @@ impl<M: OrderedMap> Store<M> {
         let at = self.revision_to_read(request.revision, now)?;
         let mut wanted = Wanted::new(request);
         let mut count = 0;
-        self.visit(Span::new(&request.key, &request.range_end), at, now, &mut |found| {
-            count += 1;
-            wanted.offer(self, &found, budget)?;
-            Ok(ControlFlow::Continue(()))
-        })?;
+        let mut next: Option<Bytes> = None;
+        loop {
+            let span = Span::new(next.as_ref().unwrap_or(&request.key), &request.range_end);
+            next = self.visit_part(span, (at, now), PART_ENTRIES, &mut |found| {
+                count += 1;
+                wanted.offer(self, &found, budget)
+            })?;
+            if next.is_none() {
+                break;
+            }
+        }
         wanted.complete(self, budget)?;
         let (kvs, more) = wanted.finish();
         Ok(RangeResponse { header: header(now), kvs, more, count })
@@ -164,134 +182,147 @@ impl<M: OrderedMap> Store<M> {
         Ok(at)
     }
 
-    /// Visits the keys in `span` that exist at revision `at`, in order.
-    pub(crate) fn visit(
+    /// Visits the existing keys in `span`, in order.
+    pub(crate) fn visit_current(
         &self,
         span: Span<'_>,
-        at: i64,
-        now: i64,
-        visit: Visit<'_, M::Error>,
+        visit: Visit<'_, ControlFlow<()>, M::Error>,
     ) -> Result<(), Error<M::Error>> {
         if let Span::One(key) = span {
-            return self.visit_one(key, at, now, visit);
-        }
-        if at < now {
-            return self.visit_past(span, at, visit);
+            let entry = current_key(key);
+            let Some((_, record)) = self.current(&entry)? else { return Ok(()) };
+            return visit(Found { entry: &entry, record: &record }).map(drop);
         }
         let (from, to) = span.in_current();
         self.scan(&from, &to, &mut |entry, record| visit(Found { entry, record }))
     }
 
-    fn visit_one(
+    /// Visits the first keys in `span` that exist at revision `at`, in order. Returns the key at which the
+    /// next part begins. `visit` returns the size of the value that it has read, in bytes.
+    fn visit_part(
         &self,
-        key: &[u8],
+        span: Span<'_>,
+        (at, now): (i64, i64),
+        entries_max: usize,
+        visit: Visit<'_, usize, M::Error>,
+    ) -> Result<Option<Bytes>, Error<M::Error>> {
+        if let Span::One(key) = span {
+            let entry = current_key(key);
+            if let Some((_, record)) = self.version_at(&entry, at, now)? {
+                visit(Found { entry: &entry, record: &record })?;
+            }
+            return Ok(None);
+        }
+        let mut work = Work::new(entries_max);
+        if at >= now {
+            let (from, to) = span.in_current();
+            let next = self.scan_part((&from, &to), &mut work, &mut |entry, record| {
+                record.map_or(Ok(0), |record| visit(Found { entry, record }))
+            })?;
+            return Ok(next.as_ref().map(user_key));
+        }
+        let Past { records, end } = self.past(span, at, entries_max)?;
+        for (entry, record) in &records {
+            if work.is_spent() {
+                return Ok(Some(user_key(entry)));
+            }
+            work.spend(visit(Found { entry, record })?);
+        }
+        Ok(end.as_ref().map(user_key))
+    }
+
+    /// Returns a key's version at revision `at`, with its record. `entry` is its map key in the table of
+    /// current values.
+    pub(crate) fn version_at(
+        &self,
+        entry: &[u8],
         at: i64,
         now: i64,
-        visit: Visit<'_, M::Error>,
-    ) -> Result<(), Error<M::Error>> {
-        let entry = current_key(key);
-        let current = self.current(&entry)?;
-        if let Some((version, record)) = current
-            && version.modified.main <= at
-        {
-            return visit(Found { entry: &entry, record: &record }).map(drop);
+    ) -> Result<Option<(Version, Bytes)>, Error<M::Error>> {
+        let mut found = self.current(entry)?.filter(|(version, _)| version.modified.main <= at);
+        if found.is_some() || at >= now {
+            return Ok(found);
         }
-        if at >= now {
-            return Ok(());
-        }
-        let newest = version_key(key, Stamp { main: at, sub: u32::MAX });
+        let key = &entry[1..];
         let (_, to) = Span::One(key).in_versions();
-        self.scan(&newest, &to, &mut |_, record| {
-            if !Record::is_tombstone(record) {
-                let _ = visit(Found { entry: &entry, record })?;
+        self.scan_with_removed(&first_version_at(key, at), &to, &mut |_, record| {
+            if let Some(record) = live(record) {
+                found = Some((Version::decode(record).map_err(corrupt(OLD_VERSIONS))?, record.clone()));
             }
             Ok(ControlFlow::Break(()))
-        })
+        })?;
+        Ok(found)
     }
 
-    /// Merges both tables in chunks, so that memory is bounded for any range. Each chunk has the next keys
-    /// from the table of versions and the current values between them.
-    fn visit_past(&self, span: Span<'_>, at: i64, visit: Visit<'_, M::Error>) -> Result<(), Error<M::Error>> {
-        let (mut from_versions, to_versions) = span.in_versions();
-        let (mut from_current, to_current) = span.in_current();
-        loop {
-            let (past, next) = self.past(&from_versions, &to_versions, at)?;
-            let stop = match &next {
-                Some(prefix) => current_key(&unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?),
-                None => to_current.clone(),
-            };
-            let mut past = past.iter().peekable();
-            let mut broken = false;
-            let mut offer = |entry: &Bytes, record: &Bytes| {
-                let flow = visit(Found { entry, record })?;
-                broken = flow.is_break();
-                Ok(flow)
-            };
-            self.scan(&from_current, &stop, &mut |entry, record| {
-                while let Some((before, record)) = past.next_if(|(key, _)| key < entry) {
-                    if offer(before, record)?.is_break() {
+    /// Reads the first keys in `span` at the earlier revision `at`, from both tables.
+    fn past(&self, span: Span<'_>, at: i64, entries_max: usize) -> Result<Past, Error<M::Error>> {
+        let Past { mut records, end } = self.old_versions(span, at, Work::new(entries_max))?;
+        let (from, to) = span.in_current();
+        let to = end.as_ref().unwrap_or(&to);
+        let next = self.scan_part((&from, to), &mut Work::new(entries_max), &mut |entry, record| {
+            if let Some(record) = record
+                && Version::decode(record).map_err(corrupt(CURRENT_VALUES))?.modified.main <= at
+            {
+                records.insert(entry.clone(), record.clone());
+            }
+            Ok(0)
+        })?;
+        if let Some(next) = &next {
+            records.split_off(next);
+        }
+        Ok(Past { records, end: next.or(end) })
+    }
+
+    /// Reads the newest old version up to revision `at` of the first keys in `span`.
+    fn old_versions(&self, span: Span<'_>, at: i64, mut work: Work) -> Result<Past, Error<M::Error>> {
+        let key_of =
+            |prefix: &[u8]| unescape_version_prefix(prefix).map_err(corrupt::<M::Error>(OLD_VERSIONS));
+        let (first, to) = span.in_versions();
+        let (mut past, mut seek) = (Past::default(), Some(first));
+        let (mut prefix, mut is_settled) = (Bytes::new(), false);
+        while let Some(from) = seek.take().filter(|from| *from < to) {
+            let mut passed = 0;
+            self.scan_with_removed(&from, &to, &mut |entry, record| {
+                let (its_prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
+                if its_prefix != prefix {
+                    if work.is_spent() {
+                        past.end = Some(current_key(&key_of(its_prefix)?));
                         return Ok(ControlFlow::Break(()));
                     }
+                    (prefix, is_settled, passed) = (entry.slice(..its_prefix.len()), false, 0);
                 }
-                let old = past.next_if(|(key, _)| key == entry);
-                let current = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-                match old {
-                    _ if current.modified.main <= at => offer(entry, record),
-                    Some((_, record)) => offer(entry, record),
-                    None => Ok(ControlFlow::Continue(())),
+                // Versions are ordered newest first, so the first one that is old enough decides.
+                if !is_settled && stamp.main <= at {
+                    is_settled = true;
+                    if let Some(record) = live(record) {
+                        past.records.insert(current_key(&key_of(&prefix)?), record.clone());
+                    }
                 }
+                work.spend(0);
+                passed += 1;
+                if passed < PASSED_VERSIONS_MAX {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                seek = Some(match is_settled {
+                    true => end_of_prefix(&prefix),
+                    false => first_version_at(&key_of(&prefix)?, at),
+                });
+                Ok(ControlFlow::Break(()))
             })?;
-            if broken {
-                return Ok(());
-            }
-            for (entry, record) in past {
-                if visit(Found { entry, record })?.is_break() {
-                    return Ok(());
-                }
-            }
-            match next {
-                Some(prefix) => (from_versions, from_current) = (prefix, stop),
-                None => return Ok(()),
-            }
         }
+        Ok(past)
     }
+}
 
-    /// Returns the next keys that have a value at revision `at` in the table of versions, with map keys of
-    /// the table of current values. Also returns the start of the next chunk, if there is one.
-    #[allow(clippy::type_complexity, reason = "read at once, by one caller")]
-    fn past(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        at: i64,
-    ) -> Result<(Vec<(Bytes, Bytes)>, Option<Bytes>), Error<M::Error>> {
-        let mut past = Vec::new();
-        let mut next = None;
-        let mut prefix = Bytes::new();
-        let mut settled = false;
-        self.scan(from, to, &mut |entry, record| {
-            let (its_prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
-            if its_prefix != prefix {
-                prefix = entry.slice(..its_prefix.len());
-                settled = false;
-                if past.len() == PAST_KEYS_MAX {
-                    next = Some(prefix.clone());
-                    return Ok(ControlFlow::Break(()));
-                }
-            }
-            // Versions are ordered newest first, so the first one that is old enough was valid at this
-            // revision.
-            if !settled && stamp.main <= at {
-                settled = true;
-                if !Record::is_tombstone(record) {
-                    let key = unescape_version_prefix(&prefix).map_err(corrupt(OLD_VERSIONS))?;
-                    past.push((current_key(&key), record.clone()));
-                }
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok((past, next))
-    }
+/// Returns the lowest possible map key of a version of `key` up to revision `at`.
+fn first_version_at(key: &[u8], at: i64) -> Bytes {
+    version_key(key, Stamp { main: at, sub: u32::MAX })
+}
+
+/// Returns the record of an old version if it has a value. A removed entry is like a tombstone: the sweep
+/// removes a version only if all older ones are unreadable too.
+fn live(record: Option<&Bytes>) -> Option<&Bytes> {
+    record.filter(|record| !Record::is_tombstone(record))
 }
 
 /// Collects the result of a range request.
@@ -339,27 +370,28 @@ impl<'a> Wanted<'a> {
         Self { request, sort, limit, kvs_max, filtered, kvs: Vec::new(), matched: 0 }
     }
 
+    /// Adds a key if it is wanted. Returns the size of the value that was read, in bytes.
     fn offer<M: OrderedMap>(
         &mut self,
         store: &Store<M>,
         found: &Found<'_>,
         budget: &mut Budget,
-    ) -> Result<(), Error<M::Error>> {
+    ) -> Result<usize, Error<M::Error>> {
         if self.request.count_only {
-            return Ok(());
+            return Ok(0);
         }
         let full = self.kvs_max == Some(self.kvs.len());
         if full && (!self.filtered || self.matched > self.kvs.len()) {
             self.matched = self.kvs.len() + 1;
-            return Ok(());
+            return Ok(0);
         }
         let version = found.version()?;
         if !self.passes(&version) {
-            return Ok(());
+            return Ok(0);
         }
         self.matched += 1;
         if full {
-            return Ok(());
+            return Ok(0);
         }
         let is_compared = self.request.sort_target() == SortTarget::Value;
         let needs_value = !self.request.keys_only || is_compared;
@@ -367,8 +399,9 @@ impl<'a> Wanted<'a> {
             self.kvs_max.is_none() && self.limit.is_some_and(|limit| limit <= DEFERRED_VALUES_MAX);
         let defers = needs_value && may_be_cut && !is_compared && matches!(version.value, Value::Large(_));
         let value = if needs_value && !defers { store.value(&version)? } else { Bytes::new() };
+        let value_bytes = value.len();
         let pair = (version.to_key_value(found.key(), value), defers.then(|| Box::new(version)));
-        if self.is_overfull(|limit| limit.max(PAST_KEYS_MAX)) {
+        if self.is_overfull(|limit| limit.max(SORTED_EXCESS_MIN)) {
             self.sort_and_cut(budget);
         }
         if budget.spend(pair.0.key.len(), value_len(&pair)).is_err() {
@@ -379,7 +412,7 @@ impl<'a> Wanted<'a> {
             budget.spend(pair.0.key.len(), value_len(&pair))?;
         }
         self.kvs.push(pair);
-        Ok(())
+        Ok(value_bytes)
     }
 
     /// True if sorting and truncating now pays off, because `excess_min(limit)` pairs exceed the limit.

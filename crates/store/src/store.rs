@@ -15,6 +15,7 @@ use crate::layout::{
 use crate::leases::Leases;
 use crate::map::OrderedMap;
 use crate::overlay::Overlay;
+use crate::parts::VisitEntry;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader,
 };
@@ -559,9 +560,21 @@ impl<M: OrderedMap> Store<M> {
         to: &[u8],
         visit: VisitPair<'_, M::Error>,
     ) -> Result<(), Error<M::Error>> {
+        self.scan_with_removed(from, to, &mut |key, record| {
+            record.map_or(Ok(ControlFlow::Continue(())), |record| visit(key, record))
+        })
+    }
+
+    /// Same as [`Store::scan`], but also visits the removed entries that the map has to pass.
+    pub(crate) fn scan_with_removed(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: VisitEntry<'_, ControlFlow<()>, M::Error>,
+    ) -> Result<(), Error<M::Error>> {
         let mut failure = None;
         self.map
-            .scan(from, Some(to), &mut |key, record| {
+            .scan_with_removed(from, Some(to), &mut |key, record| {
                 visit(key, record).unwrap_or_else(|error| {
                     failure = Some(error);
                     ControlFlow::Break(())

@@ -115,11 +115,10 @@ impl<M: OrderedMap> Store<M> {
 
     fn compare_holds(&self, compare: &Compare) -> Result<bool, Error<M::Error>> {
         check_compare(compare)?;
-        let now = self.meta.revision;
         let is_value = compare.target == CompareTarget::Value as i32;
         let mut found_any = false;
         let mut holds = true;
-        self.visit(Span::new(&compare.key, &compare.range_end), now, now, &mut |found| {
+        self.visit_current(Span::new(&compare.key, &compare.range_end), &mut |found| {
             found_any = true;
             let version = found.version()?;
             let value = if is_value { self.value(&version)? } else { Bytes::new() };

@@ -103,7 +103,7 @@ pub(super) async fn range(client: &Client, request: RangeRequest) -> Result<Rang
 
 async fn permitted_range(member: &Member, request: RangeRequest) -> Result<RangeResponse, Refusal> {
     validate_range(&request, &limits(member))?;
-    if long_reads::is_long(member, &request) {
+    if long_reads::is_long(&request) {
         return long_reads::range(member, request).await;
     }
     match read(member, kv::Query::Range(request)).await? {

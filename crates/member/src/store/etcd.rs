@@ -404,7 +404,7 @@ fn execute(
         Ok(
             Request::Read(Query::Store(kv::Query::Range(range)))
             | Request::LocalRead(Query::Store(kv::Query::Range(range))),
-        ) if long_reads::is_long(member, &range) => {
+        ) if long_reads::is_long(&range) => {
             long_reads::serve(Rc::clone(member), LongRead::Range(range), responder, deadline, session);
         }
         Ok(request) => {

@@ -21,9 +21,8 @@ use synod_store::{Code, Error as StoreError, Refusal, Revision, Store};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-/// Maximum number of keys that are read without a turn of the event loop in between. If the whole store has
-/// no more keys, its ranges are read at once.
-const PART_KEYS: usize = 2_000;
+/// Number of entries of each table that are read without a turn of the event loop in between.
+const PART_ENTRIES: usize = 2_000;
 /// Maximum number of long reads at the same time. Others wait.
 pub(super) const READS_MAX: usize = 4;
 
@@ -39,10 +38,9 @@ enum Answer {
     Hash(HashKvResponse),
 }
 
-/// True if a range may contain more than [`PART_KEYS`] keys.
-pub(super) fn is_long(member: &Member, range: &RangeRequest) -> bool {
-    let keys = member.core.borrow().node.machine().store().key_count();
-    !range.range_end.is_empty() && keys > PART_KEYS as u64
+/// True unless a range is a single key. A store with few keys may still have millions of deleted ones.
+pub(super) fn is_long(range: &RangeRequest) -> bool {
+    !range.range_end.is_empty()
 }
 
 /// Executes a read that is permitted now, and responds to the client.
@@ -121,7 +119,7 @@ async fn answer(
     match read {
         LongRead::Range(range) => {
             let mut reader = member.core.borrow().node.machine().store().begin_range(range)?;
-            if !in_parts(member, responder, |store| store.read_part(&mut reader, PART_KEYS)).await? {
+            if !in_parts(member, responder, |store| store.read_part(&mut reader, PART_ENTRIES)).await? {
                 return Ok(None);
             }
             let mut response = reader.finish();
@@ -131,7 +129,7 @@ async fn answer(
         }
         LongRead::Hash(revision) => {
             let mut reader = member.core.borrow().node.machine().store().begin_hash(*revision)?;
-            if !in_parts(member, responder, |store| store.hash_part(&mut reader, PART_KEYS)).await? {
+            if !in_parts(member, responder, |store| store.hash_part(&mut reader, PART_ENTRIES)).await? {
                 return Ok(None);
             }
             let (Revision(hashed), Revision(compact_revision)) = reader.revisions();
