@@ -117,8 +117,9 @@ impl<M: OrderedMap> Store<M> {
             if revision != last && bytes > limits.bytes {
                 return Ok((events, revision - 1));
             }
-            if with_previous {
-                event.prev_kv = self.previous(&event)?;
+            // A put that creates its key has no previous value, also after a deletion in the same revision.
+            if let Some(kv) = event.kv.as_ref().filter(|kv| with_previous && kv.version != 1) {
+                event.prev_kv = self.previous(&kv.key, revision)?;
             }
             (bytes, last) = (bytes + event_bytes(&event), revision);
             events.push(event);
@@ -126,14 +127,13 @@ impl<M: OrderedMap> Store<M> {
         Ok((events, through))
     }
 
-    /// Returns the key as it was before a change, unless that is compacted.
-    fn previous(&self, event: &Event) -> Result<Option<KeyValue>, Error<M::Error>> {
-        let Some(KeyValue { key, mod_revision, .. }) = &event.kv else { return Ok(None) };
-        let before = mod_revision - 1;
+    /// Returns a key as it was before a revision, unless that is compacted.
+    pub(crate) fn previous(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error<M::Error>> {
+        let before = revision - 1;
         if before < self.meta.compacted {
             return Ok(None);
         }
-        let version = self.version_at(&current_key(key), before, self.meta.revision)?;
+        let version = self.version_at(&current_key(key), before, revision)?;
         version.map(|(version, _)| self.key_value(key.clone(), &version)).transpose()
     }
 }

@@ -516,8 +516,14 @@ impl<M: OrderedMap> Store<M> {
         current: &Bytes,
         old: &Version,
     ) -> Result<Option<KeyValue>, Error<M::Error>> {
-        let is_needed = self.events.is_some() && !self.omits_previous;
-        is_needed.then(|| self.key_value(user_key(current), old)).transpose()
+        if self.events.is_none() || self.omits_previous {
+            return Ok(None);
+        }
+        if old.modified.main > self.meta.revision {
+            // This transaction has written the key already.
+            return self.previous(&user_key(current), old.modified.main);
+        }
+        self.key_value(user_key(current), old).map(Some)
     }
 
     fn record_event(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {

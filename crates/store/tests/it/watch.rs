@@ -309,3 +309,21 @@ fn previous_values_count_towards_the_size_of_a_batch() {
     watchers.remove(ONE);
     assert_eq!(watchers.key_bytes(), 0);
 }
+
+#[test]
+fn previous_values_are_those_before_the_revision_also_if_it_changes_a_key_twice() {
+    let (put, delete) = (|| put_op("b", "new"), || delete_op("a", "\0"));
+    for (ops, expected) in [([put(), delete()], [Some(2), Some(2)]), ([delete(), put()], [Some(2), None])] {
+        let (mut store, mut watchers) = (with(&["b"]), Watchers::default());
+        let request = WatchCreateRequest { prev_kv: true, ..watch("b", "", 3) };
+        watchers.add(ONE, &request, &mut store).unwrap();
+        store.apply(&Command::Txn(txn(vec![], ops.into(), vec![]))).unwrap();
+        watchers.update(&mut store);
+        let live = next(&mut watchers, ONE, &store);
+        let previous = live.iter().map(|event| event.prev_kv.as_ref().map(|kv| kv.mod_revision));
+        assert_eq!(previous.collect::<Vec<_>>(), expected);
+        let mut later = Watchers::default();
+        later.add(ONE, &request, &mut store).unwrap();
+        assert_eq!(next(&mut later, ONE, &store), live);
+    }
+}
