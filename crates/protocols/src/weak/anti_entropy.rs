@@ -45,7 +45,39 @@ pub(super) struct Pull {
     parts: LiteMap<u64, Objects>,
 }
 
+/// Different digests of this replica and a peer that has seen the same updates.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mismatch {
+    /// Difference of the digests. They are sums, so writes to other keys do not change it.
+    pub(super) difference: u64,
+    pub(super) since: Time,
+}
+
 impl Replica {
+    /// Pulls from a peer that has seen the same updates, if its digest `root` keeps differing.
+    ///
+    /// A short mismatch is normal, because members drop a tombstone at different times. A lasting one can
+    /// follow a write that arrived after that ([`super::roster`]). The merge deletes such a write again.
+    pub(super) fn maybe_repair<P: WeakReplica>(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        (seen, root): (&CausalContext, u64),
+        out: &mut Effects<P>,
+    ) {
+        if self.seen != *seen {
+            return;
+        }
+        let difference = self.store.root().wrapping_sub(root);
+        let earlier = self.mismatches.remove(&from).filter(|earlier| earlier.difference == difference);
+        let since = earlier.map_or(now, |earlier| earlier.since);
+        if now.since(since) > self.config.timing.pull_max {
+            self.pull(now, from, out);
+        } else if difference != 0 {
+            self.mismatches.insert(from, Mismatch { difference, since });
+        }
+    }
+
     /// Requests all differences from a peer, unless a pull is in progress.
     pub(super) fn pull<P: WeakReplica>(&mut self, now: Time, from: NodeId, out: &mut Effects<P>) {
         let is_waiting = |pull: &Pull| now.since(pull.heard) < self.config.timing.pull_max;

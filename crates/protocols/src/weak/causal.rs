@@ -189,13 +189,14 @@ impl Causal {
             Message::Updates { updates } => {
                 updates.into_iter().for_each(|update| self.on_update(now, update, out));
             }
-            Message::Digest { roster, seen, floor, clock, is_asking, .. } => {
+            Message::Digest { roster, seen, floor, root, clock, is_asking } => {
                 if !self.replica.on_digest(now, from, &roster, &seen, clock, out) {
                     return;
                 }
                 if !self.replica.seen.includes(&floor) {
                     self.replica.pull(now, from, out);
                 }
+                self.replica.maybe_repair(now, from, (&seen, root), out);
                 if is_asking {
                     self.send_missing(now, from, &seen, out);
                 }

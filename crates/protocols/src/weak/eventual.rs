@@ -159,7 +159,7 @@ impl Eventual {
         out: &mut Effects<Eventual>,
     ) {
         if self.replica.seen.includes(&seen) {
-            return;
+            return self.replica.maybe_repair(now, from, (&seen, root), out);
         }
         if root == self.replica.store.root() {
             if self.replica.is_due(now, clock, out) {

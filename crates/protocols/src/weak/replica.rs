@@ -1,6 +1,6 @@
 //! Common part of replicas of both consistency levels: recovery, writes, membership, gossip and repair.
 
-use super::anti_entropy::Pull;
+use super::anti_entropy::{Mismatch, Pull};
 use super::clock::{HybridClock, Stamp, WallTime};
 use super::dots::{CausalContext, Dot, Origin};
 use super::object::{Object, Write, delta};
@@ -27,8 +27,8 @@ pub enum ReplicaStatus {
     Member,
     /// New member. It accepts writes once it has seen everything that its introducer had seen.
     Joining {
-        /// Context of the introducer, once it is known.
-        goal: Option<CausalContext>,
+        /// The introducer and its context, once they are known.
+        goal: Option<(NodeId, CausalContext)>,
     },
     /// Removed from the cluster.
     Removed,
@@ -48,6 +48,7 @@ pub struct Replica {
     pub(super) status: ReplicaStatus,
     reports: Reports,
     pub(super) pull: Option<Pull>,
+    pub(super) mismatches: LiteMap<NodeId, Mismatch>,
     /// Number of pulls in this incarnation.
     pub(super) rounds: u64,
     turn: u64,
@@ -116,6 +117,7 @@ impl Replica {
             status: ReplicaStatus::Member,
             reports: Reports::default(),
             pull: None,
+            mismatches: LiteMap::new(),
             // An answer to an earlier incarnation must not fit a pull of this one.
             rounds: config.incarnation.0 << 32,
             turn: 0,
@@ -424,6 +426,11 @@ impl Replica {
             return;
         }
         self.reports.clear();
+        self.mismatches.clear();
+        if let ReplicaStatus::Joining { goal } = &mut self.status {
+            // Some updates of the goal may be lost with the introducer. The next digest sets a new one.
+            goal.take_if(|(introducer, _)| self.roster.removed.contains(introducer));
+        }
         if self.roster.removed.contains(&self.config.id) {
             self.status = ReplicaStatus::Removed;
             self.pull = None;
@@ -501,9 +508,9 @@ impl Replica {
             self.reports.hear(from, seen.clone(), &self.seen);
         }
         if let ReplicaStatus::Joining { goal: goal @ None } = &mut self.status
-            && self.roster.members.contains(&self.config.id)
+            && [from, self.config.id].iter().all(|id| self.roster.members.contains(id))
         {
-            *goal = Some(seen.clone());
+            *goal = Some((from, seen.clone()));
         }
         self.maybe_caught_up(out);
         self.status != ReplicaStatus::Removed && self.peers().contains(&from)
@@ -511,7 +518,7 @@ impl Replica {
 
     /// Completes the joining of a new member once it has seen everything that its introducer had seen.
     pub(super) fn maybe_caught_up<P: WeakReplica>(&mut self, out: &mut Effects<P>) {
-        if let ReplicaStatus::Joining { goal: Some(goal) } = &self.status
+        if let ReplicaStatus::Joining { goal: Some((_, goal)) } = &self.status
             && self.seen.includes(goal)
         {
             self.status = ReplicaStatus::Member;
@@ -527,5 +534,8 @@ impl Replica {
         digest.word(self.clock.latest().wall.ahead_of(self.wall(now)).as_nanos() as u64);
         digest.word(self.next_gossip.since(now).as_nanos() as u64);
         digest.word(u64::from(self.pull.is_some()) << 1 | u64::from(self.is_full));
+        for (peer, mismatch) in &self.mismatches {
+            (peer, mismatch.difference, now.since(mismatch.since).as_nanos() as u64).hash(digest);
+        }
     }
 }

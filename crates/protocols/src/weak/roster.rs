@@ -27,8 +27,8 @@
 //!
 //! One case remains: a member introduces another one, and is removed before anybody else hears of it. The new
 //! member is accepted when it names itself. But if a tombstone was removed in between, an older write of the
-//! new member may undo that deletion. With causal consistency, members may then differ until the key is
-//! written again.
+//! new member may undo that deletion. If it does so only on some members, anti-entropy deletes the key there
+//! again, once they have seen the same updates. That may need a pause in the writes.
 //!
 //! A member that does not return must be removed. Otherwise tombstones and logs grow up to their limits.
 
