@@ -6,7 +6,7 @@ use super::calls::failure;
 use super::etcd::decode;
 use super::recipes::Observer;
 use super::session::WAIT;
-use super::watch::WatchSession;
+use super::watch::{Next, WatchSession};
 use super::{Member, lease, recipes};
 use crate::base::clock;
 use crate::base::spawn_local;
@@ -172,7 +172,7 @@ async fn watch(
     requests: &mut Requests,
     responses: &mut Messages,
 ) -> Result<(), Option<Refusal>> {
-    let mut session = WatchSession::open(client);
+    let mut session = WatchSession::open(client, responses.connection());
     let (mut is_open, mut sent) = (true, 0);
     loop {
         tokio::select! {
@@ -182,8 +182,12 @@ async fn watch(
                 None => is_open = false,
             },
             () = responses.disconnected(), if !is_open => return Err(None),
-            response = session.next() => {
-                responses.send(&response?).await.map_err(|Disconnected| None)?;
+            next = session.next() => {
+                let sending = match next? {
+                    Next::Notice(response) => responses.send(&response).await,
+                    Next::Changes(fragments) => responses.send_changes(fragments).await,
+                };
+                sending.map_err(|Disconnected| None)?;
                 sent += 1;
                 if sent % RESPONSES_AT_ONCE == 0 {
                     tokio::task::yield_now().await;

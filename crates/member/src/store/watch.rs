@@ -9,6 +9,7 @@ use super::calls::STOPPED;
 use super::etcd::header;
 use super::{Core, Member, auth};
 use crate::base::spawn_local;
+use crate::transport::{Charge, ClientConnection};
 use bytes::Bytes;
 use prost::Message;
 use std::cell::RefCell;
@@ -19,8 +20,8 @@ use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_store::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use synod_store::proto::mvccpb::Event;
 use synod_store::{Code, HistoryReader, KEY_BYTES_MAX, Refusal, Revision, Watched, WatcherId, Watchers};
-use tokio::sync::{Mutex, Notify};
-use tokio::task::yield_now;
+use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
+use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Interval of progress notifications for watchers without changes, as in etcd.
@@ -37,6 +38,10 @@ const WATCHED_BYTES_MAX: usize = 256 << 20;
 const WOKEN_AT_ONCE: usize = 64;
 /// Number of entries of the history that are read without a turn of the event loop in between.
 const HISTORY_PART: usize = 2_000;
+/// Maximum number of unfinished reads of the history. Each holds a batch of changes. Other watchers wait.
+const HISTORY_READS_MAX: usize = 16;
+/// Pause before a session looks again if its connection has room for changes.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum number of unsent responses at which a session takes further requests.
 const READY_MAX: usize = 1_024;
 /// Reason for the end of a watcher that needs compacted history.
@@ -55,9 +60,21 @@ pub(super) struct Watches {
     /// Session that was woken last. The others have their turns first.
     woken: u64,
     is_waking: bool,
-    /// Held while a part of the history is read. So there is one part per turn of the event loop, for any
-    /// number of watchers.
-    history: Rc<Mutex<()>>,
+    history: Rc<HistoryAccess>,
+}
+
+/// Limits on reads of the history, for any number of watchers.
+struct HistoryAccess {
+    /// A read holds a permit from its first part to its last.
+    reads: Semaphore,
+    /// Held while a part is read. So there is one part per turn of the event loop.
+    turn: Mutex<()>,
+}
+
+impl Default for HistoryAccess {
+    fn default() -> HistoryAccess {
+        HistoryAccess { reads: Semaphore::new(HISTORY_READS_MAX), turn: Mutex::default() }
+    }
 }
 
 impl Watches {
@@ -118,7 +135,9 @@ pub(super) struct WatchSet {
     /// Watcher that was served last. The others have their turns first.
     served: Option<i64>,
     /// Unfinished read of the history for that watcher.
-    reading: Option<HistoryReader>,
+    reading: Option<HistoryRead>,
+    /// Connection to which the changes are sent, if any. They are read only while it has room.
+    connection: Option<Rc<ClientConnection>>,
 }
 
 impl WatchSet {
@@ -127,7 +146,14 @@ impl WatchSet {
         watches.last += 1;
         let wake = Rc::new(Notify::new());
         watches.sessions.insert(watches.last, Rc::clone(&wake));
-        WatchSet { member: Rc::clone(member), number: watches.last, wake, served: None, reading: None }
+        WatchSet {
+            member: Rc::clone(member),
+            number: watches.last,
+            wake,
+            served: None,
+            reading: None,
+            connection: None,
+        }
     }
 
     fn id(&self, watch: i64) -> WatcherId {
@@ -155,25 +181,37 @@ impl WatchSet {
     /// # Errors
     /// The state cannot be read, or the member stops.
     async fn next(&mut self) -> Result<Option<(i64, Watched)>, Refusal> {
-        let history = Rc::clone(&self.member.calls.borrow().watches.history);
         let mut filtered = 0;
         while let Some(id) = self.next_behind() {
-            let needs_history = self.member.calls.borrow().watches.watchers.needs_history(id);
-            let _turn = if needs_history { Some(history.lock().await) } else { None };
-            if self.member.is_stopping() {
-                return Err(STOPPED);
-            }
-            match self.next_part(id)? {
-                Some(Watched::Nothing) if filtered < FILTERED_AT_ONCE => filtered += 1,
+            match self.read(id).await? {
+                Watched::Nothing if filtered < FILTERED_AT_ONCE => filtered += 1,
                 // Finding nothing can take as long as finding changes.
-                Some(Watched::Nothing) | None => {
+                Watched::Nothing => {
                     filtered = 0;
                     yield_now().await;
                 }
-                Some(watched) => return Ok(Some((id.watch, watched))),
+                watched => return Ok(Some((id.watch, watched))),
             }
         }
         Ok(None)
+    }
+
+    /// Reads the next changes of one watcher, like [`WatchSet::next`].
+    async fn read(&mut self, id: WatcherId) -> Result<Watched, Refusal> {
+        let WatchSet { member, reading, connection, .. } = self;
+        if reading.is_none() {
+            while !has_room(connection.as_deref()) && !member.is_stopping() {
+                sleep(ROOM_PAUSE).await;
+            }
+            if !member.calls.borrow().watches.watchers.needs_history(id) {
+                return Ok(next_part(member, id, &mut None)?.unwrap_or(Watched::Nothing));
+            }
+        }
+        let read =
+            reading.get_or_insert_with(|| HistoryRead::start(Rc::clone(member), id, connection.clone()));
+        let result = (&mut read.result).await;
+        *reading = None;
+        result.map_or(Err(STOPPED), |(watched, _charge)| watched)
     }
 
     /// Returns the watcher to serve next.
@@ -183,15 +221,6 @@ impl WatchSet {
             self.served = Some(watchers.next_behind(self.number, self.served)?.watch);
         }
         self.served.map(|watch| self.id(watch))
-    }
-
-    fn next_part(&mut self, id: WatcherId) -> Result<Option<Watched>, Refusal> {
-        let core = self.member.core.borrow();
-        let watchers = &mut self.member.calls.borrow_mut().watches.watchers;
-        let store = core.node.machine().store();
-        watchers
-            .next_part(id, store, &mut self.reading, HISTORY_PART)
-            .map_err(|error| Refusal::new(Code::Internal, format!("the history cannot be read: {error}")))
     }
 
     /// Waits until there may be new changes.
@@ -230,6 +259,78 @@ impl Drop for WatchSet {
         watches.watchers.remove_stream(self.number);
         watches.sessions.remove(&self.number);
     }
+}
+
+/// A read of the history. It has a task of its own, so its client cannot delay it and keep others waiting.
+struct HistoryRead {
+    task: JoinHandle<()>,
+    /// The changes count as unread while they wait here.
+    result: oneshot::Receiver<(Result<Watched, Refusal>, Option<Charge>)>,
+}
+
+impl HistoryRead {
+    fn start(member: Rc<Member>, id: WatcherId, connection: Option<Rc<ClientConnection>>) -> HistoryRead {
+        let (send, result) = oneshot::channel();
+        let task = spawn_local(async move {
+            let watched = read_history(&member, id, connection.as_deref()).await;
+            let charge = match (&watched, connection) {
+                (Ok(Watched::Events { events, .. }), Some(connection)) => {
+                    Some(connection.charge_changes(events.iter().map(Message::encoded_len).sum()))
+                }
+                _ => None,
+            };
+            // Ignore errors: the watcher has ended.
+            let _ = send.send((watched, charge));
+        });
+        HistoryRead { task, result }
+    }
+}
+
+impl Drop for HistoryRead {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Reads one batch of the history. Finds nothing if the connection has no room when the read may begin.
+async fn read_history(
+    member: &Member,
+    id: WatcherId,
+    connection: Option<&ClientConnection>,
+) -> Result<Watched, Refusal> {
+    let history = Rc::clone(&member.calls.borrow().watches.history);
+    let _permit = history.reads.acquire().await;
+    let mut reader = None;
+    loop {
+        let _turn = history.turn.lock().await;
+        yield_now().await;
+        if reader.is_none() && !has_room(connection) && !member.is_stopping() {
+            return Ok(Watched::Nothing);
+        }
+        let watched = next_part(member, id, &mut reader)?;
+        if reader.is_none() {
+            return Ok(watched.unwrap_or(Watched::Nothing));
+        }
+    }
+}
+
+fn has_room(connection: Option<&ClientConnection>) -> bool {
+    connection.is_none_or(ClientConnection::has_room_for_changes)
+}
+
+fn next_part(
+    member: &Member,
+    id: WatcherId,
+    reader: &mut Option<HistoryReader>,
+) -> Result<Option<Watched>, Refusal> {
+    if member.is_stopping() {
+        return Err(STOPPED);
+    }
+    let core = member.core.borrow();
+    let watchers = &mut member.calls.borrow_mut().watches.watchers;
+    watchers
+        .next_part(id, core.node.machine().store(), reader, HISTORY_PART)
+        .map_err(|error| Refusal::new(Code::Internal, format!("the history cannot be read: {error}")))
 }
 
 /// A watcher as its client knows it.
@@ -290,6 +391,14 @@ impl Confirmations {
     }
 }
 
+/// The next output of a session.
+pub(super) enum Next {
+    /// A response without changes.
+    Notice(WatchResponse),
+    /// A response with changes, or its fragments. The connection had room when their read began.
+    Changes(Vec<WatchResponse>),
+}
+
 /// A client's session: requests in, responses out.
 pub(super) struct WatchSession {
     client: Rc<Client>,
@@ -307,11 +416,13 @@ pub(super) struct WatchSession {
 }
 
 impl WatchSession {
-    pub(super) fn open(client: &Rc<Client>) -> WatchSession {
+    pub(super) fn open(client: &Rc<Client>, connection: Rc<ClientConnection>) -> WatchSession {
         let member = &client.member;
+        let mut set = WatchSet::open(member);
+        set.connection = Some(connection);
         WatchSession {
             client: Rc::clone(client),
-            set: WatchSet::open(member),
+            set,
             watches: HashMap::new(),
             confirmations: Rc::default(),
             next_id: 0,
@@ -363,13 +474,13 @@ impl WatchSession {
     ///
     /// # Errors
     /// The state cannot be read, or the member stops.
-    pub(super) async fn next(&mut self) -> Result<WatchResponse, Refusal> {
+    pub(super) async fn next(&mut self) -> Result<Next, Refusal> {
         loop {
             if self.set.member.is_stopping() {
                 return Err(STOPPED);
             }
             if let Some(response) = self.ready.pop_front() {
-                return Ok(response);
+                return Ok(Next::Notice(response));
             }
             match self.set.next().await? {
                 Some((id, Watched::Events { events, through })) => {
@@ -380,10 +491,10 @@ impl WatchSession {
                     let response = WatchResponse { events, ..self.response(id, Some(through)) };
                     let Some(watch) = self.watches.get_mut(&id) else { continue };
                     watch.is_idle = false;
-                    match watch.has_fragments {
-                        true => self.ready.extend(fragments(response, self.response_bytes_max)),
-                        false => self.ready.push_back(response),
-                    }
+                    return Ok(Next::Changes(match watch.has_fragments {
+                        true => fragments(response, self.response_bytes_max),
+                        false => vec![response],
+                    }));
                 }
                 Some((id, Watched::Compacted { revision })) => self.cancel_compacted(id, Revision(revision)),
                 Some((_, Watched::Nothing)) => {}

@@ -40,6 +40,8 @@ const INCOMING_BYTES_MAX: usize = 128 << 20;
 const STREAMS_MAX: usize = 1 << 18;
 /// Fraction of all unread answers that one connection may have.
 const CONNECTION_SHARE: usize = 4;
+/// Fraction of each limit on unread answers that watchers leave to other calls.
+const RESERVED_FRACTION: usize = 4;
 
 /// All client connections of a member.
 pub struct Clients {
@@ -48,7 +50,7 @@ pub struct Clients {
     streams_max: usize,
     unread_bytes_max: usize,
     /// Size of all answers that clients have not read, in bytes.
-    unread_bytes: Arc<AtomicUsize>,
+    unread_bytes: Arc<Total>,
     /// Size of all incomplete requests, in bytes.
     incoming_bytes: Cell<usize>,
     open: RefCell<Open>,
@@ -87,7 +89,7 @@ struct Load {
     /// Size of the incomplete requests, in bytes.
     incoming_bytes: Cell<usize>,
     /// Size of the unread answers, in bytes.
-    unread_bytes: Arc<AtomicUsize>,
+    unread_bytes: Arc<Total>,
 }
 
 impl Load {
@@ -121,7 +123,7 @@ impl Clients {
 
     /// Size of all answers that clients have not read, in bytes.
     pub fn unread_bytes(&self) -> usize {
-        self.unread_bytes.load(Ordering::Relaxed)
+        self.unread_bytes.get()
     }
 
     /// Returns the size of all incomplete requests and its limit, in bytes.
@@ -329,7 +331,7 @@ impl ClientConnection {
     }
 
     fn is_busy(&self) -> bool {
-        self.requests.get() > 0 || self.unread.bytes.load(Ordering::Relaxed) > 0
+        self.requests.get() > 0 || self.unread.bytes.get() > 0
     }
 
     /// Returns the answers that the client has not read.
@@ -354,7 +356,7 @@ impl ClientConnection {
     /// this changes.
     pub(crate) fn is_congested(&self, cx: &Context<'_>) -> bool {
         let most = self.unread_bytes_max() / 2;
-        if self.unread.bytes.load(Ordering::Relaxed) <= most {
+        if self.unread.bytes.get() <= most {
             return false;
         }
         self.unread.waker.register(cx.waker());
@@ -376,17 +378,38 @@ impl ClientConnection {
                 "too many answers are waiting for slow clients: read them, or ask for less at a time",
             ));
         }
-        Ok(self.unread.count(answer))
+        Ok(self.unread.charge(answer.len(), 0).attach(answer))
     }
 
     /// True if an answer of this size, in bytes, can be counted.
     fn has_room(&self, bytes: usize) -> bool {
         // The first answer may have any size.
-        let fits = |unread: usize, limit: usize| unread == 0 || unread + bytes <= limit;
-        fits(self.unread.bytes.load(Ordering::Relaxed), self.unread_bytes_max())
-            && fits(self.load.unread_bytes.load(Ordering::Relaxed), self.share(self.all.unread_bytes_max))
-            && fits(self.all.unread_bytes(), self.all.unread_bytes_max)
+        self.unread_limits().into_iter().all(|(total, limit)| {
+            // A large revision can exceed the watchers' share. That must not stop the renewal of leases.
+            let excess = total.changes.load(Ordering::Relaxed).saturating_sub(share_of_changes(limit));
+            total.get() == 0 || total.get() - excess + bytes <= limit
+        })
     }
+
+    /// True if a watcher may read its next changes. Until then, it needs no memory for them.
+    pub(crate) fn has_room_for_changes(&self) -> bool {
+        self.unread_limits().into_iter().all(|(total, limit)| total.get() < share_of_changes(limit))
+    }
+
+    /// Counts changes for a watcher as unread, whatever the limits. Their size is in bytes.
+    pub(crate) fn charge_changes(&self, bytes: usize) -> Charge {
+        self.unread.charge(bytes, bytes)
+    }
+
+    /// Returns the unread answers and their limit: of this connection, of its address, and in all.
+    fn unread_limits(&self) -> [(&Total, usize); 3] {
+        let ([own, at_address, all], limit) = (self.unread.totals(), self.all.unread_bytes_max);
+        [(own, self.unread_bytes_max()), (at_address, self.share(limit)), (all, limit)]
+    }
+}
+
+fn share_of_changes(limit: usize) -> usize {
+    limit - limit / RESERVED_FRACTION
 }
 
 /// A request in progress, or an open stream.
@@ -405,6 +428,10 @@ impl InProgress {
     pub(crate) fn count_if_room(&self, bytes: usize, answer: impl FnOnce() -> Bytes) -> Option<Bytes> {
         let is_small = bytes < COUNTED_BYTES && !self.is_stream;
         (is_small || self.client.has_room(bytes)).then(|| self.count(answer()).ok())?
+    }
+
+    pub(crate) fn connection(&self) -> &Rc<ClientConnection> {
+        &self.client
     }
 
     /// Returns the answers that the client has not read.
@@ -459,27 +486,42 @@ impl Drop for Held {
 /// of a [`Bytes`] has to be [`Send`].
 #[derive(Default)]
 pub(crate) struct Unread {
-    bytes: AtomicUsize,
+    bytes: Total,
     /// Size of the unread answers on all connections of the client address, in bytes.
-    at_address: Arc<AtomicUsize>,
+    at_address: Arc<Total>,
     /// Size of the unread answers on all connections, in bytes.
-    all: Arc<AtomicUsize>,
+    all: Arc<Total>,
     /// Number that grows when the client reads answers.
     progress: AtomicUsize,
     /// Task that waits until there are fewer unread answers.
     waker: AtomicWaker,
 }
 
+/// Size of unread answers, in bytes.
+#[derive(Default)]
+struct Total {
+    all: AtomicUsize,
+    /// Part of `all` that is changes for watchers.
+    changes: AtomicUsize,
+}
+
+impl Total {
+    fn get(&self) -> usize {
+        self.all.load(Ordering::Relaxed)
+    }
+}
+
 impl Unread {
-    fn totals(&self) -> [&AtomicUsize; 3] {
+    fn totals(&self) -> [&Total; 3] {
         [&self.bytes, &self.at_address, &self.all]
     }
 
-    fn count(self: &Arc<Self>, answer: Bytes) -> Bytes {
+    fn charge(self: &Arc<Self>, bytes: usize, change_bytes: usize) -> Charge {
         for total in self.totals() {
-            total.fetch_add(answer.len(), Ordering::Relaxed);
+            total.all.fetch_add(bytes, Ordering::Relaxed);
+            total.changes.fetch_add(change_bytes, Ordering::Relaxed);
         }
-        Bytes::from_owner(Counted { answer, unread: Arc::clone(self) })
+        Charge { unread: Arc::clone(self), bytes, change_bytes }
     }
 
     /// Records that the client has made room for a part of a large answer.
@@ -490,14 +532,14 @@ impl Unread {
     /// Returns a number that stays the same as long as the client reads nothing. `None` if there are no
     /// unread answers.
     pub(crate) fn progress(&self) -> Option<usize> {
-        (self.bytes.load(Ordering::Relaxed) > 0).then(|| self.progress.load(Ordering::Relaxed))
+        (self.bytes.get() > 0).then(|| self.progress.load(Ordering::Relaxed))
     }
 }
 
 /// An answer that is counted until it is dropped.
 struct Counted {
     answer: Bytes,
-    unread: Arc<Unread>,
+    _charge: Charge,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -506,11 +548,27 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-impl Drop for Counted {
+/// Bytes that count as unread until this value is dropped.
+pub(crate) struct Charge {
+    unread: Arc<Unread>,
+    bytes: usize,
+    /// Part of `bytes` that is changes for watchers.
+    change_bytes: usize,
+}
+
+impl Charge {
+    /// Keeps the charge until all parts of the answer are dropped.
+    pub(super) fn attach(self, answer: Bytes) -> Bytes {
+        Bytes::from_owner(Counted { answer, _charge: self })
+    }
+}
+
+impl Drop for Charge {
     fn drop(&mut self) {
-        self.unread.advance(self.answer.len());
+        self.unread.advance(self.bytes);
         for total in self.unread.totals() {
-            total.fetch_sub(self.answer.len(), Ordering::Relaxed);
+            total.all.fetch_sub(self.bytes, Ordering::Relaxed);
+            total.changes.fetch_sub(self.change_bytes, Ordering::Relaxed);
         }
         self.unread.waker.wake();
     }
@@ -640,6 +698,16 @@ mod tests {
         assert!(before.is_some() && unread.progress().is_none());
         assert_eq!(clients.unread_bytes(), 0);
         assert!(answer(3, 900).is_ok());
+    }
+
+    #[test]
+    fn changes_of_any_size_leave_room_for_other_answers() {
+        let admitted = clients(9).admit(address(1)).expect("there is room");
+        let client = admitted.client();
+        let changes = client.charge_changes(1 << 30);
+        assert!(!client.has_room_for_changes() && client.has_room(250) && !client.has_room(251));
+        drop(changes);
+        assert!(client.has_room_for_changes());
     }
 
     #[test]

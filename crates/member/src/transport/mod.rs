@@ -24,6 +24,7 @@ pub(crate) use handshake::{
     HELLO_TIMEOUT, Met, Purpose, Refused, Strangers, Transcript, accept, answer_as, apply, connect,
     connection_key, expect, first_frame, printable, refuse, send,
 };
+pub(crate) use limits::Charge;
 pub use limits::{ClientConnection, Clients};
 pub(crate) use link::tune;
 pub use link::{Connection, FaultChange, Link, LinkFault};

@@ -214,6 +214,43 @@ fn a_watcher_that_does_not_read_is_disconnected_and_an_idle_one_is_not() {
 }
 
 #[test]
+fn slow_watchers_read_no_further_changes_and_leave_room_for_other_answers() {
+    const WATCHERS: u64 = 150;
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].answer_buffer = 128 << 20;
+    cluster.configs[0].answer_timeout = Duration::from_secs(3_600);
+    cluster.up(0);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "large", &"x".repeat(1 << 20));
+    let mut slow: Vec<Watch> = (0..WATCHERS).map(|_| Watch::prefix(&endpoint, "l", 1)).collect();
+    until("they have their share", || {
+        (figure(&endpoint, "synod_unread_answer_bytes") >= 96 << 20).then_some(())
+    });
+    let behind = figure(&endpoint, "etcd_debugging_mvcc_slow_watcher_total");
+    assert!(behind >= WATCHERS - 96 - 16, "only {behind} watchers wait without a copy of the value");
+    assert_eq!(get(&endpoint, "large").expect("there is room").map(|value| value.len()), Some(1 << 20));
+    slow.drain(..100);
+    for mut watch in slow {
+        assert_eq!(watch.values(1)[0].1.len(), 1 << 20);
+    }
+}
+
+#[test]
+fn requests_during_long_reads_of_the_history_lose_and_repeat_no_change() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    write_keys(&endpoint, 6_000);
+    let watch_all = || {
+        let mut watch = Watch::prefix(&endpoint, "k", 1);
+        let other = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+        (0..20).for_each(|_| watch.request(pb::watch_request::RequestUnion::CreateRequest(other.clone())));
+        let values = watch.values(6_000);
+        assert!(values.len() == 6_000 && values.is_sorted());
+    };
+    std::thread::scope(|scope| (0..24).for_each(|_| drop(scope.spawn(watch_all))));
+}
+
+#[test]
 fn a_write_whose_answer_has_no_room_is_not_reported_as_refused() {
     let mut cluster = Cluster::stopped(1);
     cluster.configs[0].answer_buffer = 64 << 20;

@@ -3,7 +3,7 @@
 use super::{ANSWER_AT_ONCE_BYTES, APPLICATION_GRPC, Responder, add_error, encoded, finish};
 use crate::base::spawn_local;
 use crate::transport::call_counts::CountedCall;
-use crate::transport::limits::InProgress;
+use crate::transport::limits::{ClientConnection, InProgress};
 use bytes::Bytes;
 use h2::SendStream;
 use h2::server::SendResponse;
@@ -11,6 +11,7 @@ use http::Response;
 use http::header::{CONTENT_TYPE, HeaderMap};
 use prost::Message;
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::time::Duration;
 use synod_store::Refusal;
 use tokio::time::sleep;
@@ -74,6 +75,21 @@ impl Messages {
             }
         };
         self.send_frame(counted).await
+    }
+
+    /// Sends changes for a watcher, which were read while the connection had room. All of them count as
+    /// unread at once, also beyond the limits.
+    pub(crate) async fn send_changes(&mut self, messages: Vec<impl Message>) -> Result<(), Disconnected> {
+        let charged = |frame: Bytes| self.request.connection().charge_changes(frame.len()).attach(frame);
+        let frames: Vec<Bytes> = messages.into_iter().map(|message| charged(encoded(&message))).collect();
+        for frame in frames {
+            self.send_frame(frame).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn connection(&self) -> Rc<ClientConnection> {
+        Rc::clone(self.request.connection())
     }
 
     /// Sends a frame in pieces. Each piece shows that the client has read something.
