@@ -17,12 +17,14 @@ use synod_node::spaces::Query;
 use synod_node::{ClientError, Request, StateMachine};
 use synod_protocols::Time;
 use synod_store::proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, ResponseHeader};
-use synod_store::{Code, Error as StoreError, Refusal, Revision, Store};
+use synod_store::{Code, Error as StoreError, RangeReader, Refusal, Revision, Store};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
 /// Number of entries of each table that are read without a turn of the event loop in between.
 const PART_ENTRIES: usize = 2_000;
+/// Number of entries up to which a range does not wait for other reads.
+const SHORT_ENTRIES: usize = 100;
 /// Maximum number of long reads at the same time. Others wait.
 pub(super) const READS_MAX: usize = 4;
 
@@ -78,6 +80,7 @@ pub(super) fn serve(
             Err(refusal) => {
                 match refusal.code {
                     Code::DeadlineExceeded => figures.timed_out += 1,
+                    _ if refusal == failure(ClientError::Timeout) => figures.timed_out += 1,
                     Code::Unavailable => figures.failed += 1,
                     _ => figures.refused += 1,
                 }
@@ -115,6 +118,11 @@ async fn answer(
         AskError::Node(error) => failure(error),
         AskError::Stopped => STOPPED,
     })?;
+    if let (LongRead::Range(range), 0) = (read, permits.available_permits())
+        && let Some(reader) = read_if_short(member, range)
+    {
+        return Ok(Some(range_answer(member, reader)));
+    }
     let _permit = permits.acquire().await.map_err(|_| STOPPED)?;
     match read {
         LongRead::Range(range) => {
@@ -122,10 +130,7 @@ async fn answer(
             if !in_parts(member, responder, |store| store.read_part(&mut reader, PART_ENTRIES)).await? {
                 return Ok(None);
             }
-            let mut response = reader.finish();
-            let revision = response.header.take().unwrap_or_default().revision;
-            response.header = Some(ResponseHeader { revision, ..header(member) });
-            Ok(Some(Answer::Range(response)))
+            Ok(Some(range_answer(member, reader)))
         }
         LongRead::Hash(revision) => {
             let mut reader = member.core.borrow().node.machine().store().begin_hash(*revision)?;
@@ -147,6 +152,21 @@ async fn answer(
             })))
         }
     }
+}
+
+/// Reads a range that has few entries. Leaves errors to the read in parts.
+fn read_if_short<'a>(member: &Member, range: &'a RangeRequest) -> Option<RangeReader<'a>> {
+    let core = member.core.borrow();
+    let store = core.node.machine().store();
+    let mut reader = store.begin_range(range).ok()?;
+    (!member.is_stopping() && store.read_part(&mut reader, SHORT_ENTRIES).ok()?).then_some(reader)
+}
+
+fn range_answer(member: &Member, reader: RangeReader<'_>) -> Answer {
+    let mut response = reader.finish();
+    let revision = response.header.take().unwrap_or_default().revision;
+    response.header = Some(ResponseHeader { revision, ..header(member) });
+    Answer::Range(response)
 }
 
 /// Calls `read_part` until it returns true, with turns of the event loop in between. Returns false if the
