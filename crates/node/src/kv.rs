@@ -15,12 +15,16 @@ use synod_protocols::wire::put_bytes;
 use synod_store::proto::etcdserverpb::{
     LeaseLeasesResponse, LeaseStatus, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use synod_store::{Error, Leases, OrderedMap, Outcome, Refusal, Response, Store, WriteBatch, message_len};
+use synod_store::{
+    Error, Leases, OrderedMap, Outcome, Refusal, Response, Store, VisitWrite, WriteBatch, message_len,
+};
 
 /// Key of the node's replicated metadata in the store.
 const METADATA_KEY: &[u8] = b"node";
 /// Key of the metadata that belongs to this member alone.
 const OWN_KEY: &[u8] = b"log";
+/// Maximum number of removed keys that one part of a snapshot passes. It then ends, even if it is empty.
+const PART_REMOVED_MAX: usize = 10_000;
 
 /// Error of a state machine on an [`AnyMap`].
 pub type KvError = Error<MapError>;
@@ -33,13 +37,8 @@ pub trait StateMap: OrderedMap + 'static {
     /// Returns the pairs as of the last commit. Later commits do not change the view.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
 
-    /// Scans a view from `from` to the end, like [`OrderedMap::scan`].
-    fn scan_view(
-        &self,
-        view: &Self::View,
-        from: &[u8],
-        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Self::Error>;
+    /// Scans a view from `from` to the end, like [`OrderedMap::scan_with_removed`].
+    fn scan_view(&self, view: &Self::View, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Self::Error>;
 
     /// See [`StateMachine::room_bytes`].
     fn room_bytes(&self) -> usize {
@@ -218,11 +217,19 @@ impl StateMachine for KvMachine {
     fn read(&self, view: &AnyView, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error> {
         let mut bytes = Vec::new();
         let mut last: Option<Bytes> = None;
-        let mut more = false;
-        let mut visit = |key: &Bytes, value: &Bytes| {
+        let (mut more, mut removed) = (false, 0);
+        let mut visit = |key: &Bytes, value: Option<&Bytes>| {
             if is_own(key) || key == from {
                 return ControlFlow::Continue(());
             }
+            let Some(value) = value else {
+                removed += 1;
+                if removed < PART_REMOVED_MAX {
+                    return ControlFlow::Continue(());
+                }
+                (last, more) = (Some(Bytes::copy_from_slice(key)), true);
+                return ControlFlow::Break(());
+            };
             if last.is_some() && bytes.len() + key.len() + value.len() > bytes_max {
                 more = true;
                 return ControlFlow::Break(());

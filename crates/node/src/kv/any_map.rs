@@ -97,7 +97,7 @@ pub(super) trait DynMap: Any {
     ) -> Result<(), MapError>;
     fn commit(&mut self, writes: WriteBatch) -> Result<(), MapError>;
     fn view(&mut self) -> Result<AnyView, MapError>;
-    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitPair<'_>) -> Result<(), MapError>;
+    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError>;
     fn room_bytes(&self) -> usize;
     fn persist(&mut self, ticket: Ticket) -> Result<(), MapError>;
     fn persisted(&mut self, ticket: Ticket);
@@ -132,7 +132,7 @@ impl<M: StateMap> DynMap for M {
         Ok(AnyView(Box::new(StateMap::view(self).map_err(text)?)))
     }
 
-    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitPair<'_>) -> Result<(), MapError> {
+    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError> {
         let view = view.0.downcast_ref().ok_or_else(|| text("the view is of another map"))?;
         StateMap::scan_view(self, view, from, visit).map_err(text)
     }

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use synod_protocols::log::Ticket;
-use synod_store::{MemoryMap, OrderedMap, WriteBatch};
+use synod_store::{MemoryMap, OrderedMap, VisitWrite, WriteBatch};
 
 /// A [`StateMap`] in memory. A crash loses all of it.
 #[derive(Debug, Default)]
@@ -54,13 +54,8 @@ impl StateMap for MemoryState {
         Ok(self.map.clone())
     }
 
-    fn scan_view(
-        &self,
-        view: &MemoryMap,
-        from: &[u8],
-        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Infallible> {
-        view.scan(from, None, visit)
+    fn scan_view(&self, view: &MemoryMap, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Infallible> {
+        view.scan_with_removed(from, None, visit)
     }
 
     fn persist(&mut self, _: Ticket) -> Result<(), Infallible> {

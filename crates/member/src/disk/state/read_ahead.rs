@@ -7,8 +7,7 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::mpsc;
 use std::thread;
-
-pub(super) type VisitPair<'a> = &'a mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>;
+use synod_store::VisitWrite;
 
 /// Number of bytes that the thread reads beyond what the member has read. They last for half a second at
 /// 130 MB a second.
@@ -19,7 +18,7 @@ pub(super) struct ReadAhead(Option<(mpsc::Sender<usize>, thread::JoinHandle<()>)
 
 impl ReadAhead {
     /// Runs `scan` on a new thread, and discards its pairs. Without a thread, nothing is read ahead.
-    pub(super) fn start(scan: impl FnOnce(VisitPair<'_>) + Send + 'static) -> ReadAhead {
+    pub(super) fn start(scan: impl FnOnce(VisitWrite<'_>) + Send + 'static) -> ReadAhead {
         let (advance, advanced) = mpsc::channel();
         let run = move || scan(&mut paced(&advanced, LEAD_BYTES));
         let thread = thread::Builder::new().name("synod-read-ahead".to_owned()).spawn(run);
@@ -46,10 +45,13 @@ impl Drop for ReadAhead {
 
 /// Returns a visitor that waits while it is more than `lead` bytes ahead. It ends the scan when the channel
 /// is closed.
-fn paced(advanced: &mpsc::Receiver<usize>, lead: u64) -> impl FnMut(&Bytes, &Bytes) -> ControlFlow<()> {
+fn paced(
+    advanced: &mpsc::Receiver<usize>,
+    lead: u64,
+) -> impl FnMut(&Bytes, Option<&Bytes>) -> ControlFlow<()> {
     let (mut read, mut limit) = (0, lead);
     move |key, value| {
-        read += (key.len() + value.len()) as u64;
+        read += (key.len() + value.map_or(0, Bytes::len)) as u64;
         loop {
             match advanced.try_recv() {
                 Ok(bytes) => limit += bytes as u64,
@@ -70,7 +72,7 @@ mod tests {
         let value = Bytes::from(vec![0; LEAD_BYTES as usize / 4]);
         let (tell, told) = mpsc::channel();
         let ahead = ReadAhead::start(move |visit| {
-            while visit(&Bytes::new(), &value).is_continue() {
+            while visit(&Bytes::new(), Some(&value)).is_continue() {
                 tell.send(()).expect("the test waits");
             }
         });

@@ -5,7 +5,7 @@
 
 use super::StateError;
 use super::progress::{Progress, Stored, ended};
-use super::read_ahead::{ReadAhead, VisitPair};
+use super::read_ahead::ReadAhead;
 use super::storer::Work;
 use super::tables::{TableList, Tree};
 use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, borrowed, merged};
@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use synod_node::kv::StateMap;
 use synod_protocols::log::Ticket;
-use synod_store::{WriteBatch, skip_removed};
+use synod_store::{VisitWrite, WriteBatch};
 
 /// Folder of the tree in which fjall lists all others.
 const TREE_LIST: &str = "keyspaces/0";
@@ -53,9 +53,9 @@ struct Frozen {
 }
 
 impl Frozen {
-    fn scan(&self, from: &[u8], visit: VisitPair<'_>) -> Result<(), StateError> {
+    fn scan(&self, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
         let layers = &mut self.layers.iter().map(|layer| &**layer);
-        merged(layers, &self.tables, (from, None), &mut skip_removed(visit))
+        merged(layers, &self.tables, (from, None), visit)
     }
 }
 
@@ -165,13 +165,13 @@ impl StateMap for FileMap {
         Ok(FileView { pairs: Some((ahead, pairs)), work: self.work.clone() })
     }
 
-    fn scan_view(&self, view: &FileView, from: &[u8], visit: VisitPair<'_>) -> Result<(), StateError> {
+    fn scan_view(&self, view: &FileView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
         let Some((ahead, pairs)) = &view.pairs else { return Ok(()) };
         let mut bytes = 0;
         let result = pairs.scan(from, &mut |key, value| {
             // Do not count the last pair of the previous part, or the first one of the next.
             visit(key, value)?;
-            bytes += if key == from { 0 } else { key.len() + value.len() };
+            bytes += if key == from { 0 } else { key.len() + value.map_or(0, Bytes::len) };
             ControlFlow::Continue(())
         });
         ahead.advance(bytes);
@@ -277,10 +277,38 @@ mod tests {
             ControlFlow::Continue(())
         };
         match view {
-            Some(view) => map.scan_view(view, b"", &mut visit).expect("scans"),
+            Some(view) => {
+                map.scan_view(view, b"", &mut synod_store::skip_removed(&mut visit)).expect("scans")
+            }
             None => map.scan(b"a", None, &mut visit).expect("scans"),
         }
         pairs
+    }
+
+    #[test]
+    fn a_snapshot_passes_many_removed_keys_in_several_parts() {
+        use synod_node::StateMachine;
+        use synod_node::kv::{AnyMap, KvMachine};
+
+        let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let mut map = open(directories[0].path());
+        map.commit(batch(0, 25_001, "value")).expect("commits");
+        let mut removal = WriteBatch::default();
+        (0..25_000).for_each(|i| removal.remove(format!("k{i:05}").into()));
+        map.commit(removal).expect("commits");
+        let [mut source, mut target] =
+            [map, open(directories[1].path())].map(|map| KvMachine::open(AnyMap::new(map)).expect("opens"));
+        let view = source.view().expect("a view");
+        let (mut next, mut parts) = (Some(Bytes::new()), 0);
+        while let Some(from) = next {
+            let part = source.read(&view, &from, 1 << 20).expect("reads");
+            assert_eq!(target.stage(parts == 0, part.bytes), Ok(Ok(())));
+            (next, parts) = (part.next, parts + 1);
+        }
+        assert_eq!(parts, 3);
+        target.install(Default::default()).expect("installs");
+        let value = |key: &[u8]| target.store().map().get(key).expect("reads");
+        assert_eq!([value(b"k24999"), value(b"k25000")], [None, Some("value".into())]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use synod_node::kv::{StateMap, is_own};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Fingerprint, Rng};
-use synod_store::{MemoryMap, OrderedMap, WriteBatch};
+use synod_store::{MemoryMap, OrderedMap, VisitWrite, WriteBatch};
 
 /// Maximum number of commits of the current incarnation that a crash reverts, unless it reverts everything
 /// that is not durable.
@@ -196,13 +196,8 @@ impl StateMap for SimMap {
         Ok(self.0.borrow().map.clone())
     }
 
-    fn scan_view(
-        &self,
-        view: &MemoryMap,
-        from: &[u8],
-        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Infallible> {
-        view.scan(from, None, visit)
+    fn scan_view(&self, view: &MemoryMap, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Infallible> {
+        view.scan_with_removed(from, None, visit)
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), Infallible> {

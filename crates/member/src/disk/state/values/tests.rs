@@ -52,7 +52,7 @@ fn pairs(map: &FileMap, view: &FileView) -> BTreeMap<Bytes, Bytes> {
         pairs.insert(key.clone(), value.clone());
         ControlFlow::Continue(())
     };
-    map.scan_view(view, b"w", &mut visit).expect("scans");
+    map.scan_view(view, b"w", &mut synod_store::skip_removed(&mut visit)).expect("scans");
     pairs
 }
 
