@@ -144,6 +144,15 @@ fn records_prefix(process: ProcessId) -> Vec<u8> {
     key
 }
 
+fn record_key(process: ProcessId, index: Index) -> Vec<u8> {
+    [&records_prefix(process)[..], &index.0.to_be_bytes()].concat()
+}
+
+/// Key of the index of a process's last checkpoint.
+fn checkpoint_key(process: ProcessId) -> Vec<u8> {
+    [&b"k"[..], &process.number().to_be_bytes()].concat()
+}
+
 impl SpacesMachine {
     /// Returns the state of a process's journal: its current incarnation and number of entries.
     ///
@@ -166,7 +175,7 @@ impl SpacesMachine {
             }
             ControlFlow::Continue(())
         };
-        self.kv.store().node_scan(&records_prefix(process), &mut visit).map_err(Error::Map)?;
+        self.scan_records(process, &mut visit)?;
         match is_readable {
             true => Ok(records),
             false => Err(Error::Corrupt { table: "journals", what: "a record cannot be read" }),
@@ -204,7 +213,10 @@ impl SpacesMachine {
             bytes += (key.len() + value.len()) as u64;
             ControlFlow::Continue(())
         };
-        self.kv.store().node_scan(RECORDS, &mut visit).map_err(Error::Map)?;
+        let keyspaces = self.registry.spaces().map(|space| ProcessId::Keyspace(space.id));
+        for process in keyspaces.chain([ProcessId::Coordinator, ProcessId::Orchestrator]) {
+            self.scan_records(process, &mut visit)?;
+        }
         Ok((entries, bytes))
     }
 
@@ -264,10 +276,9 @@ impl SpacesMachine {
         if let (Verdict::Accepted, Entry::Records { replaces, records, .. }) = (verdict, entry) {
             if replaces {
                 self.forget_records(process)?;
+                self.kv.store_mut().node_put(&checkpoint_key(process), index.0.to_bytes());
             }
-            let mut key = records_prefix(process);
-            key.extend_from_slice(&index.0.to_be_bytes());
-            self.kv.store_mut().node_put(&key, records.to_bytes());
+            self.kv.store_mut().node_put(&record_key(process, index), records.to_bytes());
             if let ProcessId::Keyspace(space) = process {
                 for (key, value) in writes {
                     self.put_value(space, key.as_bytes(), value);
@@ -296,21 +307,43 @@ impl SpacesMachine {
     pub(crate) fn forget_journal(&mut self, process: ProcessId) -> Result<(), KvError> {
         self.forget_records(process)?;
         self.kv.store_mut().node_remove(&head_key(process));
+        self.kv.store_mut().node_remove(&checkpoint_key(process));
         self.must_run.remove(&process);
         Ok(())
     }
 
     fn forget_records(&mut self, process: ProcessId) -> Result<(), KvError> {
-        self.remove_all(&records_prefix(process))
+        self.remove_from(&records_prefix(process), &self.first_record_key(process)?)
+    }
+
+    fn scan_records(
+        &self,
+        process: ProcessId,
+        visit: &mut dyn FnMut(Bytes, &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), KvError> {
+        let first = self.first_record_key(process)?;
+        self.kv.store().node_scan_from(&records_prefix(process), &first, visit).map_err(Error::Map)
+    }
+
+    /// Returns the key at which a scan of the records begins. Before it, the map would have to pass all
+    /// records that checkpoints have removed.
+    fn first_record_key(&self, process: ProcessId) -> Result<Vec<u8>, KvError> {
+        let stored = self.kv.store().node_get(&checkpoint_key(process)).map_err(Error::Map)?;
+        let corrupt = |_| Error::Corrupt { table: "journals", what: "a checkpoint's index cannot be read" };
+        Ok(record_key(process, Index(stored.map_or(Ok(0), u64::from_bytes).map_err(corrupt)?)))
     }
 
     pub(super) fn remove_all(&mut self, prefix: &[u8]) -> Result<(), KvError> {
+        self.remove_from(prefix, prefix)
+    }
+
+    fn remove_from(&mut self, prefix: &[u8], first: &[u8]) -> Result<(), KvError> {
         let mut keys = Vec::new();
         let mut visit = |key: Bytes, _: &Bytes| {
             keys.push(key);
             ControlFlow::Continue(())
         };
-        self.kv.store().node_scan(prefix, &mut visit).map_err(Error::Map)?;
+        self.kv.store().node_scan_from(prefix, first, &mut visit).map_err(Error::Map)?;
         keys.into_iter().for_each(|key| self.kv.store_mut().node_remove(&key));
         Ok(())
     }

@@ -288,3 +288,18 @@ fn lasting_alarms_are_separate_from_those_that_members_clear() {
     assert_eq!(again.lasting_alarms().iter().copied().collect::<Vec<_>>(), [NodeId(1)]);
     assert!(again.alarms().is_empty());
 }
+
+#[test]
+fn no_scan_of_a_journal_begins_before_its_last_checkpoint() {
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
+    let process = ProcessId::Coordinator;
+    begin(&mut machine, 3, process);
+    step(&mut machine, 9, Step::new(process, records(3, 0, true, &["a"])));
+    // It stands for the removed records that a storage engine would have to pass.
+    let earlier = [&b"r"[..], &[0xff; 8], &5_u64.to_be_bytes()].concat();
+    machine.store_mut().node_put(&earlier, vec![Bytes::from("passed")].to_bytes());
+    assert_eq!(texts(&machine, process), ["a"]);
+    assert_eq!(machine.journals_size().map(|(entries, _)| entries), Ok(1));
+    step(&mut machine, 10, Step::new(process, records(3, 1, true, &["b"])));
+    assert!(machine.store().node_get(&earlier).is_ok_and(|record| record.is_some()));
+}

@@ -111,6 +111,7 @@ pub(super) struct Sagas {
     list_requests: Vec<oneshot::Sender<Vec<SagaSeen>>>,
     /// Requests in progress. The orchestrator's repetitions of them are not sent.
     serving: HashSet<StepCall>,
+    cursors: Rc<service::Cursors>,
     /// Adapters for HTTP services, with the description that each was created from.
     services: LiteMap<NodeId, (Bytes, Rc<HttpService>)>,
 }
@@ -139,9 +140,12 @@ impl Host {
         }
         let service = self.service(to);
         let transactions = Transactions { member: Rc::clone(&self.member), mailbox: self.mailbox.clone() };
+        let cursors = Rc::clone(&self.sagas.cursors);
         spawn_local(async move {
             let answer = match service {
-                Service::Keyspace(space) => service::serve(&transactions, &space, stripped(message)).await,
+                Service::Keyspace(space) => {
+                    service::serve(&transactions, &cursors, &space, stripped(message)).await
+                }
                 Service::Outside(adapter) => adapter.handle(stripped(message)).await,
                 Service::None => refused(message),
             };

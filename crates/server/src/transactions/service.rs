@@ -20,8 +20,10 @@ use crate::base::text;
 use crate::outputs;
 use bytes::Bytes;
 use serde_json::Value;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_node::spaces::Space;
+use synod_node::spaces::{Space, SpaceId};
 use synod_protocols::commit::{Decision, KeyOp, READ_BYTES_MAX, Refusal};
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 use synod_protocols::{NodeId, Wire};
@@ -37,11 +39,20 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of immediate attempts, if another step changes the floor meanwhile.
 const TRIES: usize = 8;
 
+/// For each keyspace, a key before which this member has found no marks. A scan from the beginning would have
+/// to pass all removed ones.
+pub(super) type Cursors = RefCell<BTreeMap<SpaceId, String>>;
+
 /// Handles a message and returns the answer. Returns `None` if the outcome is unknown.
-pub(super) async fn serve(transactions: &Transactions, space: &Space, message: Message) -> Option<Message> {
+pub(super) async fn serve(
+    transactions: &Transactions,
+    cursors: &Cursors,
+    space: &Space,
+    message: Message,
+) -> Option<Message> {
     match message {
         Message::Act { floor, saga, step, work, given, is_final } => {
-            let service = Service { transactions, space, floor, saga, step: &step };
+            let service = Service { transactions, cursors, space, floor, saga, step: &step };
             let answer = service.act(&work, &given, is_final).await?;
             Some(match answer {
                 Ok(output) => Message::Acted { saga, step, output },
@@ -49,7 +60,7 @@ pub(super) async fn serve(transactions: &Transactions, space: &Space, message: M
             })
         }
         Message::Compensate { floor, saga, step, work, given } => {
-            let service = Service { transactions, space, floor, saga, step: &step };
+            let service = Service { transactions, cursors, space, floor, saga, step: &step };
             let answer = service.compensate(&work, given).await?;
             Some(match answer {
                 Ok(()) => Message::Compensated { saga, step },
@@ -63,6 +74,7 @@ pub(super) async fn serve(transactions: &Transactions, space: &Space, message: M
 /// A step of a saga at one keyspace.
 struct Service<'a> {
     transactions: &'a Transactions,
+    cursors: &'a Cursors,
     space: &'a Space,
     floor: SagaId,
     saga: SagaId,
@@ -187,12 +199,21 @@ impl Service<'_> {
         if Some(floor) != known {
             ops.push(KeyOp::Put { key: FLOOR.into(), value: Some(Bytes::from(floor.to_string())) });
         }
-        let core = self.transactions.member.core.borrow();
-        let old = core.node.machine().values(self.space.id, MARKS.as_bytes(), b"", REMOVED_MAX).ok()?;
-        let below = format!("{MARKS}{floor:020}/");
-        let old = old.into_iter().filter_map(|(key, _)| String::from_utf8(key.into()).ok());
-        ops.extend(old.take_while(|key| *key < below).map(|key| KeyOp::Put { key, value: None }));
+        ops.extend(self.marks_below(floor)?.into_iter().map(|key| KeyOp::Put { key, value: None }));
         Some(ops)
+    }
+
+    /// Returns the first marks of sagas below the floor.
+    fn marks_below(&self, floor: u64) -> Option<Vec<String>> {
+        let (core, mut cursors) = (self.transactions.member.core.borrow(), self.cursors.borrow_mut());
+        let cursor = cursors.entry(self.space.id).or_default();
+        let old = core.node.machine().values(self.space.id, MARKS.as_bytes(), cursor.as_bytes(), REMOVED_MAX);
+        let below = format!("{MARKS}{floor:020}/");
+        let old = old.ok()?.into_iter().filter_map(|(key, _)| String::from_utf8(key.into()).ok());
+        let old: Vec<String> = old.take_while(|key| *key < below).collect();
+        // Their removal may fail, so the cursor stays before the first one's saga.
+        old.first().unwrap_or(&below).get(..below.len())?.clone_into(cursor);
+        Some(old)
     }
 
     async fn run(&self, ops: Vec<KeyOp>) -> Tried {
