@@ -39,7 +39,8 @@
 //! # Values of a keyspace
 //!
 //! The entry with a participant's commit also contains the new values, so every member has them. The leader's
-//! participant loads all values of its keyspace into memory when its incarnation begins.
+//! participant keeps no values between steps. Before a step, it gets those that the work reads: from its own
+//! entries that are not applied yet, or else from the state.
 //!
 //! # Compaction
 //!
@@ -75,14 +76,14 @@ pub use interface::{
 };
 
 use crate::node::ClientError;
-use crate::spaces::{Entry, MustRun, ProcessId, Registry, SpaceId, SpacesMachine, Step, Verdict};
+use crate::spaces::{Entry, MustRun, ProcessId, SpaceId, SpacesMachine, Step, Verdict};
 use clients::Clients;
 use hosted::{Hosted, Wanted};
 use litemap::LiteMap;
 use orchestrator::SagaClients;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_protocols::commit::{Coordinator, Keyspace, Participant, TxnId};
+use synod_protocols::commit::{Changes, Coordinator, Keyspace, Participant, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::saga::Orchestrator;
 #[cfg(doc)]
@@ -101,6 +102,8 @@ pub struct ProcessHost {
     orchestrator: Hosted<Orchestrator>,
     /// Keyspaces used in transactions while this member has been the leader.
     keyspaces: LiteMap<SpaceId, Hosted<Participant<Keyspace>>>,
+    /// For each of them, the changes of values in each proposed entry that is not applied yet, oldest first.
+    unapplied: LiteMap<SpaceId, VecDeque<Changes>>,
     clients: Clients,
     saga_clients: SagaClients,
     /// Messages that are not delivered yet.
@@ -117,6 +120,7 @@ impl ProcessHost {
             coordinator: Hosted::new(config.coordinator.id, ProcessId::Coordinator),
             orchestrator: Hosted::new(ORCHESTRATOR, ProcessId::Orchestrator),
             keyspaces: LiteMap::new(),
+            unapplied: LiteMap::new(),
             clients: Clients::default(),
             saga_clients: SagaClients::default(),
             messages: VecDeque::new(),
@@ -134,7 +138,7 @@ impl ProcessHost {
             Input::Message(message) => self.messages.push_back(message),
             Input::Run { ticket, branches, timeout } => self.run(now, ticket, branches, timeout, out),
             Input::Resolve { space, request } => {
-                self.participate(now, space, ProcessInput::Request(request), out);
+                self.participate(now, space, ProcessInput::Request(request), state, out);
             }
             Input::Saga(request) => self.on_saga(now, request, out),
             Input::Served { from, message } => {
@@ -145,10 +149,10 @@ impl ProcessHost {
             }
             Input::Timeout => {
                 self.want_what_must_run(now, state.must_run(), out);
-                self.on_timeout(now, out);
+                self.on_timeout(now, state, out);
             }
         }
-        self.deliver(now, state.registry(), out);
+        self.deliver(now, state, out);
         self.begin_wanted(now, out);
     }
 
@@ -221,6 +225,7 @@ impl ProcessHost {
             self.coordinator.forget();
             self.orchestrator.forget();
             self.keyspaces.clear();
+            self.unapplied.clear();
             self.messages.clear();
             self.clients.end(out);
             self.saga_clients.end(out);
@@ -304,7 +309,7 @@ impl ProcessHost {
 
 /// Timeouts and messages.
 impl ProcessHost {
-    fn on_timeout(&mut self, now: Time, out: &mut Outbox) {
+    fn on_timeout(&mut self, now: Time, state: &SpacesMachine, out: &mut Outbox) {
         self.expire_clients(now, out);
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|deadline| deadline <= now);
         if is_due(self.coordinator.deadline()) {
@@ -315,19 +320,19 @@ impl ProcessHost {
         }
         let due = self.keyspaces.iter().filter(|(_, hosted)| is_due(hosted.deadline()));
         let due: Vec<SpaceId> = due.map(|(space, _)| *space).collect();
-        due.into_iter().for_each(|space| self.participate(now, space, ProcessInput::Timeout, out));
+        due.into_iter().for_each(|space| self.participate(now, space, ProcessInput::Timeout, state, out));
     }
 
     /// Delivers all waiting messages. Processes on this log receive them at once, which may cause further
     /// ones.
-    fn deliver(&mut self, now: Time, registry: &Registry, out: &mut Outbox) {
+    fn deliver(&mut self, now: Time, state: &SpacesMachine, out: &mut Outbox) {
         while let Some(sent) = self.messages.pop_front() {
             let ProcessMessage { from, to, message } = sent;
             let space = SpaceId(to.0);
             if to == self.coordinator.id {
                 self.coordinate(now, ProcessInput::Message { from, message }, out);
-            } else if registry.space_on_log(space).is_some() {
-                self.participate(now, space, ProcessInput::Message { from, message }, out);
+            } else if state.registry().space_on_log(space).is_some() {
+                self.participate(now, space, ProcessInput::Message { from, message }, state, out);
             } else {
                 out.messages.push(ProcessMessage { from, to, message });
             }

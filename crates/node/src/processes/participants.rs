@@ -6,12 +6,11 @@ use super::{Notice, Outbox, ProcessHost, ProcessMessage};
 use crate::kv::KvError;
 use crate::spaces::{ProcessId, Resolution, SpaceId, SpacesMachine, Step, Verdict};
 use bytes::Bytes;
-use std::collections::BTreeMap;
-use synod_protocols::commit::{Changes, Keyspace, Participant, ParticipantConfig};
-use synod_protocols::{Input, NodeId, Time};
-
-/// Number of values read from the state at a time.
-const LOADED_AT_A_TIME: usize = 10_000;
+use std::collections::{BTreeMap, VecDeque};
+use synod_protocols::commit::{
+    Changes, KeyOp, Keyspace, Message, Participant, ParticipantConfig, ParticipantRecord,
+};
+use synod_protocols::{Input, NodeId, Time, Wire};
 
 impl ProcessHost {
     pub(super) fn keyspace(&mut self, space: SpaceId) -> &mut Hosted<Participant<Keyspace>> {
@@ -24,8 +23,24 @@ impl ProcessHost {
         now: Time,
         space: SpaceId,
         input: Input<Participant<Keyspace>>,
+        state: &SpacesMachine,
         out: &mut Outbox,
     ) {
+        if let Some(work) = work_of(&input)
+            && let Some(instance) = self.keyspaces.get_mut(&space).and_then(Hosted::instance)
+        {
+            match values_for([work], self.unapplied.entry(space).or_default(), state, space) {
+                Ok(values) => instance.process_mut().resource_mut().set_values(values),
+                Err(error) => {
+                    return self.keyspace(space).on_unreadable(
+                        now,
+                        &error.to_string(),
+                        state.registry(),
+                        out,
+                    );
+                }
+            }
+        }
         let output = self.keyspace(space).step(now, input);
         self.take_keyspace_output(space, output, out);
     }
@@ -43,6 +58,7 @@ impl ProcessHost {
         if let Some(instance) = hosted.instance() {
             let participant = instance.process_mut();
             changes = participant.resource_mut().take_committed();
+            participant.resource_mut().set_values(BTreeMap::new());
             resolution = match participant.is_in_doubt() {
                 true => Resolution::InDoubt,
                 false if participant.heuristics().is_empty() => Resolution::Settled,
@@ -54,6 +70,7 @@ impl ProcessHost {
             // Attach the changes to the first entry, which has the step's own records. A second entry is a
             // checkpoint that replaces the records.
             let changes = std::mem::take(&mut changes);
+            self.unapplied.entry(space).or_default().push_back(changes.clone());
             let step = Step { resolution, ..Step::new(ProcessId::Keyspace(space), entry) };
             self.propose(incarnation, step.with_writes(changes), out);
         }
@@ -72,11 +89,18 @@ impl ProcessHost {
     ) {
         match heard {
             Heard::Accepted => {
+                self.unapplied.entry(space).or_default().pop_front();
                 let output = self.keyspace(space).accepted(now);
                 self.take_keyspace_output(space, output, out);
             }
             Heard::Begins(incarnation, records) => {
-                let values = match load(state, space) {
+                self.unapplied.remove(&space);
+                // The recovery executes the work of prepared transactions again.
+                let prepared = records.iter().flat_map(|record| match record {
+                    ParticipantRecord::Prepared { work, .. } => &work[..],
+                    _ => &[],
+                });
+                let values = match values_for(prepared, &VecDeque::new(), state, space) {
                     Ok(values) => values,
                     Err(error) => {
                         let why = error.to_string();
@@ -87,12 +111,13 @@ impl ProcessHost {
                 config.is_kept = true;
                 let (output, held) = self.keyspace(space).begin(now, incarnation, config, records);
                 self.take_keyspace_output(space, output, out);
-                held.into_iter().for_each(|input| self.participate(now, space, input, out));
+                held.into_iter().for_each(|input| self.participate(now, space, input, state, out));
             }
             // Do not restart the process of a dropped keyspace.
             Heard::Ended(Ok((_, Verdict::Stale))) => {
                 if !state.registry().spaces().any(|known| known.id == space) {
                     self.keyspaces.remove(&space);
+                    self.unapplied.remove(&space);
                 }
             }
             Heard::Ended(_) | Heard::Nothing => {}
@@ -100,23 +125,36 @@ impl ProcessHost {
     }
 }
 
-/// Loads all values of a keyspace, including Synod's internal ones.
-fn load(state: &SpacesMachine, space: SpaceId) -> Result<BTreeMap<String, Bytes>, KvError> {
+/// Returns the work that a participant may execute for this input.
+fn work_of(input: &Input<Participant<Keyspace>>) -> Option<&Bytes> {
+    let Input::Message { message, .. } = input else { return None };
+    match message {
+        Message::Work { work, .. } => Some(work),
+        Message::Prepare { work, .. } | Message::OnePhase { work, .. } => work.as_ref(),
+        _ => None,
+    }
+}
+
+/// Returns the values that these pieces of work read. Changes that are `unapplied` are newer than the state.
+fn values_for<'a>(
+    pieces: impl IntoIterator<Item = &'a Bytes>,
+    unapplied: &VecDeque<Changes>,
+    state: &SpacesMachine,
+    space: SpaceId,
+) -> Result<BTreeMap<String, Bytes>, KvError> {
+    // The participant refuses work that is malformed, or has a key that is too long.
+    let ops = pieces.into_iter().flat_map(|work| Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default());
     let mut values = BTreeMap::new();
-    for prefix in [&b"\0"[..], b""] {
-        let mut after = Bytes::new();
-        loop {
-            let some = state.values(space, prefix, &after, LOADED_AT_A_TIME)?;
-            let Some((last, _)) = some.last() else { break };
-            after = last.clone();
-            let is_last = some.len() < LOADED_AT_A_TIME;
-            // Nothing is skipped here, because keys are always text.
-            let text = |(key, value): (Bytes, _)| Some((String::from_utf8(key.into()).ok()?, value));
-            values.extend(some.into_iter().filter_map(text));
-            if is_last {
-                break;
-            }
+    for op in ops.filter(|op| op.reads() && !op.has_overlong_key()) {
+        let key = op.key();
+        if values.contains_key(key) {
+            continue;
         }
+        let value = match unapplied.iter().rev().find_map(|changes| changes.get(key)) {
+            Some(changed) => changed.clone(),
+            None => state.value(space, key.as_bytes())?,
+        };
+        values.extend(value.map(|value| (key.to_owned(), value)));
     }
     Ok(values)
 }

@@ -339,3 +339,39 @@ fn a_participant_is_removed_only_after_the_end_of_its_commits() {
         assert_eq!(log.state.registry().outside().count(), remaining);
     }
 }
+
+#[test]
+fn the_leader_keeps_no_values_of_a_keyspace_in_memory() {
+    let (mut log, mut leader) = Log::new();
+    assert_eq!(log.decision(&mut leader, 2, transfer(30)), Some(Decision::Commit));
+    let values = leader.participants().map(|(_, participant)| participant.resource().values().len());
+    assert_eq!(values.collect::<Vec<_>>(), [0, 0]);
+    assert!(leader.unapplied.values().all(VecDeque::is_empty));
+}
+
+#[test]
+fn work_sees_earlier_commits_that_are_not_applied_yet() {
+    let key = || "account".to_owned();
+    let add = |by| KeyOp::Add { key: key(), by, at_least: None };
+    let works = [
+        vec![add(1)],
+        vec![add(2)],
+        vec![KeyOp::Expect { key: key(), value: Some("103".into()) }, KeyOp::Put { key: key(), value: None }],
+        vec![KeyOp::Expect { key: key(), value: None }, KeyOp::Put { key: key(), value: Some("5".into()) }],
+        vec![add(2)],
+    ];
+    for unapplied_max in 0..works.len() {
+        let ((mut log, mut leader), mut proposals) = (Log::new(), VecDeque::new());
+        for (ticket, work) in (2..).map(Ticket).zip(&works) {
+            let branches = [(NodeId(SPACES[0].0), work.to_bytes())].into_iter().collect();
+            proposals.extend(log.run(&mut leader, Input::Run { ticket, branches, timeout: TIMEOUT }, 0).1);
+            while proposals.len() > unapplied_max {
+                let input = log.propose(proposals.pop_front().expect("there is one"));
+                proposals.extend(log.run(&mut leader, input, 0).1);
+            }
+        }
+        assert_eq!(proposals.len(), unapplied_max);
+        proposals.into_iter().for_each(|proposal| drop(log.propose(proposal)));
+        assert_eq!(log.balances(), [7, BALANCE], "with {unapplied_max} unapplied entries");
+    }
+}

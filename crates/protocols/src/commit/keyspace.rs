@@ -74,6 +74,16 @@ impl KeyOp {
         }
     }
 
+    /// True if the operation depends on the value of its key.
+    pub fn reads(&self) -> bool {
+        matches!(self, KeyOp::Expect { .. } | KeyOp::Get { .. } | KeyOp::Add { .. })
+    }
+
+    /// True if the key has more than 16 KiB. Work with such an operation is refused.
+    pub fn has_overlong_key(&self) -> bool {
+        self.key().len() > KEY_BYTES_MAX
+    }
+
     fn writes(&self) -> bool {
         matches!(self, KeyOp::Put { .. } | KeyOp::Add { .. } | KeyOp::Keep { .. })
     }
@@ -113,6 +123,12 @@ impl Keyspace {
         Keyspace { values, committed: Some(Changes::new()), ..Keyspace::default() }
     }
 
+    /// Replaces the committed values. A host that stores them needs to provide only those that the next work
+    /// [reads](KeyOp::reads).
+    pub fn set_values(&mut self, values: BTreeMap<String, Bytes>) {
+        self.values = values;
+    }
+
     /// Returns the changes that were committed since the last call.
     pub fn take_committed(&mut self) -> Changes {
         self.committed.as_mut().map(core::mem::take).unwrap_or_default()
@@ -131,7 +147,7 @@ impl Resource for Keyspace {
         let mut changed = self.changes.get(&txn).cloned().unwrap_or_default();
         let (mut read, mut bytes): (Vec<Option<Bytes>>, usize) = (Vec::new(), 0);
         let keeps = work.iter().filter(|op| matches!(op, KeyOp::Keep { .. })).count();
-        if keeps > 1 || work.iter().any(|op| op.key().len() > KEY_BYTES_MAX) {
+        if keeps > 1 || work.iter().any(KeyOp::has_overlong_key) {
             return Err(Refusal::TooMuch);
         }
         for op in work {
