@@ -20,6 +20,10 @@ use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
 use crate::refusal::{Error, Refusal};
 use crate::store::{Budget, Store, header};
 
+/// Number of deleted keys after which a command leaves further leases to the next one, so that other writes
+/// need not wait. It is part of the replicated semantics.
+const EXPIRED_KEYS_MAX: u64 = 2_000;
+
 impl<M: OrderedMap> Store<M> {
     /// The leases, with all applied commands.
     pub fn leases(&self) -> &Leases {
@@ -123,10 +127,15 @@ impl<M: OrderedMap> Store<M> {
         let decided_in = LeaseTerm { epoch: expire.epoch, incarnation: expire.incarnation };
         if decided_in == self.leases.term() {
             let (mut budget, mut is_first) = (Budget::of_deletion(), true);
+            let keys_before = self.key_count();
             for (id, grant) in expire.ids.iter().zip(&expire.grants) {
                 // Since the decision, a lease may have ended and its id may have been granted again.
                 if self.leases.grant(*id) != Some(*grant) {
                     continue;
+                }
+                if keys_before - self.key_count() >= EXPIRED_KEYS_MAX {
+                    self.leases.leave_unfinished();
+                    break;
                 }
                 // A lease that fits into a command ends in one revision.
                 let may_begin = mem::take(&mut is_first)

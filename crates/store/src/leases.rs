@@ -125,7 +125,7 @@ impl Leases {
     }
 
     /// Returns true once after a command that has expired only some of its leases, because their keys are
-    /// very large. The leader must then expire the others again.
+    /// many or large. The leader must then expire the others again.
     pub fn take_unfinished(&mut self) -> bool {
         mem::take(&mut self.is_unfinished)
     }

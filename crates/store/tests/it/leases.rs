@@ -229,3 +229,18 @@ fn a_small_lease_expires_as_a_whole_beside_a_large_one() {
     apply(&mut store, Command::LeaseExpire(both)).unwrap();
     assert_eq!((store.key_count(), store.leases().ttl(-1)), (0, None));
 }
+
+#[test]
+fn leases_with_many_keys_expire_one_after_the_other() {
+    let mut store = with_leases();
+    for (i, lease) in (0..5_000).zip([7, -1].into_iter().cycle()) {
+        let key = Bytes::from(format!("k{i}"));
+        apply(&mut store, Command::Put(PutRequest { key, lease, ..put("", "") })).unwrap();
+    }
+    apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
+    let both = LeaseExpire { epoch: 2, incarnation: 1, ids: vec![7, -1], grants: vec![1, 2] };
+    for expected in [(2_500, true), (0, false)] {
+        apply(&mut store, Command::LeaseExpire(both.clone())).unwrap();
+        assert_eq!((store.key_count(), store.leases_mut().take_unfinished()), expected);
+    }
+}
