@@ -23,8 +23,8 @@ use crate::store::Store;
 /// transactions.
 pub const TXN_COST_MAX: u64 = 100_000;
 
-/// Cost of a range at an earlier revision. It is fixed, because the number of old versions in the map differs
-/// between replicas.
+/// Additional cost of a range at an earlier revision. It is fixed, because the number of old versions in the
+/// map differs between replicas.
 const PAST_RANGE_COST: u64 = TXN_COST_MAX / 16;
 
 /// A comparison or an operation of a transaction.
@@ -34,7 +34,7 @@ enum Part<'a> {
     One,
     Put,
     Range(Span<'a>),
-    PastRange,
+    PastRange(Span<'a>),
 }
 
 impl<'a> Part<'a> {
@@ -42,7 +42,7 @@ impl<'a> Part<'a> {
         match (Span::new(key, range_end), revision) {
             (Span::One(_), _) => Self::One,
             (span, 0) => Self::Range(span),
-            _ => Self::PastRange,
+            (span, _) => Self::PastRange(span),
         }
     }
 }
@@ -63,7 +63,7 @@ impl Parts {
             Part::One => parts.ones += 1,
             Part::Put => parts.puts += 1,
             Part::Range(_) => parts.ranges += 1,
-            Part::PastRange => parts.past_ranges += 1,
+            Part::PastRange(_) => parts.past_ranges += 1,
         });
         parts
     }
@@ -86,7 +86,8 @@ impl<M: OrderedMap> Store<M> {
         let parts = Parts::of(txn);
         let fixed = parts.fixed_cost();
         // Usually the number of all keys is small enough, so no key has to be counted.
-        if parts.ranges.saturating_mul(self.key_count()).saturating_add(fixed) <= TXN_COST_MAX {
+        let ranges = parts.ranges + parts.past_ranges;
+        if ranges.saturating_mul(self.key_count()).saturating_add(fixed) <= TXN_COST_MAX {
             return Ok(());
         }
         self.cost(txn, TXN_COST_MAX).map(drop)
@@ -101,7 +102,7 @@ impl<M: OrderedMap> Store<M> {
         let mut left: Result<u64, Error<M::Error>> =
             cost_max.checked_sub(fixed).ok_or(Error::Refused(Refusal::TXN_TOO_COSTLY));
         for_each_part(txn, &mut |part| {
-            if let Part::Range(span) = part
+            if let Part::Range(span) | Part::PastRange(span) = part
                 && let Ok(before) = left
             {
                 left = self.left_after(span, before);

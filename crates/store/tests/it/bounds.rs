@@ -89,11 +89,13 @@ fn replicas_refuse_a_transaction_alike_if_keys_were_added_after_its_check() {
 }
 
 #[test]
-fn ranges_at_earlier_revisions_have_a_fixed_cost() {
+fn ranges_at_earlier_revisions_have_a_fixed_cost_and_pay_for_the_current_keys() {
     let mut store = with_keys(2, &["k"]);
     let past = |times| txn(vec![], vec![count_op(2); times], vec![]);
     assert!(!refused(&mut store, past(15)));
     assert!(refused(&mut store, past(17)));
+    add_keys(&mut store, 500, "kk");
+    assert!(refused(&mut store, past(15)));
 }
 
 /// Reads a range in parts, and calls `meanwhile` after each part but the last.
