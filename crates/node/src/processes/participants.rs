@@ -27,22 +27,30 @@ impl ProcessHost {
         out: &mut Outbox,
     ) {
         if let Some(work) = work_of(&input)
-            && let Some(instance) = self.keyspaces.get_mut(&space).and_then(Hosted::instance)
+            && let Err(error) = self.provide_values(now, space, work, state)
         {
-            match values_for([work], self.unapplied.entry(space).or_default(), state, space) {
-                Ok(values) => instance.process_mut().resource_mut().set_values(values),
-                Err(error) => {
-                    return self.keyspace(space).on_unreadable(
-                        now,
-                        &error.to_string(),
-                        state.registry(),
-                        out,
-                    );
-                }
-            }
+            return self.keyspace(space).on_unreadable(now, &error.to_string(), state.registry(), out);
         }
         let output = self.keyspace(space).step(now, input);
         self.take_keyspace_output(space, output, out);
+    }
+
+    /// Gives a running participant the values that this work reads.
+    fn provide_values(
+        &mut self,
+        now: Time,
+        space: SpaceId,
+        work: &Bytes,
+        state: &SpacesMachine,
+    ) -> Result<(), KvError> {
+        let Some(hosted) = self.keyspaces.get_mut(&space) else { return Ok(()) };
+        // A replaced incarnation ends here. Its locks do not protect it from the commits of its successor.
+        hosted.want(now, state.journal(ProcessId::Keyspace(space))?.incarnation);
+        if let Some(instance) = hosted.instance() {
+            let values = values_for([work], self.unapplied.entry(space).or_default(), state, space)?;
+            instance.process_mut().resource_mut().set_values(values);
+        }
+        Ok(())
     }
 
     fn take_keyspace_output(
@@ -95,12 +103,7 @@ impl ProcessHost {
             }
             Heard::Begins(incarnation, records) => {
                 self.unapplied.remove(&space);
-                // The recovery executes the work of prepared transactions again.
-                let prepared = records.iter().flat_map(|record| match record {
-                    ParticipantRecord::Prepared { work, .. } => &work[..],
-                    _ => &[],
-                });
-                let values = match values_for(prepared, &VecDeque::new(), state, space) {
+                let values = match values_for(work_in_doubt(&records), &VecDeque::new(), state, space) {
                     Ok(values) => values,
                     Err(error) => {
                         let why = error.to_string();
@@ -133,6 +136,21 @@ fn work_of(input: &Input<Participant<Keyspace>>) -> Option<&Bytes> {
         Message::Prepare { work, .. } | Message::OnePhase { work, .. } => work.as_ref(),
         _ => None,
     }
+}
+
+/// Returns the work that a participant executes again when it recovers from these records.
+fn work_in_doubt(records: &[ParticipantRecord]) -> impl Iterator<Item = &Bytes> {
+    let mut prepared = BTreeMap::new();
+    for record in records {
+        match record {
+            ParticipantRecord::Prepared { txn, work, .. } => _ = prepared.insert(txn, work),
+            ParticipantRecord::Committed { txn } | ParticipantRecord::Aborted { txn } => {
+                _ = prepared.remove(txn)
+            }
+            _ => {}
+        }
+    }
+    prepared.into_values().flatten()
 }
 
 /// Returns the values that these pieces of work read. Changes that are `unapplied` are newer than the state.

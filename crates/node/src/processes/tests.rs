@@ -375,3 +375,17 @@ fn work_sees_earlier_commits_that_are_not_applied_yet() {
         assert_eq!(log.balances(), [7, BALANCE], "with {unapplied_max} unapplied entries");
     }
 }
+
+#[test]
+fn a_replaced_participant_does_not_read_the_values_of_its_successor() {
+    let ((mut log, mut old), mut new) = (Log::new(), host(2));
+    log.run(&mut new, Input::Role { leads: true }, usize::MAX);
+    assert_eq!(log.decision(&mut new, 1, transfer(30)), Some(Decision::Commit));
+    let from = coordinator_of(ClusterId(CLUSTER.0 + 1));
+    let txn = TxnId { coordinator: from, epoch: 1, number: 1 };
+    let (stamp, work) =
+        (commit::Stamp { epoch: 1, floor: txn }, vec![KeyOp::Get { key: "account".into() }].to_bytes());
+    let message = commit::Message::Work { stamp, txn, sequence: 0, addresses: vec![from], work };
+    log.run(&mut old, Input::Message(ProcessMessage { from, to: NodeId(SPACES[0].0), message }), 0);
+    assert!(old.participants().all(|(space, _)| space != SPACES[0]));
+}
