@@ -299,6 +299,10 @@ async fn read_history(
     connection: Option<&ClientConnection>,
 ) -> Result<Watched, Refusal> {
     let history = Rc::clone(&member.calls.borrow().watches.history);
+    let _of_connection = match connection {
+        Some(connection) => Some(connection.history_reads.acquire().await),
+        None => None,
+    };
     let _permit = history.reads.acquire().await;
     let mut reader = None;
     loop {

@@ -18,7 +18,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 use synod_protocols::Time;
 use synod_store::{Code, Refusal};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
 /// Number of connections from loopback beyond the limit. They keep health checks working while all other
@@ -42,6 +42,9 @@ const STREAMS_MAX: usize = 1 << 18;
 const CONNECTION_SHARE: usize = 4;
 /// Fraction of each limit on unread answers that watchers leave to other calls.
 const RESERVED_FRACTION: usize = 4;
+/// Maximum number of unfinished reads of the history for one connection. Others wait. Their changes count as
+/// unread only at their end.
+const HISTORY_READS_MAX: usize = 2;
 
 /// All client connections of a member.
 pub struct Clients {
@@ -162,6 +165,7 @@ impl Clients {
             load: Rc::clone(&at_address.load),
             active_at: Cell::new(now),
             close: Notify::new(),
+            history_reads: Semaphore::new(HISTORY_READS_MAX),
             driver: RefCell::default(),
             unread: Arc::new(Unread {
                 at_address: Arc::clone(&at_address.load.unread_bytes),
@@ -260,6 +264,8 @@ pub struct ClientConnection {
     /// Time at which the last request ended, or at which the connection was accepted.
     active_at: Cell<Time>,
     close: Notify,
+    /// Permits for the reads of the history by this connection's watchers.
+    pub(crate) history_reads: Semaphore,
     unread: Arc<Unread>,
     /// Task that drives the connection, if it needs to know of waiting answers.
     driver: RefCell<Option<Waker>>,
@@ -356,7 +362,8 @@ impl ClientConnection {
     /// this changes.
     pub(crate) fn is_congested(&self, cx: &Context<'_>) -> bool {
         let most = self.unread_bytes_max() / 2;
-        if self.unread.bytes.get() <= most {
+        // Watchers fill their share again and again, so it must not keep requests waiting.
+        if self.unread.bytes.get() - self.unread.bytes.changes.load(Ordering::Relaxed) <= most {
             return false;
         }
         self.unread.waker.register(cx.waker());
@@ -706,6 +713,7 @@ mod tests {
         let client = admitted.client();
         let changes = client.charge_changes(1 << 30);
         assert!(!client.has_room_for_changes() && client.has_room(250) && !client.has_room(251));
+        assert!(!client.is_congested(&Context::from_waker(Waker::noop())));
         drop(changes);
         assert!(client.has_room_for_changes());
     }
