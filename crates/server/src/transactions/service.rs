@@ -199,20 +199,25 @@ impl Service<'_> {
         if Some(floor) != known {
             ops.push(KeyOp::Put { key: FLOOR.into(), value: Some(Bytes::from(floor.to_string())) });
         }
-        ops.extend(self.marks_below(floor)?.into_iter().map(|key| KeyOp::Put { key, value: None }));
+        ops.extend(
+            self.marks_below(floor, known.unwrap_or(0))?
+                .into_iter()
+                .map(|key| KeyOp::Put { key, value: None }),
+        );
         Some(ops)
     }
 
     /// Returns the first marks of sagas below the floor.
-    fn marks_below(&self, floor: u64) -> Option<Vec<String>> {
+    fn marks_below(&self, floor: u64, stored_floor: u64) -> Option<Vec<String>> {
         let (core, mut cursors) = (self.transactions.member.core.borrow(), self.cursors.borrow_mut());
         let cursor = cursors.entry(self.space.id).or_default();
         let old = core.node.machine().values(self.space.id, MARKS.as_bytes(), cursor.as_bytes(), REMOVED_MAX);
         let below = format!("{MARKS}{floor:020}/");
         let old = old.ok()?.into_iter().filter_map(|(key, _)| String::from_utf8(key.into()).ok());
         let old: Vec<String> = old.take_while(|key| *key < below).collect();
-        // Their removal may fail, so the cursor stays before the first one's saga.
-        old.first().unwrap_or(&below).get(..below.len())?.clone_into(cursor);
+        // Their removal may fail, and sagas from the stored floor on may still add marks.
+        let stored = format!("{MARKS}{stored_floor:020}/");
+        old.first().unwrap_or(&stored).min(&stored).get(..stored.len())?.clone_into(cursor);
         Some(old)
     }
 
