@@ -41,7 +41,7 @@ impl<'a> Part<'a> {
     fn of(key: &'a [u8], range_end: &'a [u8], revision: i64) -> Self {
         match (Span::new(key, range_end), revision) {
             (Span::One(_), _) => Self::One,
-            (span, 0) => Self::Range(span),
+            (span, ..=0) => Self::Range(span),
             (span, _) => Self::PastRange(span),
         }
     }
