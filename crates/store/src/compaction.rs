@@ -25,10 +25,9 @@ use crate::layout::{
     version_key,
 };
 use crate::map::OrderedMap;
-use crate::parts::VisitEntry;
 use crate::proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use crate::refusal::{Error, Refusal};
-use crate::store::{OLD_VERSIONS, Store, corrupt, header};
+use crate::store::{OLD_VERSIONS, Store, VisitEntry, corrupt, header};
 use crate::values::with_large_value;
 
 /// Minimum number of entries in a step of the sweep. Each step has to find its position in the map first.

@@ -9,16 +9,13 @@ use bytes::Bytes;
 
 use crate::map::OrderedMap;
 use crate::refusal::Error;
-use crate::store::Store;
+use crate::store::{Store, VisitEntry};
 
 /// Number of entries in one part of a read that is executed at once. It bounds the memory.
 pub(crate) const PART_ENTRIES: usize = 4_096;
 
 /// Size of values that counts as one more entry, in bytes.
 const ENTRY_BYTES: usize = 1_024;
-
-/// Callback for a map key with its record. A removed entry has none.
-pub(crate) type VisitEntry<'a, T, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<T, Error<E>>;
 
 /// Remaining work of a part, in entries.
 pub(crate) struct Work(usize);

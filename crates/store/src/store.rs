@@ -15,7 +15,6 @@ use crate::layout::{
 use crate::leases::Leases;
 use crate::map::OrderedMap;
 use crate::overlay::Overlay;
-use crate::parts::VisitEntry;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader,
 };
@@ -105,6 +104,9 @@ impl Change {
 
 /// Callback for one stored pair. It can end the scan or return an error.
 pub(crate) type VisitPair<'a, E> = &'a mut dyn FnMut(&Bytes, &Bytes) -> Result<ControlFlow<()>, Error<E>>;
+
+/// Callback for a map key with its record. A removed entry has none.
+pub(crate) type VisitEntry<'a, T, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<T, Error<E>>;
 
 /// Remaining number of bytes.
 #[derive(Clone)]
