@@ -2,7 +2,7 @@
 
 use super::marks::{self, Mark, Name};
 use super::session::Failure;
-use super::{Admission, Answer, Order, Postgres, Promise};
+use super::{Admission, Answer, Order, Postgres, Promise, Turn};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId};
 use tokio_postgres::error::SqlState;
@@ -53,6 +53,15 @@ impl Postgres {
             }
             Decision::Commit => self.acknowledge_mark(txn, name).await,
         }
+    }
+
+    /// Returns the answer to work. If an abort arrives meanwhile, releases the locks of the work instead.
+    pub(super) async fn unless_aborted(&self, turn: &Turn<'_>, work: impl Future<Output = Answer>) -> Answer {
+        let (answer, abort) = turn.interruptible(work).await;
+        let Some(abort) = abort else { return answer };
+        self.memory().open.remove(&abort.txn);
+        let may_be_prepared = self.memory().promises.contains_key(&abort.txn);
+        if may_be_prepared { self.on_decide(abort, Decision::Abort).await } else { Ok(None) }
     }
 
     /// Acknowledges a commit of a transaction that is no longer prepared. It was committed if and only if its

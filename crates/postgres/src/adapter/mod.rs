@@ -47,6 +47,7 @@ mod marks;
 mod register;
 mod resolution;
 mod session;
+mod turn;
 mod voting;
 mod work;
 
@@ -63,7 +64,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use synod_protocols::NodeId;
-use synod_protocols::commit::{Message, Peer, Refusal, Stamp, TxnId, Vote};
+use synod_protocols::commit::{Decision, Message, Peer, Refusal, Stamp, TxnId, Vote};
+use turn::{Progress, Turn};
 
 /// Maximum number of transactions with work before phase 1. Each uses a session. More are refused as busy.
 const OPEN_MAX: usize = 8;
@@ -94,7 +96,7 @@ pub struct Postgres {
 #[derive(Default)]
 struct Memory {
     /// Transactions with a message in progress.
-    busy: HashSet<TxnId>,
+    busy: HashMap<TxnId, Progress>,
     /// Transactions with work before phase 1.
     open: HashMap<TxnId, Open>,
     promises: HashMap<TxnId, Promise>,
@@ -164,19 +166,27 @@ impl std::fmt::Debug for Postgres {
 impl Postgres {
     /// Handles a message, and returns the answers for `from`. Returns nothing if the outcome is unknown, or
     /// if another message about the same transaction is in progress. The sender repeats the message.
+    /// An abort is not repeated, so it interrupts work in progress.
     ///
     /// Requires a tokio runtime with I/O and time. Safe to cancel at any time.
     pub fn handle(&self, from: NodeId, message: Message) -> Reply<'_, Vec<Message>> {
         Box::pin(async move {
             let Some(txn) = subject(&message) else { return Vec::new() };
             let Some(name) = Name::of(txn, self.participant) else { return Vec::new() };
-            let Some(_turn) = Turn::take(self, txn) else { return Vec::new() };
+            let Some(turn) = Turn::take(self, txn) else {
+                if let Message::Decide { stamp, decision: Decision::Abort, .. } = message {
+                    self.interrupt(Order { stamp, txn, name });
+                }
+                return Vec::new();
+            };
             let answer = match message {
                 Message::Work { stamp, sequence, work, .. } => {
-                    self.on_work(Order { stamp, txn, name }, sequence, &work).await
+                    let work = self.on_work(Order { stamp, txn, name }, sequence, &work);
+                    self.unless_aborted(&turn, work).await
                 }
                 Message::Prepare { stamp, peers, incarnation, work, .. } => {
-                    self.on_prepare(Order { stamp, txn, name }, peers, incarnation, work).await
+                    let work = self.on_prepare(Order { stamp, txn, name }, peers, incarnation, work);
+                    self.unless_aborted(&turn, work).await
                 }
                 Message::OnePhase { stamp, incarnation, work, .. } => {
                     self.on_one_phase(Order { stamp, txn, name }, incarnation, work).await
@@ -267,7 +277,7 @@ impl Postgres {
         let fence = match state.fence {
             Some(fence) if !is_due(fence) => fence,
             _ => {
-                let mut session = self.sessions.to_decide().await?;
+                let mut session = self.sessions.to_decide_unless(self.interruption(txn)).await?;
                 let fence = marks::raise(&mut session, stamp, name).await?;
                 self.sessions.give_back(session);
                 self.memory().forget_below(fence.floor);
@@ -304,7 +314,7 @@ impl Postgres {
     /// Queries a transaction's state. Tries twice, because an idle connection may have been lost.
     async fn look_up(&self, txn: TxnId, name: Name) -> Result<TxnState, Failure> {
         for _ in 0..2 {
-            let mut session = self.sessions.to_decide().await?;
+            let mut session = self.sessions.to_decide_unless(self.interruption(txn)).await?;
             match marks::look_up(&mut session, txn, name).await {
                 Ok(state) => {
                     self.sessions.give_back(session);
@@ -353,25 +363,6 @@ fn subject(message: &Message) -> Option<TxnId> {
         | Message::OnePhase { txn, stamp, .. } => (stamp.epoch == txn.epoch).then_some(*txn),
         Message::Decide { txn, .. } | Message::Ask { txn, .. } | Message::Tell { txn, .. } => Some(*txn),
         _ => None,
-    }
-}
-
-/// Ensures that only one message of a transaction is handled at a time.
-struct Turn<'a> {
-    adapter: &'a Postgres,
-    txn: TxnId,
-}
-
-impl<'a> Turn<'a> {
-    fn take(adapter: &'a Postgres, txn: TxnId) -> Option<Turn<'a>> {
-        let is_free = adapter.memory().busy.insert(txn);
-        is_free.then(|| Turn { adapter, txn })
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        self.adapter.memory().busy.remove(&self.txn);
     }
 }
 

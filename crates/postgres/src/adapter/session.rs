@@ -207,19 +207,37 @@ impl Sessions {
         }
     }
 
-    /// Returns a session in which a transaction can do its work.
-    pub(super) async fn to_work(&self) -> Result<Session, Failure> {
-        self.take(&self.working).await
+    /// Returns a session in which a transaction can do its work. Leaves the queue when `give_up` completes.
+    pub(super) async fn to_work_unless(&self, give_up: impl Future<Output = ()>) -> Result<Session, Failure> {
+        self.take(self.permit(&self.working, give_up).await?).await
     }
 
     /// Returns a session for queries and decisions.
     pub(super) async fn to_decide(&self) -> Result<Session, Failure> {
-        self.take(&self.deciding).await
+        self.to_decide_unless(std::future::pending()).await
     }
 
-    async fn take(&self, kind: &Arc<Semaphore>) -> Result<Session, Failure> {
-        let permit = tokio::time::timeout(self.timing.statement, Arc::clone(kind).acquire_owned()).await;
-        let permit = permit.map_err(|_| Failure::Busy)?.map_err(|_| Failure::Busy)?;
+    /// Same as [`Sessions::to_decide`], but leaves the queue when `give_up` completes.
+    pub(super) async fn to_decide_unless(
+        &self,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Session, Failure> {
+        self.take(self.permit(&self.deciding, give_up).await?).await
+    }
+
+    async fn permit(
+        &self,
+        kind: &Arc<Semaphore>,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<OwnedSemaphorePermit, Failure> {
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(self.timing.statement, give_up) => Err(Failure::Busy),
+            permit = Arc::clone(kind).acquire_owned() => permit.map_err(|_| Failure::Busy),
+        }
+    }
+
+    async fn take(&self, permit: OwnedSemaphorePermit) -> Result<Session, Failure> {
         loop {
             let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
             match idle {

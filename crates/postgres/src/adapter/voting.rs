@@ -29,7 +29,7 @@ impl Postgres {
         }
         let mut open = match taken {
             Some(open) => open,
-            None => match self.open(work).await {
+            None => match self.open(txn, work).await {
                 Ok(open) => open,
                 Err(failure) => return Ok(Some(no(txn, failure.refusal()))),
             },
@@ -53,7 +53,7 @@ impl Postgres {
         Ok(Some(Message::Worked { txn, sequence, incarnation: self.incarnation, answer }))
     }
 
-    async fn open(&self, work: &Bytes) -> Result<Open, Failure> {
+    async fn open(&self, txn: TxnId, work: &Bytes) -> Result<Open, Failure> {
         work::parse(work)?;
         {
             let mut memory = self.memory();
@@ -63,7 +63,7 @@ impl Postgres {
                 return Err(Failure::Busy);
             }
         }
-        let session = self.sessions.to_work().await?;
+        let session = self.sessions.to_work_unless(self.interruption(txn)).await?;
         session.execute(BEGIN).await?;
         Ok(Open { session, answers: Vec::new(), since: Instant::now() })
     }
@@ -95,7 +95,7 @@ impl Postgres {
             return Ok(Some(no(txn, Refusal::Over)));
         }
         let done = match (work, open) {
-            (Some(work), _) => self.begin(name, &work).await,
+            (Some(work), _) => self.begin(txn, name, &work).await,
             (None, Some(open)) if incarnation == self.incarnation => {
                 if self.is_read_only(&open.session).await {
                     return Ok(Some(self.vote_read_only(txn, open).await));
@@ -104,6 +104,12 @@ impl Postgres {
             }
             (None, _) => return Ok(Some(no(txn, Refusal::Over))),
         };
+        if self.is_interrupted(txn) {
+            if let Ok((session, _)) = done {
+                self.roll_back(session).await;
+            }
+            return Ok(None);
+        }
         match done {
             Ok((session, answer)) => self.promise(txn, name, Promise { answer, peers }, session).await,
             Err(failure) if failure.is(&SqlState::UNIQUE_VIOLATION) || may_be_prepared => {
@@ -118,9 +124,9 @@ impl Postgres {
     }
 
     /// Starts a transaction, and writes the mark and executes the work in it.
-    async fn begin(&self, name: Name, work: &[u8]) -> Result<(Session, Bytes), Failure> {
+    async fn begin(&self, txn: TxnId, name: Name, work: &[u8]) -> Result<(Session, Bytes), Failure> {
         let statements = work::parse(work)?;
-        let mut session = self.sessions.to_work().await?;
+        let mut session = self.sessions.to_work_unless(self.interruption(txn)).await?;
         session.execute(BEGIN).await?;
         marks::mark_commit(&mut session, name).await.map_err(of_the_mark)?;
         let answer = work::run(&mut session, &statements).await.map_err(of_the_work);
@@ -143,11 +149,15 @@ impl Postgres {
             Ok(done) => Ok((session, done)),
             Err(failure @ Failure::Lost(_)) => Err(failure),
             Err(failure) => {
-                if session.execute("ROLLBACK").await.is_ok() {
-                    self.sessions.give_back(session);
-                }
+                self.roll_back(session).await;
                 Err(failure)
             }
+        }
+    }
+
+    async fn roll_back(&self, session: Session) {
+        if session.execute("ROLLBACK").await.is_ok() {
+            self.sessions.give_back(session);
         }
     }
 
@@ -260,7 +270,7 @@ impl Postgres {
         work: &[u8],
     ) -> Result<Bytes, Failure> {
         let statements: Vec<Sql> = work::parse(work)?;
-        let mut session = self.sessions.to_work().await?;
+        let mut session = self.sessions.to_work_unless(self.interruption(txn)).await?;
         session.execute(BEGIN).await?;
         // Lock the fence until the commit, see the module's documentation.
         let fence = marks::hold_fence(&mut session, txn, name).await.map_err(of_the_mark)?;

@@ -226,14 +226,10 @@ fn repeated_and_late_messages_are_idempotent() {
         assert_eq!(say(&another, SAYS.one_phase(4, &work)).await, finished);
         assert_eq!(banks.balance(ONE, "a").await, 800, "two of four were to happen, once each");
 
-        // Three simultaneous messages have one effect. The other two get no answer, and a coordinator would
-        // repeat them.
-        let at_once = tokio::join!(
-            say(one, SAYS.prepare(5, &work)),
-            say(one, SAYS.prepare(5, &work)),
-            say(one, SAYS.decide(5, Decision::Abort))
-        );
-        assert!(is_yes(&at_once.0) && at_once.1.is_none() && at_once.2.is_none(), "{at_once:?}");
+        // Two simultaneous messages have one effect. The second gets no answer, and a coordinator would
+        // repeat it.
+        let at_once = tokio::join!(say(one, SAYS.prepare(5, &work)), say(one, SAYS.prepare(5, &work)));
+        assert!(is_yes(&at_once.0) && at_once.1.is_none(), "{at_once:?}");
         say(one, SAYS.decide(5, Decision::Abort)).await;
 
         // Two adapters at the same time: the marker makes the second wait until the first has finished.
@@ -253,6 +249,44 @@ fn repeated_and_late_messages_are_idempotent() {
         // A new adapter recognises a commit by its marker alone.
         assert_eq!(say(&another, SAYS.decide(1, Decision::Commit)).await, ack);
         assert_eq!(banks.in_doubt().await, 0);
+    });
+}
+
+#[test]
+fn an_abort_during_the_work_leaves_no_lock() {
+    run(async {
+        let Some(banks) = Banks::start().await else { return };
+        let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
+        let one = &Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address");
+        let (client, work) = (&banks.clients[&ONE], add("a", -100));
+        let lock = "BEGIN; SET LOCAL lock_timeout = '20s'; SELECT FROM accounts FOR UPDATE";
+        client.batch_execute(lock).await.expect("the accounts are free");
+        for (number, message) in [(1, SAYS.prepare(1, &work)), (2, SAYS.work(2, 0, &work))] {
+            let abort = async {
+                let waiting = "SELECT FROM pg_locks WHERE NOT granted";
+                while client.query(waiting, &[]).await.expect("the locks").is_empty() {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                say(one, SAYS.decide(number, Decision::Abort)).await;
+                client.batch_execute("ROLLBACK").await.expect("the lock is released");
+            };
+            assert_eq!(tokio::join!(say(one, message), abort).0, None);
+            client.batch_execute(lock).await.expect("the accounts are free again");
+        }
+    });
+}
+
+#[test]
+fn an_abort_during_a_repeated_prepare_rolls_back_and_one_during_a_commit_does_not() {
+    run(async {
+        let Some(banks) = Banks::start().await else { return };
+        let (one, work) = (banks.one(), add("a", -100));
+        let messages = [(1, SAYS.prepare(1, &work), 1_000), (2, SAYS.decide(2, Decision::Commit), 900)];
+        for (number, message, balance) in messages {
+            assert!(is_yes(&say(one, SAYS.prepare(number, &work)).await));
+            tokio::join!(say(one, message), say(one, SAYS.decide(number, Decision::Abort)));
+            assert_eq!((banks.in_doubt().await, banks.balance(ONE, "a").await), (0, balance));
+        }
     });
 }
 

@@ -54,7 +54,7 @@ impl Ledger {
 }
 
 /// Ends the payments when dropped, also after a panic.
-struct Stop<'a>(&'a AtomicBool);
+pub(super) struct Stop<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
@@ -139,6 +139,8 @@ fn the_next_leader_completes_prepared_transactions_at_a_database() {
     let (mut cluster, endpoints) = Cluster::start(3).with_endpoints();
     bank(&endpoints[0], "bank1", &["x"]);
     assert_eq!(ledger.register(&endpoints[0]).status, 201);
+    // The money must last, however fast the payments are.
+    ledger.execute("UPDATE accounts SET balance = 1000000");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -167,7 +169,7 @@ fn the_next_leader_completes_prepared_transactions_at_a_database() {
     until("what was taken has arrived", || {
         let x = value(&endpoints[0], "bank1", "x");
         let x: i64 = x.as_str().and_then(|x| x.parse().ok()).expect("a number");
-        (x + ledger.balance() == 1_100).then_some(())
+        (x + ledger.balance() == 1_000_100).then_some(())
     });
 }
 

@@ -2,6 +2,7 @@
 
 mod between;
 mod clusters;
+mod contention;
 mod database_steps;
 mod databases;
 mod judged;

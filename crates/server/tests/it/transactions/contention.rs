@@ -1,0 +1,50 @@
+//! Clients that compete for one key, and try again without a pause. Most attempts abort, and these must not
+//! keep the others from committing.
+
+use super::databases::{Ledger, Stop};
+use super::*;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+const CLIENTS: usize = 8;
+const COMMITS: u64 = 50;
+
+/// Repeats a transaction from all clients, until it has committed [`COMMITS`] times.
+fn compete(endpoint: &str, transaction: &Value) {
+    let (stop, commits) = (AtomicBool::new(false), AtomicU64::new(0));
+    std::thread::scope(|scope| {
+        for _ in 0..CLIENTS {
+            scope.spawn(|| {
+                while !stop.load(Ordering::Relaxed) {
+                    let is_committed = run(endpoint, transaction).json()["decision"] == "commit";
+                    commits.fetch_add(is_committed.into(), Ordering::Relaxed);
+                }
+            });
+        }
+        let _stop = Stop(&stop);
+        until("transactions commit", || (commits.load(Ordering::Relaxed) >= COMMITS).then_some(()));
+    });
+}
+
+#[test]
+fn transactions_with_a_database_commit_under_contention() {
+    let Some(ledger) = Ledger::open() else { return };
+    let (_cluster, endpoints) = Cluster::start(1).with_endpoints();
+    bank(&endpoints[0], "bank1", &["x"]);
+    assert_eq!(ledger.register(&endpoints[0]).status, 201);
+    compete(&endpoints[0], &databases::payment(1));
+}
+
+#[test]
+fn transactions_with_another_cluster_commit_under_contention() {
+    let ((_one, here), (_other, there)) = (clusters::named("here", 1), clusters::named("there", 1));
+    clusters::banks(&here[0], &there, &clusters::urls(&there));
+    compete(&here[0], &clusters::payment(1));
+}
+
+#[test]
+fn transactions_between_keyspaces_commit_under_contention() {
+    let (_cluster, endpoints) = Cluster::start(1).with_endpoints();
+    bank(&endpoints[0], "bank1", &["x"]);
+    bank(&endpoints[0], "bank2", &["y"]);
+    compete(&endpoints[0], &transfer("x", "y", 1));
+}
