@@ -67,9 +67,10 @@ impl<M: OrderedMap> Store<M> {
         Ok(CompactionResponse { header: header(self.meta.revision) })
     }
 
-    /// True while unreadable history is still in the map. Commits and [`Store::sweep_if_idle`] remove it.
+    /// True while unreadable history or discarded pairs are still in the map. Commits and
+    /// [`Store::sweep_if_idle`] remove them.
     pub fn is_sweeping(&self) -> bool {
-        self.meta.sweep.is_some()
+        self.meta.sweep.is_some() || !self.discarded.is_empty()
     }
 
     /// Makes a short step of the sweep and writes it to the map, unless a commit has made one since the last
@@ -85,13 +86,14 @@ impl<M: OrderedMap> Store<M> {
             return Ok(());
         }
         self.sweep_step(STEP_ENTRIES_MAX)?;
+        self.discard_step()?;
         self.write_pending()
     }
 
     /// Makes a step if enough versions were added since the last one, or if the commit has no writes.
     pub(crate) fn sweep_for_commit(&mut self) -> Result<(), Error<M::Error>> {
         let versions = mem::take(&mut self.pace.versions);
-        if !self.is_sweeping() {
+        if self.meta.sweep.is_none() {
             self.pace.due = 0;
             return Ok(());
         }

@@ -27,6 +27,7 @@ pub const LARGE_VALUE_BYTES_MIN: usize = 128;
 
 pub(crate) const ATTACHED: u8 = b'a';
 pub(crate) const AUTH: u8 = b'u';
+pub(crate) const DISCARDED: u8 = b'd';
 pub(crate) const LEASES: u8 = b'l';
 pub(crate) const META: u8 = b'm';
 pub(crate) const NODE: u8 = b'n';
@@ -127,6 +128,20 @@ pub(crate) fn user_key(current: &Bytes) -> Bytes {
 /// Returns the map key of the node's own key `key`.
 pub(crate) fn node_key(key: &[u8]) -> Bytes {
     prefixed(NODE, &[key])
+}
+
+/// Map key of the discarded range with this prefix of map keys.
+pub(crate) fn discarded_key(prefix: &[u8]) -> Bytes {
+    prefixed(DISCARDED, &[prefix])
+}
+
+/// Returns the prefix of a discarded range, whose remaining pairs begin at `first`.
+pub(crate) fn decode_discarded(key: &Bytes, first: &[u8]) -> Result<Bytes, Damage> {
+    let prefix = key.slice(1..);
+    match prefix.first() == Some(&NODE) && first.starts_with(&prefix) {
+        true => Ok(prefix),
+        false => Err(Damage("a range that includes other data")),
+    }
 }
 
 /// Returns the map key of the large value that a change wrote. Most changes are the first of their revision,

@@ -87,6 +87,7 @@ pub mod auth;
 mod command;
 mod compaction;
 mod cost;
+mod discard;
 mod entry;
 mod export;
 mod granting;

@@ -1,5 +1,6 @@
 //! The state machine: open, apply, commit.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 use core::ops::ControlFlow;
@@ -59,6 +60,8 @@ pub struct Store<M> {
     /// Metadata at the last commit to the map.
     committed_meta: Meta,
     pub(crate) pace: Pace,
+    /// Prefixes from [`Store::node_discard`], each with its first remaining map key.
+    pub(crate) discarded: BTreeMap<Bytes, Bytes>,
     pub(crate) leases: Leases,
     /// Changes since the last [`Store::take_events`]; `None` if they are not recorded.
     pub(crate) events: Option<Vec<Event>>,
@@ -183,17 +186,20 @@ impl<M: OrderedMap> Store<M> {
     pub fn open(map: M) -> Result<Self, Error<M::Error>> {
         let (meta, leases, auth) = (stored_meta(&map)?, Leases::load(&map)?, Auth::load(&map)?);
         let (map, committed_meta) = (Overlay::new(map), meta.clone());
-        Ok(Self {
+        let mut store = Self {
             map,
             meta,
             committed_meta,
             pace: Pace::default(),
+            discarded: BTreeMap::new(),
             leases,
             events: None,
             omits_previous: false,
             auth,
             written: (0, 0),
-        })
+        };
+        store.load_discarded()?;
+        Ok(store)
     }
 
     /// Applies a committed command. Refusals are part of the replicated semantics: every replica refuses the
@@ -257,6 +263,7 @@ impl<M: OrderedMap> Store<M> {
     /// map.
     pub fn commit(&mut self) -> Result<(), Error<M::Error>> {
         self.sweep_for_commit()?;
+        self.discard_step()?;
         if self.leases.take_unstored() {
             self.store_lease_numbers();
         }
@@ -332,7 +339,7 @@ impl<M: OrderedMap> Store<M> {
         if let Some(events) = &mut self.events {
             events.clear();
         }
-        Ok(())
+        self.load_discarded()
     }
 
     /// Returns the map key that [`Store::node_put`] uses for `key`.

@@ -1,4 +1,4 @@
-//! Removal of compacted history while clients write little or nothing.
+//! Removal of compacted history and deleted keyspaces while clients write little or nothing.
 //!
 //! Under load, commits advance the store's sweep, and full layers take its removals to the disk. Without this
 //! task, an idle member would never free the space.
@@ -23,7 +23,7 @@ const IDLE_REVISIONS_MAX: i64 = 100;
 /// Sweeps after each compaction, for as long as the member runs. Stops an idle member whose state
 /// cannot be stored.
 pub(crate) async fn run(member: Rc<Member>) {
-    let mut seen = Seen { revision: 0, flushed: -1 };
+    let mut seen = Seen { revision: 0, flushed: Some(-1) };
     while !member.is_stopping() {
         let stored = member.core.borrow().node.machine().store().files().check();
         if let Err(why) = stored {
@@ -41,8 +41,8 @@ pub(crate) async fn run(member: Rc<Member>) {
 struct Seen {
     /// Revision of the store before the last pause.
     revision: i64,
-    /// Last compaction whose removals are on their way to the disk.
-    flushed: i64,
+    /// Last compaction whose removals are on their way to the disk. `None` after further removals.
+    flushed: Option<i64>,
 }
 
 /// Makes one step. Returns the time until the next one.
@@ -57,13 +57,17 @@ fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
     let (revision, compacted) = (store.revision().0, store.compacted_revision().0);
     let written = revision - std::mem::replace(&mut seen.revision, revision);
     if store.is_sweeping() {
+        seen.flushed = None;
         store.sweep_if_idle().map_err(|error| error.to_string())?;
         // A few writes a second must not slow the sweep down.
         return Ok(if written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE });
     }
     let is_idle = written <= IDLE_REVISIONS_MAX;
-    if is_idle && compacted > seen.flushed && store.files_mut().flush().map_err(|error| error.to_string())? {
-        seen.flushed = compacted;
+    if is_idle
+        && Some(compacted) > seen.flushed
+        && store.files_mut().flush().map_err(|error| error.to_string())?
+    {
+        seen.flushed = Some(compacted);
     }
     Ok(INTERVAL)
 }

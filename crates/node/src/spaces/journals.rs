@@ -300,7 +300,8 @@ impl SpacesMachine {
     pub(super) fn forget_space(&mut self, space: SpaceId) -> Result<(), KvError> {
         self.forget_journal(ProcessId::Keyspace(space))?;
         self.forget_contacts(space)?;
-        self.remove_all(&value_key(space, b""))
+        // The id is a log index, so it is never used again.
+        self.kv.store_mut().node_discard(&value_key(space, b""))
     }
 
     /// Removes the journal of a process, as if the process had never run.

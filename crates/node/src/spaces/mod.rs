@@ -262,6 +262,10 @@ impl SpacesMachine {
     /// # Errors
     /// Errors of the map.
     pub fn value(&self, space: SpaceId, key: &[u8]) -> Result<Option<Bytes>, KvError> {
+        // The values of a dropped keyspace stay in the map for a while.
+        if self.registry.space_on_log(space).is_none() {
+            return Ok(None);
+        }
         self.kv.store().node_get(&value_key(space, key)).map_err(Error::Map)
     }
 
@@ -279,6 +283,9 @@ impl SpacesMachine {
         after: &[u8],
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, KvError> {
+        if self.registry.space_on_log(space).is_none() {
+            return Ok(Vec::new());
+        }
         let mut found = Vec::new();
         let mut visit = |stored: Bytes, value: &Bytes| {
             let key = stored.slice(VALUE_PREFIX_BYTES..);

@@ -303,3 +303,61 @@ fn no_scan_of_a_journal_begins_before_its_last_checkpoint() {
     step(&mut machine, 10, Step::new(process, records(3, 1, true, &["b"])));
     assert!(machine.store().node_get(&earlier).is_ok_and(|record| record.is_some()));
 }
+
+#[test]
+fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
+    const KEYS: u32 = 5_000;
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
+    for (index, name) in [(1, "one"), (2, "two"), (3, "three")] {
+        apply(&mut machine, index, &create(name, Model::Linearizable)).expect("made");
+        (0..KEYS)
+            .for_each(|key| machine.put_value(SpaceId(index), key.to_string().as_bytes(), Some("x".into())));
+    }
+    machine.commit(Stored::default()).expect("committed");
+    for (index, name) in [(4, "one"), (5, "three")] {
+        apply(&mut machine, index, &Command::Drop { name: name.into(), force: true }).expect("dropped");
+    }
+    assert_eq!(machine.value(SpaceId(1), b"999"), Ok(None));
+    assert_eq!(machine.values(SpaceId(1), b"", b"", 9), Ok(Vec::new()));
+    machine.commit(Stored::default()).expect("committed");
+
+    let mut before = 3 * KEYS;
+    for round in 0.. {
+        let left = stored_values(&machine);
+        assert!((1..1_000).contains(&(before - left)), "from {before} values to {left}");
+        before = left;
+        machine = match round % 3 {
+            0 => SpacesMachine::open(machine.into_map()).expect("the same"),
+            1 => from_snapshot(&mut machine),
+            _ => machine,
+        };
+        match (machine.store().is_sweeping(), round % 2) {
+            (false, _) => break,
+            (true, 0) => machine.commit(Stored::default()).expect("committed"),
+            (true, _) => machine.store_mut().sweep_if_idle().expect("swept"),
+        }
+    }
+    assert_eq!(before, KEYS);
+    assert_eq!(machine.values(SpaceId(2), b"", b"", usize::MAX).expect("read").len(), KEYS as usize);
+}
+
+/// Counts the values of all keyspaces in the map, including dropped ones.
+fn stored_values(machine: &SpacesMachine) -> u32 {
+    let mut count = 0;
+    let mut visit = |_: Bytes, _: &Bytes| {
+        count += 1;
+        ControlFlow::Continue(())
+    };
+    machine.store().node_scan(b"v", &mut visit).expect("a map in memory does not fail");
+    count
+}
+
+fn from_snapshot(machine: &mut SpacesMachine) -> SpacesMachine {
+    let view = machine.view().expect("a view");
+    let part = machine.read(&view, &Bytes::new(), 1 << 20).expect("a part");
+    assert_eq!(part.next, None);
+    let mut other = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
+    assert_eq!(other.stage(true, part.bytes), Ok(Ok(())));
+    other.install(Stored::default()).expect("installed");
+    other
+}
