@@ -172,7 +172,7 @@ impl<M: OrderedMap> Store<M> {
                 (sweep.target < target).then(|| Sweep { target, cursor: Bytes::new() })
             }
         };
-        self.map.remove_all(removals.into_keys());
+        self.map.write_all(removals.into_keys().map(|key| (key, None)));
         Ok(())
     }
 

@@ -5,24 +5,30 @@
 //! revoked, and expires in several commands.
 
 use alloc::vec::Vec;
-use core::mem;
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::layout::{attached_key, current_key, encode_numbers, end_of_prefix, key_of_attached, lease_key};
+use crate::layout::{Span, attached_key, encode_numbers, end_of_prefix, key_of_attached, lease_key};
 use crate::leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
 use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
 use crate::refusal::{Error, Refusal};
-use crate::store::{Budget, Store, header};
+use crate::store::{Budget, Deletion, Store, header};
 
 /// Number of deleted keys after which a command leaves further leases to the next one, so that other writes
 /// need not wait. It is part of the replicated semantics.
 const EXPIRED_KEYS_MAX: u64 = 2_000;
+
+/// The first keys of a lease, as many as one command may delete.
+struct LeaseDeletions {
+    keys: Vec<Deletion>,
+    /// Reason why the other keys must remain, if there are any.
+    refusal: Option<Refusal>,
+}
 
 impl<M: OrderedMap> Store<M> {
     /// The leases, with all applied commands.
@@ -92,20 +98,23 @@ impl<M: OrderedMap> Store<M> {
         if self.leases.ttl(revoke.id).is_none() {
             return Err(Refusal::LEASE_NOT_FOUND.into());
         }
-        self.check_fits(revoke.id, Budget::of_deletion())?;
-        self.end_lease(revoke.id, &mut Budget::of_deletion())?;
+        match self.lease_deletions(revoke.id, &mut Budget::of_deletion())? {
+            LeaseDeletions { refusal: Some(refusal), .. } => return Err(refusal.into()),
+            all => self.end_lease(revoke.id, &all)?,
+        }
         Ok(LeaseRevokeResponse { header: header(self.meta.revision) })
     }
 
-    /// Checks that the budget is enough to delete all keys of a lease.
-    fn check_fits(&self, id: i64, mut budget: Budget) -> Result<(), Error<M::Error>> {
-        for key in self.lease_keys(id)? {
-            let key = current_key(&key);
-            if let Some((version, _)) = self.current(&key)? {
-                budget.spend(key.len(), version.inline_len())?;
-            }
+    fn lease_deletions(&self, id: i64, budget: &mut Budget) -> Result<LeaseDeletions, Error<M::Error>> {
+        let (prefix, mut keys) = (attached_key(id, b""), Vec::new());
+        let scanned = self.scan(&prefix, &end_of_prefix(&prefix), &mut |entry, _| {
+            keys.extend(self.deletions(Span::One(&key_of_attached(entry)), budget)?);
+            Ok(ControlFlow::Continue(()))
+        });
+        match scanned {
+            Err(Error::Refused(refusal)) => Ok(LeaseDeletions { keys, refusal: Some(refusal) }),
+            other => other.map(|()| LeaseDeletions { keys, refusal: None }),
         }
-        Ok(())
     }
 
     pub(crate) fn begin_lease_term(&mut self, begin: &LeaseBegin) -> LeaseRevokeResponse {
@@ -137,46 +146,32 @@ impl<M: OrderedMap> Store<M> {
                     self.leases.leave_unfinished();
                     break;
                 }
+                let deletions = self.lease_deletions(*id, &mut budget)?;
                 // A lease that fits into a command ends in one revision.
-                let may_begin = mem::take(&mut is_first)
-                    || match self.check_fits(*id, budget.clone()) {
-                        Err(Error::Refused(_)) => false,
-                        other => other.map(|()| true)?,
-                    };
-                if !may_begin || !self.end_lease(*id, &mut budget)? {
+                if is_first || deletions.refusal.is_none() {
+                    self.end_lease(*id, &deletions)?;
+                }
+                if deletions.refusal.is_some() {
                     self.leases.leave_unfinished();
                     break;
                 }
+                is_first = false;
             }
         }
         Ok(LeaseRevokeResponse { header: header(self.meta.revision) })
     }
 
-    /// Deletes the keys of a lease, and then the lease. Returns false if the budget was not enough: the lease
-    /// and some of its keys remain, but no leader renews it.
-    fn end_lease(&mut self, id: i64, budget: &mut Budget) -> Result<bool, Error<M::Error>> {
+    /// Deletes keys of a lease, and then the lease. If keys remain, so does the lease, but no leader renews it.
+    fn end_lease(&mut self, id: i64, deletions: &LeaseDeletions) -> Result<(), Error<M::Error>> {
         let mut change = self.begin_change();
-        mem::swap(&mut change.deleted, budget);
-        let mut is_ended = true;
-        for key in self.lease_keys(id)? {
-            // The deletion detaches the key.
-            match self.delete_range(&DeleteRangeRequest { key, ..Default::default() }, &mut change) {
-                Ok(_) => {}
-                Err(Error::Refused(_)) => {
-                    is_ended = false;
-                    break;
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        self.delete(&deletions.keys, &mut change)?;
         self.end_change(&change);
-        mem::swap(&mut change.deleted, budget);
-        if is_ended {
+        if deletions.refusal.is_none() {
             self.map.remove(lease_key(id));
             self.leases.remove(id);
         } else if let Some(number) = self.leases.mark_expired(id) {
             self.map.put(lease_key(id), encode_numbers(&[0, number]));
         }
-        Ok(is_ended)
+        Ok(())
     }
 }

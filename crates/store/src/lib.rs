@@ -51,6 +51,7 @@
 //! | `u` `u` name, `u` `r` name | a user, a role, as protobuf messages |
 //! | `m` | format `02`, revision, compacted revision + 1, number of keys, and, during a sweep, its target revision and the last processed entry |
 //! | `n` … | the node's own data |
+//! | `d` `n` prefix | the first remaining map key of the node's discarded pairs with that prefix |
 //!
 //! A *record* is the byte `01`, then created, modified, sub-revision, version, lease, and the value up to the
 //! end. A *tombstone* is the byte `00` alone: the key was deleted. A *sub-revision* numbers the changes

@@ -115,9 +115,10 @@ impl WriteBatch {
         self.writes.into_iter().map(|(key, value)| (key.bytes, value))
     }
 
-    /// Removes many keys. If they ascend, the time is linear in their number and in the size of the batch.
-    pub(crate) fn remove_all(&mut self, keys: impl Iterator<Item = Bytes>) {
-        self.writes.append(&mut keys.map(|key| (Key::new(key), None)).collect());
+    /// Adds many writes. If their keys ascend, the time is linear in their number and in the size of the
+    /// batch.
+    pub(crate) fn set_all(&mut self, writes: impl Iterator<Item = (Bytes, Option<Bytes>)>) {
+        self.writes.append(&mut writes.map(|(key, value)| (Key::new(key), value)).collect());
     }
 
     pub(crate) fn forget(&mut self, key: &[u8]) {

@@ -53,13 +53,15 @@ impl<M: OrderedMap> Overlay<M> {
         self.write(key, None);
     }
 
-    /// Same as [`WriteBatch::remove_all`], outside a transaction.
-    pub(crate) fn remove_all(&mut self, keys: impl Iterator<Item = Bytes>) {
-        assert!(self.undo.is_none(), "these removals cannot be rolled back");
-        self.pending.remove_all(keys);
+    /// Same as [`WriteBatch::set_all`].
+    pub(crate) fn write_all(&mut self, writes: impl Iterator<Item = (Bytes, Option<Bytes>)>) {
+        let Some(undo) = &mut self.undo else { return self.pending.set_all(writes) };
+        let writes: Vec<_> = writes.collect();
+        undo.extend(writes.iter().map(|(key, _)| (key.clone(), self.pending.lookup(key).cloned())));
+        self.pending.set_all(writes.into_iter());
     }
 
-    fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+    pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>) {
         match &mut self.undo {
             None => {
                 self.pending.set(key, value);

@@ -105,6 +105,23 @@ impl Change {
     }
 }
 
+/// An entry of the table of current values that a command is about to delete.
+pub(crate) struct Deletion {
+    key: Bytes,
+    record: Bytes,
+    modified: Stamp,
+    lease: i64,
+}
+
+impl Deletion {
+    /// Takes the size of the entry from the budget.
+    fn new<E>(key: Bytes, record: Bytes, budget: &mut Budget) -> Result<Self, Error<E>> {
+        let version = Version::decode(&record).map_err(corrupt(CURRENT_VALUES))?;
+        budget.spend(key.len(), version.inline_len())?;
+        Ok(Self { key, record, modified: version.modified, lease: version.lease })
+    }
+}
+
 /// Callback for one stored pair. It can end the scan or return an error.
 pub(crate) type VisitPair<'a, E> = &'a mut dyn FnMut(&Bytes, &Bytes) -> Result<ControlFlow<()>, Error<E>>;
 
@@ -493,31 +510,51 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<DeleteRangeResponse, Error<M::Error>> {
         check_key(&delete.key)?;
         check_range_end(&delete.range_end)?;
-        let doomed = self.doomed(Span::new(&delete.key, &delete.range_end), change)?;
+        let deletions = self.deletions(Span::new(&delete.key, &delete.range_end), &mut change.deleted)?;
         let mut prev_kvs = Vec::new();
         if delete.prev_kv {
-            for (key, record) in &doomed {
+            for Deletion { key, record, .. } in &deletions {
                 let old = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
                 change.returned.spend(key.len(), old.value.len())?;
                 prev_kvs.push(self.key_value(user_key(key), &old)?);
             }
         }
-        let deleted = doomed.len();
-        for (key, record) in doomed {
-            let old = Version::decode(&record).map_err(corrupt(CURRENT_VALUES))?;
-            let stamp = change.next_stamp();
-            self.detach(old.lease, &key[1..]);
-            self.map.put(version_key(&key[1..], old.modified), record);
-            self.map.put(version_key(&key[1..], stamp), Record::TOMBSTONE);
-            if self.events.is_some() {
-                let kv = KeyValue { key: user_key(&key), mod_revision: stamp.main, ..KeyValue::default() };
-                self.record_event(EventType::Delete, kv, self.previous_for_event(&key, &old)?);
-            }
-            self.map.remove(key);
+        self.delete(&deletions, change)?;
+        let deleted = deletions.len() as i64;
+        Ok(DeleteRangeResponse { header: header(change.revision_seen()), deleted, prev_kvs })
+    }
+
+    /// Deletes entries, which are in the order of their keys.
+    pub(crate) fn delete(
+        &mut self,
+        deletions: &[Deletion],
+        change: &mut Change,
+    ) -> Result<(), Error<M::Error>> {
+        // In this order, the map keys ascend.
+        let attached = deletions.iter().filter(|old| old.lease != 0);
+        let attached = attached.map(|old| (attached_key(old.lease, &old.key[1..]), None));
+        let current = deletions.iter().map(|old| (old.key.clone(), None));
+        let versions = deletions.iter().flat_map(|old| {
+            let versions = [(change.next_stamp(), Record::TOMBSTONE), (old.modified, old.record.clone())];
+            versions.map(|(stamp, record)| (version_key(&old.key[1..], stamp), Some(record)))
+        });
+        let writes = attached.chain(current).chain(versions);
+        // A merge passes all pending writes, so it is only faster for many deletions.
+        match deletions.len() > 1 + self.map.pending_len() {
+            true => self.map.write_all(writes),
+            false => writes.for_each(|(key, value)| self.map.write(key, value)),
         }
-        self.meta.key_count = self.meta.key_count.saturating_sub(deleted as u64);
-        self.written.1 += deleted as u64;
-        Ok(DeleteRangeResponse { header: header(change.revision_seen()), deleted: deleted as i64, prev_kvs })
+        self.meta.key_count = self.meta.key_count.saturating_sub(deletions.len() as u64);
+        self.written.1 += deletions.len() as u64;
+        if self.events.is_some() {
+            for Deletion { key, record, .. } in deletions {
+                let old = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
+                let kv =
+                    KeyValue { key: user_key(key), mod_revision: change.revision, ..KeyValue::default() };
+                self.record_event(EventType::Delete, kv, self.previous_for_event(key, &old)?);
+            }
+        }
+        Ok(())
     }
 
     fn previous_for_event(
@@ -548,24 +585,22 @@ impl<M: OrderedMap> Store<M> {
     }
 
     /// Returns the entries to delete from the table of current values.
-    fn doomed(&self, span: Span<'_>, change: &mut Change) -> Result<Vec<(Bytes, Bytes)>, Error<M::Error>> {
-        let mut doomed = Vec::new();
+    pub(crate) fn deletions(
+        &self,
+        span: Span<'_>,
+        budget: &mut Budget,
+    ) -> Result<Vec<Deletion>, Error<M::Error>> {
         if let Span::One(key) = span {
             let key = current_key(key);
-            if let Some((version, record)) = self.current(&key)? {
-                change.deleted.spend(key.len(), version.inline_len())?;
-                doomed.push((key, record));
-            }
-            return Ok(doomed);
+            let Some(record) = self.map.get(&key).map_err(Error::Map)? else { return Ok(Vec::new()) };
+            return Ok(Vec::from([Deletion::new(key, record, budget)?]));
         }
-        let (from, to) = span.in_current();
+        let ((from, to), mut deletions) = (span.in_current(), Vec::new());
         self.scan(&from, &to, &mut |key, record| {
-            let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-            change.deleted.spend(key.len(), version.inline_len())?;
-            doomed.push((key.clone(), record.clone()));
+            deletions.push(Deletion::new(key.clone(), record.clone(), budget)?);
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(doomed)
+        Ok(deletions)
     }
 
     /// Scans the map including pending writes. Stops if `visit` returns an error.

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::support::{put, range};
 use bytes::Bytes;
+use synod_store::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use synod_store::{Command, Error, MemoryMap, OrderedMap, Store, WriteBatch};
 
 /// A map that counts its requests, and fails on demand.
@@ -86,6 +87,19 @@ fn an_old_key_costs_one_read_and_two_writes_beside_the_stores_numbers() {
     store.apply(&Command::Put(put("a", "2"))).unwrap();
     store.commit().unwrap();
     assert_eq!(spent(&mut store), (1, 0, vec![3]));
+}
+
+#[test]
+fn the_revocation_of_a_lease_reads_each_of_its_keys_once() {
+    let mut store = open();
+    store.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 5 })).unwrap();
+    for key in ["a", "b", "c"] {
+        store.apply(&Command::Put(PutRequest { lease: 7, ..put(key, "1") })).unwrap();
+    }
+    store.commit().unwrap();
+    spent(&mut store);
+    store.apply(&Command::LeaseRevoke(LeaseRevokeRequest { id: 7 })).unwrap();
+    assert_eq!((spent(&mut store), store.key_count()), ((3, 1, vec![]), 0));
 }
 
 #[test]
