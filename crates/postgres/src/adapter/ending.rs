@@ -17,7 +17,7 @@ impl Postgres {
         if decision == Decision::Abort {
             self.memory().open.remove(&txn);
         }
-        let (state, is_below_floor) = match self.admit(order).await {
+        let (state, is_below_floor) = match self.check_fence(order).await {
             Ok(Admission::Yes(state)) => (state, false),
             // A transaction of an earlier incarnation can be below the floor of a later one.
             Ok(Admission::BelowFloor(state)) => (state, true),

@@ -90,6 +90,8 @@ pub struct Postgres {
     sessions: Sessions,
     timing: Timing,
     memory: Arc<Mutex<Memory>>,
+    /// Held while old marks are deleted.
+    forgetting: tokio::sync::Mutex<()>,
 }
 
 /// State that the adapter can lose: it can be queried again, or a new instance does not need it.
@@ -121,7 +123,8 @@ impl Memory {
     fn forget_below(&mut self, floor: TxnId) {
         let is_kept = |txn: &TxnId| txn.coordinator != floor.coordinator || *txn >= floor;
         self.read_only.retain(is_kept);
-        self.promises.retain(|txn, _| is_kept(txn));
+        // An interrupted `Prepare` needs its promise to know that it must roll back.
+        self.promises.retain(|txn, _| is_kept(txn) || self.busy.contains_key(txn));
     }
 }
 
@@ -194,7 +197,9 @@ impl Postgres {
                 Message::Decide { stamp, decision, .. } => {
                     self.on_decide(Order { stamp, txn, name }, decision).await
                 }
-                Message::Ask { incarnation, .. } => self.on_ask(txn, name, incarnation).await,
+                Message::Ask { incarnation, .. } => {
+                    self.unless_aborted(&turn, self.on_ask(txn, name, incarnation)).await
+                }
                 Message::Tell { decision, .. } => self.on_tell(from, txn, name, decision).await,
                 _ => Ok(None),
             };
@@ -263,26 +268,45 @@ impl Postgres {
     /// Checks a message against the fence, which is raised if necessary. Also returns the transaction's
     /// state.
     async fn admit(&self, order: Order) -> Result<Admission, Failure> {
+        let admission = self.check_fence(order).await?;
+        if let Admission::Yes(TxnState { fence: Some(fence), .. }) = admission {
+            self.forget_marks(order, fence).await;
+        }
+        Ok(admission)
+    }
+
+    /// Raises the stored floor if it is far behind, which deletes old marks.
+    ///
+    /// That waits for all one-phase commits, and they may wait for a prepared transaction. So decisions never
+    /// do it, and it takes only one of their sessions. After an error, later work tries again.
+    async fn forget_marks(&self, order: Order, fence: Stamp) {
+        let due = TxnId { number: fence.floor.number.saturating_add(FORGET_EVERY), ..fence.floor };
+        if fence.epoch == order.stamp.epoch
+            && due <= order.stamp.floor
+            && let Ok(_alone) = self.forgetting.try_lock()
+        {
+            let _ = self.raise(order).await;
+        }
+    }
+
+    async fn raise(&self, Order { stamp, txn, name }: Order) -> Result<Stamp, Failure> {
+        let mut session = self.sessions.to_decide_unless(self.interruption(txn)).await?;
+        let fence = marks::raise(&mut session, stamp, name).await?;
+        self.sessions.give_back(session);
+        self.memory().forget_below(fence.floor);
+        Ok(fence)
+    }
+
+    /// Same as [`Postgres::admit`], but raises the fence only for a new incarnation.
+    async fn check_fence(&self, order: Order) -> Result<Admission, Failure> {
         let Order { stamp, txn, name } = order;
         if stamp.floor.coordinator != txn.coordinator {
             return Err(Failure::Declined("the message contains the floor of another coordinator".into()));
         }
         let state = self.look_up(txn, name).await?;
-        let is_due = |fence: Stamp| {
-            fence.epoch < stamp.epoch
-                || fence.floor.epoch < stamp.floor.epoch
-                || fence.floor.epoch == stamp.floor.epoch
-                    && fence.floor.number.saturating_add(FORGET_EVERY) <= stamp.floor.number
-        };
         let fence = match state.fence {
-            Some(fence) if !is_due(fence) => fence,
-            _ => {
-                let mut session = self.sessions.to_decide_unless(self.interruption(txn)).await?;
-                let fence = marks::raise(&mut session, stamp, name).await?;
-                self.sessions.give_back(session);
-                self.memory().forget_below(fence.floor);
-                fence
-            }
+            Some(fence) if fence.epoch >= stamp.epoch => fence,
+            _ => self.raise(order).await?,
         };
         Ok(if fence.epoch > stamp.epoch {
             Admission::Fenced(fence.epoch)

@@ -87,6 +87,7 @@ impl Postgres {
             sessions: Sessions::new(config, timing),
             timing,
             memory: Arc::default(),
+            forgetting: Default::default(),
         })
     }
 

@@ -4,8 +4,8 @@
 //! therefore arrive faster than the database executes it. If it stayed in the queues for sessions and locks,
 //! all other work would time out, and nothing would commit.
 //!
-//! The work ends while it waits for a session, or before `PREPARE TRANSACTION`. Statements run to their end,
-//! so that the connection stays usable.
+//! The work ends while it waits for a session, or before its next statement. A statement runs to its end, so
+//! that the connection stays usable.
 
 use super::{Order, Postgres};
 use std::collections::hash_map::Entry;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 /// A message in progress.
 pub(super) enum Progress {
-    /// Work before the vote, with the abort that has arrived meanwhile.
+    /// Work or a question, with the abort that has arrived meanwhile.
     Working(watch::Sender<Option<Order>>),
     Other,
 }

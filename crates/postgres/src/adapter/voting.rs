@@ -36,7 +36,9 @@ impl Postgres {
         };
         if sequence == done {
             let answer = match work::parse(work) {
-                Ok(statements) => work::run(&mut open.session, &statements).await,
+                Ok(statements) => {
+                    work::run(&mut open.session, &statements, || self.is_interrupted(txn)).await
+                }
                 Err(failure) => Err(failure),
             };
             match answer {
@@ -129,7 +131,8 @@ impl Postgres {
         let mut session = self.sessions.to_work_unless(self.interruption(txn)).await?;
         session.execute(BEGIN).await?;
         marks::mark_commit(&mut session, name).await.map_err(of_the_mark)?;
-        let answer = work::run(&mut session, &statements).await.map_err(of_the_work);
+        let answer =
+            work::run(&mut session, &statements, || self.is_interrupted(txn)).await.map_err(of_the_work);
         self.or_roll_back(session, answer).await
     }
 
@@ -278,7 +281,8 @@ impl Postgres {
             return Err(Failure::Lost("a newer incarnation of the coordinator exists".into()));
         }
         marks::mark_commit(&mut session, name).await.map_err(of_the_mark)?;
-        let answer = work::run(&mut session, &statements).await.map_err(of_the_work);
+        let answer =
+            work::run(&mut session, &statements, || self.is_interrupted(txn)).await.map_err(of_the_work);
         let (session, answer) = self.or_roll_back(session, answer).await?;
         self.commit_with(session, name, answer).await
     }

@@ -56,11 +56,18 @@ pub(super) fn parse(work: &[u8]) -> Result<Vec<Sql>, Failure> {
 
 /// Executes work inside the session's open transaction. Returns a JSON list with the number of rows and the
 /// returned rows of each statement. After an error, the transaction can only be rolled back.
-pub(super) async fn run(session: &mut Session, work: &[Sql]) -> Result<Bytes, Failure> {
+pub(super) async fn run(
+    session: &mut Session,
+    work: &[Sql],
+    is_aborted: impl Fn() -> bool,
+) -> Result<Bytes, Failure> {
     let mut answers = Vec::with_capacity(work.len());
     let mut bytes = 0;
     session.has_worked = true;
     for (place, statement) in work.iter().enumerate() {
+        if is_aborted() {
+            return Err(Failure::Declined("the transaction was aborted".into()));
+        }
         let (rows, values) = run_one(session, statement, &mut bytes).await?;
         if statement.rows.is_some_and(|expected| expected != rows) {
             let expected = statement.rows.unwrap_or_default();

@@ -77,6 +77,13 @@ impl Banks {
         count
     }
 
+    async fn until_locks_are_awaited(&self, count: usize) {
+        let waiting = "SELECT FROM pg_locks WHERE NOT granted";
+        while self.clients[&ONE].query(waiting, &[]).await.expect("the locks").len() < count {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     async fn until_nothing_is_in_doubt(&self) {
         let begun = Instant::now();
         while self.in_doubt().await > 0 {
@@ -263,10 +270,7 @@ fn an_abort_during_the_work_leaves_no_lock() {
         client.batch_execute(lock).await.expect("the accounts are free");
         for (number, message) in [(1, SAYS.prepare(1, &work)), (2, SAYS.work(2, 0, &work))] {
             let abort = async {
-                let waiting = "SELECT FROM pg_locks WHERE NOT granted";
-                while client.query(waiting, &[]).await.expect("the locks").is_empty() {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
+                banks.until_locks_are_awaited(1).await;
                 say(one, SAYS.decide(number, Decision::Abort)).await;
                 client.batch_execute("ROLLBACK").await.expect("the lock is released");
             };
@@ -287,6 +291,29 @@ fn an_abort_during_a_repeated_prepare_rolls_back_and_one_during_a_commit_does_no
             tokio::join!(say(one, message), say(one, SAYS.decide(number, Decision::Abort)));
             assert_eq!((banks.in_doubt().await, banks.balance(ONE, "a").await), (0, balance));
         }
+    });
+}
+
+#[test]
+fn aborted_work_leaves_the_queue_and_a_decision_does_not_wait_for_blocked_work() {
+    run(async {
+        let Some(banks) = Banks::start().await else { return };
+        let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
+        let one = Arc::new(Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address"));
+        assert!(is_yes(&say(&one, SAYS.prepare(1_000, &add("a", -100))).await));
+        // These take all sessions for work, and hold the fence.
+        for number in 1_001..=1_016 {
+            let one = Arc::clone(&one);
+            tokio::spawn(async move { say(&one, SAYS.one_phase(number, &add("a", 0))).await });
+        }
+        banks.until_locks_are_awaited(16).await;
+
+        let (prepare, abort) = (SAYS.prepare(2_000, &add("b", 1)), SAYS.decide(2_000, Decision::Abort));
+        let aborted = async { tokio::join!(say(&one, prepare), say(&one, abort)) };
+        assert_eq!(tokio::time::timeout(TIMEOUT / 2, aborted).await, Ok((None, None)));
+        let commit = say(&one, Says { floor: 1_000, ..SAYS }.decide(1_000, Decision::Commit));
+        let ack = Some(Message::Ack { txn: SAYS.txn(1_000) });
+        assert_eq!(tokio::time::timeout(TIMEOUT / 2, commit).await, Ok(ack));
     });
 }
 

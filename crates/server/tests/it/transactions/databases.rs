@@ -108,8 +108,8 @@ fn a_registered_database_takes_part_and_its_password_is_never_shown() {
     // A database that is the only participant decides alone.
     let mut alone = payment(1);
     alone["branches"].as_array_mut().expect("a list").truncate(1);
-    let ended = run(endpoint, &alone);
-    assert_eq!(ended.json()["decision"], "commit", "{ended:?}");
+    // Aborted work may still hold the account.
+    until("it commits", || (run(endpoint, &alone).json()["decision"] == "commit").then_some(()));
     assert_eq!(ledger.balance(), 899);
 
     for (form, status, reason) in [
