@@ -83,7 +83,7 @@ use litemap::LiteMap;
 use orchestrator::SagaClients;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_protocols::commit::{Changes, Coordinator, Keyspace, Participant, TxnId};
+use synod_protocols::commit::{Changes, Coordinator, Decision, Keyspace, Message, Participant, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::saga::Orchestrator;
 #[cfg(doc)]
@@ -307,6 +307,23 @@ impl ProcessHost {
     }
 }
 
+/// Sends a message to a process that is not on this log. An abort withdraws its unsent `Prepare` instead.
+///
+/// A keyspace here refuses a conflict at once, and the client tries again. Each attempt would otherwise take
+/// locks at the other participants, which the winner of the conflict needs. If an earlier `Prepare` was sent,
+/// its participant asks for the decision, as after a lost message.
+fn send_outside(sent: ProcessMessage, out: &mut Outbox) {
+    if let Message::Decide { txn: aborted, decision: Decision::Abort, .. } = sent.message
+        && let Some(at) = out.messages.iter().position(|unsent| {
+            unsent.to == sent.to && matches!(unsent.message, Message::Prepare { txn, .. } if txn == aborted)
+        })
+    {
+        out.messages.remove(at);
+    } else {
+        out.messages.push(sent);
+    }
+}
+
 /// Timeouts and messages.
 impl ProcessHost {
     fn on_timeout(&mut self, now: Time, state: &SpacesMachine, out: &mut Outbox) {
@@ -334,7 +351,7 @@ impl ProcessHost {
             } else if state.registry().space_on_log(space).is_some() {
                 self.participate(now, space, ProcessInput::Message { from, message }, state, out);
             } else {
-                out.messages.push(ProcessMessage { from, to, message });
+                send_outside(ProcessMessage { from, to, message }, out);
             }
         }
     }

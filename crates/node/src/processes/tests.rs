@@ -389,3 +389,17 @@ fn a_replaced_participant_does_not_read_the_values_of_its_successor() {
     log.run(&mut old, Input::Message(ProcessMessage { from, to: NodeId(SPACES[0].0), message }), 0);
     assert!(old.participants().all(|(space, _)| space != SPACES[0]));
 }
+
+#[test]
+fn work_that_a_keyspace_refuses_at_once_is_not_sent_to_other_participants() {
+    let (mut log, mut leader) = Log::new();
+    log.apply(&Command::Register { name: "far".into(), description: "somewhere".into() });
+    for (ticket, amount, messages) in [(2, 1_000, 0), (3, 1, 1)] {
+        let participants = [NodeId(SPACES[0].0), NodeId(log.index.0)];
+        let branches = participants.into_iter().zip(transfer(amount).map(|ops| ops.to_bytes())).collect();
+        let (input, mut out) =
+            (Input::Run { ticket: Ticket(ticket), branches, timeout: TIMEOUT }, Outbox::default());
+        leader.step(log.now, input, &log.state, &mut out);
+        assert_eq!((out.messages.len(), out.replies.len()), (messages, 1 - messages));
+    }
+}

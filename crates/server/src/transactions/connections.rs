@@ -18,7 +18,8 @@ use tokio::sync::mpsc::UnboundedSender;
 
 /// Timeout of a request. It is longer than the time that a member waits for the addressed process.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum number of concurrent requests from one process to another. Further messages are dropped.
+/// Maximum number of concurrent requests of one type from one process to another. Further messages are
+/// dropped. Each type has its own limit, so that work cannot displace the decisions that release locks.
 const UNDER_WAY_MAX: usize = 256;
 /// Maximum number of incoming requests that wait for answers. More get an empty response.
 const WAITING_MAX: usize = 4096;
@@ -104,7 +105,8 @@ impl Connections {
         let Some(connection) = self.connection((from, to), endpoints, header) else { return };
         {
             let mut under_way = connection.under_way.borrow_mut();
-            if under_way.len() >= UNDER_WAY_MAX || under_way.contains(&what) {
+            let of_type = under_way.iter().filter(|(_, name)| *name == what.1).count();
+            if of_type >= UNDER_WAY_MAX || under_way.contains(&what) {
                 return;
             }
             under_way.push(what);
