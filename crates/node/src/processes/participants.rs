@@ -12,6 +12,10 @@ use synod_protocols::commit::{
 };
 use synod_protocols::{Input, NodeId, Time, Wire};
 
+/// Size of the values that are loaded for a piece of work, in bytes, beyond its own size. It may return far
+/// less, but the participant checks that only afterwards.
+const LOADED_BYTES_MAX: usize = 16 << 20;
+
 impl ProcessHost {
     pub(super) fn keyspace(&mut self, space: SpaceId) -> &mut Hosted<Participant<Keyspace>> {
         let hosted = || Hosted::new(NodeId(space.0), ProcessId::Keyspace(space));
@@ -47,7 +51,8 @@ impl ProcessHost {
         // A replaced incarnation ends here. Its locks do not protect it from the commits of its successor.
         hosted.want(now, state.journal(ProcessId::Keyspace(space))?.incarnation);
         if let Some(instance) = hosted.instance() {
-            let values = values_for([work], self.unapplied.entry(space).or_default(), state, space)?;
+            let unapplied = self.unapplied.entry(space).or_default();
+            let values = values_for([work], unapplied, state, space, LOADED_BYTES_MAX + work.len())?;
             instance.process_mut().resource_mut().set_values(values);
         }
         Ok(())
@@ -66,7 +71,7 @@ impl ProcessHost {
         if let Some(instance) = hosted.instance() {
             let participant = instance.process_mut();
             changes = participant.resource_mut().take_committed();
-            participant.resource_mut().set_values(BTreeMap::new());
+            participant.resource_mut().set_values(Some(BTreeMap::new()));
             resolution = match participant.is_in_doubt() {
                 true => Resolution::InDoubt,
                 false if participant.heuristics().is_empty() => Resolution::Settled,
@@ -103,13 +108,14 @@ impl ProcessHost {
             }
             Heard::Begins(incarnation, records) => {
                 self.unapplied.remove(&space);
-                let values = match values_for(work_in_doubt(&records), &VecDeque::new(), state, space) {
-                    Ok(values) => values,
-                    Err(error) => {
-                        let why = error.to_string();
-                        return self.keyspace(space).on_unreadable(now, &why, state.registry(), out);
-                    }
-                };
+                let values =
+                    match values_for(work_in_doubt(&records), &VecDeque::new(), state, space, usize::MAX) {
+                        Ok(values) => values.expect("there is no limit"),
+                        Err(error) => {
+                            let why = error.to_string();
+                            return self.keyspace(space).on_unreadable(now, &why, state.registry(), out);
+                        }
+                    };
                 let mut config = ParticipantConfig::new(NodeId(space.0), Keyspace::kept(values));
                 config.is_kept = true;
                 let (output, held) = self.keyspace(space).begin(now, incarnation, config, records);
@@ -154,25 +160,31 @@ fn work_in_doubt(records: &[ParticipantRecord]) -> impl Iterator<Item = &Bytes> 
 }
 
 /// Returns the values that these pieces of work read. Changes that are `unapplied` are newer than the state.
+/// Returns `None` if further values follow after `bytes_max`.
 fn values_for<'a>(
     pieces: impl IntoIterator<Item = &'a Bytes>,
     unapplied: &VecDeque<Changes>,
     state: &SpacesMachine,
     space: SpaceId,
-) -> Result<BTreeMap<String, Bytes>, KvError> {
+    bytes_max: usize,
+) -> Result<Option<BTreeMap<String, Bytes>>, KvError> {
     // The participant refuses work that is malformed, or has a key that is too long.
     let ops = pieces.into_iter().flat_map(|work| Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default());
-    let mut values = BTreeMap::new();
+    let (mut values, mut bytes) = (BTreeMap::new(), 0);
     for op in ops.filter(|op| op.reads() && !op.has_overlong_key()) {
         let key = op.key();
         if values.contains_key(key) {
             continue;
         }
+        if bytes > bytes_max {
+            return Ok(None);
+        }
         let value = match unapplied.iter().rev().find_map(|changes| changes.get(key)) {
             Some(changed) => changed.clone(),
             None => state.value(space, key.as_bytes())?,
         };
+        bytes += value.as_ref().map_or(0, Bytes::len);
         values.extend(value.map(|value| (key.to_owned(), value)));
     }
-    Ok(values)
+    Ok(Some(values))
 }

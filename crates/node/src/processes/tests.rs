@@ -403,3 +403,18 @@ fn work_that_a_keyspace_refuses_at_once_is_not_sent_to_other_participants() {
         assert_eq!((out.messages.len(), out.replies.len()), (messages, 1 - messages));
     }
 }
+
+#[test]
+fn work_is_refused_before_it_has_loaded_too_many_values() {
+    let (mut log, mut leader) = Log::new();
+    let (keys, large) = ((0..40).map(|key| format!("k{key}")), Bytes::from(vec![0; 1 << 19]));
+    let mut decide = |work| log.decision(&mut leader, 2, [work, transfer(0)[1].clone()]);
+    for key in keys.clone() {
+        assert_eq!(decide(vec![KeyOp::Put { key, value: Some(large.clone()) }]), Some(Decision::Commit));
+    }
+    // This work returns nothing, so only the limit of the host applies.
+    let work: Vec<KeyOp> =
+        keys.flat_map(|key| [KeyOp::Put { key: key.clone(), value: None }, KeyOp::Get { key }]).collect();
+    assert_eq!(decide(work.clone()), Some(Decision::Abort));
+    assert_eq!(decide(work[..40].to_vec()), Some(Decision::Commit));
+}

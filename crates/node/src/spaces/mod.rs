@@ -51,6 +51,9 @@ const REGISTRY_KEY: &[u8] = b"s";
 /// Length in bytes of the prefix of a value's key: the table's letter and the keyspace's id.
 const VALUE_PREFIX_BYTES: usize = 9;
 
+/// Maximum size of the keys and values in one page of a keyspace's list, in bytes.
+pub const LIST_BYTES_MAX: usize = 4 << 20;
+
 fn value_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(VALUE_PREFIX_BYTES + key.len());
     out.push(b'v');
@@ -272,7 +275,8 @@ impl SpacesMachine {
     /// Returns keys and values of a keyspace on the log, in order.
     ///
     /// Keys begin with `prefix` and come after `after`; at most `max` are returned. The host's own keys are
-    /// omitted unless `prefix` begins with a zero byte.
+    /// omitted unless `prefix` begins with a zero byte. Ends with the first pair that does not fit into a page
+    /// of [`LIST_BYTES_MAX`]. The very first one always fits.
     ///
     /// # Errors
     /// Errors of the map.
@@ -286,13 +290,14 @@ impl SpacesMachine {
         if self.registry.space_on_log(space).is_none() {
             return Ok(Vec::new());
         }
-        let mut found = Vec::new();
+        let (mut found, mut bytes) = (Vec::new(), 0);
         let mut visit = |stored: Bytes, value: &Bytes| {
             let key = stored.slice(VALUE_PREFIX_BYTES..);
-            if found.len() == max {
+            if found.len() == max || (bytes > LIST_BYTES_MAX && found.len() > 1) {
                 return ControlFlow::Break(());
             }
             if after.is_empty() || &key[..] > after {
+                bytes += key.len() + value.len();
                 found.push((key, value.clone()));
             }
             ControlFlow::Continue(())

@@ -361,3 +361,14 @@ fn from_snapshot(machine: &mut SpacesMachine) -> SpacesMachine {
     other.install(Stored::default()).expect("installed");
     other
 }
+
+#[test]
+fn a_list_reads_one_value_more_than_fits_into_its_page() {
+    let mut machine = SpacesMachine::open(AnyMap::new(MemoryState::default())).expect("empty");
+    apply(&mut machine, 1, &create("one", Model::Linearizable)).expect("made");
+    for (bytes, count) in [(1, 9), (LIST_BYTES_MAX / 4, 4), (LIST_BYTES_MAX, 2)] {
+        let value = Bytes::from(vec![0; bytes]);
+        (1..10).for_each(|key| machine.put_value(SpaceId(1), &[key], Some(value.clone())));
+        assert_eq!(machine.values(SpaceId(1), b"", b"", 99).expect("read").len(), count);
+    }
+}

@@ -107,6 +107,8 @@ fn add(key: &str, value: Option<Bytes>, by: i64, at_least: Option<u64>) -> Resul
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Keyspace {
     values: BTreeMap<String, Bytes>,
+    /// True if the host has not provided the values, see [`Keyspace::set_values`].
+    lacks_values: bool,
     changes: LiteMap<TxnId, Changes>,
     locks: Locks,
     /// Changes committed since the host last took them; `None` if it does not.
@@ -124,9 +126,10 @@ impl Keyspace {
     }
 
     /// Replaces the committed values. A host that stores them needs to provide only those that the next work
-    /// [reads](KeyOp::reads).
-    pub fn set_values(&mut self, values: BTreeMap<String, Bytes>) {
-        self.values = values;
+    /// [reads](KeyOp::reads). If they are too large, it passes `None`, and the work is refused.
+    pub fn set_values(&mut self, values: Option<BTreeMap<String, Bytes>>) {
+        self.lacks_values = values.is_none();
+        self.values = values.unwrap_or_default();
     }
 
     /// Returns the changes that were committed since the last call.
@@ -147,7 +150,7 @@ impl Resource for Keyspace {
         let mut changed = self.changes.get(&txn).cloned().unwrap_or_default();
         let (mut read, mut bytes): (Vec<Option<Bytes>>, usize) = (Vec::new(), 0);
         let keeps = work.iter().filter(|op| matches!(op, KeyOp::Keep { .. })).count();
-        if keeps > 1 || work.iter().any(KeyOp::has_overlong_key) {
+        if self.lacks_values || keeps > 1 || work.iter().any(KeyOp::has_overlong_key) {
             return Err(Refusal::TooMuch);
         }
         for op in work {

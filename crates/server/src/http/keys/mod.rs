@@ -21,6 +21,7 @@ use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use synod_node::spaces::LIST_BYTES_MAX;
 use synod_node::spaces::Space;
 use synod_protocols::weak::Kind;
 use watched::Does;
@@ -31,8 +32,6 @@ pub(super) const KEY_BYTES_MAX: usize = 4 << 10;
 pub(super) const LIST_MAX: usize = 1_000;
 /// Default number of keys in a list response.
 pub(super) const LIST_DEFAULT: usize = 100;
-/// Maximum size of all keys and values in a list response, in bytes. A single larger value is still returned.
-const LIST_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of writes in a batch, and of elements in a write to a set.
 pub(super) const BATCH_MAX: usize = 128;
 
