@@ -361,9 +361,10 @@ impl ClientConnection {
     /// True if the client should read answers before it sends more requests. The task in `cx` is woken when
     /// this changes.
     pub(crate) fn is_congested(&self, cx: &Context<'_>) -> bool {
-        let most = self.unread_bytes_max() / 2;
+        let (limit, changes) = (self.unread_bytes_max(), self.unread.bytes.changes.load(Ordering::Relaxed));
+        let left = limit - changes.min(share_of_changes(limit));
         // Watchers fill their share again and again, so it must not keep requests waiting.
-        if self.unread.bytes.get() - self.unread.bytes.changes.load(Ordering::Relaxed) <= most {
+        if self.unread.bytes.get() - changes <= left / 2 {
             return false;
         }
         self.unread.waker.register(cx.waker());
@@ -714,7 +715,9 @@ mod tests {
         let changes = client.charge_changes(1 << 30);
         assert!(!client.has_room_for_changes() && client.has_room(250) && !client.has_room(251));
         assert!(!client.is_congested(&Context::from_waker(Waker::noop())));
-        drop(changes);
+        let answer = client.count(Bytes::from(vec![7; 126])).expect("there is room");
+        assert!(client.is_congested(&Context::from_waker(Waker::noop())), "requests wait before they fail");
+        drop((changes, answer));
         assert!(client.has_room_for_changes());
     }
 
