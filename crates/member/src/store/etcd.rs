@@ -393,7 +393,7 @@ fn execute(
             kind = asked;
             members(member, asked, message)
         }
-        Method::Auth(call) => return auth::serve(member, call, message, responder),
+        Method::Auth(call) => return auth::serve(member, call, message, responder, deadline),
         Method::Status => return responder.answer(&status(member)),
         Method::Snapshot => return backup::send(member, responder),
         // etcd sends no header.

@@ -2,6 +2,7 @@
 
 use crate::common::streams::Watch;
 use crate::common::*;
+use std::time::Duration;
 use synod_store::proto::authpb::UserAddOptions;
 use synod_store::proto::etcdserverpb as pb;
 
@@ -96,4 +97,25 @@ fn a_hashed_password_does_not_become_an_empty_one() {
     assert_eq!(post("/v3/auth/user/changepw", hashed), 400);
     enable(&endpoint);
     assert!(authenticate(&endpoint, "ann", "").is_err() && authenticate(&endpoint, "ann", "own").is_ok());
+}
+
+#[test]
+fn logins_that_would_be_late_are_refused_without_a_hash() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "ready", "yes");
+    enable(&endpoint);
+    let request = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let is_refused = || {
+        let (path, wait) = ("/etcdserverpb.Auth/Authenticate", Duration::from_millis(500));
+        let answer: Answer<pb::AuthenticateResponse> = call(&endpoint, path, &request, wait);
+        format!("{answer:?}").contains("too many requests")
+    };
+    until("a login is refused in time", || {
+        std::thread::scope(|scope| {
+            let logins: Vec<_> = (0..48).map(|_| scope.spawn(is_refused)).collect();
+            logins.into_iter().any(|login| login.join().expect("no panic")).then_some(())
+        })
+    });
+    authenticate(&endpoint, "root", "secret").expect("the queue is empty");
 }

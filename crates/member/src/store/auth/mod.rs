@@ -17,8 +17,10 @@ use prost::Message;
 use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Duration;
 use synod_node::spaces::{Query, Response};
 use synod_node::{Outcome, Request};
+use synod_protocols::Time;
 use synod_protocols::log::{Index, Ticket};
 use synod_store::proto::etcdserverpb::auth_change::Change;
 use synod_store::proto::etcdserverpb::{
@@ -30,6 +32,7 @@ use synod_store::{Code, Command, Refusal, change_entry, checked_entry, checked_l
 use tokens::{Token, Used};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 /// Cost of a password's hash, as in etcd: about 50 ms of processor time.
 const HASH_COST: u32 = 10;
@@ -217,15 +220,25 @@ pub(super) fn permit(
 }
 
 /// Executes a call that is permitted now.
-pub(super) fn serve(member: &Rc<Member>, call: AuthCall, message: Bytes, responder: Responder) {
+pub(super) fn serve(
+    member: &Rc<Member>,
+    call: AuthCall,
+    message: Bytes,
+    mut responder: Responder,
+    deadline: Option<Time>,
+) {
     let checked = checked(member);
     let member = Rc::clone(member);
     spawn_local(async move {
-        let member = &*member;
+        let (member, waiting) = (&*member, Waiting { responder: &mut responder, deadline });
         match call {
-            AuthCall::Authenticate => finish(member, responder, authenticate(member, message).await),
+            AuthCall::Authenticate => {
+                let result = authenticate(member, message, waiting).await;
+                finish(member, responder, result);
+            }
             AuthCall::Change(call) => {
-                finish(member, responder, change(member, call, message, checked).await);
+                let result = change(member, call, message, checked, waiting).await;
+                finish(member, responder, result);
             }
             _ => {
                 let permitted = up_to_date(member).await.and_then(|()| match call {
@@ -316,6 +329,7 @@ async fn change(
     call: ChangeCall,
     message: Bytes,
     checked: Option<u64>,
+    waiting: Waiting<'_>,
 ) -> Result<AuthEnableResponse, Refusal> {
     let mut change = requested(call, message)?;
     match &mut change {
@@ -328,11 +342,11 @@ async fn change(
             return Err(Refusal::new(Code::InvalidArgument, why));
         }
         Change::UserAdd(add) if !add.options.as_ref().is_some_and(|options| options.no_password) => {
-            add.password = hash(member, std::mem::take(&mut add.password)).await?;
+            add.password = hash(member, waiting, std::mem::take(&mut add.password)).await?;
         }
         Change::UserAdd(add) => add.password = String::new(),
         Change::UserChangePassword(change) => {
-            change.password = hash(member, std::mem::take(&mut change.password)).await?;
+            change.password = hash(member, waiting, std::mem::take(&mut change.password)).await?;
         }
         _ => {}
     }
@@ -367,7 +381,11 @@ fn requested(call: ChangeCall, message: Bytes) -> Result<Change, Refusal> {
 }
 
 /// Creates a token for a user's name and password.
-async fn authenticate(member: &Member, message: Bytes) -> Result<AuthenticateResponse, Refusal> {
+async fn authenticate(
+    member: &Member,
+    message: Bytes,
+    waiting: Waiting<'_>,
+) -> Result<AuthenticateResponse, Refusal> {
     let AuthenticateRequest { name, password } = decode(message)?;
     // Otherwise a member that lags behind could accept an old password.
     up_to_date(member).await?;
@@ -386,7 +404,7 @@ async fn authenticate(member: &Member, message: Bytes) -> Result<AuthenticateRes
     let is_known = stored.is_some();
     let stored = stored.unwrap_or_else(|| NOBODY.to_owned());
     // A hash that cannot be read has no password.
-    let is_right = run(member, move || bcrypt::verify(password, &stored).unwrap_or(false)).await?;
+    let is_right = run(member, waiting, move || bcrypt::verify(password, &stored).unwrap_or(false)).await?;
     if !(is_known && is_right) {
         return Err(Refusal::AUTH_FAILED);
     }
@@ -395,27 +413,42 @@ async fn authenticate(member: &Member, message: Bytes) -> Result<AuthenticateRes
     Ok(AuthenticateResponse { header: Some(header(member)), token })
 }
 
-async fn hash(member: &Member, password: String) -> Result<String, Refusal> {
-    run(member, move || bcrypt::non_truncating_hash(password, HASH_COST)).await?.map_err(
-        |error| match error {
+async fn hash(member: &Member, waiting: Waiting<'_>, password: String) -> Result<String, Refusal> {
+    run(member, waiting, move || bcrypt::non_truncating_hash(password, HASH_COST)).await?.map_err(|error| {
+        match error {
             bcrypt::BcryptError::Truncation(_) => {
                 Refusal::new(Code::InvalidArgument, "the password is too long: use at most 71 bytes")
             }
             error => Refusal::new(Code::Unavailable, format!("the password cannot be hashed: {error}")),
-        },
-    )
+        }
+    })
+}
+
+/// A call that waits for a hash.
+struct Waiting<'a> {
+    responder: &'a mut Responder,
+    deadline: Option<Time>,
 }
 
 /// Runs a computation with a hash on another thread, a few at a time.
+///
+/// A call waits for at most three quarters of its time. Otherwise, with a long queue of clients that try
+/// again, every hash would be ready just after its client has left.
 async fn run<T: Send + 'static>(
     member: &Member,
+    Waiting { responder, deadline }: Waiting<'_>,
     compute: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
     let hashes = Rc::clone(&member.calls.borrow().auth.hashes);
+    let overloaded = || Refusal::new(Code::ResourceExhausted, "etcdserver: too many requests");
     // Each call that waits or computes has a reference, and so has the member.
     if Rc::strong_count(&hashes) > HASHES_MAX {
-        return Err(Refusal::new(Code::ResourceExhausted, "etcdserver: too many requests"));
+        return Err(overloaded());
     }
-    let _permit = hashes.acquire().await.map_err(|_| STOPPED)?;
+    let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(clock::now()) / 4 * 3);
+    let _permit = timeout(wait, hashes.acquire()).await.map_err(|_| overloaded())?.map_err(|_| STOPPED)?;
+    if responder.is_abandoned().await {
+        return Err(Refusal::new(Code::Unavailable, "the client has cancelled the call"));
+    }
     spawn_blocking(compute).await.map_err(|_| STOPPED)
 }
