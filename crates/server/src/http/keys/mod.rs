@@ -21,8 +21,7 @@ use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-use synod_node::spaces::LIST_BYTES_MAX;
-use synod_node::spaces::Space;
+use synod_node::spaces::{LIST_BYTES_MAX, Space};
 use synod_protocols::weak::Kind;
 use watched::Does;
 
