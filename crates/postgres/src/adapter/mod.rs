@@ -65,6 +65,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, Message, Peer, Refusal, Stamp, TxnId, Vote};
+use tokio_postgres::error::SqlState;
 use turn::{Progress, Turn};
 
 /// Maximum number of transactions with work before phase 1. Each uses a session. More are refused as busy.
@@ -269,23 +270,29 @@ impl Postgres {
     /// state.
     async fn admit(&self, order: Order) -> Result<Admission, Failure> {
         let admission = self.check_fence(order).await?;
-        if let Admission::Yes(TxnState { fence: Some(fence), .. }) = admission {
-            self.forget_marks(order, fence).await;
+        let due = |floor: TxnId| TxnId { number: floor.number.saturating_add(FORGET_EVERY), ..floor };
+        if let Admission::Yes(TxnState { fence: Some(fence), .. }) = admission
+            && fence.epoch == order.stamp.epoch
+            && due(fence.floor) <= order.stamp.floor
+            && let Ok(_alone) = self.forgetting.try_lock()
+        {
+            self.forget_marks(order).await?;
+            return self.check_fence(order).await;
         }
         Ok(admission)
     }
 
-    /// Raises the stored floor if it is far behind, which deletes old marks.
+    /// Raises the stored floor, which deletes old marks.
     ///
     /// That waits for all one-phase commits, and they may wait for a prepared transaction. So decisions never
-    /// do it, and it takes only one of their sessions. After an error, later work tries again.
-    async fn forget_marks(&self, order: Order, fence: Stamp) {
-        let due = TxnId { number: fence.floor.number.saturating_add(FORGET_EVERY), ..fence.floor };
-        if fence.epoch == order.stamp.epoch
-            && due <= order.stamp.floor
-            && let Ok(_alone) = self.forgetting.try_lock()
-        {
-            let _ = self.raise(order).await;
+    /// do it, and it takes only one of their sessions.
+    async fn forget_marks(&self, order: Order) -> Result<(), Failure> {
+        let end = Instant::now() + self.timing.answer;
+        loop {
+            match self.raise(order).await {
+                Err(failure) if failure.is(&SqlState::LOCK_NOT_AVAILABLE) && Instant::now() < end => {}
+                result => return result.map(drop),
+            }
         }
     }
 

@@ -275,6 +275,8 @@ impl Postgres {
         let statements: Vec<Sql> = work::parse(work)?;
         let mut session = self.sessions.to_work_unless(self.interruption(txn)).await?;
         session.execute(BEGIN).await?;
+        // PostgreSQL lets new shared locks pass a waiting update, so old marks would never be deleted.
+        drop(self.forgetting.lock().await);
         // Lock the fence until the commit, see the module's documentation.
         let fence = marks::hold_fence(&mut session, txn, name).await.map_err(of_the_mark)?;
         if fence.is_none_or(|fence| fence.epoch > stamp.epoch || txn < fence.floor) {

@@ -318,6 +318,33 @@ fn aborted_work_leaves_the_queue_and_a_decision_does_not_wait_for_blocked_work()
 }
 
 #[test]
+fn new_one_phase_commits_do_not_pass_the_deletion_of_old_marks() {
+    run(async {
+        let Some(banks) = Banks::start().await else { return };
+        let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
+        let one = Arc::new(Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address"));
+        let start = |message| {
+            let one = Arc::clone(&one);
+            tokio::spawn(async move { say(&one, message).await })
+        };
+        say(&one, SAYS.one_phase(1, &add("b", 1))).await;
+        assert!(is_yes(&say(&one, SAYS.prepare(1_000, &add("a", -100))).await));
+        start(SAYS.one_phase(1_001, &add("a", 0)));
+        banks.until_locks_are_awaited(1).await;
+        let later = Says { floor: 1_000, ..SAYS };
+        start(later.one_phase(1_002, &add("a", 0)));
+        banks.until_locks_are_awaited(2).await;
+
+        let mut next = start(later.one_phase(1_003, &add("b", 1)));
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut next).await.is_err(), "it has passed");
+        say(&one, later.decide(1_000, Decision::Abort)).await;
+        next.await.expect("no panic");
+        let old = banks.clients[&ONE].query("SELECT FROM synod_transactions WHERE number = 1", &[]).await;
+        assert!(old.expect("the marks").is_empty());
+    });
+}
+
+#[test]
 fn refused_work_is_rolled_back_with_a_reason() {
     run(async {
         let Some(banks) = Banks::start().await else { return };
