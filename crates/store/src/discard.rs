@@ -17,7 +17,7 @@ use crate::store::{Store, corrupt};
 
 /// Minimum number of entries in a step.
 const STEP_ENTRIES_MIN: usize = 256;
-/// Number of entries in a step for each write of its commit. Pairs then go faster than clients add them.
+/// Number of entries in a step for each write of its commit, so that steps grow with the load.
 const ENTRIES_PER_WRITE: usize = 2;
 
 impl<M: OrderedMap> Store<M> {

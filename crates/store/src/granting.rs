@@ -161,7 +161,7 @@ impl<M: OrderedMap> Store<M> {
         Ok(LeaseRevokeResponse { header: header(self.meta.revision) })
     }
 
-    /// Deletes keys of a lease, and then the lease. If keys remain, so does the lease, but no leader renews it.
+    /// Deletes keys of a lease, and then the lease. If keys remain, so does the lease, but nobody renews it.
     fn end_lease(&mut self, id: i64, deletions: &LeaseDeletions) -> Result<(), Error<M::Error>> {
         let mut change = self.begin_change();
         self.delete(&deletions.keys, &mut change)?;

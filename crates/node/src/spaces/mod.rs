@@ -275,8 +275,8 @@ impl SpacesMachine {
     /// Returns keys and values of a keyspace on the log, in order.
     ///
     /// Keys begin with `prefix` and come after `after`; at most `max` are returned. The host's own keys are
-    /// omitted unless `prefix` begins with a zero byte. Ends with the first pair that does not fit into a page
-    /// of [`LIST_BYTES_MAX`]. The very first one always fits.
+    /// omitted unless `prefix` begins with a zero byte. Ends with the first pair that does not fit into a
+    /// page of [`LIST_BYTES_MAX`]. The very first one always fits.
     ///
     /// # Errors
     /// Errors of the map.
