@@ -324,7 +324,9 @@ fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
     let mut before = 3 * KEYS;
     for round in 0.. {
         let left = stored_values(&machine);
-        assert!((1..1_000).contains(&(before - left)), "from {before} values to {left}");
+        // The first round includes both commands and their commit.
+        let most = if round == 0 { 2_000 } else { 300 };
+        assert!((1..most).contains(&(before - left)), "from {before} values to {left}");
         before = left;
         machine = match round % 3 {
             0 => SpacesMachine::open(machine.into_map()).expect("the same"),

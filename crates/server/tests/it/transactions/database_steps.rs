@@ -55,7 +55,7 @@ const STEPS: &[Step] = &[
     (ROLLBACK, Cut::AfterAnswer, &[(KillLeader, Abort)]),
 ];
 
-/// Statement that the database receives if the keyspace refuses after the database has prepared.
+/// Statement that the database receives if another participant refuses after the database has prepared.
 const ROLLBACK: &str = "ROLLBACK PREPARED";
 
 /// Sum of both accounts.
@@ -129,6 +129,10 @@ impl Scene {
         let form = json!({"kind": "postgres", "url": Server::url_at(wire.proxy.port(), "bank")});
         let made = surely(&endpoints[0], "PUT", "/v1/participants/ledger", &form);
         assert_eq!(made.status, 201, "{made:?}");
+        ledger.runtime.block_on(ledger.server.create_bank("other", &[("a", 0)]));
+        let form = json!({"kind": "postgres", "url": ledger.server.url("other")});
+        let made = surely(&endpoints[0], "PUT", "/v1/participants/direct", &form);
+        assert_eq!(made.status, 201, "{made:?}");
         Some(Scene { cluster, endpoints, wire, ledger })
     }
 
@@ -136,7 +140,10 @@ impl Scene {
         let before = self.rest();
         let mut body = payment(1);
         if at == ROLLBACK {
-            body["branches"][1]["work"] = json!([add("x", -WHOLE)]);
+            // After an earlier refusal, the database would not prepare at all.
+            let work = json!([{"sql": "select 1 from pg_sleep(1)", "rows": 0}]);
+            let late = json!({"participant": "direct", "work": work});
+            body["branches"].as_array_mut().expect("a list").push(late);
         }
         let (client, still) = until("the transaction comes to this statement", || {
             let still = self.wire.proxy.stop(cut, at);

@@ -118,6 +118,10 @@ impl Pair {
         let form = json!({"kind": "cluster", "endpoints": [between.url_there()], "keyspace": "bank2"});
         let made = surely(&here[0], "PUT", "/v1/participants/far", &form);
         assert_eq!(made.status, 201, "{made:?}");
+        // The messages of this participant bypass the proxy.
+        bank(&there[0], "bank3", &["w"]);
+        let made = clusters::register(&here[0], "direct", &clusters::urls(&there), "bank3");
+        assert_eq!(made.status, 201, "{made:?}");
         let auditor = Auditor::start(here.clone());
         Pair { auditor, between, one, other, here, there }
     }

@@ -22,7 +22,7 @@ enum Flow {
     Asked,
     /// The other cluster's keyspace is the only participant, and decides alone.
     Alone,
-    /// The coordinator's own keyspace refuses.
+    /// Another participant refuses. It is remote too, because otherwise no `Prepare` would be sent.
     Refused,
 }
 
@@ -421,11 +421,7 @@ impl Flow {
             }
             Alone => branches(&[("far", vec![add("z", -by), add("y", by)])], timeout_ms),
             Refused => {
-                let too_much = before[0] + 1;
-                branches(
-                    &[("bank1", vec![add("x", -too_much)]), ("far", vec![add("y", too_much)])],
-                    timeout_ms,
-                )
+                branches(&[("direct", vec![add("w", -WHOLE)]), ("far", vec![add("y", WHOLE)])], timeout_ms)
             }
         }
     }
