@@ -582,6 +582,7 @@ impl Drop for Charge {
     }
 }
 
+// Only the tests make this file longer than 700 lines. They stay beside the code that they cover.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -641,6 +641,7 @@ impl Draft {
     }
 }
 
+// Only the tests make this file longer than 700 lines. They stay beside the code that they cover.
 #[cfg(test)]
 mod tests {
     use super::*;
