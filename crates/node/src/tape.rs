@@ -447,6 +447,14 @@ fn encode_request(request: &LogRequest, out: &mut Vec<u8>) {
             put_varint(out, ticket.0);
             encode_membership_change(change, out);
         }
+        LogRequest::PeerBusy { peer } => {
+            out.push(6);
+            put_varint(out, peer.0);
+        }
+        LogRequest::Resumed { after } => {
+            out.push(7);
+            put_varint(out, after.as_nanos() as u64);
+        }
     }
 }
 
@@ -469,6 +477,8 @@ fn decode_request(input: &mut Cursor) -> Result<LogRequest, DecodeError> {
             LogRequest::TransferLeadership { ticket, to: (to != 0).then_some(NodeId(to)) }
         }
         5 => LogRequest::ChangeMembership { ticket, change: decode_membership_change(input)? },
+        6 => LogRequest::PeerBusy { peer: NodeId(word) },
+        7 => LogRequest::Resumed { after: Duration::from_nanos(word) },
         other => return Err(DecodeError::Invalid { what: "a request's kind", value: u64::from(other) }),
     })
 }

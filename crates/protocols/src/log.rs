@@ -15,6 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
+use core::time::Duration;
 
 /// A position in the log. The first entry has index 1; 0 is the position before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -165,6 +166,18 @@ pub enum LogRequest {
         ticket: Ticket,
         /// The change.
         change: MembershipChange,
+    },
+    /// A peer with the same leader runs, but cannot answer, because its host is busy. This postpones an
+    /// election or check-quorum, as a message would. It confirms no entry, read or lease.
+    PeerBusy {
+        /// The leader, or one of this leader's followers. Others are ignored.
+        peer: NodeId,
+    },
+    /// This member's host was busy, and has passed nothing to the peers or the disk. That time does not count
+    /// as their silence. It does count against a lease.
+    Resumed {
+        /// Time for which the host was busy.
+        after: Duration,
     },
 }
 
@@ -583,13 +596,13 @@ impl Default for Lease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Interval between messages of an idle leader. Default 50 ms.
-    pub heartbeat: core::time::Duration,
+    pub heartbeat: Duration,
     /// Minimum time that a member waits for its leader before it campaigns. Each wait is random, between this
     /// and twice this. Default 200 ms; at least three heartbeats.
     ///
     /// It is also the time that a leader serves without hearing from a quorum, and the time after which a
     /// disk counts as stalled.
-    pub election: core::time::Duration,
+    pub election: Duration,
 }
 
 impl Timing {
@@ -606,10 +619,7 @@ impl Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Timing {
-            heartbeat: core::time::Duration::from_millis(50),
-            election: core::time::Duration::from_millis(200),
-        }
+        Timing { heartbeat: Duration::from_millis(50), election: Duration::from_millis(200) }
     }
 }
 

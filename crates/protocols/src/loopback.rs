@@ -10,6 +10,7 @@ use crate::log::Timing;
 use crate::types::{NodeId, Time};
 use alloc::collections::VecDeque;
 use core::hash::Hash;
+use core::time::Duration;
 
 /// Number of election timeouts after which a disk no longer counts as busy, but as lost.
 const BUSY_TIMEOUTS: u32 = 5;
@@ -41,6 +42,13 @@ impl Loopback {
             if *count == 0 {
                 self.pending.pop_front();
             }
+        }
+    }
+
+    /// Gives the disk more time, because the host was busy for the duration `after`.
+    pub fn on_resumed(&mut self, now: Time, after: Duration) {
+        if let Some(since) = self.idle_since() {
+            self.returned = now.min(since + after);
         }
     }
 

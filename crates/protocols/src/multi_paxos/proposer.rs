@@ -263,6 +263,26 @@ impl MultiPaxos {
         }
     }
 
+    /// Handles [`LogRequest::PeerBusy`](crate::log::LogRequest::PeerBusy).
+    pub(super) fn on_peer_busy(&mut self, id: NodeId) {
+        if let State::Leader(leader) = &mut self.state {
+            if let Some(peer) = leader.peer_mut(id) {
+                peer.heard = self.now;
+            }
+        } else if self.leader == Some(id) {
+            self.loyalty.contact = Some(self.now);
+            self.election_timer.restart(self.now);
+        }
+    }
+
+    /// Handles [`LogRequest::Resumed`](crate::log::LogRequest::Resumed).
+    pub(super) fn on_resumed(&mut self, after: Duration) {
+        self.loopback.on_resumed(self.now, after);
+        if let State::Leader(leader) = &mut self.state {
+            leader.progress.iter_mut().for_each(|peer| peer.heard = self.now.min(peer.heard + after));
+        }
+    }
+
     /// Steps down if this leader's disk is stalled. Its heartbeats would prevent the election of a leader
     /// with a working disk.
     pub(super) fn check_disk(&mut self, out: &mut Effects<Self>) {

@@ -417,6 +417,8 @@ impl Viewstamped {
             LogRequest::Compact { point } => self.on_compact(&point, out),
             LogRequest::TransferLeadership { ticket, to } => self.on_transfer(ticket, to, out),
             LogRequest::ChangeMembership { ticket, change } => self.on_change(ticket, change, out),
+            LogRequest::PeerBusy { peer } => self.on_peer_busy(peer),
+            LogRequest::Resumed { after } => self.on_resumed(after),
         }
     }
 

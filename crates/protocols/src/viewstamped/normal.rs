@@ -11,6 +11,7 @@ use crate::host_read::messages;
 use crate::log::{Entries, Entry, Index, Payload};
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
+use core::time::Duration;
 
 /// Primary: sending.
 impl Viewstamped {
@@ -273,6 +274,26 @@ impl Viewstamped {
             self.give_up_view(out);
         } else if let Status::Primary(primary) = &mut self.status {
             primary.quorum_deadline = deadline;
+        }
+    }
+
+    /// Handles [`LogRequest::PeerBusy`](crate::log::LogRequest::PeerBusy).
+    pub(super) fn on_peer_busy(&mut self, id: NodeId) {
+        if self.is_primary() {
+            if let Some(i) = self.peer(id) {
+                self.progress[i].heard = self.now;
+            }
+        } else if self.leader == Some(id) {
+            self.loyalty.contact = Some(self.now);
+            self.election_timer.restart(self.now);
+        }
+    }
+
+    /// Handles [`LogRequest::Resumed`](crate::log::LogRequest::Resumed).
+    pub(super) fn on_resumed(&mut self, after: Duration) {
+        self.loopback.on_resumed(self.now, after);
+        if self.is_primary() {
+            self.progress.iter_mut().for_each(|peer| peer.heard = self.now.min(peer.heard + after));
         }
     }
 

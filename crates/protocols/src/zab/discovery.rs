@@ -13,6 +13,7 @@ use crate::membership::Configuration;
 use crate::reading::Rounds;
 use crate::types::{NodeId, Time};
 use crate::wire::Wire;
+use core::time::Duration;
 
 /// Prospective leader.
 impl Zab {
@@ -412,6 +413,25 @@ impl Zab {
         leader.quorum_deadline = heard + self.config.timing.election;
         if self.now >= leader.quorum_deadline {
             self.become_looking(out);
+        }
+    }
+
+    /// Handles [`LogRequest::PeerBusy`](crate::log::LogRequest::PeerBusy).
+    pub(super) fn on_peer_busy(&mut self, id: NodeId) {
+        if let ServerState::Leading(leader) = &mut self.state {
+            if let Some(learner) = leader.learner_mut(id) {
+                learner.heard = self.now;
+            }
+        } else if self.following().is_some() && self.leader == Some(id) {
+            self.election_timer.restart(self.now);
+        }
+    }
+
+    /// Handles [`LogRequest::Resumed`](crate::log::LogRequest::Resumed).
+    pub(super) fn on_resumed(&mut self, after: Duration) {
+        self.loopback.on_resumed(self.now, after);
+        if let ServerState::Leading(leader) = &mut self.state {
+            leader.learners.iter_mut().for_each(|peer| peer.heard = self.now.min(peer.heard + after));
         }
     }
 

@@ -315,6 +315,11 @@ impl<P: ReplicatedLog> Cluster<P> {
         }
     }
 
+    /// Passes on a request that has no answer.
+    pub fn tell(&mut self, id: NodeId, request: LogRequest) {
+        self.step(id, Input::Request(request));
+    }
+
     fn ask(&mut self, id: NodeId, request: impl FnOnce(Ticket) -> LogRequest) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);

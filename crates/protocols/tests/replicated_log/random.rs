@@ -9,7 +9,8 @@ use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::Rng;
 use synod_protocols::log::{
-    CommittedEntry, Index, Lease, LogAsk, LogLimits, MembershipChange, Payload, ReplicatedLog, Role, Timing,
+    CommittedEntry, Index, Lease, LogAsk, LogLimits, LogRequest, MembershipChange, Payload, ReplicatedLog,
+    Role, Timing,
 };
 use synod_protocols::types::NodeId;
 use synod_sim::script::Action;
@@ -75,10 +76,14 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
 
     let mut run = Run::new(&script, cluster);
     let pace = election / rng.between(4, 20) as u32;
+    let claims_long_steps = rng.chance(1, 5);
     let mut commands = 0;
     while run.tick(pace) {
         commands += 1;
         act(&mut run, &workload, commands, total);
+        if claims_long_steps {
+            claim_long_step(&mut run, election);
+        }
     }
     recover(&mut run, election, no_ops);
 
@@ -166,6 +171,13 @@ fn act<P: ReplicatedLog>(
         5..8 => _ = run.at(id, |cluster, _| cluster.read(id)),
         _ => _ = run.at(id, |cluster, _| cluster.apply(id)),
     }
+}
+
+/// Tells a member that it or a peer is busy. Safety must not depend on the truth of that.
+fn claim_long_step<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, after: Duration) {
+    let (id, peer) = (run.any(), run.any());
+    let request = if id == peer { LogRequest::Resumed { after } } else { LogRequest::PeerBusy { peer } };
+    run.at(id, |cluster, _| cluster.tell(id, request));
 }
 
 /// Answers requests of the processes to their hosts. Some answers are late or empty, and some members crash

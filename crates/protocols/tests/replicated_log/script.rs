@@ -22,6 +22,7 @@
 //! | `add n1 n4 [promote] [context] as c1` | asks n1 to add a learner; `promote`: it becomes a voter once it has caught up |
 //! | `promote n1 n4 as c1`, `remove n1 n2 as c1`, `replace n1 n2 n3 n4 as c1` | other membership changes |
 //! | `apply n1` | makes n1's state durable |
+//! | `busy n1 n2`, `resume n1 500` | tells n2 that n1 is busy; tells n1 that it was busy for 500 ms |
 //! | `hold answers n1`, `answer n1 [nothing or crash]` | the host answers only on request: `nothing` is readable, or it crashes when a fetched snapshot is durable |
 //! | `expect …` | see [`Runner::expect`] |
 
@@ -31,9 +32,10 @@ use crate::driver::Driver;
 use crate::driver::golden::{self, Outcome, Verbs, check, list, number, numbered, same};
 use bytes::Bytes;
 use litemap::LiteMap;
+use std::time::Duration;
 use synod_protocols::log::{
-    ChangeRefusal, CommittedEntry, Epoch, Index, Lease, LogAsk, Member, MemberPart, MembershipChange,
-    Payload, Refusal, ReplicatedLog, Role, Ticket,
+    ChangeRefusal, CommittedEntry, Epoch, Index, Lease, LogAsk, LogRequest, Member, MemberPart,
+    MembershipChange, Payload, Refusal, ReplicatedLog, Role, Ticket,
 };
 use synod_protocols::types::NodeId;
 
@@ -183,6 +185,10 @@ impl<P: ReplicatedLog> Runner<P> {
                 cluster.compact(id, Index(index));
             }
             ["apply", _] => cluster.apply(id),
+            ["busy", _, to] => cluster.tell(node(to)?, LogRequest::PeerBusy { peer: id }),
+            ["resume", _, millis] => {
+                cluster.tell(id, LogRequest::Resumed { after: Duration::from_millis(number(millis)?) });
+            }
             ["hold", ..] => cluster.node_mut(id).hold_answers = true,
             ["answer", _] => check(cluster.answer(id, false), || format!("{id} asks nothing"))?,
             ["answer", _, "nothing"] => check(cluster.answer(id, true), || format!("{id} asks nothing"))?,
