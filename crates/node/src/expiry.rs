@@ -20,7 +20,7 @@
 //! Under a lasting leader, a lease ends at most 0.1 % more than its time to live after the renewal, plus the
 //! time for two log entries. If thousands of leases are over at once, they end in several commands, one after
 //! the other, so that no member is busy for long. Each change of leader begins the time anew: it adds the
-//! time without a leader, and up to one TTL.
+//! time without a leader, and up to one TTL. A long step can also delay the end, see [`Expiry::postpone`].
 
 use crate::types::LeaseTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,8 @@ struct Counted {
     at: Time,
     /// True once its expiry was decided.
     is_expired: bool,
+    /// True if its end was postponed since the last renewal.
+    is_postponed: bool,
 }
 
 impl Counted {
@@ -80,7 +82,10 @@ impl Expiry {
         }
         if let Some(ttl) = ttl {
             let ttl = Duration::from_secs(ttl.max(0).unsigned_abs());
-            self.count(id, Counted { ttl, at: now + with_drift(ttl), is_expired: false });
+            self.count(
+                id,
+                Counted { ttl, at: now + with_drift(ttl), is_expired: false, is_postponed: false },
+            );
         }
     }
 
@@ -90,8 +95,22 @@ impl Expiry {
     pub fn renew(&mut self, now: Time, id: i64) -> Option<LeaseTime> {
         let counted = self.leases.get(&id).copied().filter(|counted| counted.is_alive())?;
         self.order.remove(&(counted.at, id));
-        self.count(id, Counted { at: now + with_drift(counted.ttl), ..counted });
+        self.count(id, Counted { at: now + with_drift(counted.ttl), is_postponed: false, ..counted });
         Some(LeaseTime { granted: counted.ttl, left: counted.ttl })
+    }
+
+    /// Postpones the ends of leases to `until`, because no renewals are possible before that.
+    ///
+    /// This works once after each renewal, so that repeated calls do not keep an abandoned lease for ever.
+    pub fn postpone(&mut self, until: Time) {
+        let due: Vec<(Time, i64)> = self.order.range(..(until, i64::MIN)).copied().collect();
+        for (at, id) in due {
+            let counted = self.leases[&id];
+            if counted.is_alive() && !counted.is_postponed {
+                self.order.remove(&(at, id));
+                self.count(id, Counted { at: until, is_postponed: true, ..counted });
+            }
+        }
     }
 
     /// Returns the time that a lease has left. `None` if there is no such lease, or if its time is over.
@@ -208,5 +227,18 @@ mod tests {
     fn the_longest_lease_does_not_overflow() {
         let expiry = Expiry::begin(at(1e9), [(1, synod_store::LEASE_TTL_MAX)]);
         assert!(expiry.deadline() > Some(at(9e9)));
+    }
+
+    #[test]
+    fn the_end_of_a_lease_is_postponed_once_after_each_renewal() {
+        let at = |seconds: u64| Time::from_millis(seconds * 1_000);
+        let due = |expiry: &mut Expiry, seconds| expiry.take_due(at(seconds), Duration::from_secs(1), 9);
+        let mut expiry = Expiry::begin(at(0), [(1, 2), (2, 2), (3, 60)]);
+        expiry.postpone(at(10));
+        assert!(due(&mut expiry, 9).is_empty());
+        assert!(expiry.renew(at(9), 2).is_some());
+        expiry.postpone(at(20));
+        assert_eq!(due(&mut expiry, 19), [1]);
+        assert_eq!(due(&mut expiry, 59), [1, 2]);
     }
 }

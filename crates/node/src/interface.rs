@@ -198,6 +198,11 @@ pub enum Input<S: StateMachine> {
         /// The error, if the state machine failed. The member then stops.
         result: Result<(), String>,
     },
+    /// A long step has ended. This must be the first input after it.
+    Resumed {
+        /// Result of [`LongSteps::begin_turn`](crate::long_steps::LongSteps::begin_turn).
+        after: Duration,
+    },
     /// The node's deadline has passed.
     Timeout,
 }

@@ -39,6 +39,7 @@ pub mod identity;
 mod interface;
 pub mod kv;
 mod lagging;
+pub mod long_steps;
 pub mod machine;
 pub mod metadata;
 pub mod node;

@@ -36,7 +36,7 @@ pub use salvage::{Salvaged, found_alone, salvage};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;
-use synod_protocols::log::{Index, LogAsk, LogEvent, LogStatus, Role, Ticket};
+use synod_protocols::log::{Index, LogAsk, LogEvent, LogRequest, LogStatus, Role, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// A member of a cluster.
@@ -147,6 +147,10 @@ impl<S: StateMachine> Node<S> {
             Input::Disk(DiskReply::Read { ticket, result }) => self.on_read(now, ticket, result, out),
             Input::Disk(DiskReply::Removed { result, .. }) => self.on_removed(result, out),
             Input::Persisted { ticket, result } => self.on_persisted(now, ticket, result, out),
+            Input::Resumed { after } => {
+                self.leases.on_resumed(now, after, self.config.timing.election);
+                self.drive(now, LogInput::Request(LogRequest::Resumed { after }), out);
+            }
             Input::Timeout => {
                 if self.process.deadline().is_some_and(|deadline| deadline <= now) {
                     self.drive(now, LogInput::Timeout, out);

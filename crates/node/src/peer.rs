@@ -81,6 +81,11 @@ pub enum PeerMessage {
         /// Number of each question, with the time of the lease, or `None` if there is no such lease.
         answers: Vec<(u64, Option<LeaseTime>)>,
     },
+    /// The sender runs, but is in a long step. See [`crate::long_steps`].
+    Busy {
+        /// The sender's leader before the step, which may be the sender.
+        leader: NodeId,
+    },
 }
 
 /// Id of a snapshot that a member keeps for its peers.
@@ -198,6 +203,7 @@ const CHANGE: u8 = 6;
 const CHANGE_REPLY: u8 = 7;
 const LEASE_ASKS: u8 = 8;
 const LEASE_ANSWERS: u8 = 9;
+const BUSY: u8 = 10;
 
 impl PeerMessage {
     /// True if later messages may overtake this one, except others for which this is true. These messages
@@ -299,6 +305,10 @@ impl PeerMessage {
                     encode_lease_time(*time, out);
                 });
             }
+            PeerMessage::Busy { leader } => {
+                out.push(BUSY);
+                put_varint(out, leader.0);
+            }
         }
     }
 
@@ -362,6 +372,7 @@ impl PeerMessage {
                     Ok((input.varint("an answer's number")?, decode_lease_time(input)?))
                 })?,
             }),
+            BUSY => Ok(PeerMessage::Busy { leader: NodeId(input.varint("a busy member's leader")?) }),
             other => Err(DecodeError::Invalid { what: "a peer message's kind", value: u64::from(other) }),
         }
     }
@@ -451,6 +462,7 @@ impl Describe for PeerMessage {
             PeerMessage::ChangeReply { .. } => "ChangeReply",
             PeerMessage::LeaseAsks { .. } => "LeaseAsks",
             PeerMessage::LeaseAnswers { .. } => "LeaseAnswers",
+            PeerMessage::Busy { .. } => "Busy",
         }
     }
 
@@ -484,6 +496,7 @@ impl Describe for PeerMessage {
                 format!("{} leases, {} renewed", asks.len(), asks.iter().filter(|ask| ask.renews).count())
             }
             PeerMessage::LeaseAnswers { answers, .. } => format!("{} leases", answers.len()),
+            PeerMessage::Busy { leader } => format!("leader {leader}"),
         }
     }
 }

@@ -108,6 +108,16 @@ impl LeaseState {
         self.confirming.refuse(ticket);
     }
 
+    /// Gives clients time to renew their leases after a long step that took `after`, as an election would.
+    pub(super) fn on_resumed(&mut self, now: Time, after: Duration, election: Duration) {
+        if let Some(expiry) = &mut self.expiry
+            && after >= election / 2
+        {
+            // The followers only begin the same step now, may be slower, and confirm no renewal meanwhile.
+            expiry.postpone(now + (after + election) * 2);
+        }
+    }
+
     fn receive(&mut self, now: Time, request: Received, timeout: Duration) {
         if self.confirming.waiting() < CONFIRMING_MAX {
             self.confirming.push(Read { ticket: Ticket(0), query: request, deadline: now + timeout });

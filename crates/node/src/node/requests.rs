@@ -156,6 +156,11 @@ impl<S: StateMachine> Node<S> {
             PeerMessage::LeaseAnswers { incarnation, answers } => {
                 self.on_lease_answers(incarnation, answers, out);
             }
+            PeerMessage::Busy { leader } => {
+                if self.log_status.leader == Some(leader) {
+                    self.drive(now, LogInput::Request(LogRequest::PeerBusy { peer: from }), out);
+                }
+            }
         }
     }
 

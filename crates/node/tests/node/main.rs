@@ -9,6 +9,7 @@ mod disk;
 mod founder;
 mod host;
 mod list;
+mod long_steps;
 mod network;
 mod new_leader;
 mod readiness;

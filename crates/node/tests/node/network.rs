@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Duration;
+use synod_node::long_steps::LongSteps;
 use synod_node::*;
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::{Role, Ticket};
@@ -53,6 +54,9 @@ pub(crate) struct Member {
     sent: Vec<(NodeId, Bytes)>,
     /// Introductions of peers that have connected since the last input.
     introductions: Vec<(NodeId, Introduction)>,
+    long_steps: LongSteps,
+    /// Inputs that wait for the end of a long step; `None` outside of one.
+    waiting: Option<Vec<Input<List>>>,
 }
 
 pub(crate) struct Cluster {
@@ -77,7 +81,13 @@ impl Cluster {
     /// Passes an input to a member, and flushes it.
     fn feed(&mut self, id: NodeId, now: Time, input: Option<Input<List>>, mut out: Outbox<List>) {
         let member = self.member(id);
+        if let Some(waiting) = &mut member.waiting {
+            return waiting.extend(input);
+        }
         let node = member.node.as_mut().expect("it runs");
+        if let Some(after) = member.long_steps.begin_turn(now, node.log_status().leader) {
+            node.step(now, Input::Resumed { after }, &mut out);
+        }
         let introduced = |(peer, introduction)| Input::Introduced { peer, introduction };
         for input in member.introductions.drain(..).map(introduced).chain(input) {
             node.step(now, input, &mut out);
@@ -155,7 +165,7 @@ impl System for Cluster {
     }
 
     fn deadline(&self, id: NodeId) -> Option<Time> {
-        self.node(id).deadline()
+        self.node(id).deadline().filter(|_| self.members[id.0 as usize - 1].waiting.is_none())
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -170,7 +180,7 @@ pub(crate) struct Network(Engine<'static, Cluster>);
 impl Network {
     /// Starts three members.
     pub(crate) fn new(protocol: LogProtocol, limits: NodeLimits) -> Network {
-        let member = |_| Member {
+        let member = |id: &NodeId| Member {
             node: None,
             disk: MemoryDisk::default(),
             machine: List::default(),
@@ -179,6 +189,8 @@ impl Network {
             executed: 0,
             sent: Vec::new(),
             introductions: Vec::new(),
+            long_steps: LongSteps::new(config(*id).timing.election),
+            waiting: None,
         };
         let members = MEMBERS.iter().map(member).collect();
         Network(Engine::new(
@@ -217,6 +229,36 @@ impl Network {
 
     pub(crate) fn wait(&mut self, span: Duration) {
         self.0.advance(self.0.now() + span).expect("no member loops");
+    }
+
+    /// Keeps members in one step for `span`, in which each uses this share of a core.
+    pub(crate) fn long_step(&mut self, ids: &[NodeId], span: Duration, share: f64) {
+        let (begun, interval) = (self.0.now(), self.cluster().member(MEMBERS[0]).long_steps.interval());
+        for id in ids {
+            self.0.call(*id, |cluster, now| {
+                cluster.feed(*id, now, None, Outbox::default());
+                cluster.member(*id).waiting = Some(Vec::new());
+            });
+        }
+        while self.0.now() < begun + span {
+            self.wait(interval);
+            for id in ids {
+                self.0.call(*id, |cluster, now| {
+                    let member = cluster.member(*id);
+                    if let Some(message) = member.long_steps.check(now, now.since(begun).mul_f64(share)) {
+                        let peers = MEMBERS.into_iter().filter(|peer| peer != id);
+                        member.sent.extend(peers.map(|peer| (peer, message.to_bytes())));
+                    }
+                });
+            }
+        }
+        for id in ids {
+            self.0.call(*id, |cluster, now| {
+                for input in cluster.member(*id).waiting.take().expect("it is busy") {
+                    cluster.feed(*id, now, Some(input), Outbox::default());
+                }
+            });
+        }
     }
 
     /// Waits for a leader.

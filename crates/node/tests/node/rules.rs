@@ -335,7 +335,7 @@ fn files_that_are_no_recording_are_refused() {
 #[test]
 fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
     let id = SnapshotId { incarnation: synod_protocols::Incarnation(2), number: 9 };
-    let messages: [(PeerMessage, &[u8]); 11] = [
+    let messages: [(PeerMessage, &[u8]); 12] = [
         (
             PeerMessage::Protocol { synced: 300, message: AnyMessage::new(Say(vec![Op::Note(5)])) },
             b"\x00\xac\x02\x01\x00\x05\x00",
@@ -408,6 +408,7 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
             },
             b"\x08\x02\x01\x07\xac\x02\x01",
         ),
+        (PeerMessage::Busy { leader: synod_protocols::NodeId(2) }, b"\x0a\x02"),
         (
             PeerMessage::LeaseAnswers {
                 incarnation: synod_protocols::Incarnation(2),

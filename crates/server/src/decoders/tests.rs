@@ -131,11 +131,12 @@ fn peer_messages() -> Vec<Vec<u8>> {
     ]);
     // These messages are the same for all protocols.
     let time = LeaseTime { granted: Duration::from_secs(9), left: Duration::from_millis(300) };
-    let common: [PeerMessage; 4] = [
+    let common: [PeerMessage; 5] = [
         PeerMessage::LeaseAsks {
             incarnation: Incarnation(2),
             asks: vec![LeaseAsk { number: 1, lease: -7, renews: true }],
         },
+        PeerMessage::Busy { leader: NodeId(2) },
         PeerMessage::LeaseAnswers { incarnation: Incarnation(2), answers: vec![(1, Some(time)), (2, None)] },
         PeerMessage::Forward {
             incarnation: Incarnation(2),
