@@ -1,6 +1,7 @@
 //! The host's clock.
 
 use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
 use synod_protocols::Time;
 
 /// Clock that also advances while the machine is suspended.
@@ -13,6 +14,15 @@ const CLOCK: ClockId = ClockId::Monotonic;
 /// Returns the time since boot, including time spent suspended.
 /// Members on one machine read the same clock. Clocks of different machines are unrelated.
 pub fn now() -> Time {
-    let time = clock_gettime(CLOCK);
-    Time(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
+    Time(nanos(CLOCK))
+}
+
+/// Returns the processor time that all threads of this process have used.
+pub(crate) fn processor_time() -> Duration {
+    Duration::from_nanos(nanos(ClockId::ProcessCPUTime))
+}
+
+fn nanos(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
+    time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs()
 }

@@ -29,6 +29,6 @@ pub use ports::local_addresses;
 pub use retention::CompactionMode;
 pub(crate) use retention::Retention;
 pub use settings::Settings;
-pub(crate) use silence::close_when_silent;
-pub(crate) use task::run_others;
+pub(crate) use silence::{close_when_silent, close_when_stuck};
 pub use task::spawn_local;
+pub(crate) use task::{lock, run_others};

@@ -8,7 +8,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// First port to use. Lower ports are left to programs with fixed ports, such as `synod demo`.
 const FIRST: u16 = 24_000;
@@ -33,7 +33,7 @@ struct Reserved {
 /// # Errors
 /// Fails if too few ports are free.
 pub fn local_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
-    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reserved = super::lock(&RESERVED);
     (0..count).map(|_| reserved.next(&usable_ports()).map(on_loopback)).collect()
 }
 

@@ -15,12 +15,18 @@ pub(crate) fn close_when_silent(stream: &TcpStream, idle: Duration, interval: Du
     sockopt::set_tcp_keepidle(stream, idle)?;
     sockopt::set_tcp_keepintvl(stream, interval)?;
     sockopt::set_tcp_keepcnt(stream, PROBES)?;
-    // Linux sends no keep-alives while data is unacknowledged, and has this timeout for it. Apple's systems
-    // have no such option, but send keep-alives then too.
+    close_when_stuck(stream, Some(idle + interval * PROBES))
+}
+
+/// Sets or removes the time limit for data that the other side does not acknowledge, or has no room for.
+///
+/// Linux sends no keep-alives in that case. Apple's systems have no such limit, but do send them.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(crate) fn close_when_stuck(stream: &TcpStream, limit: Option<Duration>) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
-        let limit = idle + interval * PROBES;
-        sockopt::set_tcp_user_timeout(stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX))?;
+        let millis = limit.map_or(0, |limit| u32::try_from(limit.as_millis()).unwrap_or(u32::MAX));
+        sockopt::set_tcp_user_timeout(stream, millis)?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! Tasks on the server's thread.
+//! Tasks on the server's thread, and data that they share with other threads.
 
 use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::task::JoinHandle;
 
 /// Starts a task that has no result, like [`tokio::task::spawn_local`].
@@ -19,6 +20,11 @@ pub(crate) async fn run_others() {
     tokio::task::yield_now().await;
     // Ignore the result: the task cannot fail.
     let _ = spawn_local(async {}).await;
+}
+
+/// Locks a mutex, also after another thread has panicked.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -202,7 +202,7 @@ impl Events {
         let key = link.connection.as_ref().map(|connection| connection.key);
         // A member cannot distinguish a crashed peer from an unreachable one.
         let lost = match key {
-            _ if link.fault.block_out => Some("cut"),
+            _ if link.fault().block_out => Some("cut"),
             None => Some("no connection"),
             Some(_) => None,
         };

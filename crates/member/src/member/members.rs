@@ -232,7 +232,9 @@ impl<S: Service> Member<S> {
         if core.links.contains_key(&peer) {
             return;
         }
-        core.links.insert(peer, Link::new(peer));
+        let link = Link::new(peer);
+        self.watchdog.add_link(link.sender());
+        core.links.insert(peer, link);
         if peer < self.id {
             spawn_local(Rc::clone(self).dial_for_ever(peer));
         }

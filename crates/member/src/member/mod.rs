@@ -13,7 +13,7 @@
 //! | file | content |
 //! |---|---|
 //! | `running.rs`, `admission.rs` | a member's thread from start to end; admission of a blank data directory |
-//! | `turn.rs` | the event loop |
+//! | `turn.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
 //! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
 //! | `members.rs` | membership, as the log has it |
 //! | `weak/` | causal and eventual keyspaces |
@@ -29,6 +29,7 @@ mod peers;
 mod running;
 mod service;
 mod turn;
+mod watchdog;
 pub mod weak;
 
 pub(crate) use admission::Waits;
@@ -59,6 +60,7 @@ use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
 use synod_protocols::{NodeId, Time};
 use tokio::sync::{Notify, watch};
+use watchdog::Watchdog;
 use weak::Weak;
 
 /// Receives a member's log messages.
@@ -166,6 +168,7 @@ pub struct Member<S: Service> {
     pub protocol: &'static str,
     inbox: RefCell<Vec<Event<S>>>,
     wake: Notify,
+    watchdog: Watchdog,
     pub core: RefCell<Core<S>>,
     /// The service, with its pending client calls.
     pub calls: RefCell<S>,
@@ -214,7 +217,7 @@ impl<S: Service> Member<S> {
         (config, directory): (Settings, Rc<RefCell<Directory>>),
         calls: S,
         (node, outbox): (Node<S::Machine>, Outbox<S::Machine>),
-        disk: DiskThread,
+        (disk, watchdog): (DiskThread, Watchdog),
         weak: Weak,
         recorder: Option<Recorder>,
         log: Log,
@@ -232,6 +235,7 @@ impl<S: Service> Member<S> {
             directory,
             inbox: RefCell::default(),
             wake: Notify::new(),
+            watchdog,
             core: RefCell::new(core),
             counters: Counters::default(),
             applied: Applied::default(),
@@ -405,7 +409,11 @@ impl<S: Service> Member<S> {
     }
 
     pub(crate) fn is_blocked(&self, peer: NodeId) -> bool {
-        self.core.borrow().links.get(&peer).is_some_and(|link| link.fault.block_in || link.fault.block_out)
+        self.core
+            .borrow()
+            .links
+            .get(&peer)
+            .is_some_and(|link| link.fault().block_in || link.fault().block_out)
     }
 
     pub fn status(&self) -> NodeStatus {

@@ -1,6 +1,7 @@
 //! A member's thread, from opening its ports to unlocking its data directory.
 
 use super::admission::{self, Waits};
+use super::watchdog::Watchdog;
 use super::weak::Weak;
 use super::{Door, Log, Member, Service};
 use crate::base::keys::random_number;
@@ -169,11 +170,12 @@ fn run<S: Service, D: Door<S>>(
             let (node, outbox) = start_node(&settings, &directory, &mut disk, machine)?;
             let recorder = start_recorder(&settings, node.protocol().name(), node.status().incarnation)?;
             let (disk, replies) = DiskThread::start(&settings.name, disk).map_err(system("a thread"))?;
+            let watchdog = Watchdog::start(settings.election_timeout).map_err(system("a thread"))?;
 
             let (weak, weak_replies) = Weak::open(&settings)?;
             let directory = Rc::new(RefCell::new(directory));
             let holds = (settings, Rc::clone(&directory));
-            let member = Member::new(holds, service, (node, outbox), disk, weak, recorder, log);
+            let member = Member::new(holds, service, (node, outbox), (disk, watchdog), weak, recorder, log);
             let begun = Rc::clone(&member);
             spawn_local(async move {
                 begun.begin().await;

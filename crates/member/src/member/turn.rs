@@ -12,9 +12,6 @@ use synod_protocols::{LinkSession, NodeId, Time};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Interval between turns when no timeout is due.
-const IDLE: Duration = Duration::from_secs(3600);
-
 /// Time at which the messages of a turn are written to the sockets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sends {
@@ -40,7 +37,7 @@ impl<S: Service> Member<S> {
         self.turn(&mut replies, false)?;
         loop {
             let now = clock::now();
-            let wanted = self.next_deadline(now).unwrap_or(now + IDLE);
+            let wanted = self.next_deadline(now);
             // An early wake-up is cheaper than resetting the timer in every turn.
             if wanted < armed || armed <= now {
                 armed = wanted;
@@ -138,7 +135,7 @@ impl<S: Service> Member<S> {
         }
     }
 
-    fn next_deadline(&self, now: Time) -> Option<Time> {
+    fn next_deadline(&self, now: Time) -> Time {
         let core = self.core.borrow();
         let links = core.links.values().filter_map(Link::due);
         let own = [
@@ -152,12 +149,12 @@ impl<S: Service> Member<S> {
             core.members.deadline(),
             core.weak.deadline(),
         ];
-        own.into_iter().flatten().chain(links).min()
+        own.into_iter().flatten().chain(links).fold(now + self.watchdog.interval, Time::min)
     }
 
     /// Handles all events. Timeouts of the protocol are handled only if `may_time_out` is true, see
     /// [`Member::read_sockets`].
-    fn turn(self: &Rc<Self>, disk: &mut Vec<DiskReply>, may_time_out: bool) -> Result<Sends, Error> {
+    fn turn(self: &Rc<Self>, disk: &mut Vec<DiskReply>, mut may_time_out: bool) -> Result<Sends, Error> {
         if let Some(error) = self.failure.borrow_mut().take() {
             return Err(error);
         }
@@ -167,6 +164,11 @@ impl<S: Service> Member<S> {
         add(&self.counters.inputs, (inbox.len() + disk.len()) as u64);
         let mut core = self.core.borrow_mut();
         let core = &mut *core;
+        if let Some(after) = self.watchdog.begin_turn(now, core.node.log_status().leader) {
+            self.resume(core, now, after);
+            // The step may have been in another task, after the leader's messages were read.
+            may_time_out &= core.node.log_status().role == Role::Leader;
+        }
         for reply in disk.drain(..) {
             core.step(now, Input::Disk(reply));
         }
@@ -203,13 +205,24 @@ impl<S: Service> Member<S> {
         Ok(sends)
     }
 
+    /// Handles the end of a long step.
+    fn resume(&self, core: &mut Core<S>, now: Time, after: Duration) {
+        core.step(now, Input::Resumed { after });
+        if after > self.config.election_timeout {
+            self.warn(&format!(
+                "answered no requests for more than {after:.1?}, because one step took that long. Divide \
+                 large commands, such as deletions of many keys"
+            ));
+        }
+    }
+
     fn take(self: &Rc<Self>, core: &mut Core<S>, now: Time, event: Event<S>) {
         match event {
             Event::Client { ticket, request } => core.step(now, Input::Client { ticket, request }),
             Event::Peer { peer, connection, shown, message } => {
                 if arrives(core, now, (peer, connection), shown, message.len()) {
                     match PeerMessage::from_bytes(core.node.protocol(), message) {
-                        Ok(message) => core.step(now, Input::Peer { from: peer, message }),
+                        Ok(message) => self.hear(core, now, peer, message),
                         Err(why) => self.disconnect(core, now, peer, Some(FrameError::Body(why).to_string())),
                     }
                 }
@@ -253,8 +266,8 @@ impl<S: Service> Member<S> {
             Event::Persisted { ticket, result } => core.step(now, Input::Persisted { ticket, result }),
             Event::Fault { peer, change } => {
                 let Some(link) = core.links.get_mut(&peer) else { return };
-                let (before, fault) = (link.fault, link.fault.after(change));
-                link.fault = fault;
+                let (before, fault) = (link.fault(), link.fault().after(change));
+                link.set_fault(fault);
                 core.events.link_fault(now, peer, before, fault);
                 // Dropped messages leave a gap, which a session must not have: start a new one.
                 if (before.block_in && !fault.block_in) || (before.block_out && !fault.block_out) {
@@ -262,6 +275,15 @@ impl<S: Service> Member<S> {
                 }
             }
         }
+    }
+
+    fn hear(&self, core: &mut Core<S>, now: Time, from: NodeId, message: PeerMessage) {
+        if let PeerMessage::Busy { .. } = message
+            && let Some(link) = core.links.get(&from)
+        {
+            link.sender().keep_open(now + self.config.election_timeout);
+        }
+        core.step(now, Input::Peer { from, message });
     }
 
     pub(crate) fn disconnect(&self, core: &mut Core<S>, now: Time, peer: NodeId, why: Option<String>) {
@@ -425,7 +447,7 @@ fn arrives<S: Service>(
     let Some(current) = link.connection.as_ref().filter(|current| current.number == connection) else {
         return false;
     };
-    let (key, is_heard) = (current.key, !link.fault.block_in);
+    let (key, is_heard) = (current.key, !link.fault().block_in);
     link.bytes_received += bytes as u64;
     link.shown.1 += u64::from(shown);
     if shown && is_heard {

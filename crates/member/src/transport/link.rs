@@ -9,11 +9,12 @@ use super::frame::{FrameBuffer, Kind, put_frame};
 use super::handshake::Met;
 use super::queue::SendQueue;
 use super::secure::{ReadHalf, WriteHalf, split};
-use crate::base::close_when_silent;
+use crate::base::{close_when_silent, close_when_stuck, lock};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use synod_node::Introduction;
 use synod_protocols::{NodeId, Time};
@@ -38,7 +39,7 @@ pub struct Connection {
     pub(crate) key: u64,
     /// Incarnation of the peer, and its earlier starts.
     pub introduction: Introduction,
-    write: Rc<WriteHalf>,
+    write: Arc<WriteHalf>,
     read: Option<(ReadHalf, FrameBuffer)>,
     /// The frame of which only a part has arrived, if any. The task that reads updates it.
     arriving: Rc<Cell<Option<Arriving>>>,
@@ -58,7 +59,7 @@ impl Connection {
             number,
             key,
             introduction: theirs.introduction,
-            write: Rc::new(write),
+            write: Arc::new(write),
             read: Some((read, buffer)),
             arriving: Rc::default(),
             tasks: Vec::new(),
@@ -77,8 +78,8 @@ impl Connection {
     }
 
     /// Returns the write half, for a task that waits until it is writable.
-    pub(crate) fn writer(&self) -> Rc<WriteHalf> {
-        Rc::clone(&self.write)
+    pub(crate) fn writer(&self) -> Arc<WriteHalf> {
+        Arc::clone(&self.write)
     }
 
     /// Registers a task to abort when the connection is dropped.
@@ -137,18 +138,17 @@ impl LinkFault {
 pub struct Link {
     pub(crate) peer: NodeId,
     pub connection: Option<Connection>,
-    pub fault: LinkFault,
+    fault: LinkFault,
     /// Client address of the peer, known after the first connection.
     pub(crate) clients: Option<String>,
     /// Number of messages sent and received on this connection that were shown to watchers.
     pub(crate) shown: (u64, u64),
-    queue: SendQueue,
+    output: Arc<Mutex<Output>>,
     delayed: VecDeque<(Time, Vec<u8>)>,
     /// True while a task waits for the socket to become writable.
     stuck: bool,
     /// Number of messages queued for sending.
     pub messages_sent: u64,
-    pub bytes_sent: u64,
     pub bytes_received: u64,
 }
 
@@ -160,22 +160,44 @@ impl Link {
             fault: LinkFault::default(),
             clients: None,
             shown: (0, 0),
-            queue: SendQueue::default(),
+            output: Arc::default(),
             delayed: VecDeque::new(),
             stuck: false,
             messages_sent: 0,
-            bytes_sent: 0,
             bytes_received: 0,
         }
     }
 
     /// Replaces the connection, and discards everything queued for the old one.
     pub(crate) fn connect(&mut self, connection: Option<Connection>) {
+        let mut output = lock(&self.output);
+        output.write = connection.as_ref().map(Connection::writer);
+        output.queue.clear();
+        output.kept_until = None;
         self.connection = connection;
-        self.queue.clear();
         self.delayed.clear();
         self.shown = (0, 0);
         self.stuck = false;
+    }
+
+    /// Returns the injected faults.
+    pub fn fault(&self) -> LinkFault {
+        self.fault
+    }
+
+    pub(crate) fn set_fault(&mut self, fault: LinkFault) {
+        self.fault = fault;
+        lock(&self.output).is_blocked = fault.block_out;
+    }
+
+    /// Returns a handle with which another thread sends on this link.
+    pub(crate) fn sender(&self) -> LinkSender {
+        LinkSender(Arc::downgrade(&self.output))
+    }
+
+    /// Returns the number of bytes that were written to all connections of this link.
+    pub fn bytes_sent(&self) -> u64 {
+        lock(&self.output).bytes_sent
     }
 
     /// Queues a frame for sending. Does nothing without a connection.
@@ -192,8 +214,8 @@ impl Link {
         self.messages_sent += 1;
         if self.fault.delay.is_zero() {
             match is_bulk {
-                true => self.queue.push_bulk(kind, body),
-                false => self.queue.push(kind, body),
+                true => lock(&self.output).queue.push_bulk(kind, body),
+                false => lock(&self.output).queue.push(kind, body),
             }
         } else {
             let mut frame = Vec::new();
@@ -213,29 +235,16 @@ impl Link {
     pub(crate) fn flush(&mut self, now: Time, wait: impl FnOnce(NodeId, &mut Connection)) -> io::Result<()> {
         while self.due().is_some_and(|due| due <= now) {
             let Some((_, frame)) = self.delayed.pop_front() else { break };
-            self.queue.push_last(&frame);
+            lock(&self.output).queue.push_last(&frame);
         }
         let Some(connection) = &mut self.connection else { return Ok(()) };
+        if lock(&self.output).kept_until.take_if(|until| *until <= now).is_some() {
+            tune(connection.write.socket())?;
+        }
         if self.stuck {
             return self.check_bound();
         }
-        loop {
-            let next = self.queue.front();
-            if next.is_empty() {
-                break;
-            }
-            match connection.write.try_write(next) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => {
-                    self.queue.accept(bytes);
-                    self.bytes_sent += bytes as u64;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
-            }
-        }
-        let is_left_over = connection.write.flush()?;
-        if is_left_over || self.queue.len() > 0 {
+        if lock(&self.output).flush()? {
             self.stuck = true;
             wait(self.peer, connection);
         }
@@ -256,7 +265,7 @@ impl Link {
 
     /// Returns the size of all queued and delayed frames, in bytes.
     pub fn held_bytes(&self) -> usize {
-        self.queue.len() + self.delayed.iter().map(|(_, frame)| frame.len()).sum::<usize>()
+        lock(&self.output).queue.len() + self.delayed.iter().map(|(_, frame)| frame.len()).sum::<usize>()
     }
 
     fn check_bound(&self) -> io::Result<()> {
@@ -269,9 +278,133 @@ impl Link {
     }
 }
 
+/// Sends on the current connection of a [`Link`], from any thread.
+pub(crate) struct LinkSender(Weak<Mutex<Output>>);
+
+impl LinkSender {
+    /// True until the link is dropped.
+    pub(crate) fn has_link(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    /// Stops the kernel from closing the connection because the peer reads nothing, as in a long step. The
+    /// first [`Link::flush`] after `until` ends this.
+    pub(crate) fn keep_open(&self, until: Time) {
+        let Some(output) = self.0.upgrade() else { return };
+        let mut output = lock(&output);
+        if output.write.as_ref().is_some_and(|write| close_when_stuck(write.socket(), None).is_ok()) {
+            output.kept_until = Some(until);
+        }
+    }
+
+    /// Queues a frame without an injected delay, and writes as much of the queue as the kernel accepts.
+    pub(crate) fn send(&self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        let Some(output) = self.0.upgrade() else { return };
+        let mut output = lock(&output);
+        if output.write.is_some() && !output.is_blocked {
+            output.queue.push(kind, body);
+            // The next `Link::flush` writes the rest, or reports the broken connection.
+            let _ = output.flush();
+        }
+    }
+}
+
+/// The part of a link that it shares with its [`LinkSender`].
+#[derive(Default)]
+struct Output {
+    write: Option<Arc<WriteHalf>>,
+    queue: SendQueue,
+    /// Copy of [`LinkFault::block_out`].
+    is_blocked: bool,
+    /// See [`LinkSender::keep_open`].
+    kept_until: Option<Time>,
+    bytes_sent: u64,
+}
+
+impl Output {
+    /// Writes as much as the kernel accepts. Returns true if data remains.
+    fn flush(&mut self) -> io::Result<bool> {
+        let Some(write) = &self.write else { return Ok(false) };
+        loop {
+            let next = self.queue.front();
+            if next.is_empty() {
+                break;
+            }
+            match write.try_write(next) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(bytes) => {
+                    self.queue.accept(bytes);
+                    self.bytes_sent += bytes as u64;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(write.flush()? || self.queue.len() > 0)
+    }
+}
+
 /// Sets the socket options of a connection between members.
 pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     // Otherwise a peer whose machine has crashed would count as connected for many minutes.
     close_when_silent(stream, PEER_IDLE, PEER_PROBE_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::tls::Stream;
+    use std::io::Read;
+
+    /// Returns a link, and the peer's socket.
+    async fn connected() -> (Link, std::net::TcpStream) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let socket = TcpStream::connect(listener.local_addr().expect("an address")).await.expect("a peer");
+        tune(&socket).expect("options");
+        let (stream, _) = listener.accept().expect("a connection");
+        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+        let mut link = Link::new(NodeId(2));
+        link.connect(Some(Connection {
+            number: 1,
+            key: 1,
+            introduction: Introduction::default(),
+            write: Arc::new(split(Stream::Plain(socket)).1),
+            read: None,
+            arriving: Rc::default(),
+            tasks: Vec::new(),
+            _closed: None,
+        }));
+        (link, stream)
+    }
+
+    #[tokio::test]
+    async fn a_sender_completes_a_partly_written_frame_while_the_runtime_is_blocked() {
+        const LARGE: usize = 16 << 20;
+        let (mut link, mut peer) = connected().await;
+        link.send(Time::ZERO, Kind::Message, |out| out.resize(out.len() + LARGE, 7));
+        link.flush(Time::ZERO, |_, _| {}).expect("a connection");
+        assert!(link.held_bytes() > 0);
+        let (mut frames, mut lengths, mut bytes) = (FrameBuffer::default(), Vec::new(), vec![0; 1 << 20]);
+        frames.trust();
+        while lengths.len() < 2 {
+            link.sender().send(Kind::Message, |out| out.push(1));
+            let count = peer.read(&mut bytes).expect("data");
+            frames.space().extend_from_slice(&bytes[..count]);
+            lengths.extend(frames.next_frame().expect("no damage").map(|(_, body)| body.len()));
+        }
+        assert_eq!(lengths, [LARGE, 1]);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_limit_for_unread_data_returns_after_a_long_step() {
+        let (mut link, _peer) = connected().await;
+        let write = link.connection.as_ref().expect("a connection").writer();
+        link.sender().keep_open(Time(2));
+        for (now, millis) in [(Time(1), 0), (Time(2), 5_000)] {
+            link.flush(now, |_, _| {}).expect("a connection");
+            assert_eq!(rustix::net::sockopt::tcp_user_timeout(write.socket()), Ok(millis));
+        }
+    }
 }

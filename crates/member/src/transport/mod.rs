@@ -26,7 +26,7 @@ pub(crate) use handshake::{
 };
 pub(crate) use limits::Charge;
 pub use limits::{ClientConnection, Clients};
-pub(crate) use link::tune;
 pub use link::{Connection, FaultChange, Link, LinkFault};
+pub(crate) use link::{LinkSender, tune};
 pub use origin::policy;
 pub(crate) use secure::ReadHalf;

@@ -3,13 +3,14 @@
 //! A turn of the member writes to its peers without waiting, while a task reads. So the TLS session of a
 //! connection is shared by both directions, instead of being one stream.
 
+use crate::base::lock;
 use crate::base::tls::Stream;
 use bytes::BytesMut;
 use rustls::Connection;
-use std::cell::RefCell;
 use std::io::{self, BufRead, IoSlice, Write};
-use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 
@@ -34,7 +35,7 @@ pub(super) fn split(stream: Stream) -> (ReadHalf, WriteHalf) {
                 }
             };
             session.set_buffer_limit(Some(UNSENT_BYTES_MAX));
-            (socket, Some(Rc::new(RefCell::new(session))))
+            (socket, Some(Arc::new(Mutex::new(session))))
         }
     };
     let (read, write) = socket.into_split();
@@ -47,7 +48,7 @@ pub(super) fn split(stream: Stream) -> (ReadHalf, WriteHalf) {
 /// The incoming direction of a connection between members.
 pub(crate) struct ReadHalf {
     socket: OwnedReadHalf,
-    session: Option<Rc<RefCell<Connection>>>,
+    session: Option<Arc<Mutex<Connection>>>,
     /// Buffer for data from the socket.
     encrypted: Vec<u8>,
 }
@@ -59,7 +60,7 @@ impl ReadHalf {
         self.encrypted.resize(READ_BYTES, 0);
         loop {
             // The handshake may have left data in the session.
-            let read = take_decrypted(&mut session.borrow_mut(), buffer)?;
+            let read = take_decrypted(&mut lock(session), buffer)?;
             if read > 0 {
                 return Ok(read);
             }
@@ -71,7 +72,7 @@ impl ReadHalf {
                 Err(error) => return Err(error),
             };
             let mut read = 0;
-            let mut session = session.borrow_mut();
+            let mut session = lock(session);
             while !rest.is_empty() {
                 // The peer ends the session before it closes the connection.
                 if session.read_tls(&mut rest)? == 0 {
@@ -111,10 +112,14 @@ fn take_decrypted(session: &mut Connection, buffer: &mut BytesMut) -> io::Result
 /// The outgoing direction of a connection between members.
 pub(crate) struct WriteHalf {
     socket: OwnedWriteHalf,
-    session: Option<Rc<RefCell<Connection>>>,
+    session: Option<Arc<Mutex<Connection>>>,
 }
 
 impl WriteHalf {
+    pub(super) fn socket(&self) -> &TcpStream {
+        self.socket.as_ref()
+    }
+
     /// Waits until the socket accepts data.
     pub(crate) async fn writable(&self) -> io::Result<()> {
         self.socket.writable().await
@@ -123,8 +128,8 @@ impl WriteHalf {
     /// Accepts a part of `bytes`, and returns its length. Fails with [`io::ErrorKind::WouldBlock`] if the
     /// kernel accepts nothing. With TLS, [`WriteHalf::flush`] has to follow the last write.
     pub(super) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(session) = &self.session else { return self.socket.try_write(bytes) };
-        let mut session = session.borrow_mut();
+        let Some(session) = &self.session else { return Unblocked(&self.socket).write(bytes) };
+        let mut session = lock(session);
         match session.writer().write(bytes)? {
             // The session is full.
             0 => {
@@ -138,7 +143,7 @@ impl WriteHalf {
     /// Sends encrypted data that is left over. Returns true if the kernel does not accept all of it.
     pub(super) fn flush(&self) -> io::Result<bool> {
         let Some(session) = &self.session else { return Ok(false) };
-        match self.send(&mut session.borrow_mut()) {
+        match self.send(&mut lock(session)) {
             Ok(()) => Ok(false),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
             Err(error) => Err(error),
@@ -158,13 +163,26 @@ impl WriteHalf {
 /// Writes to a socket without waiting.
 struct Unblocked<'a>(&'a OwnedWriteHalf);
 
+impl Unblocked<'_> {
+    /// Asks the kernel if the runtime has refused a write. During a long step, the runtime does not learn
+    /// that a full socket has room again.
+    fn or_directly(&self, tried: io::Result<usize>, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match tried {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Ok(rustix::io::writev(self.0.as_ref(), slices)?)
+            }
+            result => result,
+        }
+    }
+}
+
 impl Write for Unblocked<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.try_write(bytes)
+        self.or_directly(self.0.try_write(bytes), &[IoSlice::new(bytes)])
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0.try_write_vectored(slices)
+        self.or_directly(self.0.try_write_vectored(slices), slices)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -17,7 +17,8 @@
 //! # Threads
 //!
 //! All functions of the state machine run on the member's thread, which also sends the leader's heartbeats.
-//! If a call takes longer than the election timeout, the leader is replaced. A panic stops the member, see
+//! During a long call, the other members wait for up to 60 election timeouts, if any thread of the process
+//! uses the processor. Otherwise a leader is replaced after one or two. A panic stops the member, see
 //! [`Replica::wait`].
 //!
 //! # Limitations

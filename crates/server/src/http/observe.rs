@@ -25,13 +25,13 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
         .links
         .iter()
         .map(|(peer, link)| {
-            let fault = link.fault;
+            let fault = link.fault();
             let value = json!({
                 "connected": link.connection.is_some(),
                 "incarnation": link.connection.as_ref().map_or(0, |c| c.introduction.start.incarnation.0),
                 "format-version-max": link.connection.as_ref().map(|c| c.introduction.versions.newest),
                 "messages-sent": link.messages_sent,
-                "bytes-sent": link.bytes_sent,
+                "bytes-sent": link.bytes_sent(),
                 "bytes-received": link.bytes_received,
                 "block-in": fault.block_in,
                 "block-out": fault.block_out,
@@ -273,7 +273,7 @@ pub(super) fn metrics(member: &Member) -> String {
         (
             "peer_sent_bytes_total",
             "Bytes sent to a peer.",
-            (|link| link.bytes_sent) as fn(&crate::transport::Link) -> u64,
+            (|link| link.bytes_sent()) as fn(&crate::transport::Link) -> u64,
         ),
         ("peer_received_bytes_total", "Bytes received from a peer.", |link| link.bytes_received),
     ] {

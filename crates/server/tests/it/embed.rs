@@ -10,6 +10,9 @@ use synod_server::{
     StateMachine, local_addresses,
 };
 
+/// Time that the word "compute" takes: three election timeouts.
+const LONG_STEP: Duration = Duration::from_millis(1_200);
+
 /// State machine that counts words. It also stores the log index of the last command.
 #[derive(Debug, Default)]
 struct Words {
@@ -25,6 +28,8 @@ impl StateMachine for Words {
     fn apply(&mut self, index: Index, command: &[u8]) -> (u64, Index) {
         let word = String::from_utf8_lossy(command).into_owned();
         assert_ne!(word, "panic", "as it was asked to");
+        let begun = Instant::now();
+        while word == "compute" && begun.elapsed() < LONG_STEP {}
         assert!(index.0 > self.last, "places only go up, also across restarts");
         self.last = index.0;
         let count = self.said.entry(word).or_default();
@@ -171,6 +176,21 @@ fn acknowledged_commands_are_readable_on_all_replicas_and_survive_restarts(proto
     for i in 0..3 {
         assert_eq!(count(&cluster.handle(i), "word"), 4);
     }
+}
+
+#[test]
+fn a_command_that_computes_for_long_keeps_the_leader() {
+    let cluster = Cluster::start("raft", 3);
+    // A busy machine can cause an election at any time. Without the watchdog, every attempt causes one.
+    until("the term outlasts a long command", || {
+        let leader = cluster.handle(cluster.leader());
+        let before = leader.status().term;
+        say(&leader, "compute");
+        (0..3).for_each(|i| _ = say(&cluster.handle(i), "word"));
+        (leader.status().term == before).then_some(())
+    });
+    let lines = cluster.lines.lock().expect("no test panics here");
+    assert!(lines.iter().any(|line| line.contains("one step took that long")), "{lines:?}");
 }
 
 fn a_replica_far_behind_installs_a_snapshot_and_keeps_it(protocol: &str) {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Minimum time between two checks for changed files.
@@ -51,7 +51,7 @@ impl<T> Reloading<T> {
     /// Returns the configuration for a new connection. If its files have changed, loads them first. If that
     /// fails, the previous configuration stays in use. `log` receives both results.
     pub(crate) fn current(&self, log: impl FnOnce(&LogMessage<'_>)) -> Arc<T> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = crate::base::lock(&self.state);
         if state.checked.elapsed() >= CHECK_INTERVAL {
             state.checked = Instant::now();
             let stamps: Vec<Stamp> = self.files.iter().map(|path| stamp(path)).collect();
