@@ -20,7 +20,7 @@
 //! Under a lasting leader, a lease ends at most 0.1 % more than its time to live after the renewal, plus the
 //! time for two log entries. If thousands of leases are over at once, they end in several commands, one after
 //! the other, so that no member is busy for long. Each change of leader begins the time anew: it adds the
-//! time without a leader, and up to one TTL. A long step can also delay the end, see [`Expiry::postpone`].
+//! time without a leader, and up to one TTL. Long steps also delay the end, see [`Expiry::suspend`].
 
 use crate::types::LeaseTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +40,6 @@ struct Counted {
     at: Time,
     /// True once its expiry was decided.
     is_expired: bool,
-    /// True if its end was postponed since the last renewal.
-    is_postponed: bool,
 }
 
 impl Counted {
@@ -61,6 +59,15 @@ pub struct Expiry {
     expired: usize,
     /// Time at which more leases are expired although some of these still exist.
     retry_at: Time,
+    suspension: Option<Suspension>,
+}
+
+/// A time in which no lease expires.
+#[derive(Clone, Copy, Debug)]
+struct Suspension {
+    until: Time,
+    /// Maximum of `until`, so that abandoned leases end even if long steps never do.
+    limit: Time,
 }
 
 impl Expiry {
@@ -82,10 +89,7 @@ impl Expiry {
         }
         if let Some(ttl) = ttl {
             let ttl = Duration::from_secs(ttl.max(0).unsigned_abs());
-            self.count(
-                id,
-                Counted { ttl, at: now + with_drift(ttl), is_expired: false, is_postponed: false },
-            );
+            self.count(id, Counted { ttl, at: now + with_drift(ttl), is_expired: false });
         }
     }
 
@@ -95,21 +99,21 @@ impl Expiry {
     pub fn renew(&mut self, now: Time, id: i64) -> Option<LeaseTime> {
         let counted = self.leases.get(&id).copied().filter(|counted| counted.is_alive())?;
         self.order.remove(&(counted.at, id));
-        self.count(id, Counted { at: now + with_drift(counted.ttl), is_postponed: false, ..counted });
+        self.count(id, Counted { at: now + with_drift(counted.ttl), ..counted });
         Some(LeaseTime { granted: counted.ttl, left: counted.ttl })
     }
 
-    /// Postpones the ends of leases to `until`, because no renewals are possible before that.
-    ///
-    /// This works once after each renewal, so that repeated calls do not keep an abandoned lease for ever.
-    pub fn postpone(&mut self, until: Time) {
-        let due: Vec<(Time, i64)> = self.order.range(..(until, i64::MIN)).copied().collect();
-        for (at, id) in due {
-            let counted = self.leases[&id];
-            if counted.is_alive() && !counted.is_postponed {
-                self.order.remove(&(at, id));
-                self.count(id, Counted { at: until, is_postponed: true, ..counted });
-            }
+    /// Expires no lease before `until`, because clients cannot renew them. A suspension that has begun
+    /// already keeps its `limit`.
+    pub fn suspend(&mut self, until: Time, limit: Time) {
+        self.suspension.get_or_insert(Suspension { until, limit });
+        self.prolong_suspension(until);
+    }
+
+    /// Moves the end of the suspension, if there is one, but not beyond its limit.
+    pub fn prolong_suspension(&mut self, until: Time) {
+        if let Some(suspension) = &mut self.suspension {
+            suspension.until = until.min(suspension.limit);
         }
     }
 
@@ -123,6 +127,7 @@ impl Expiry {
     /// until all of them have ended. If some still exist after `retry`, they are returned again, because the
     /// command may have been lost.
     pub fn take_due(&mut self, now: Time, retry: Duration, max: usize) -> Vec<i64> {
+        self.suspension.take_if(|suspension| suspension.until <= now);
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return Vec::new();
         }
@@ -155,7 +160,8 @@ impl Expiry {
     /// Time at which [`Expiry::take_due`] returns the next lease.
     pub fn deadline(&self) -> Option<Time> {
         let (at, _) = self.order.first()?;
-        Some(if self.expired > 0 { self.retry_at.max(*at) } else { *at })
+        let at = self.suspension.map_or(*at, |suspension| suspension.until.max(*at));
+        Some(if self.expired > 0 { self.retry_at.max(at) } else { at })
     }
 
     fn count(&mut self, id: i64, counted: Counted) {
@@ -230,15 +236,17 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_lease_is_postponed_once_after_each_renewal() {
+    fn no_lease_expires_during_a_suspension_up_to_its_limit() {
         let at = |seconds: u64| Time::from_millis(seconds * 1_000);
         let due = |expiry: &mut Expiry, seconds| expiry.take_due(at(seconds), Duration::from_secs(1), 9);
-        let mut expiry = Expiry::begin(at(0), [(1, 2), (2, 2), (3, 60)]);
-        expiry.postpone(at(10));
-        assert!(due(&mut expiry, 9).is_empty());
-        assert!(expiry.renew(at(9), 2).is_some());
-        expiry.postpone(at(20));
-        assert_eq!(due(&mut expiry, 19), [1]);
-        assert_eq!(due(&mut expiry, 59), [1, 2]);
+        let mut expiry = Expiry::begin(at(0), [(1, 2), (2, 2)]);
+        expiry.suspend(at(10), at(20));
+        expiry.prolong_suspension(at(15));
+        assert!(due(&mut expiry, 14).is_empty());
+        expiry.suspend(at(30), at(40));
+        assert!(expiry.renew(at(19), 2).is_some());
+        assert_eq!(due(&mut expiry, 20), [1]);
+        expiry.prolong_suspension(at(30));
+        assert_eq!(due(&mut expiry, 22), [1, 2], "the suspension is over");
     }
 }

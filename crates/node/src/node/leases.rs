@@ -27,6 +27,10 @@ const EXPIRE_MAX: usize = 1_000;
 /// Maximum number of requests that wait for the leader's confirmation. More are dropped, and the member that
 /// sent them repeats them.
 const CONFIRMING_MAX: usize = 1 << 18;
+/// Time that clients get to renew their leases after long steps, in election timeouts.
+const GRACE_ELECTIONS: u32 = 2;
+/// Number of election timeouts after which leases expire although the long steps continue.
+const SUSPENSION_ELECTIONS_MAX: u32 = 60;
 
 /// Answers by the number of the request, each with the time of a lease.
 type Answers = Vec<(u64, Option<LeaseTime>)>;
@@ -113,8 +117,14 @@ impl LeaseState {
         if let Some(expiry) = &mut self.expiry
             && after >= election / 2
         {
-            // The followers only begin the same step now, may be slower, and confirm no renewal meanwhile.
-            expiry.postpone(now + (after + election) * 2);
+            expiry.suspend(now + election * GRACE_ELECTIONS, now + election * SUSPENSION_ELECTIONS_MAX);
+        }
+    }
+
+    /// Handles a busy follower. Followers apply a long command after the leader, and confirm no renewal then.
+    pub(super) fn on_peer_busy(&mut self, now: Time, election: Duration) {
+        if let Some(expiry) = &mut self.expiry {
+            expiry.prolong_suspension(now + election * GRACE_ELECTIONS);
         }
     }
 

@@ -158,6 +158,7 @@ impl<S: StateMachine> Node<S> {
             }
             PeerMessage::Busy { leader } => {
                 if self.log_status.leader == Some(leader) {
+                    self.leases.on_peer_busy(now, self.config.timing.election);
                     self.drive(now, LogInput::Request(LogRequest::PeerBusy { peer: from }), out);
                 }
             }
