@@ -232,11 +232,17 @@ fn the_keyboard_alone_puts_and_gets_and_what_keyspaces_say_to_each_other_is_seen
     assert!(hands.answer().starts_with("✓ 1"), "Enter in a field asks");
     assert_eq!(hands.page.evaluate("document.activeElement.id"), "keys-key");
     hands.page.wait_for("what was seen", "document.querySelector('.message.digest') !== null");
-    // Updates are in flight only briefly: write repeatedly until the page shows one.
+    // Updates are in flight only briefly: write repeatedly until the page shows one. On a busy machine, a poll
+    // can miss it, and unanswered writes would pile up.
     hands.page.evaluate(
-        "window.updates = setInterval(() => document.querySelector('[data-ask=PUT]').click(), 120)",
+        "new MutationObserver(() => { window.shown ||= document.querySelector('.message.gossip') !== null })
+             .observe(document.body, { subtree: true, childList: true, attributeFilter: ['class'] });
+         window.updates = setInterval(() => {
+             if (document.querySelector('#panel-keys li.waiting')) return;
+             document.querySelector('[data-ask=PUT]').click();
+         }, 120)",
     );
-    hands.page.wait_for("an update", "document.querySelector('.message.gossip') !== null");
+    hands.page.wait_for("an update", "window.shown");
     hands.page.picture("gossip");
     // The table shows only recent events, so the writes must continue.
     hands.page.click("#tab-events");
