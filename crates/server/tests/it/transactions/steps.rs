@@ -315,7 +315,7 @@ const AMOUNT: i64 = 7;
 const PATIENT_MS: u64 = 25_000;
 /// Timeout of a transfer whose message arrives too late, in milliseconds.
 const HASTY_MS: u64 = 600;
-/// Maximum time between the first fault and the message for the second one.
+/// Time to wait for a step that the transaction may never reach.
 const SOON: Duration = Duration::from_millis(1_500);
 
 impl Pair {
@@ -335,8 +335,11 @@ impl Pair {
             _ => Loss::Nothing,
         };
         let (client, stopped) = self.begin(at, loss, &body);
-        if (flow, at) == (Refused, "Abort") {
-            until("it is promised there", || self.is_in_doubt_there().then_some(()));
+        if (flow, at) == (Refused, "Abort") && !self.promises_soon() {
+            // The refusal can come before a Prepare has found the other leader. No Prepare follows then.
+            stopped.meets(Fate::Deliver);
+            client.join().expect("no panic");
+            return None;
         }
         let stopped = match moment {
             Before => Some(stopped),
@@ -382,6 +385,15 @@ impl Pair {
             assert_eq!(there, after[place + 1].to_string(), "what the other cluster itself shows of {key}");
         }
         Some(if committed { "committed" } else { "aborted" })
+    }
+
+    /// True if the other cluster has a transaction in doubt within [`SOON`].
+    fn promises_soon(&self) -> bool {
+        let begun = Instant::now();
+        until("a promise, or the end of the time", || {
+            let is_promised = self.is_in_doubt_there();
+            (is_promised || begun.elapsed() > SOON).then_some(is_promised)
+        })
     }
 
     fn carry_out(&mut self, fault: Fault, stopped: Option<Stopped>) {
