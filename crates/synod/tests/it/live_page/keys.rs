@@ -235,7 +235,7 @@ fn the_keyboard_alone_puts_and_gets_and_what_keyspaces_say_to_each_other_is_seen
     // Updates are in flight only briefly: write repeatedly until the page shows one. On a busy machine, a poll
     // can miss it, and unanswered writes would pile up.
     hands.page.evaluate(
-        "new MutationObserver(() => { window.shown ||= document.querySelector('.message.gossip') !== null })
+        "new MutationObserver(() => { window.shown ||= !!document.querySelector('.message.gossip') })
              .observe(document.body, { subtree: true, childList: true, attributeFilter: ['class'] });
          window.updates = setInterval(() => {
              if (document.querySelector('#panel-keys li.waiting')) return;
