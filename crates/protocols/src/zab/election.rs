@@ -207,7 +207,10 @@ impl Zab {
         self.now + self.election_timer.wait >= self.election_timer.deadline + self.config.timing.election
     }
 
-    fn on_vote(&mut self, from: NodeId, other: Notification, out: &mut Effects<Self>) {
+    fn on_vote(&mut self, from: NodeId, mut other: Notification, out: &mut Effects<Self>) {
+        // This member would not follow a removed one. Its vote could still elect it in every round, and so
+        // keep members that lag away from the real leader.
+        other.vote.take_if(|vote| self.membership.excludes(vote.id));
         if other.round < self.election.round {
             return self.answer_notification(from, out);
         }

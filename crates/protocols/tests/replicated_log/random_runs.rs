@@ -54,6 +54,11 @@ fn a_member_catches_up_on_thousands_of_no_ops_in_the_smallest_messages() {
     drive::<MultiPaxos>(4_162_855, &mut Totals::default());
 }
 
+#[test]
+fn a_removed_member_of_zab_does_not_keep_a_lagging_one_from_the_leader() {
+    schedules::drive::<Zab>(41_653_849);
+}
+
 fn campaign<P: ReplicatedLog>() {
     let mut total = Totals::default();
     let is_whole = each_seed(80, |seed| drive::<P>(seed, &mut total));
