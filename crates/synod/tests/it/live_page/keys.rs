@@ -232,8 +232,8 @@ fn the_keyboard_alone_puts_and_gets_and_what_keyspaces_say_to_each_other_is_seen
     assert!(hands.answer().starts_with("✓ 1"), "Enter in a field asks");
     assert_eq!(hands.page.evaluate("document.activeElement.id"), "keys-key");
     hands.page.wait_for("what was seen", "document.querySelector('.message.digest') !== null");
-    // Updates are in flight only briefly: write repeatedly until the page shows one. On a busy machine, a poll
-    // can miss it, and unanswered writes would pile up.
+    // Updates are in flight only briefly: write repeatedly until the page shows one. On a busy machine,
+    // a poll can miss it, and unanswered writes would pile up.
     hands.page.evaluate(
         "new MutationObserver(() => { window.shown ||= !!document.querySelector('.message.gossip') })
              .observe(document.body, { subtree: true, childList: true, attributeFilter: ['class'] });
