@@ -6,10 +6,11 @@ mod processes;
 mod transfers;
 mod watchers;
 
-use crate::arguments::Endpoints;
-use crate::client::grpc::{self, CallError, Connection, NoAnswer, Status};
+use crate::arguments::{Endpoints, Login};
+use crate::client::grpc::{CallError, Connection, NoAnswer, Status};
 use crate::client::http::is_secure;
 use crate::client::tls;
+use crate::del;
 use crate::failure::{Done, Failure};
 use crate::keys::{prefix_end, random_prefix};
 use crate::progress::Progress;
@@ -17,11 +18,12 @@ use crate::runtime::{asked_to_stop, block_on};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use prost::Message;
+use std::num::NonZeroU32;
 use std::time::Duration;
 use synod_bench::{Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
 use synod_server::parse_duration;
 use synod_server::tls::Protocol;
-use synod_store::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
+use synod_store::proto::etcdserverpb::DeleteRangeRequest;
 use tokio::time::timeout;
 
 pub const EXAMPLE: &str = "\
@@ -51,6 +53,8 @@ const READ_KEYS_PUTS: u64 = 5_000;
 
 /// Timeout for the deletion of the keys.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of the keys and values that are deleted at a time, in bytes, counted as for `delete-buffer`.
+const DELETE_BATCH_BYTES: usize = 32 << 20;
 
 /// Timeout of a call on a connection that stays open.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -211,10 +215,12 @@ fn delete_keys(options: &Options) {
     let prefix = Bytes::from(options.key_prefix.clone());
     let request =
         DeleteRangeRequest { range_end: prefix_end(&prefix), key: prefix, ..DeleteRangeRequest::default() };
-    let deleted: Result<DeleteRangeResponse, _> =
-        block_on(grpc::call(&options.endpoints, DELETE_TIMEOUT, "/etcdserverpb.KV/DeleteRange", &request));
-    if let Err(error) = deleted {
-        eprintln!("{} {error}", remaining_keys(&options.key_prefix));
+    let keys = DELETE_BATCH_BYTES / (1024 + 10 * options.key_bytes + options.value_bytes);
+    let batch = NonZeroU32::new(keys as u32).unwrap_or(NonZeroU32::MIN);
+    let deleted =
+        block_on(del::in_batches(&Login { user: None }, &options.endpoints, DELETE_TIMEOUT, request, batch));
+    if let Err(failure) = deleted {
+        eprintln!("{}\n{}", failure.text(), remaining_keys(&options.key_prefix));
     }
 }
 
@@ -228,7 +234,7 @@ fn name_keys_if_interrupted(prefix: String) {
 }
 
 fn remaining_keys(prefix: &str) -> String {
-    format!("The keys of the benchmark may remain. Delete them with `synod del --prefix {prefix}`.")
+    format!("The benchmark's keys may remain. Delete them with `synod del --prefix {prefix} --batch 20000`.")
 }
 
 /// Measures one row, and shows the progress.

@@ -107,6 +107,11 @@ fn our_own_client_commands_work_and_exit_as_documented() {
     assert_eq!(run(&["get", "greeting"]), (0, "hello\n".into()));
     assert_eq!(run(&["get", "--prefix", ""]), (0, "greeting = hello\n".into()));
     assert_eq!(run(&["get", "missing"]).0, 1);
+    for key in ["f", "f1", "f11", "f2", "f3"] {
+        assert_eq!(run(&["put", key, "x"]).0, 0);
+    }
+    assert_eq!(run(&["del", "--prefix", "f", "--batch", "2"]), (0, "deleted 5\n".into()));
+    assert_eq!(run(&["del", "--prefix", "f", "--batch", "0"]).0, 2);
     assert_eq!(run(&["del", "greeting"]), (0, "deleted 1\n".into()));
     demo.eventually("a table with one leader", || {
         let (code, status) = run(&["status"]);
