@@ -80,6 +80,11 @@ pub struct NodeLimits {
     pub reply_bytes_max: usize,
     /// Maximum size of one command in bytes. A larger one gets [`ClientError::TooLarge`]. Default 4 MiB.
     pub command_bytes_max: usize,
+    /// Maximum estimated memory of one command that expires leases, in bytes. Default 512 MiB.
+    pub deletion_bytes_max: u64,
+    /// Size of the state machine's changes above which they are committed before the next entry is applied,
+    /// in bytes. Default 32 MiB.
+    pub commit_bytes_max: usize,
     /// Size of one log segment in bytes. A larger batch gets a segment of its own size. Default 64 MiB.
     pub segment_bytes: u64,
     /// Maximum bytes of one disk write. The rest waits for the next write. Default 2.5 MiB: a little more
@@ -101,6 +106,8 @@ impl Default for NodeLimits {
             request_bytes_max: 64 << 20,
             reply_bytes_max: 256 << 20,
             command_bytes_max: 4 << 20,
+            deletion_bytes_max: 512 << 20,
+            commit_bytes_max: 32 << 20,
             segment_bytes: 64 << 20,
             batch_bytes_max: 5 << 19,
             snapshot_part_bytes: 256 << 10,

@@ -184,6 +184,10 @@ impl StateMachine for KvMachine {
         self.store.map().0.room_bytes()
     }
 
+    fn uncommitted_bytes(&self) -> usize {
+        self.store.uncommitted_bytes()
+    }
+
     fn metadata(&self) -> Result<Option<Stored>, Self::Error> {
         let Some(replicated) = self.store.node_get(METADATA_KEY).map_err(Error::Map)? else {
             return Ok(None);

@@ -70,6 +70,12 @@ pub trait StateMachine {
         usize::MAX
     }
 
+    /// Returns the approximate memory of the changes since the last commit, in bytes. The node commits early
+    /// if it exceeds [`NodeLimits::commit_bytes_max`](crate::NodeLimits::commit_bytes_max).
+    fn uncommitted_bytes(&self) -> usize {
+        0
+    }
+
     /// Returns the metadata of the last successful commit or installed snapshot.
     fn metadata(&self) -> Result<Option<Stored>, Self::Error>;
 

@@ -1,10 +1,11 @@
-//! Entries of the log about users and roles, and the check that a client's command is still permitted.
+//! Entries of the log besides plain commands: changes to users and roles, and commands with conditions.
 //!
 //! | first byte | content |
 //! |---|---|
 //! | `20` | [`AuthChange`]: a change to users and roles |
 //! | `21` | revision in eight bytes, and the command or change that was checked against it |
 //! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
+//! | `23` | memory for deletions in eight bytes, and the command. It may be inside `21` or `22` |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -13,13 +14,15 @@ use crate::auth::Auth;
 use crate::command::{Command, Response};
 use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::auth_change::Change;
-use crate::proto::etcdserverpb::{AuthChange, AuthEnableResponse};
+use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::etcdserverpb::{AuthChange, AuthEnableResponse, TxnRequest};
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Store, header};
 
 const CHANGE: u8 = 0x20;
 const CHECKED: u8 = 0x21;
 const CHECKED_WITH_USER: u8 = 0x22;
+const LIMITED: u8 = 0x23;
 const REVISION_BYTES: usize = 8;
 
 /// Encodes a change to users and roles for the log. Passwords must be hashes.
@@ -53,9 +56,43 @@ pub fn checked_lease_entry(revision: u64, user: Option<&str>, entry: &[u8]) -> B
     out.freeze()
 }
 
-/// Splits an entry into the revision at which it was permitted, and the command or change.
-pub fn checked_revision(entry: Bytes) -> (Option<u64>, Bytes) {
-    split(&entry).map_or((None, entry), |(revision, _, rest)| (Some(revision), rest))
+/// Adds a limit of memory to an encoded command, if the command can delete any number of keys.
+///
+/// The limit is in the entry, so all replicas refuse the same commands, whatever their own settings are. A
+/// deleted key counts 1 KiB, ten times its length, and the length of its record. Zeros in keys count twice.
+/// `memory_max` is in bytes.
+pub fn limited_entry(command: &Command, encoded: Bytes, memory_max: u64) -> Bytes {
+    let needs_limit = match command {
+        Command::DeleteRange(delete) => !delete.range_end.is_empty(),
+        Command::Txn(txn) => deletes_range(txn),
+        Command::LeaseRevoke(_) | Command::LeaseExpire(_) => true,
+        Command::Put(_) | Command::Compact(_) | Command::LeaseGrant(_) | Command::LeaseBegin(_) => false,
+    };
+    match needs_limit {
+        true => [&[LIMITED][..], &memory_max.to_be_bytes(), &encoded].concat().into(),
+        false => encoded,
+    }
+}
+
+fn deletes_range(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(Request::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+        Some(Request::RequestTxn(nested)) => deletes_range(nested),
+        _ => false,
+    })
+}
+
+/// Splits an entry into its limit of memory and the rest.
+fn split_limit(entry: Bytes) -> (u64, Bytes) {
+    match entry.first_chunk::<9>() {
+        Some([LIMITED, limit @ ..]) => (u64::from_be_bytes(*limit), entry.slice(9..)),
+        _ => (u64::MAX, entry),
+    }
+}
+
+/// Returns the encoded command or change of an entry, without its conditions.
+pub fn entry_content(entry: Bytes) -> Bytes {
+    split_limit(split(&entry).map_or(entry, |(_, _, rest)| rest)).1
 }
 
 /// Splits a checked entry into its revision, its user if it names one, and the rest.
@@ -111,6 +148,7 @@ impl<M: OrderedMap> Store<M> {
             None => (None, None, entry),
         };
         if entry.first() != Some(&CHANGE) {
+            let (memory_max, entry) = split_limit(entry);
             let command = Command::decode(entry)?;
             // Leases that were not renewed end without a user.
             let needs_user = matches!(
@@ -121,7 +159,7 @@ impl<M: OrderedMap> Store<M> {
             if let (Some(user), Some(lease)) = (user, command.guarded_lease()) {
                 self.check_lease_keys(str::from_utf8(&user).ok().filter(|user| !user.is_empty()), lease)?;
             }
-            return self.apply(&command);
+            return self.apply_within(&command, memory_max);
         }
         let malformed = || {
             let text = "the change to users and roles cannot be decoded: this member may be older than the one \

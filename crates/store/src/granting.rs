@@ -1,14 +1,15 @@
 //! Commands about leases: grants, revocations and expiry.
 //!
 //! A key belongs to at most one lease, the one of its last put. When a lease ends, its keys are deleted, in
-//! one revision. If they are larger than [`DELETE_BYTES_MAX`](crate::DELETE_BYTES_MAX), the lease cannot be
-//! revoked, and expires in several commands.
+//! one revision. If they exceed [`DELETE_BYTES_MAX`](crate::DELETE_BYTES_MAX) or the
+//! [limit of memory](crate::limited_entry), the lease cannot be revoked, and expires in several commands.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::budget::DeletionBudget;
 use crate::layout::{Span, attached_key, encode_numbers, end_of_prefix, key_of_attached, lease_key};
 use crate::leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 use crate::map::OrderedMap;
@@ -17,7 +18,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
 use crate::refusal::{Error, Refusal};
-use crate::store::{Budget, Deletion, Store, header};
+use crate::store::{Deletion, Store, header};
 
 /// Number of deleted keys after which a command leaves further leases to the next one, so that other writes
 /// need not wait. It is part of the replicated semantics.
@@ -94,18 +95,23 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn revoke_lease(
         &mut self,
         revoke: &LeaseRevokeRequest,
+        memory_max: u64,
     ) -> Result<LeaseRevokeResponse, Error<M::Error>> {
         if self.leases.ttl(revoke.id).is_none() {
             return Err(Refusal::LEASE_NOT_FOUND.into());
         }
-        match self.lease_deletions(revoke.id, &mut Budget::of_deletion())? {
+        match self.lease_deletions(revoke.id, &mut DeletionBudget::new(memory_max))? {
             LeaseDeletions { refusal: Some(refusal), .. } => return Err(refusal.into()),
             all => self.end_lease(revoke.id, &all)?,
         }
         Ok(LeaseRevokeResponse { header: header(self.meta.revision) })
     }
 
-    fn lease_deletions(&self, id: i64, budget: &mut Budget) -> Result<LeaseDeletions, Error<M::Error>> {
+    fn lease_deletions(
+        &self,
+        id: i64,
+        budget: &mut DeletionBudget,
+    ) -> Result<LeaseDeletions, Error<M::Error>> {
         let (prefix, mut keys) = (attached_key(id, b""), Vec::new());
         let scanned = self.scan(&prefix, &end_of_prefix(&prefix), &mut |entry, _| {
             keys.extend(self.deletions(Span::One(&key_of_attached(entry)), budget)?);
@@ -132,10 +138,11 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn expire_leases(
         &mut self,
         expire: &LeaseExpire,
+        memory_max: u64,
     ) -> Result<LeaseRevokeResponse, Error<M::Error>> {
         let decided_in = LeaseTerm { epoch: expire.epoch, incarnation: expire.incarnation };
         if decided_in == self.leases.term() {
-            let (mut budget, mut is_first) = (Budget::of_deletion(), true);
+            let (mut budget, mut is_first) = (DeletionBudget::new(memory_max), true);
             let keys_before = self.key_count();
             for (id, grant) in expire.ids.iter().zip(&expire.grants) {
                 // Since the decision, a lease may have ended and its id may have been granted again.
@@ -163,7 +170,8 @@ impl<M: OrderedMap> Store<M> {
 
     /// Deletes keys of a lease, and then the lease. If keys remain, so does the lease, but nobody renews it.
     fn end_lease(&mut self, id: i64, deletions: &LeaseDeletions) -> Result<(), Error<M::Error>> {
-        let mut change = self.begin_change();
+        // The keys were counted when they were collected.
+        let mut change = self.begin_change(u64::MAX);
         self.delete(&deletions.keys, &mut change)?;
         self.end_change(&change);
         if deletions.refusal.is_none() {

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::budget::KEY_VALUE_OVERHEAD_BYTES;
 use crate::layout::{
     Record, Span, Stamp, VERSIONS, Version, current_key, split_version_key, unescape_version_prefix, user_key,
 };
@@ -17,7 +18,7 @@ use crate::parts::Work;
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::refusal::Error;
-use crate::store::{CURRENT_VALUES, KEY_VALUE_OVERHEAD_BYTES, OLD_VERSIONS, Store, corrupt};
+use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Store, corrupt};
 
 /// Maximum number of changes, and of their bytes, in one read. Changes of one revision are never separated,
 /// so a single revision may exceed them.

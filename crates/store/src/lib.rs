@@ -16,7 +16,7 @@
 //! Differences from etcd are refusals, where etcd would continue or crash:
 //! - Keys have at most [`KEY_BYTES_MAX`] bytes, where zeros count twice. Transactions are nested at most
 //!   [`TXN_DEPTH_MAX`] levels deep, a response has at most [`RESPONSE_BYTES_MAX`], and a deletion at most
-//!   [`DELETE_BYTES_MAX`].
+//!   [`DELETE_BYTES_MAX`]. [`limited_entry`] also limits the memory of a deletion.
 //! - A transaction costs at most [`TXN_COST_MAX`]: the number of its operations, and of the keys in their
 //!   ranges.
 //! - Unknown sort targets are refused. etcd 3.4 panics.
@@ -85,6 +85,7 @@ extern crate alloc;
 extern crate std;
 
 pub mod auth;
+mod budget;
 mod command;
 mod compaction;
 mod cost;
@@ -109,9 +110,10 @@ mod validate;
 mod values;
 mod watch;
 
+pub use budget::{DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX};
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
 pub use cost::TXN_COST_MAX;
-pub use entry::{change_entry, checked_entry, checked_lease_entry, checked_revision};
+pub use entry::{change_entry, checked_entry, checked_lease_entry, entry_content, limited_entry};
 pub use export::{Readable, StoredChange};
 pub use hash::HashReader;
 pub use history::HistoryReader;
@@ -120,6 +122,6 @@ pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes, skip_removed};
 pub use range::RangeReader;
 pub use refusal::{Code, Error, Refusal};
-pub use store::{DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX, Revision, Store};
+pub use store::{Revision, Store};
 pub use validate::{Limits, TXN_DEPTH_MAX, validate, validate_range};
 pub use watch::{RECENT_BYTES_MAX, Watched, WatcherId, Watchers};

@@ -9,17 +9,26 @@ use bytes::Bytes;
 
 use crate::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
 
+/// Approximate memory of a pending write besides its key and value, in bytes.
+const WRITE_OVERHEAD_BYTES: usize = 160;
+
+fn write_bytes(key: &Bytes, value: Option<&Bytes>) -> usize {
+    WRITE_OVERHEAD_BYTES + key.len() + value.map_or(0, Bytes::len)
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Overlay<M> {
     base: M,
     pending: WriteBatch,
+    /// Size of all writes since the last commit, including replaced ones.
+    pending_bytes: usize,
     /// During a transaction: the previous content of `pending` for each write.
     undo: Option<Vec<(Bytes, Option<Option<Bytes>>)>>,
 }
 
 impl<M: OrderedMap> Overlay<M> {
     pub(crate) fn new(base: M) -> Self {
-        Self { base, pending: WriteBatch::default(), undo: None }
+        Self { base, pending: WriteBatch::default(), pending_bytes: 0, undo: None }
     }
 
     pub(crate) fn base(&self) -> &M {
@@ -36,6 +45,10 @@ impl<M: OrderedMap> Overlay<M> {
 
     pub(crate) fn pending_len(&self) -> usize {
         self.pending.len()
+    }
+
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.pending_bytes
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, M::Error> {
@@ -55,6 +68,7 @@ impl<M: OrderedMap> Overlay<M> {
 
     /// Same as [`WriteBatch::set_all`].
     pub(crate) fn write_all(&mut self, writes: impl Iterator<Item = (Bytes, Option<Bytes>)>) {
+        let writes = writes.inspect(|(key, value)| self.pending_bytes += write_bytes(key, value.as_ref()));
         let Some(undo) = &mut self.undo else { return self.pending.set_all(writes) };
         let writes: Vec<_> = writes.collect();
         undo.extend(writes.iter().map(|(key, _)| (key.clone(), self.pending.lookup(key).cloned())));
@@ -62,6 +76,7 @@ impl<M: OrderedMap> Overlay<M> {
     }
 
     pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.pending_bytes += write_bytes(&key, value.as_ref());
         match &mut self.undo {
             None => {
                 self.pending.set(key, value);
@@ -100,6 +115,7 @@ impl<M: OrderedMap> Overlay<M> {
     /// Writes all pending writes to the map atomically.
     pub(crate) fn commit(&mut self) -> Result<(), M::Error> {
         assert!(self.undo.is_none(), "a transaction is committed whole or not at all");
+        self.pending_bytes = 0;
         if self.pending.is_empty() {
             return Ok(());
         }
@@ -109,7 +125,7 @@ impl<M: OrderedMap> Overlay<M> {
     /// Discards all pending writes.
     pub(crate) fn forget_pending(&mut self) {
         assert!(self.undo.is_none(), "a transaction ends before its writes are dropped");
-        self.pending = WriteBatch::default();
+        (self.pending, self.pending_bytes) = Default::default();
     }
 
     /// Same as [`OrderedMap::scan`], including the pending writes.

@@ -8,6 +8,7 @@ use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::budget::Budget;
 use crate::layout::{
     Record, Span, Stamp, Value, Version, current_key, end_of_prefix, split_version_key,
     unescape_version_prefix, user_key, version_key,
@@ -18,7 +19,7 @@ use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Error, Refusal};
-use crate::store::{Budget, CURRENT_VALUES, OLD_VERSIONS, Store, corrupt, header};
+use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Store, corrupt, header};
 use crate::validate::check_range;
 
 /// Number of versions of one key after which a scan seeks instead. A seek takes about as long.

@@ -8,6 +8,7 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::auth::Auth;
+use crate::budget::{Budget, DeletionBudget};
 use crate::command::{Command, Response};
 use crate::layout::{
     Damage, Meta, NODE, Record, Span, Stamp, Version, attached_key, current_key, end_of_prefix, node_key,
@@ -21,22 +22,11 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
-use crate::refusal::{Code, Error, Refusal};
+use crate::refusal::{Error, Refusal};
 use crate::validate::{check_key, check_range_end};
 
-/// Maximum size of the keys and values that one command may return, in bytes: 64 MiB. Each pair also counts
-/// [`KEY_VALUE_OVERHEAD_BYTES`].
-///
-/// It is part of the replicated semantics and therefore not configurable: all members must refuse the same
-/// transactions.
-pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// Size that is counted for a key-value pair in addition to its key and value, in bytes.
-pub const KEY_VALUE_OVERHEAD_BYTES: usize = 48;
-
-/// Maximum size of the keys and values that one command may delete, in bytes, counted as in
-/// [`RESPONSE_BYTES_MAX`]: 256 MiB. They stay in memory until the batch is committed.
-pub const DELETE_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Size of the recorded changes above which the next command discards them, in bytes.
+const RECORDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A revision of the store. A store starts at revision 1, and every command that changes something creates
 /// the next one.
@@ -65,6 +55,8 @@ pub struct Store<M> {
     pub(crate) leases: Leases,
     /// Changes since the last [`Store::take_events`]; `None` if they are not recorded.
     pub(crate) events: Option<Vec<Event>>,
+    /// Approximate memory of `events`, in bytes.
+    recorded_bytes: usize,
     /// True if recorded changes lack the key as it was before. A large value would have to be read for that.
     pub(crate) omits_previous: bool,
     pub(crate) auth: Auth,
@@ -89,7 +81,7 @@ pub(crate) struct Change {
     /// Number of key changes so far.
     pub(crate) count: u32,
     pub(crate) returned: Budget,
-    pub(crate) deleted: Budget,
+    pub(crate) deleted: DeletionBudget,
 }
 
 impl Change {
@@ -115,9 +107,9 @@ pub(crate) struct Deletion {
 
 impl Deletion {
     /// Takes the size of the entry from the budget.
-    fn new<E>(key: Bytes, record: Bytes, budget: &mut Budget) -> Result<Self, Error<E>> {
+    fn new<E>(key: Bytes, record: Bytes, budget: &mut DeletionBudget) -> Result<Self, Error<E>> {
         let version = Version::decode(&record).map_err(corrupt(CURRENT_VALUES))?;
-        budget.spend(key.len(), version.inline_len())?;
+        budget.spend(&key, version.inline_len())?;
         Ok(Self { key, record, modified: version.modified, lease: version.lease })
     }
 }
@@ -127,55 +119,6 @@ pub(crate) type VisitPair<'a, E> = &'a mut dyn FnMut(&Bytes, &Bytes) -> Result<C
 
 /// Callback for a map key with its record. A removed entry has none.
 pub(crate) type VisitEntry<'a, T, E> = &'a mut dyn FnMut(&Bytes, Option<&Bytes>) -> Result<T, Error<E>>;
-
-/// Remaining number of bytes.
-#[derive(Clone)]
-pub(crate) struct Budget {
-    left: usize,
-    refusal: fn() -> Refusal,
-}
-
-impl Budget {
-    pub(crate) fn of_response() -> Self {
-        Self {
-            left: RESPONSE_BYTES_MAX,
-            refusal: || {
-                Refusal::new(
-                    Code::ResourceExhausted,
-                    "the response would exceed 64 MiB: set a limit and continue after the last key, or \
-                     request keys only",
-                )
-            },
-        }
-    }
-
-    pub(crate) fn of_deletion() -> Self {
-        Self {
-            left: DELETE_BYTES_MAX,
-            refusal: || {
-                Refusal::new(
-                    Code::ResourceExhausted,
-                    "the request would delete more than 256 MiB of keys and values at once: delete smaller \
-                     ranges",
-                )
-            },
-        }
-    }
-
-    pub(crate) fn refund(&mut self, key: usize, value: usize) {
-        self.left += key + value + KEY_VALUE_OVERHEAD_BYTES;
-    }
-
-    pub(crate) fn spend(&mut self, key: usize, value: usize) -> Result<(), Refusal> {
-        match self.left.checked_sub(key + value + KEY_VALUE_OVERHEAD_BYTES) {
-            Some(left) => {
-                self.left = left;
-                Ok(())
-            }
-            None => Err((self.refusal)()),
-        }
-    }
-}
 
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
@@ -211,6 +154,7 @@ impl<M: OrderedMap> Store<M> {
             discarded: BTreeMap::new(),
             leases,
             events: None,
+            recorded_bytes: 0,
             omits_previous: false,
             auth,
             written: (0, 0),
@@ -225,26 +169,39 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// [`Error::Refused`] with the reason for the client. After any other error the store must be dropped.
     pub fn apply(&mut self, command: &Command) -> Result<Response, Error<M::Error>> {
+        self.apply_within(command, u64::MAX)
+    }
+
+    /// Applies a command whose deletions may use `memory_max` bytes.
+    pub(crate) fn apply_within(
+        &mut self,
+        command: &Command,
+        memory_max: u64,
+    ) -> Result<Response, Error<M::Error>> {
+        if self.recorded_bytes > RECORDED_BYTES_MAX {
+            // Watchers notice the gap, and read the history.
+            self.take_events();
+        }
         match command {
             Command::Put(put) => {
                 self.check_lease(put)?;
-                let mut change = self.begin_change();
+                let mut change = self.begin_change(memory_max);
                 let response = self.put(put, &mut change)?;
                 self.end_change(&change);
                 Ok(Response::Put(response))
             }
             Command::DeleteRange(delete) => {
-                let mut change = self.begin_change();
+                let mut change = self.begin_change(memory_max);
                 let response = self.delete_range(delete, &mut change)?;
                 self.end_change(&change);
                 Ok(Response::DeleteRange(response))
             }
-            Command::Txn(txn) => self.apply_txn(txn).map(Response::Txn),
+            Command::Txn(txn) => self.apply_txn(txn, memory_max).map(Response::Txn),
             Command::Compact(compaction) => self.compact(compaction).map(Response::Compact),
             Command::LeaseGrant(grant) => self.grant_lease(grant).map(Response::LeaseGrant),
-            Command::LeaseRevoke(revoke) => self.revoke_lease(revoke).map(Response::LeaseRevoke),
+            Command::LeaseRevoke(revoke) => self.revoke_lease(revoke, memory_max).map(Response::LeaseRevoke),
             Command::LeaseBegin(begin) => Ok(Response::LeaseRevoke(self.begin_lease_term(begin))),
-            Command::LeaseExpire(expire) => self.expire_leases(expire).map(Response::LeaseRevoke),
+            Command::LeaseExpire(expire) => self.expire_leases(expire, memory_max).map(Response::LeaseRevoke),
         }
     }
 
@@ -267,8 +224,10 @@ impl<M: OrderedMap> Store<M> {
     /// Returns the recorded changes since the last call, in order. Each has the key as it was before, unless
     /// there are [`Watchers`](crate::Watchers) that do not need it.
     ///
-    /// Changes that arrive with [`Store::replace`] are missing. The revision then shows a gap.
+    /// Changes that arrive with [`Store::replace`] are missing, and so are the earlier ones of more than
+    /// 64 MiB. The first revision then shows a gap.
     pub fn take_events(&mut self) -> Vec<Event> {
+        self.recorded_bytes = 0;
         self.events.as_mut().map(mem::take).unwrap_or_default()
     }
 
@@ -285,6 +244,11 @@ impl<M: OrderedMap> Store<M> {
             self.store_lease_numbers();
         }
         self.write_pending()
+    }
+
+    /// Approximate memory of the writes since the last commit, in bytes.
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.map.pending_bytes()
     }
 
     /// True if the map has all changes of keys and revisions.
@@ -421,12 +385,12 @@ impl<M: OrderedMap> Store<M> {
         self.map.scan(&from, Some(&end_of_prefix(&prefix)), &mut |key, value| visit(key.slice(1..), value))
     }
 
-    pub(crate) fn begin_change(&self) -> Change {
+    pub(crate) fn begin_change(&self, memory_max: u64) -> Change {
         Change {
             revision: self.meta.revision + 1,
             count: 0,
             returned: Budget::of_response(),
-            deleted: Budget::of_deletion(),
+            deleted: DeletionBudget::new(memory_max),
         }
     }
 
@@ -574,6 +538,8 @@ impl<M: OrderedMap> Store<M> {
 
     fn record_event(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {
         if let Some(events) = &mut self.events {
+            let previous = prev_kv.as_ref().map_or(0, |kv| kv.value.len());
+            self.recorded_bytes += size_of::<Event>() + kv.key.len() + kv.value.len() + previous;
             events.push(Event { r#type: kind as i32, kv: Some(kv), prev_kv });
         }
     }
@@ -588,7 +554,7 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn deletions(
         &self,
         span: Span<'_>,
-        budget: &mut Budget,
+        budget: &mut DeletionBudget,
     ) -> Result<Vec<Deletion>, Error<M::Error>> {
         if let Span::One(key) = span {
             let key = current_key(key);

@@ -12,6 +12,7 @@ use core::slice;
 
 use bytes::Bytes;
 
+use crate::budget::Budget;
 use crate::command::txn_is_read_only;
 use crate::layout::{Span, Stamp, Value, Version, current_key};
 use crate::map::OrderedMap;
@@ -20,7 +21,7 @@ use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{Compare, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use crate::refusal::{Code, Error, Refusal};
-use crate::store::{Budget, Change, Store, header};
+use crate::store::{Change, Store, header};
 use crate::validate::{TXN_DEPTH_MAX, check_compare, nested_too_deep};
 
 /// Results of the comparisons of all executed transactions, in depth-first order.
@@ -46,12 +47,16 @@ impl<M: OrderedMap> Store<M> {
         Ok(response)
     }
 
-    pub(crate) fn apply_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Error<M::Error>> {
+    pub(crate) fn apply_txn(
+        &mut self,
+        txn: &TxnRequest,
+        memory_max: u64,
+    ) -> Result<TxnResponse, Error<M::Error>> {
         self.check_cost(txn)?;
         let sides = self.sides(txn)?;
         let before = self.meta.clone();
         let events_before = self.events.as_ref().map_or(0, Vec::len);
-        let mut change = self.begin_change();
+        let mut change = self.begin_change(memory_max);
         self.map.begin();
         match self.carry_out(txn, &mut sides.iter(), &mut change) {
             Ok(mut response) => {

@@ -163,6 +163,10 @@ pub struct Config {
     /// the leader accepts writes more slowly. Default 256 MiB.
     #[serde(deserialize_with = "size")]
     pub state_buffer: u64,
+    /// Maximum estimated memory for the deletion of a range or a lease, in bytes, from 1 MiB to 64 GiB. A
+    /// larger deletion is refused. Default 512 MiB.
+    #[serde(deserialize_with = "size")]
+    pub delete_buffer: u64,
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
     /// Default none.
     pub allow_origin: Vec<String>,
@@ -218,6 +222,7 @@ impl Default for Config {
             disk_reserve: Reserve::Bytes(1 << 30),
             state_cache: 32 << 20,
             state_buffer: 256 << 20,
+            delete_buffer: 512 << 20,
             allow_origin: Vec::new(),
             fault_injection: false,
             flight_recorder: None,
@@ -371,6 +376,7 @@ impl Config {
         within("client-streams-max", u64::from(self.client_streams_max), 1, 1 << 20);
         within("segment-size", self.segment_size, 64 << 10, 1 << 30);
         within("state-buffer", self.state_buffer, 128 << 20, 4 << 30);
+        within("delete-buffer", self.delete_buffer, 1 << 20, 1 << 36);
         within("state-cache", self.state_cache, 1 << 20, 1 << 36);
         within("flight-recorder-size-max", self.flight_recorder_size_max, 1 << 16, u64::MAX);
     }

@@ -276,6 +276,7 @@ fn node_config(config: &Settings) -> Result<NodeConfig, Error> {
             requests_max: config.requests_max,
             request_bytes_max: bytes(config.request_buffer),
             reply_bytes_max: bytes(config.answer_buffer),
+            deletion_bytes_max: config.delete_buffer,
             segment_bytes: config.segment_size,
             // The size of a client's request is checked on arrival. A transaction or saga may record more
             // than that: values read, and its own state.

@@ -29,8 +29,7 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
             spaces::Command::Process { step } => of_step(&step),
         });
     }
-    let (_, command) = synod_store::checked_revision(command);
-    Some(match Command::decode(command).ok()? {
+    Some(match Command::decode(synod_store::entry_content(command)).ok()? {
         Command::Put(put) => format!("put {}", shorten(&put.key)),
         Command::DeleteRange(delete) => format!("del {}", shorten(&delete.key)),
         Command::Txn(txn) => format!("txn of {}", txn.success.len().max(txn.failure.len())),

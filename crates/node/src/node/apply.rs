@@ -18,7 +18,7 @@ pub(super) struct AppliedState<S> {
     pub(super) metadata: Metadata,
     /// Last entry that the protocol has delivered. It may still wait for the disk.
     pub(super) delivered: Index,
-    /// Last entry that the state machine's last commit covers.
+    /// Last entry that the protocol knows to be committed in the state machine.
     pub(super) stored: Index,
     /// Metadata of the state machine's last commit. A view of the state machine covers the same entries.
     pub(super) committed: Metadata,
@@ -44,6 +44,18 @@ impl<S> AppliedState<S> {
     }
 }
 
+impl<S: StateMachine> AppliedState<S> {
+    /// Commits all applied entries with their metadata.
+    pub(super) fn commit(&mut self) -> Result<(), S::Error> {
+        self.scratch.clear();
+        self.metadata.encode_to(&mut self.scratch);
+        let replicated = Bytes::copy_from_slice(&self.scratch);
+        self.machine.commit(Stored { replicated, own: self.log_start_encoded.clone() })?;
+        self.committed.copy(&self.metadata);
+        Ok(())
+    }
+}
+
 impl<S: StateMachine> Node<S> {
     pub(super) fn on_committed(&mut self, now: Time, mut committed: Committed, out: &mut Outbox<S>) {
         // These entries waited for the disk while a snapshot that includes them was installed.
@@ -52,6 +64,13 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         for entry in committed.iter() {
+            // Short entries can cause large changes, and a member that catches up gets thousands at once.
+            if self.state.machine.uncommitted_bytes() > self.config.limits.commit_bytes_max
+                && let Err(error) = self.state.commit()
+            {
+                return self
+                    .stop(format!("the state machine cannot store the applied entries: {error}"), out);
+            }
             assert_eq!(
                 entry.index,
                 self.state.metadata.applied.next(),

@@ -11,8 +11,7 @@
 use super::{LogInput, Node};
 use crate::disk::{DiskCommand, DiskFault, SegmentId};
 use crate::interface::*;
-use crate::machine::{StateMachine, Stored};
-use bytes::Bytes;
+use crate::machine::StateMachine;
 use synod_protocols::Time;
 use synod_protocols::log::{Index, LogRequest, SnapshotPoint, Ticket};
 
@@ -44,17 +43,10 @@ impl<S: StateMachine> Node<S> {
             self.state.log_start.first = *first;
             self.state.log_start_encoded = self.state.log_start.encode();
         }
-        self.state.scratch.clear();
-        self.state.metadata.encode_to(&mut self.state.scratch);
-        let stored = Stored {
-            replicated: Bytes::copy_from_slice(&self.state.scratch),
-            own: self.state.log_start_encoded.clone(),
-        };
         let persist = |cut: &Compaction, machine: &mut S| machine.persist(cut.ticket);
         let result = self
             .state
-            .machine
-            .commit(stored)
+            .commit()
             .and_then(|()| cut.as_ref().map_or(Ok(()), |cut| persist(cut, &mut self.state.machine)));
         if let Err(error) = result {
             return self.stop(format!("the state machine cannot store the applied entries: {error}"), out);
@@ -64,7 +56,6 @@ impl<S: StateMachine> Node<S> {
             self.snapshots.compaction = Some(cut);
         }
         self.state.stored = index;
-        self.state.committed.copy(&self.state.metadata);
         self.drive(now, LogInput::Request(LogRequest::Applied { index }), out);
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use synod_protocols::log::{Index, LogRequest, LogStatus, Role, Ticket};
 use synod_protocols::{Incarnation, NodeId, Time};
 use synod_store::proto::synodpb::{LeaseBegin, LeaseExpire};
-use synod_store::{Command, LeaseTerm};
+use synod_store::{Command, LeaseTerm, limited_entry};
 
 /// Ticket of the commands that the node proposes itself. Nobody waits for them.
 pub(super) const OWN_COMMANDS: Ticket = Ticket(u64::MAX);
@@ -308,10 +308,12 @@ impl<S: StateMachine> Node<S> {
     fn expire_leases(&mut self, now: Time) {
         let retry = self.config.limits.request_timeout;
         if let (Some(term), Some(expiry)) = (self.leases.leads, &mut self.leases.expiry)
-            && let ids = expiry.take_due(now, retry, EXPIRE_MAX)
+            && let mut ids = expiry.take_due(now, retry, EXPIRE_MAX)
             && !ids.is_empty()
         {
             let Some(known) = self.state.machine.leases() else { return };
+            // Other leases do not wait for the remaining parts of a very large one.
+            ids.sort_by_key(|id| known.ttl(*id) == Some(0));
             let (ids, grants) = ids.into_iter().filter_map(|id| Some((id, known.grant(id)?))).unzip();
             let expire = LeaseExpire { epoch: term.epoch, incarnation: term.incarnation, ids, grants };
             self.propose_own(now, &Command::LeaseExpire(expire));
@@ -321,6 +323,7 @@ impl<S: StateMachine> Node<S> {
     /// Proposes a command that no client waits for.
     fn propose_own(&mut self, now: Time, command: &Command) {
         let deadline = now + self.config.limits.request_timeout;
-        self.clients.outgoing.push(OWN_COMMANDS, command.encode(), deadline);
+        let entry = limited_entry(command, command.encode(), self.config.limits.deletion_bytes_max);
+        self.clients.outgoing.push(OWN_COMMANDS, entry, deadline);
     }
 }

@@ -454,6 +454,10 @@ impl StateMachine for SpacesMachine {
         self.kv.room_bytes()
     }
 
+    fn uncommitted_bytes(&self) -> usize {
+        self.kv.uncommitted_bytes()
+    }
+
     fn metadata(&self) -> Result<Option<Stored>, Self::Error> {
         self.kv.metadata()
     }

@@ -240,3 +240,27 @@ fn the_log_does_not_grow_without_a_limit_for_a_peer_that_is_too_slow() {
         assert!(host.disk.ids().len() <= 16);
     }
 }
+
+#[test]
+fn a_large_batch_is_committed_in_parts_and_a_crash_between_them_applies_each_command_once() {
+    let mut host = Host::running();
+    for number in 1..=20 {
+        host.ask(Request::Command(command(number)));
+    }
+    host.settle();
+    // After this crash, the whole log is applied at once.
+    let machine = host.node.machine().crash(usize::MAX);
+    let mut config = config();
+    config.limits.commit_bytes_max = 1_000;
+    let mut host = Host::start_with(config, host.disk, machine).expect("it recovers");
+    host.settle();
+    let mut later = 20;
+    for lost in 0..=host.node.machine().commits() {
+        let machine = host.node.machine().crash(lost);
+        assert!(later - machine.commands.len() <= 2, "two commands exceed the limit");
+        later = machine.commands.len();
+        let mut again = Host::start(host.disk.clone(), machine).expect("it recovers");
+        again.settle();
+        assert_eq!(numbers(again.node.machine()), Vec::from_iter(1..=20), "{lost} commits were lost");
+    }
+}

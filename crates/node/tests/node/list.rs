@@ -69,6 +69,11 @@ impl StateMachine for List {
         self.room.unwrap_or(usize::MAX)
     }
 
+    fn uncommitted_bytes(&self) -> usize {
+        let committed = self.commits.last().map_or(0, |(len, _)| *len);
+        self.commands[committed..].iter().map(Bytes::len).sum()
+    }
+
     fn metadata(&self) -> Result<Option<Stored>, Infallible> {
         Ok(self.stored.clone())
     }

@@ -21,9 +21,13 @@ fn txn(endpoint: &str, success: Vec<pb::RequestOp>) -> Answer<pb::TxnResponse> {
 
 /// Writes `count` keys, in as few transactions as possible.
 fn write_keys(endpoint: &str, count: usize) {
+    write_leased_keys(endpoint, count, 0);
+}
+
+fn write_leased_keys(endpoint: &str, count: usize, lease: i64) {
     let put = |i: usize| {
         let key = format!("k{i:05}").into();
-        op(Request::RequestPut(pb::PutRequest { key, value: "value".into(), ..Default::default() }))
+        op(Request::RequestPut(pb::PutRequest { key, value: "value".into(), lease, ..Default::default() }))
     };
     let keys: Vec<usize> = (0..count).collect();
     for keys in keys.chunks(128) {
@@ -73,6 +77,49 @@ fn a_large_range_is_read_in_parts_and_is_complete() {
     assert_eq!((first.count, first.kvs.len(), first.more), (4_500, 3, true));
     let past = range(&endpoint, &pb::RangeRequest { revision: 1 << 40, ..all_keys() }).expect_err("too new");
     assert_eq!(past.code, 11, "{past:?}");
+}
+
+#[test]
+fn members_with_different_limits_agree_on_each_deletion() {
+    let mut cluster = Cluster::stopped(3);
+    cluster.configs[0].delete_buffer = 1 << 20;
+    (0..3).for_each(|i| cluster.up(i));
+    cluster.leader();
+    write_keys(&cluster.endpoint(0), 2_000);
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let delete = |i| -> Answer<pb::DeleteRangeResponse> {
+        call(&cluster.endpoint(i), "/etcdserverpb.KV/DeleteRange", &all, TIMEOUT)
+    };
+    let count = |i| until("keys are counted", || range(&cluster.endpoint(i), &all_keys()).ok()).count;
+    let refused = until("it is refused", || delete(0).err().filter(|refused| refused.code == 8));
+    assert!(refused.message.contains("delete-buffer (1 MiB)"), "{refused:?}");
+    assert_eq!([0, 1, 2].map(count), [2_000; 3]);
+    until("another member accepts it", || delete(1).ok());
+    assert_eq!([0, 1, 2].map(count), [0; 3]);
+}
+
+#[test]
+fn a_very_large_lease_expires_in_parts_and_lets_others_pass() {
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].delete_buffer = 1 << 20;
+    cluster.up(0);
+    cluster.leader();
+    let endpoint = cluster.endpoint(0);
+    assert_eq!(figure(&endpoint, "synod_deletion_bytes_limit"), 1 << 20);
+    let mut leases = [0; 2].map(|_| crate::leases::grant(&endpoint, 10));
+    leases.sort_unstable();
+    write_leased_keys(&endpoint, 2_048, leases[0]);
+    write_leased_keys(&endpoint, 1, leases[1]);
+    let read = |revision| {
+        let request = pb::RangeRequest { count_only: true, revision, ..all_keys() };
+        until("the keys are counted", || range(&endpoint, &request).ok())
+    };
+    let written = read(0).header.expect("a header").revision;
+    // After a start, both leases expire at the same time.
+    cluster.down(0);
+    cluster.up(0);
+    let counts = [1, 2, 3, 4].map(|step| read(written + step).count);
+    assert!(counts[0] > 1_000 && counts[1] == counts[0] - 1 && counts[3] == 0, "{counts:?}");
 }
 
 /// Returns a figure of `/metrics`.

@@ -129,7 +129,8 @@ pub struct Limits {
     /// α of Multi-Paxos: the maximum number of positions proposed beyond the last chosen one. A membership
     /// change takes effect after the same number of positions.
     pub alpha: u32,
-    /// Maximum size of one write to the log, and of one part of a snapshot, in bytes.
+    /// Maximum size of one write to the log, and of one part of a snapshot, in bytes. Larger changes of the
+    /// state are committed before the next entry.
     pub part_bytes: u32,
 }
 

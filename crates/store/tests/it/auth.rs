@@ -9,7 +9,7 @@ use synod_store::proto::etcdserverpb::auth_change::Change;
 use synod_store::proto::etcdserverpb::*;
 use synod_store::proto::synodpb::LeaseExpire;
 use synod_store::{
-    Command, MemoryMap, Refusal, Store, change_entry, checked_entry, checked_lease_entry, checked_revision,
+    Command, MemoryMap, Refusal, Store, change_entry, checked_entry, checked_lease_entry, entry_content,
 };
 
 type Memory = Store<MemoryMap>;
@@ -163,7 +163,7 @@ fn a_command_is_refused_if_users_or_roles_have_changed_since_its_check() {
     apply(&mut store, checked_entry(before, &command)).unwrap();
     change(&mut store, add_role("other")).unwrap();
     assert_eq!(apply(&mut store, checked_entry(before, &command)), Err(Refusal::AUTH_CHANGED));
-    assert_eq!(checked_revision(checked_entry(7, &command)), (Some(7), command.clone()));
+    assert_eq!(entry_content(checked_entry(7, &command)), command);
     change(&mut store, Change::Disable(AuthDisableRequest {})).unwrap();
     apply(&mut store, command).unwrap();
     assert_eq!(store.range(&range("a", "")).unwrap().kvs[0].version, 2);
@@ -185,7 +185,7 @@ fn a_lease_needs_permissions_for_all_its_keys_and_expires_without_a_user() {
         (None, revoke.clone(), Err(Refusal::USER_EMPTY)),
     ] {
         let entry = checked_lease_entry(revision, user, &command);
-        assert_eq!(checked_revision(entry.clone()), (Some(revision), command));
+        assert_eq!(entry_content(entry.clone()), command);
         assert_eq!(apply(&mut store, entry), expected, "{user:?}");
     }
     assert_eq!(apply(&mut store, revoke), Err(Refusal::USER_EMPTY), "it was never checked");

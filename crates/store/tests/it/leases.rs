@@ -2,9 +2,13 @@
 
 use crate::support::{delete, delete_op, put, put_op, range, txn};
 use bytes::Bytes;
-use synod_store::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use synod_store::proto::etcdserverpb::request_op::Request;
+use synod_store::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp};
 use synod_store::proto::synodpb::{LeaseBegin, LeaseExpire};
-use synod_store::{Command, LEASE_TTL_MAX, LeaseTerm, MemoryMap, Refusal, Response, Revision, Store};
+use synod_store::{
+    Command, LEASE_TTL_MAX, LeaseTerm, MemoryMap, Refusal, Response, Revision, Store, checked_entry,
+    entry_content, limited_entry,
+};
 
 type Memory = Store<MemoryMap>;
 
@@ -242,5 +246,72 @@ fn leases_with_many_keys_expire_one_after_the_other() {
     for expected in [(2_500, true), (0, false)] {
         apply(&mut store, Command::LeaseExpire(both.clone())).unwrap();
         assert_eq!((store.key_count(), store.leases_mut().take_unfinished()), expected);
+    }
+}
+
+/// Applies a command as a member does whose deletions may use `memory_max` bytes.
+fn apply_limited(store: &mut Memory, command: &Command, memory_max: u64) -> Result<Response, Refusal> {
+    let entry = checked_entry(0, &limited_entry(command, command.encode(), memory_max));
+    assert_eq!(entry_content(entry.clone()), command.encode());
+    store.apply_entry(entry).map_err(|error| error.refusal().expect("memory does not fail").clone())
+}
+
+fn with_three_leased_keys() -> Memory {
+    let mut store = with_leases();
+    for key in ["a", "b", "c\0"] {
+        apply(&mut store, Command::Put(leased(key, 7))).unwrap();
+    }
+    store
+}
+
+#[test]
+fn the_limit_in_an_entry_decides_every_kind_of_deletion() {
+    // Replicas of all versions must count the same.
+    const NEEDED: u64 = 3 * (1024 + 10 * 2 + 7) + 10 * 2;
+    let in_parts = txn(vec![], vec![delete_op("a", ""), delete_op("b", "z")], vec![]);
+    let nested = RequestOp { request: Some(Request::RequestTxn(in_parts.clone())) };
+    for command in [
+        Command::DeleteRange(delete("a", "z")),
+        Command::Txn(in_parts),
+        Command::Txn(txn(vec![], vec![nested], vec![])),
+        Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }),
+    ] {
+        let mut store = with_three_leased_keys();
+        let refusal = apply_limited(&mut store, &command, NEEDED - 1).unwrap_err();
+        assert!(refusal.message.contains("room for 2 of these keys"), "{refusal:?}");
+        assert_eq!((keys(&store, 7).len(), store.key_count(), store.revision()), (3, 3, Revision(4)));
+        apply_limited(&mut store, &command, NEEDED).unwrap();
+        assert_eq!((store.key_count(), store.revision()), (0, Revision(5)));
+    }
+}
+
+#[test]
+fn a_lease_expires_under_any_limit_of_memory() {
+    let mut store = with_three_leased_keys();
+    apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
+    for expected in [(2, Some(0)), (1, Some(0)), (0, None)] {
+        apply_limited(&mut store, &expire(2, 1, 1), 0).unwrap();
+        assert_eq!((store.key_count(), store.leases().ttl(7)), expected);
+    }
+}
+
+#[test]
+fn the_bytes_of_a_limit_never_change() {
+    let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+    let entry = limited_entry(&revoke, revoke.encode(), 0x0102);
+    assert_eq!(entry[..], [0x23, 0, 0, 0, 0, 0, 0, 1, 2, 6, 8, 7]);
+    for len in 0..entry.len() {
+        assert!(with_leases().apply_entry(entry.slice(..len)).is_err(), "{len} bytes");
+    }
+}
+
+#[test]
+fn deletions_count_as_uncommitted_until_the_commit() {
+    for end in ["", "z"] {
+        let mut store = with_three_leased_keys();
+        store.commit().unwrap();
+        assert_eq!(store.uncommitted_bytes(), 0);
+        apply(&mut store, Command::DeleteRange(delete("a", end))).unwrap();
+        assert!(store.uncommitted_bytes() as u64 > 500 * (3 - store.key_count()));
     }
 }

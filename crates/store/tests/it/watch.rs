@@ -327,3 +327,19 @@ fn previous_values_are_those_before_the_revision_also_if_it_changes_a_key_twice(
         assert_eq!(next(&mut later, ONE, &store), live);
     }
 }
+
+#[test]
+fn a_very_large_batch_is_not_kept_for_watchers_and_they_miss_nothing() {
+    let mut store = with(&[]);
+    let mut watchers = Watchers::default();
+    watchers.add(ONE, &watch("a", "", 0), &mut store).unwrap();
+    let large = Command::Put(PutRequest { value: vec![7; 1 << 20].into(), ..put("b", "") });
+    for _ in 0..70 {
+        do_put(&mut store, "a");
+        store.apply(&large).unwrap();
+    }
+    assert!(store.clone().take_events().len() < 2 * 64);
+    assert_eq!(watchers.update(&mut store), [ONE]);
+    let events: Vec<_> = (0..70).flat_map(|_| next(&mut watchers, ONE, &store)).collect();
+    assert_eq!(short(&events), Vec::from_iter((1..=70).map(|i| change(2 * i, "a", EventType::Put))));
+}

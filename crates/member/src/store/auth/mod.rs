@@ -28,7 +28,7 @@ use synod_store::proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
-use synod_store::{Code, Command, Refusal, change_entry, checked_entry, checked_lease_entry};
+use synod_store::{Code, Command, Refusal, change_entry, checked_entry, checked_lease_entry, limited_entry};
 use tokens::{Token, Used};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -148,12 +148,14 @@ pub(super) fn remember(member: &Member, ticket: Ticket) {
 }
 
 /// Adds to a command that it is permitted now. The log refuses it if users or roles have changed meanwhile.
+/// Also adds this member's limit for deletions.
 pub(super) fn stamped(
     member: &Member,
     credentials: &Credentials,
     command: &Command,
     encoded: Bytes,
 ) -> Result<Bytes, Refusal> {
+    let encoded = limited_entry(command, encoded, member.config.delete_buffer);
     Ok(match (checked(member), command.guarded_lease()) {
         (None, _) => encoded,
         (Some(revision), None) => checked_entry(revision, &encoded),

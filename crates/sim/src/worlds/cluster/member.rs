@@ -247,6 +247,7 @@ impl Member {
                 request_timeout: election * REQUEST_ELECTIONS,
                 segment_bytes: script.segment,
                 batch_bytes_max: script.limits.part_bytes as usize,
+                commit_bytes_max: script.limits.part_bytes as usize,
                 snapshot_part_bytes: script.limits.part_bytes as usize,
                 ..NodeLimits::default()
             },

@@ -183,6 +183,8 @@ impl<'a> World<'a> {
             return self.seek(index);
         }
         let mut outbox = std::mem::take(&mut self.outbox);
+        // The start may apply and commit further entries.
+        let digest = self.members[at].map.digest();
         let started = self.members[at].start(self.run.script, index, self.run.now, &mut outbox);
         self.outbox = outbox;
         self.run.note_digest(4, index.into(), started.is_ok().into());
@@ -197,7 +199,6 @@ impl<'a> World<'a> {
                     _ => None,
                 });
                 let applied = delivered.unwrap_or(status.applied);
-                let digest = member.map.digest();
                 node.flush(member.state.clock.at(self.run.now), &mut self.outbox);
                 let node = self.members[at].node.as_ref().expect("it was started");
                 if status.damaged {

@@ -128,7 +128,7 @@ fn label(payload: &Payload) -> String {
     };
     let Ok((_, command)) = sessions::open(bytes.clone()) else { return format!("{} bytes", bytes.len()) };
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(16)]).into_owned();
-    match Command::decode(command) {
+    match Command::decode(synod_store::entry_content(command)) {
         Ok(Command::Put(put)) => format!("{}={}", text(&put.key), text(&put.value)),
         Ok(Command::DeleteRange(delete)) => format!("delete {}", text(&delete.key)),
         Ok(Command::Txn(txn)) => match txn.compare.first() {
