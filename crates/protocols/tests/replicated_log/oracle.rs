@@ -26,6 +26,15 @@ impl Oracle {
         Index(self.committed.len() as u64)
     }
 
+    /// Number of committed commands before the first one that equals `command`, or of all if there is none.
+    pub fn commands_before(&self, command: &[u8]) -> usize {
+        let commands = self.committed.iter().filter_map(|(_, payload)| match payload {
+            Payload::Command(bytes) => Some(bytes),
+            _ => None,
+        });
+        commands.take_while(|bytes| **bytes != command).count()
+    }
+
     /// Number of epochs with a leader up to `epoch`.
     pub fn count_epochs(&self, epoch: Epoch) -> usize {
         self.leaders.keys().filter(|led| **led <= epoch).count()

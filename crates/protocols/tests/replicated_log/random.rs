@@ -254,7 +254,14 @@ fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration, 
     let is_done = (0..PROGRESS_ELECTIONS + catching_up).any(|_| {
         let leader = run.world().leader();
         leader.and_then(|id| run.at(id, |cluster, _| cluster.propose(id, vec![marker.clone()])));
-        pass_election(run);
+        // The marker waits behind earlier commands. With α = 1, each of them takes a round trip and a sync.
+        loop {
+            let earlier = run.world().oracle.commands_before(&marker);
+            pass_election(run);
+            if run.world().oracle.commands_before(&marker) == earlier {
+                break;
+            }
+        }
         is_applied_everywhere(&run.world(), &marker)
     });
     assert!(is_done, "NO PROGRESS: nothing is committed everywhere after the last fault");

@@ -59,6 +59,11 @@ fn a_removed_member_of_zab_does_not_keep_a_lagging_one_from_the_leader() {
     schedules::drive::<Zab>(41_653_849);
 }
 
+#[test]
+fn multi_paxos_works_off_a_long_queue_one_slot_at_a_time() {
+    drive::<MultiPaxos>(41_644_769, &mut Totals::default());
+}
+
 fn campaign<P: ReplicatedLog>() {
     let mut total = Totals::default();
     let is_whole = each_seed(80, |seed| drive::<P>(seed, &mut total));
