@@ -12,7 +12,7 @@ use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, borrowed, merged};
 use crate::disk::sync_directory;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
-use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry};
+use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use fjall::{KeyspaceCreateOptions, PersistMode};
 use lsm_tree::AbstractTree;
 use std::fs::{self, File};
@@ -97,7 +97,13 @@ fn options() -> KeyspaceCreateOptions {
     let strategy = Leveled::default().with_l0_threshold(RUNS_MERGED).with_table_target_size(TABLE_BYTES);
     // fjall's filters for new runs test twice as many bits. Each is a cache miss, for every put.
     let filters = FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)));
-    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(strategy)).filter_policy(filters)
+    KeyspaceCreateOptions::default()
+        .compaction_strategy(Arc::new(strategy))
+        .filter_policy(filters)
+        // The cache has four shards for each core, and keeps no block that is larger than a shard. Every read
+        // would load such an index or filter again.
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
 }
 
 /// Opens the current tree and removes all others.

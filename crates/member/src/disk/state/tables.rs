@@ -207,4 +207,28 @@ mod tests {
         assert!(map.used_bytes() > 0);
         drop(lock);
     }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_read_does_not_load_a_whole_index_or_filter_that_is_too_large_for_the_cache() {
+        let read_bytes = || -> Option<usize> {
+            let text = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+            text.lines().find_map(|line| line.strip_prefix("rchar: "))?.parse().ok()
+        };
+        // Long keys make the index large, and many keys the filter.
+        for (keys, len) in [(2_000, 1_000), (150_000, 6)] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let config = crate::base::Config { state_cache: 1 << 20, ..Default::default() };
+            let mut map = super::super::FileMap::open(directory.path(), &config, |_| {}).expect("opens");
+            let key = |number: usize| Bytes::from(format!("{number:.<len$}"));
+            let mut writes = WriteBatch::default();
+            (0..keys).for_each(|number| writes.put(key(number), "value".into()));
+            map.commit(writes).expect("commits");
+            map.store_all().expect("stores");
+            let Some(before) = read_bytes() else { return eprintln!("SKIPPED: the kernel counts no reads") };
+            (0..100).for_each(|number| assert!(map.get(&key(number * 17)).expect("reads").is_some()));
+            let each = (read_bytes().expect("it counts") - before) / 100;
+            assert!((1..20_000).contains(&each), "{each} bytes for a read of one of {keys} keys");
+        }
+    }
 }
