@@ -30,13 +30,17 @@ use crate::writer::{LogIndex, Volume, Writer};
 use std::time::Duration;
 use synod_protocols::log::Ticket;
 use synod_protocols::release::{Held, Local};
-use synod_protocols::weak::{self, Event, KeyspaceId, Message, Record, Request, WeakReplica};
+use synod_protocols::weak::{self, Event, KeyspaceId, Message, Record, Refusal, Request, WeakReplica};
 use synod_protocols::{Effects, Incarnation, Input, NodeId, Reader, Recovery, StorageFault, Time, Wire};
 
 /// Time for which the log must be idle before a mark covers its last frame.
 const MARK_DELAY: Duration = Duration::from_millis(20);
 /// Interval between attempts to append while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(500);
+/// Size of the records that wait for the disk, in multiples of `batch_bytes_max`, beyond which it is behind.
+const BACKLOG_BATCHES_MAX: usize = 64;
+/// Duration of one append after which the disk is stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Meaning of a log without records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +106,18 @@ pub struct WeakFigures {
     pub log_bytes: u64,
     /// Number of checkpoints that have shortened the log.
     pub compactions: u64,
+    /// See [`WeakReplica::buffered_bytes`].
+    pub buffered_bytes: u64,
+}
+
+/// Progress of the disk. It limits the records and effects that wait for a sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    Normal,
+    /// Writes are refused and peers' updates dropped, until no records wait. A pull then leaves in time.
+    Behind,
+    /// Also, reads are refused, and nothing is sent.
+    Stalled,
 }
 
 /// One member of a causal or eventual keyspace, without I/O: a replica, its log, and the effects that wait
@@ -120,6 +136,10 @@ pub struct WeakNode<P: WeakReplica> {
     /// Sequence number of the last frame that comes before all records; zero if the log had records.
     last_blank_frame: u64,
     compact_bytes: u64,
+    backlog_bytes_max: usize,
+    /// Start of the append in flight.
+    appending_since: Option<Time>,
+    pace: Pace,
     /// True while a checkpoint is being written.
     is_compacting: bool,
     compactions: u64,
@@ -195,6 +215,9 @@ impl<P: WeakReplica> WeakNode<P> {
             damage: found.damage,
             last_blank_frame: blank_end.map_or(0, |end| end.next_sequence),
             compact_bytes,
+            backlog_bytes_max: batch_bytes_max.saturating_mul(BACKLOG_BATCHES_MAX),
+            appending_since: None,
+            pace: Pace::Normal,
             is_compacting: false,
             compactions: 0,
             is_full: false,
@@ -338,6 +361,7 @@ impl<P: WeakReplica> WeakNode<P> {
             bytes_written: writer.map_or(0, Writer::bytes_written),
             log_bytes: volume.everything + volume.since,
             compactions: self.compactions,
+            buffered_bytes: self.process.buffered_bytes() as u64,
         }
     }
 
@@ -360,10 +384,24 @@ impl<P: WeakReplica> WeakNode<P> {
         if self.is_stopped {
             return;
         }
-        if let Input::LinkDown { peer } = &input {
-            self.held.forget(*peer);
+        self.pace = self.pace_at(now);
+        match (&input, self.pace) {
+            (Input::LinkDown { peer }, _) => self.held.forget(*peer),
+            // One lost part would waste a whole answer.
+            (_, Pace::Normal) | (Input::Message { message: Message::Part { .. }, .. }, _) => {}
+            // Peers do not slow down for this disk. Gossip repeats the contents of their messages.
+            (Input::Message { .. }, _) => return,
+            (Input::Request(Request::Write { ticket, .. }), _)
+            | (Input::Request(Request::Read { ticket, .. }), Pace::Stalled) => {
+                let why = if self.is_full { Refusal::Full } else { Refusal::Busy };
+                return out.events.push(Event::Refused { ticket: *ticket, why });
+            }
+            _ => {}
         }
         self.process.step(now, input, &mut self.effects);
+        if self.pace == Pace::Stalled {
+            self.effects.sends.clear();
+        }
         self.absorb(out);
     }
 
@@ -386,6 +424,17 @@ impl<P: WeakReplica> WeakNode<P> {
             DiskReply::Appended { ticket, result } => self.on_appended(now, ticket, result, out),
             DiskReply::Removed { result: Err(fault), .. } => self.fail(&fault, out),
             DiskReply::Removed { .. } | DiskReply::Read { .. } => {}
+        }
+    }
+
+    fn pace_at(&self, now: Time) -> Pace {
+        let bytes_max = if self.pace == Pace::Normal { self.backlog_bytes_max } else { 0 };
+        if self.appending_since.is_some_and(|since| now.since(since) > STALLED_AFTER) {
+            Pace::Stalled
+        } else if self.writer.as_ref().is_some_and(|writer| writer.backlog_bytes() > bytes_max) {
+            Pace::Behind
+        } else {
+            Pace::Normal
         }
     }
 
@@ -446,6 +495,7 @@ impl<P: WeakReplica> WeakNode<P> {
             None => return,
         };
         self.next_ticket += 1;
+        self.appending_since = Some(now);
         self.mark_at = None;
         out.disk.push(command);
     }
@@ -474,6 +524,7 @@ impl<P: WeakReplica> WeakNode<P> {
             Err(fault) => return self.fail(&fault, out),
         }
         writer.on_appended(ticket);
+        self.appending_since = None;
         if is_synced && writer.is_idle() {
             self.mark_at = Some(now + MARK_DELAY);
         }

@@ -244,6 +244,11 @@ impl Writer {
         self.push_restated(starts, |body| record.encode(body));
     }
 
+    /// Size of the frames whose write has not begun, in bytes. A checkpoint does not count.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.batches.iter().filter(|batch| !batch.begins_segment).map(|batch| batch.bytes.len()).sum()
+    }
+
     /// Appends a frame that takes no further records.
     fn push_frame(&mut self, kind: FrameKind, body: impl FnOnce(&mut Vec<u8>)) {
         if let Some(batch) = self.batches.back_mut() {

@@ -167,6 +167,12 @@ pub struct Config {
     /// larger deletion is refused. Default 512 MiB.
     #[serde(deserialize_with = "size")]
     pub delete_buffer: u64,
+    /// Maximum estimated memory of each causal or eventual keyspace, in bytes, from 1 MiB to 512 MiB. Writes
+    /// that add memory beyond it are refused. Default 128 MiB.
+    #[serde(deserialize_with = "size")]
+    pub weak_keyspace_quota: u64,
+    /// Number of leases in the cluster at which this member refuses to grant more. Default 1,000,000.
+    pub leases_max: usize,
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
     /// Default none.
     pub allow_origin: Vec<String>,
@@ -223,6 +229,8 @@ impl Default for Config {
             state_cache: 32 << 20,
             state_buffer: 256 << 20,
             delete_buffer: 512 << 20,
+            weak_keyspace_quota: 128 << 20,
+            leases_max: 1_000_000,
             allow_origin: Vec::new(),
             fault_injection: false,
             flight_recorder: None,
@@ -377,6 +385,9 @@ impl Config {
         within("segment-size", self.segment_size, 64 << 10, 1 << 30);
         within("state-buffer", self.state_buffer, 128 << 20, 4 << 30);
         within("delete-buffer", self.delete_buffer, 1 << 20, 1 << 36);
+        // A checkpoint is one frame of less than 4 GiB, and each side of a partition can fill the quota.
+        within("weak-keyspace-quota", self.weak_keyspace_quota, 1 << 20, 512 << 20);
+        within("leases-max", self.leases_max as u64, 1, 1 << 30);
         within("state-cache", self.state_cache, 1 << 20, 1 << 36);
         within("flight-recorder-size-max", self.flight_recorder_size_max, 1 << 16, u64::MAX);
     }

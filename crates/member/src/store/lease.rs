@@ -38,6 +38,11 @@ fn grant_command(
     if ttl > LEASE_TTL_MAX {
         return Err(Refusal::LEASE_TTL_TOO_LARGE);
     }
+    let leases_max = member.config.leases_max;
+    if member.core.borrow().node.machine().store().leases().len() >= leases_max {
+        let text = format!("the cluster has reached leases-max ({leases_max}): revoke leases, or raise it");
+        return Err(Refusal::new(Code::ResourceExhausted, text));
+    }
     while id == 0 {
         let random = keys::random().map_err(|error| {
             let text = format!("the operating system did not provide random numbers ({error}): try again");

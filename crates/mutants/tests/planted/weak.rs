@@ -36,6 +36,7 @@ planted! { weak {
     last_to_arrive_wins: eventual(10),
     newcomer_writes_at_once: script("newcomer-catches-up-first"),
     parts_are_mixed: script("parts-of-two-answers"),
+    parts_ignore_the_digest: script("parts-around-a-removed-tombstone"),
     removal_is_forgotten: script("removal-before-its-addition"),
     report_not_awaited: script("tombstone-waits-for-what-the-others-had-seen"),
     shown_before_its_causes: script("effects-after-causes"),

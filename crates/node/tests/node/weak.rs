@@ -335,6 +335,48 @@ fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_room() {
 }
 
 #[test]
+fn a_replica_whose_disk_is_far_behind_takes_no_updates() {
+    let small_batches = WeakNodeConfig { batch_bytes_max: 1_000, ..config(2) };
+    let mut host = Host::<Eventual>::running(MemoryDisk::default(), small_batches);
+    let origin = weak::Origin { node: NodeId(2), since: Incarnation(1) };
+    let receive = |host: &mut Host<Eventual>, count| {
+        let object = Name { kind: Kind::Set, key: vec![0; 1_000].into() };
+        let updates = vec![weak::Update {
+            dot: weak::Dot { origin, count },
+            stamp: weak::Stamp { wall: weak::WallTime(count), logical: 0, origin },
+            after: weak::CausalContext::new(),
+            deltas: vec![weak::object::Delta { object, covers: Vec::new(), value: None }],
+        }];
+        let message = weak::Message::Updates { updates };
+        host.node.step(host.now, Input::Message { from: origin.node, message }, &mut host.out);
+    };
+    (1..=200).for_each(|count| receive(&mut host, count));
+    let seen = host.seen();
+    assert!((32..=64).contains(&seen), "{seen}");
+    // Some progress of the disk is not enough.
+    for _ in 0..10 {
+        host.flush();
+        host.serve();
+    }
+    let refused = host.put("k", "v");
+    assert_eq!(host.refusal(refused), Some(&Refusal::Busy));
+    host.settle();
+    receive(&mut host, 200);
+    host.put("k", "v");
+    assert_eq!(host.seen(), seen + 2);
+}
+
+#[test]
+fn reads_and_gossip_do_not_pile_up_behind_a_stalled_disk() {
+    let mut host = Host::<Causal>::running(MemoryDisk::default(), config(2));
+    let written = host.put("k", "v");
+    (0..1_000).for_each(|_| host.wait(100));
+    assert_eq!(host.get("k"), Err(Refusal::Busy));
+    assert!(host.is_written(written) && host.sent < 110, "{}", host.sent);
+    assert_eq!(host.get("k"), Ok(Some("v".into())));
+}
+
+#[test]
 fn a_sync_that_fails_stops_the_member_and_is_not_tried_again() {
     let mut host = Host::<Causal>::running(MemoryDisk::default(), config(1));
     host.disk.good_syncs = Some(0);

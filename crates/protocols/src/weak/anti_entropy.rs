@@ -39,10 +39,12 @@ pub(super) struct Pull {
     heard: Time,
     /// Updates applied here since the request.
     pub(super) since: CausalContext,
-    /// Context of the sender. If a request is answered twice, parts with different contexts must not be
-    /// combined.
+    /// Context and digest of the sender. If a request is answered twice, parts of different states must not
+    /// be combined. The removal of a tombstone changes only the digest.
     seen: CausalContext,
+    root: u64,
     parts: LiteMap<u64, Objects>,
+    covered: Vec<(Dot, Name)>,
 }
 
 /// Different digests of this replica and a peer that has seen the same updates.
@@ -90,7 +92,9 @@ impl Replica {
             heard: now,
             since: CausalContext::new(),
             seen: CausalContext::new(),
+            root: 0,
             parts: LiteMap::new(),
+            covered: Vec::new(),
         });
         out.send(from, Message::Pull { round: self.rounds, leaves: self.store.leaves().to_vec() });
     }
@@ -111,36 +115,42 @@ impl Replica {
         let differing: Vec<u64> =
             (0..LEAVES as u64).filter(|leaf| own[*leaf as usize] != theirs[*leaf as usize]).collect();
         let parts = self.parts(&differing);
-        let count = parts.len() as u64;
+        let (count, root) = (parts.len() as u64, self.store.root());
+        let mut covered = self.store.covered().cloned().collect();
         for (part, objects) in (0..).zip(parts) {
             let answer = Answer {
                 round,
                 part,
                 parts: count,
                 seen: self.seen.clone(),
+                root,
                 clock: self.clock.latest(),
                 leaves: differing.clone(),
                 objects,
-                covered: self.store.covered().cloned().collect(),
+                covered: core::mem::take(&mut covered),
             };
             out.send(from, Message::Part { answer });
         }
     }
 
-    /// Divides the objects in these leaves into parts of bounded size.
+    /// Divides the objects in these leaves into parts of bounded size. A large object spans several.
     fn parts(&self, leaves: &[u64]) -> Vec<Objects> {
-        let mut parts: Vec<Objects> = vec![Vec::new()];
-        let mut bytes = 0;
+        let (mut parts, mut part, mut bytes) = (Vec::new(), Objects::new(), 0);
+        let mut encoded = Vec::new();
         for (name, object) in self.store.of_leaves(leaves) {
-            let object: (Name, Vec<(Dot, Cell)>) = (name.clone(), object.clone().into_tuple_vec());
-            let size = object.to_bytes().len();
-            if bytes > 0 && bytes + size > self.config.limits.batch_bytes_max {
-                parts.push(Vec::new());
-                bytes = 0;
+            for (dot, cell) in object {
+                let single = (name.clone(), vec![(*dot, cell.clone())]);
+                encoded.clear();
+                single.encode(&mut encoded);
+                if bytes > 0 && bytes + encoded.len() > self.config.limits.batch_bytes_max {
+                    parts.push(core::mem::take(&mut part));
+                    bytes = 0;
+                }
+                bytes += encoded.len();
+                append(&mut part, single);
             }
-            bytes += size;
-            parts.last_mut().expect("there is one").push(object);
         }
+        parts.push(part);
         parts
     }
 
@@ -158,15 +168,19 @@ impl Replica {
             return false;
         };
         pull.heard = now;
-        if pull.seen != answer.seen {
-            pull.seen = answer.seen.clone();
+        if pull.seen != answer.seen || pull.root != answer.root {
+            (pull.seen, pull.root) = (answer.seen.clone(), answer.root);
             pull.parts.clear();
         }
         pull.parts.insert(part, core::mem::take(&mut answer.objects));
+        if part == 0 {
+            pull.covered = core::mem::take(&mut answer.covered);
+        }
         if (pull.parts.len() as u64) < parts {
             return false;
         }
-        let Some(Pull { parts, since, .. }) = self.pull.take() else { return false };
+        let Some(Pull { parts, since, covered, .. }) = self.pull.take() else { return false };
+        answer.covered = covered;
         let cells = parts.values().flatten().flat_map(|(_, cells)| cells);
         let latest = cells.map(|(_, cell)| cell.stamp).fold(answer.clock, Stamp::max);
         if !self.is_due(now, latest, out) {
@@ -197,6 +211,15 @@ impl Replica {
 
 /// Returns the objects of all parts.
 fn joined(parts: LiteMap<u64, Objects>) -> LiteMap<Name, Object> {
-    let objects = parts.into_iter().flat_map(|(_, objects)| objects);
-    objects.map(|(name, cells)| (name, cells.into_iter().collect())).collect()
+    let mut objects = Objects::new();
+    parts.into_iter().flat_map(|(_, objects)| objects).for_each(|object| append(&mut objects, object));
+    objects.into_iter().map(|(name, cells)| (name, cells.into_iter().collect())).collect()
+}
+
+/// Appends an object, or further cells of the last one.
+fn append(objects: &mut Objects, (name, cells): (Name, Vec<(Dot, Cell)>)) {
+    match objects.last_mut() {
+        Some((last, earlier)) if *last == name => earlier.extend(cells),
+        _ => objects.push((name, cells)),
+    }
 }

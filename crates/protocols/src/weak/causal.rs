@@ -50,13 +50,12 @@
 use super::dots::CausalContext;
 use super::object::{Name, Write};
 use super::replica::Replica;
-use super::update::{Message, Record, Update};
+use super::update::{Message, Record, Update, UpdateLog};
 use super::{Config, Event, Refusal, Request, WeakReplica};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::fingerprint::Fingerprint;
 use crate::log::Ticket;
 use crate::types::{NodeId, Time};
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::hash::Hash;
 use litemap::LiteMap;
@@ -69,11 +68,13 @@ const BATCHES_MAX: usize = 16;
 pub struct Causal {
     replica: Replica,
     /// Updates that a member may lack, in the order in which they were applied here.
-    log: VecDeque<Update>,
+    log: UpdateLog,
     /// Updates that were seen and are not in the log.
     floor: CausalContext,
     /// Buffered updates that arrived before their dependencies.
     early: LiteMap<super::dots::Dot, Update>,
+    /// Estimated memory of `early`.
+    early_bytes: usize,
     waiting: Vec<Waiting>,
     /// Updates that were sent on request and may still be in transit, by receiver.
     under_way: LiteMap<NodeId, UnderWay>,
@@ -108,6 +109,10 @@ impl WeakReplica for Causal {
     fn replica(&self) -> &Replica {
         &self.replica
     }
+
+    fn buffered_bytes(&self) -> usize {
+        self.log.memory_bytes() + self.early_bytes
+    }
 }
 
 impl Process for Causal {
@@ -128,14 +133,17 @@ impl Process for Causal {
         out: &mut Effects<Causal>,
     ) -> Causal {
         let (replica, log, floor) = Replica::recover(config, from, now, out);
-        Causal {
+        let mut causal = Causal {
             replica,
-            log: log.into(),
+            log: UpdateLog::default(),
             floor,
             early: LiteMap::new(),
+            early_bytes: 0,
             waiting: Vec::new(),
             under_way: LiteMap::new(),
-        }
+        };
+        log.into_iter().for_each(|update| causal.remember(update));
+        causal
     }
 
     fn step(&mut self, now: Time, input: Input<Causal>, out: &mut Effects<Causal>) {
@@ -206,7 +214,7 @@ impl Causal {
                 if self.replica.on_part(now, from, answer, out) {
                     // The merged updates are not available as updates.
                     self.floor.join(&self.replica.seen);
-                    self.log.clear();
+                    self.log = UpdateLog::default();
                     self.show_early(out);
                 }
             }
@@ -222,9 +230,17 @@ impl Causal {
         if self.is_next(&update) {
             self.show(update, out);
             self.show_early(out);
-        } else if self.early.len() < self.replica.config.limits.early_max {
+        } else if self.may_buffer(&update) {
+            self.early_bytes += update.memory_bytes();
             self.early.insert(update.dot, update);
         }
+    }
+
+    fn may_buffer(&self, update: &Update) -> bool {
+        let limits = &self.replica.config.limits;
+        self.early.len() < limits.early_max
+            && self.early_bytes + update.memory_bytes() <= limits.buffer_bytes_max
+            && !self.early.contains_key(&update.dot)
     }
 
     /// Applies all buffered updates whose dependencies have been applied. Those of removed members are
@@ -232,11 +248,15 @@ impl Causal {
     /// has applied one, it arrives again.
     fn show_early(&mut self, out: &mut Effects<Causal>) {
         let (seen, removed) = (&self.replica.seen, &self.replica.roster.removed);
+        let len_before = self.early.len();
         self.early.retain(|dot, _| !seen.contains(*dot) && !removed.contains(&dot.origin.node));
         while let Some(dot) = self.early.values().find(|update| self.is_next(update)).map(|update| update.dot)
         {
             let update = self.early.remove(&dot).expect("it was just found");
             self.show(update, out);
+        }
+        if self.early.len() != len_before {
+            self.early_bytes = self.early.values().map(Update::memory_bytes).sum();
         }
     }
 
@@ -252,16 +272,16 @@ impl Causal {
     }
 
     fn remember(&mut self, update: Update) {
-        self.log.push_back(update);
-        while self.log.len() > self.replica.config.limits.log_max {
-            self.floor.insert(self.log.pop_front().expect("it is not empty").dot);
+        while !self.log.has_room(&update, &self.replica.config.limits) {
+            self.floor.insert(self.log.pop().expect("an empty log has room").dot);
         }
+        self.log.push(update);
     }
 
     /// Removes updates from the log that all members have seen.
     fn cut_log(&mut self, stable: &CausalContext) {
-        while self.log.front().is_some_and(|update| stable.contains(update.dot)) {
-            self.floor.insert(self.log.pop_front().expect("it was just seen").dot);
+        while self.log.iter().next().is_some_and(|update| stable.contains(update.dot)) {
+            self.floor.insert(self.log.pop().expect("it was just seen").dot);
         }
     }
 
@@ -354,11 +374,10 @@ impl Causal {
                 out.event(Event::Read { ticket, contents, token: Some(self.replica.token()) });
             }
             Wanted::Write(writes) => {
-                // The request may have waited, so the conditions are checked again.
-                if let Err(why) = self.replica.may_write(now, &writes) {
-                    return out.event(Event::Refused { ticket, why });
-                }
-                let update = self.replica.write(now, &writes, self.replica.seen.clone(), out);
+                let update = match self.replica.write(now, &writes, self.replica.seen.clone(), out) {
+                    Ok(update) => update,
+                    Err(why) => return out.event(Event::Refused { ticket, why }),
+                };
                 for peer in self.replica.peers() {
                     out.send(peer, Message::Updates { updates: alloc::vec![update.clone()] });
                 }

@@ -42,12 +42,11 @@
 use super::dots::CausalContext;
 use super::replica::Replica;
 use super::store::Changes;
-use super::update::{Message, Record, Update};
+use super::update::{Message, Record, Update, UpdateLog};
 use super::{Config, Event, Refusal, Request, WeakReplica};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
 use crate::fingerprint::Fingerprint;
 use crate::types::{NodeId, Time};
-use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use litemap::LiteMap;
@@ -57,7 +56,7 @@ use litemap::LiteMap;
 pub struct Eventual {
     replica: Replica,
     /// Hints: updates for members whose connection is down.
-    hints: LiteMap<NodeId, VecDeque<Update>>,
+    hints: LiteMap<NodeId, UpdateLog>,
 }
 
 impl WeakReplica for Eventual {
@@ -65,6 +64,10 @@ impl WeakReplica for Eventual {
 
     fn replica(&self) -> &Replica {
         &self.replica
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.hints.values().map(UpdateLog::memory_bytes).sum()
     }
 }
 
@@ -175,7 +178,8 @@ impl Eventual {
         let bytes_max = self.replica.config.limits.batch_bytes_max;
         let mut batch = Vec::new();
         let mut bytes = 0;
-        for update in self.hints.remove(&peer).into_iter().flatten() {
+        let mut hints = self.hints.remove(&peer).unwrap_or_default();
+        while let Some(update) = hints.pop() {
             if bytes > 0 && bytes + update.len() > bytes_max {
                 out.send(peer, Message::Updates { updates: core::mem::take(&mut batch) });
                 bytes = 0;
@@ -189,11 +193,11 @@ impl Eventual {
     }
 
     fn tell(&mut self, update: &Update, out: &mut Effects<Eventual>) {
-        let kept_max = self.replica.config.limits.log_max;
+        let limits = &self.replica.config.limits;
         for peer in self.replica.peers() {
             match self.hints.get_mut(&peer) {
                 None => out.send(peer, Message::Updates { updates: vec![update.clone()] }),
-                Some(kept) if kept.len() < kept_max => kept.push_back(update.clone()),
+                Some(kept) if kept.has_room(update, limits) => kept.push(update.clone()),
                 // Anti-entropy will repair this.
                 Some(_) => {}
             }
@@ -205,14 +209,15 @@ impl Eventual {
             Request::Write { ticket, token: Some(_), .. } | Request::Read { ticket, token: Some(_), .. } => {
                 out.event(Event::Refused { ticket, why: Refusal::NoSessions });
             }
-            Request::Write { ticket, token: None, writes } => match self.replica.may_write(now, &writes) {
-                Err(why) => out.event(Event::Refused { ticket, why }),
-                Ok(()) => {
-                    let update = self.replica.write(now, &writes, CausalContext::new(), out);
-                    self.tell(&update, out);
-                    out.event(Event::Written { ticket, token: None });
+            Request::Write { ticket, token: None, writes } => {
+                match self.replica.write(now, &writes, CausalContext::new(), out) {
+                    Err(why) => out.event(Event::Refused { ticket, why }),
+                    Ok(update) => {
+                        self.tell(&update, out);
+                        out.event(Event::Written { ticket, token: None });
+                    }
                 }
-            },
+            }
             Request::Read { ticket, token: None, names } => match self.replica.may_read() {
                 Err(why) => out.event(Event::Refused { ticket, why }),
                 Ok(()) if names.is_empty() => out.event(Event::Refused { ticket, why: Refusal::Empty }),

@@ -85,6 +85,9 @@ pub trait WeakReplica:
 
     /// The replica, for inspection.
     fn replica(&self) -> &Replica;
+
+    /// Estimated memory of the updates that wait for other members or for their dependencies, in bytes.
+    fn buffered_bytes(&self) -> usize;
 }
 
 /// Id of a cluster, so that tokens of other clusters are recognised.
@@ -165,6 +168,9 @@ impl Default for Timing {
 pub struct Limits {
     /// Bytes of keys and values in one write; a larger one is refused. Default 1 MiB.
     pub write_bytes_max: usize,
+    /// Quota: estimated memory of all objects, in bytes. A write that adds memory beyond it is refused.
+    /// Updates of other members are always applied, so concurrent writes can exceed it. Default 128 MiB.
+    pub store_bytes_max: usize,
     /// Requests that wait for their sessions' contexts; further ones are refused. Default 4,096.
     pub waiting_max: usize,
     /// Updates that are kept for members that lack them. At the limit the oldest is dropped, and members
@@ -174,7 +180,10 @@ pub struct Limits {
     /// Updates that are buffered until their dependencies arrive; further ones are dropped and sent again.
     /// Default 4,096.
     pub early_max: usize,
-    /// Bytes of updates or objects in one message, unless a single one is larger. Default 256 KiB.
+    /// Estimated memory, in bytes, of the updates under `log_max`, and again of those under `early_max`. It
+    /// has the same effect as these limits. Default 32 MiB.
+    pub buffer_bytes_max: usize,
+    /// Bytes of updates or cells in one message, unless a single one is larger. Default 256 KiB.
     pub batch_bytes_max: usize,
 }
 
@@ -182,9 +191,11 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             write_bytes_max: 1 << 20,
+            store_bytes_max: 128 << 20,
             waiting_max: 4_096,
             log_max: 65_536,
             early_max: 4_096,
+            buffer_bytes_max: 32 << 20,
             batch_bytes_max: 256 << 10,
         }
     }
@@ -298,6 +309,11 @@ pub enum Refusal {
     Busy,
     /// The disk is full.
     Full,
+    /// The write would exceed [`Limits::store_bytes_max`].
+    OverQuota {
+        /// The quota.
+        bytes_max: usize,
+    },
     /// The request names no object.
     Empty,
     /// A write names an object twice.
@@ -348,8 +364,13 @@ impl fmt::Display for Refusal {
                 "this member lacks at least {missing} updates that the session has seen at another member: \
                  try again, or use that member"
             ),
-            Refusal::Busy => write!(f, "too many requests are waiting for updates: try again"),
+            Refusal::Busy => write!(f, "too many requests are waiting for updates or the disk: try again"),
             Refusal::Full => write!(f, "the disk is full: free some space on it, or use another member"),
+            Refusal::OverQuota { bytes_max } => write!(
+                f,
+                "the write would exceed the keyspace's quota of {bytes_max} bytes of memory: raise \
+                 weak-keyspace-quota, or delete existing keys while all members are reachable"
+            ),
             Refusal::Empty => write!(f, "the request is empty: name at least one key"),
             Refusal::Twice { name } => {
                 let key = alloc::string::String::from_utf8_lossy(&name.key);

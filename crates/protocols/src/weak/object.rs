@@ -26,6 +26,7 @@
 use super::clock::Stamp;
 use super::dots::{CausalContext, Dot, Origin};
 use crate::wire::{DecodeError, Output, Reader, Wire, put_varint};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -234,9 +235,10 @@ pub(super) fn delta(write: &Write, object: Option<&Object>, own: Origin) -> Delt
         Write::Put { value, .. } => (cells().map(|(dot, _)| *dot).collect(), Some(bytes(value))),
         Write::Delete { .. } => (cells().map(|(dot, _)| *dot).collect(), Some(Value::Tombstone)),
         Write::Replace { siblings, value, .. } => {
-            // Only existing siblings: a client must not declare other updates as seen.
-            let are_here = |dot: &&Dot| object.is_some_and(|object| object.contains_key(*dot));
-            (siblings.iter().filter(are_here).copied().collect(), value.as_ref().map(bytes))
+            // Only existing siblings, each once: a client must not declare other updates as seen.
+            let named: BTreeSet<&Dot> = siblings.iter().collect();
+            let existing = cells().map(|(dot, _)| *dot).filter(|dot| named.contains(dot));
+            (existing.collect(), value.as_ref().map(bytes))
         }
         Write::Add { units, .. } => {
             let mine = cells().filter(|(dot, _)| dot.origin == own).last();
@@ -354,7 +356,7 @@ impl Wire for Value {
     fn decode(input: &mut Reader) -> Result<Value, DecodeError> {
         match input.byte("value")? {
             1 => Ok(Value::Tombstone),
-            2 => Ok(Value::Bytes { bytes: input.bytes("value")? }),
+            2 => Ok(Value::Bytes { bytes: copied(input, "value")? }),
             3 => {
                 let zigzag = input.varint("sum")?;
                 Ok(Value::Sum { units: (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64) })
@@ -364,6 +366,22 @@ impl Wire for Value {
     }
 }
 
-crate::wire_format!(struct Name { kind, key });
+impl Wire for Name {
+    fn encode(&self, out: &mut Output) {
+        self.kind.encode(out);
+        self.key.encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Name, DecodeError> {
+        Ok(Name { kind: Kind::decode(input)?, key: copied(input, "key")? })
+    }
+}
+
+/// Reads bytes into memory of their own. A shared slice would keep a whole receive buffer or log segment in
+/// memory for as long as the object exists.
+fn copied(input: &mut Reader, what: &'static str) -> Result<Bytes, DecodeError> {
+    Ok(Bytes::copy_from_slice(&input.bytes(what)?))
+}
+
 crate::wire_format!(struct Cell { stamp, value });
 crate::wire_format!(struct Delta { object, covers, value });

@@ -257,22 +257,27 @@ impl Replica {
         }
     }
 
-    /// Accepts writes as an update, and records it. `after` is its causal context, or empty at the eventual
-    /// level.
+    /// Accepts writes as an update and records it, or refuses them. `after` is its causal context, or empty
+    /// at the eventual level.
     pub(super) fn write<P: WeakReplica>(
         &mut self,
         now: Time,
         writes: &[Write],
         after: CausalContext,
         out: &mut Effects<P>,
-    ) -> Update {
+    ) -> Result<Update, Refusal> {
+        self.may_write(now, writes)?;
+        let deltas: Vec<_> =
+            writes.iter().map(|write| delta(write, self.store.object(&write.name()), self.origin)).collect();
+        let bytes_max = self.config.limits.store_bytes_max;
+        if self.store.memory_bytes_after(&deltas) > self.store.memory_bytes().max(bytes_max) {
+            return Err(Refusal::OverQuota { bytes_max });
+        }
         let dot = Dot { origin: self.origin, count: self.seen.up_to(self.origin) + 1 };
         let stamp = self.clock.tick(self.wall(now));
-        let deltas =
-            writes.iter().map(|write| delta(write, self.store.object(&write.name()), self.origin)).collect();
         let update = Update { dot, stamp, after, deltas };
         self.show(update.clone(), out);
-        update
+        Ok(update)
     }
 
     /// Applies an update, so that reads see it.

@@ -6,7 +6,7 @@
 //! contents.
 
 use super::dots::{CausalContext, Dot};
-use super::object::{Cell, Content, Kind, Name, Object, Value, content, merge, normalise};
+use super::object::{Cell, Content, Delta, Kind, Name, Object, Value, content, merge, normalise};
 use super::update::{Answer, Objects, Update};
 use crate::fingerprint::Fingerprint;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -19,11 +19,14 @@ use litemap::LiteMap;
 
 /// Number of leaves of the Merkle tree.
 pub const LEAVES: usize = 256;
+/// Estimated memory of a cell without its key and value, in bytes. It is the same on all platforms.
+const CELL_BYTES: usize = 320;
 
 /// The objects of a replica.
 #[derive(Clone, Debug)]
 pub struct Store {
     objects: BTreeMap<Name, Object>,
+    memory_bytes: usize,
     leaves: Vec<u64>,
     tombstones: BTreeSet<(Dot, Name)>,
     /// Cells of missing updates that other updates have already replaced or removed. This occurs only at the
@@ -46,6 +49,7 @@ impl Default for Store {
     fn default() -> Store {
         Store {
             objects: BTreeMap::new(),
+            memory_bytes: 0,
             leaves: vec![0; LEAVES],
             tombstones: BTreeSet::new(),
             covered: BTreeSet::new(),
@@ -84,6 +88,27 @@ impl Store {
         found
             .map(|(name, object)| (name, content(name.kind, Some(object))))
             .filter(|(_, content)| !content.is_nothing())
+    }
+
+    /// Estimated memory of all objects, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// Returns [`Store::memory_bytes`] as it would be after these changes, one for each object.
+    ///
+    /// Existing counters are left out. They need a new cell after each restart, and cannot be deleted.
+    pub(super) fn memory_bytes_after(&self, deltas: &[Delta]) -> usize {
+        let mut bytes = self.memory_bytes;
+        for Delta { object: name, covers, value } in deltas {
+            if name.kind == Kind::Counter && self.objects.contains_key(name) {
+                continue;
+            }
+            let covered = covers.iter().filter_map(|dot| self.objects.get(name)?.get(dot));
+            bytes -= covered.map(|cell| cell_bytes(name, &cell.value)).sum::<usize>();
+            bytes += value.as_ref().map_or(0, |value| cell_bytes(name, value));
+        }
+        bytes
     }
 
     /// Number of tombstones of deleted registers.
@@ -206,16 +231,23 @@ impl Store {
             self.tombstones.insert((dot, name.clone()));
         }
         let leaf = &mut self.leaves[leaf(name) as usize];
-        if self.objects.entry(name.clone()).or_default().insert(dot, cell).is_none() {
-            *leaf = leaf.wrapping_add(digest(name, dot));
+        self.memory_bytes += cell_bytes(name, &cell.value);
+        // Most objects have one cell.
+        let object = self.objects.entry(name.clone()).or_insert_with(|| Object::with_capacity(1));
+        match object.insert(dot, cell) {
+            Some(replaced) => self.memory_bytes -= cell_bytes(name, &replaced.value),
+            None => *leaf = leaf.wrapping_add(digest(name, dot)),
         }
     }
 
     fn remove(&mut self, name: &Name, dot: Dot) {
         let Some(object) = self.objects.get_mut(name) else { return };
         let Some(cell) = object.remove(&dot) else { return };
+        self.memory_bytes -= cell_bytes(name, &cell.value);
         if object.is_empty() {
             self.objects.remove(name);
+        } else {
+            shrink(object);
         }
         if matches!(cell.value, Value::Tombstone) {
             self.tombstones.remove(&(dot, name.clone()));
@@ -236,6 +268,24 @@ impl Store {
     }
 }
 
+/// Returns the estimated memory of a cell. Each counts its key, as the record of a merge does.
+fn cell_bytes(name: &Name, value: &Value) -> usize {
+    let value_bytes = match value {
+        Value::Bytes { bytes } => bytes.len(),
+        Value::Tombstone | Value::Sum { .. } => 0,
+    };
+    CELL_BYTES + name.key.len() + value_bytes
+}
+
+/// Frees the room of removed cells, so that the estimate of the remaining ones covers the object.
+fn shrink(object: &mut Object) {
+    let mut cells = core::mem::take(object).into_tuple_vec();
+    if cells.capacity() >= 3 * cells.len() {
+        cells.shrink_to_fit();
+    }
+    *object = Object::from_sorted_store_unchecked(cells);
+}
+
 /// Returns, for each leaf, true if it is one of `leaves`.
 fn flags(leaves: &[u64]) -> Vec<bool> {
     (0..LEAVES as u64).map(|leaf| leaves.contains(&leaf)).collect()
@@ -252,4 +302,23 @@ fn digest(name: &Name, dot: Dot) -> u64 {
     let mut digest = Fingerprint::new();
     (name, dot).hash(&mut digest);
     digest.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Origin, Stamp, WallTime};
+    use super::*;
+    use crate::types::{Incarnation, NodeId};
+
+    #[test]
+    fn removed_cells_free_their_memory() {
+        let origin = Origin { node: NodeId(1), since: Incarnation(1) };
+        let stamp = Stamp { wall: WallTime(0), logical: 0, origin };
+        let cell = Cell { stamp, value: Value::Bytes { bytes: "v".into() } };
+        let (mut store, name) = (Store::default(), Name { kind: Kind::Siblings, key: "k".into() });
+        (1..=100).for_each(|count| store.insert(&name, Dot { origin, count }, cell.clone()));
+        (2..=100).for_each(|count| store.remove(&name, Dot { origin, count }));
+        assert_eq!(store.memory_bytes(), CELL_BYTES + 2);
+        assert!(store.objects.remove(&name).expect("one cell is left").into_tuple_vec().capacity() < 3);
+    }
 }

@@ -1,5 +1,6 @@
 //! Messages between replicas, and their durable records.
 
+use super::Limits;
 use super::clock::Stamp;
 use super::dots::{CausalContext, Dot, Origin};
 use super::object::{Cell, Delta, Name};
@@ -7,6 +8,7 @@ use super::roster::Roster;
 use super::store::Changes;
 use crate::contract::Describe;
 use crate::wire::{DecodeError, Output, Reader, Wire, put_list};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -37,6 +39,45 @@ impl Update {
     /// True if it changes nothing.
     pub fn is_empty(&self) -> bool {
         self.deltas.is_empty()
+    }
+
+    /// Estimated memory in bytes. It is the same on all platforms.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let deltas: usize = self.deltas.iter().map(|delta| 192 + 24 * delta.covers.len()).sum();
+        256 + deltas + self.len()
+    }
+}
+
+/// Updates that are kept for other members, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct UpdateLog {
+    updates: VecDeque<Update>,
+    memory_bytes: usize,
+}
+
+impl UpdateLog {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Update> {
+        self.updates.iter()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// True if the log stays within its limits with this update. An empty log has room for any.
+    pub(super) fn has_room(&self, update: &Update, limits: &Limits) -> bool {
+        let fits = self.memory_bytes + update.memory_bytes() <= limits.buffer_bytes_max;
+        self.updates.is_empty() || (fits && self.updates.len() < limits.log_max)
+    }
+
+    pub(super) fn push(&mut self, update: Update) {
+        self.memory_bytes += update.memory_bytes();
+        self.updates.push_back(update);
+    }
+
+    /// Removes the oldest update.
+    pub(super) fn pop(&mut self) -> Option<Update> {
+        self.updates.pop_front().inspect(|update| self.memory_bytes -= update.memory_bytes())
     }
 }
 
@@ -91,13 +132,15 @@ pub struct Answer {
     pub parts: u64,
     /// Context of the sender when it created the answer.
     pub seen: CausalContext,
+    /// Digest of the sender's store at that time.
+    pub root: u64,
     /// The sender's clock.
     pub clock: Stamp,
     /// Leaves that differ.
     pub leaves: Vec<u64>,
-    /// Objects in the leaves that differ.
+    /// Objects in the leaves that differ. The next part may have further cells of the last one.
     pub objects: Objects,
-    /// Cells of missing updates that are already replaced.
+    /// Cells of missing updates that are already replaced. Only the first part has them.
     pub covered: Vec<(Dot, Name)>,
 }
 
@@ -169,7 +212,7 @@ impl Wire for Roster {
 }
 
 crate::wire_format!(struct Update { dot, stamp, after, deltas });
-crate::wire_format!(struct Answer { round, part, parts, seen, clock, leaves, objects, covered });
+crate::wire_format!(struct Answer { round, part, parts, seen, root, clock, leaves, objects, covered });
 crate::wire_format!(struct Changes { gone, new, covered });
 crate::wire_format!(enum Message {
     1 => Updates { updates },

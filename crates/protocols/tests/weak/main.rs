@@ -10,6 +10,7 @@ mod subject {
 
 #[path = "../driver/mod.rs"]
 mod driver;
+mod limits;
 mod random;
 mod runs;
 mod script;

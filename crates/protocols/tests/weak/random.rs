@@ -34,6 +34,9 @@ fn configure(config: &mut Config) {
     // Small, so that the bounds are met.
     config.limits.log_max = 12;
     config.limits.early_max = 6;
+    if config.id == NodeId(2) {
+        config.limits.buffer_bytes_max = 2_500;
+    }
     config.limits.batch_bytes_max = 300;
 }
 

@@ -38,6 +38,8 @@ fn configure(config: &mut Config) {
     config.limits.waiting_max = 2;
     config.limits.batch_bytes_max = 100;
     config.limits.write_bytes_max = 64;
+    // Room for ten small cells.
+    config.limits.store_bytes_max = 3_400;
 }
 
 /// Runs a script. An error names the line, and says what was found.

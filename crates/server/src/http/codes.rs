@@ -23,6 +23,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("key", "The key is invalid in a linearizable or sequential keyspace."),
     ("key-empty", "The key is empty."),
     ("keyspace-exists", "A keyspace with this name and another model exists."),
+    ("keyspace-full", "The write would exceed the quota of a causal or eventual keyspace."),
     ("keyspace-holds-keys", "The keyspace contains keys, and `force` is not set."),
     ("keyspace-in-transaction", "The keyspace takes part in an open transaction."),
     ("keyspace-unknown", "There is no keyspace with this name."),
@@ -73,7 +74,10 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("too-many", "The maximum number already exists."),
     ("transaction-unknown", "There is no open transaction with this id."),
     ("twice", "The request names a key or participant twice."),
-    ("unknown-outcome", "There was no response in time. The request may or may not take effect."),
+    (
+        "unknown-outcome",
+        "The request timed out, or only a part of it was done. It may or may not take effect.",
+    ),
     ("wrong-work", "The participant does not support this kind of work."),
 ];
 

@@ -193,6 +193,7 @@ pub(super) fn metrics(member: &Member) -> String {
     for (name, help, limit) in [
         ("client_connections_limit", "Maximum number of client connections.", clients.connections_max as u64),
         ("requests_waiting_limit", "Maximum number of requests in progress.", config.requests_max as u64),
+        ("leases_limit", "Number of leases at which grants are refused.", config.leases_max as u64),
         ("deletion_bytes_limit", "Maximum estimated memory of one deletion.", config.delete_buffer),
         (
             "unread_answer_bytes_limit",

@@ -122,6 +122,26 @@ fn a_very_large_lease_expires_in_parts_and_lets_others_pass() {
     assert!(counts[0] > 1_000 && counts[1] == counts[0] - 1 && counts[3] == 0, "{counts:?}");
 }
 
+#[test]
+fn grants_are_refused_at_the_maximum_number_of_leases() {
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].leases_max = 2;
+    cluster.up(0);
+    cluster.leader();
+    let endpoint = cluster.endpoint(0);
+    let grant = |id| -> Answer<pb::LeaseGrantResponse> {
+        call(&endpoint, "/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { id, ttl: 600 }, TIMEOUT)
+    };
+    assert!(grant(1).is_ok() && grant(2).is_ok());
+    let refused = grant(3).expect_err("one too many");
+    assert!(refused.code == 8 && refused.message.contains("leases-max (2)"), "{refused:?}");
+    assert_eq!(figure(&endpoint, "synod_leases_limit"), 2);
+    let _: pb::LeaseRevokeResponse =
+        call(&endpoint, "/etcdserverpb.Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: 1 }, TIMEOUT)
+            .expect("revoked");
+    grant(3).expect("there is room again");
+}
+
 /// Returns a figure of `/metrics`.
 fn figure(endpoint: &str, name: &str) -> u64 {
     let (_, text) = until("metrics are answered", || page(endpoint, "/metrics"));

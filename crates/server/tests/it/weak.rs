@@ -108,6 +108,27 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
 }
 
 #[test]
+fn a_keyspace_at_its_quota_refuses_new_keys_until_one_is_deleted() {
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].weak_keyspace_quota = 1 << 20;
+    cluster.up(0);
+    cluster.create("cache", "eventual");
+    let (mut api, large) = (cluster.api(0), json!({"value": "x".repeat(600_000)}));
+    let mut ask = |method, key, body| {
+        api.ask(method, &format!("/v1/keyspaces/cache/keys/{key}"), &Session::default(), body)
+    };
+    assert_eq!(ask("PUT", "a", Some(&large)).0, 200);
+    let (status, refused) = ask("PUT", "b", Some(&large));
+    assert_eq!((status, &refused["error"]["code"]), (507, &json!("keyspace-full")));
+    let figures = cluster.api(0).figures("cache");
+    assert!(figures["memory-bytes"] == 600_321 && figures["memory-bytes-limit"] == 1 << 20, "{figures}");
+    assert_eq!(ask("DELETE", "a", None).0, 200);
+    assert_eq!(ask("PUT", "b", Some(&large)).0, 200);
+    let elements = json!({"kind": "set", "insert": ["small", large["value"]]});
+    assert_eq!(ask("PUT", "s", Some(&elements)).1["error"]["code"], "unknown-outcome", "one was inserted");
+}
+
+#[test]
 fn a_session_waits_for_a_member_that_is_behind_or_is_refused() {
     let cluster = Cluster::start(3);
     cluster.leader();

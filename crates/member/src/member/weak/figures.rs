@@ -10,10 +10,22 @@ use synod_protocols::weak::ReplicaStatus;
 type Figure = (&'static str, bool, &'static str, fn(&Weak, SpaceId, &Hosted) -> u64);
 
 /// The metrics, in the order in which they are displayed.
-const FIGURES: [Figure; 15] = [
+const FIGURES: [Figure; 18] = [
     ("keys", false, "Number of objects, including deleted ones that are still stored.", |_, _, hosted| {
         hosted.replica.state().store().objects().count() as u64
     }),
+    ("memory-bytes", false, "Estimated memory of the objects.", |_, _, hosted| {
+        hosted.replica.state().store().memory_bytes() as u64
+    }),
+    ("memory-bytes-limit", false, "Quota of the objects' memory.", |weak, _, _| {
+        weak.config.weak_keyspace_quota
+    }),
+    (
+        "buffered-bytes",
+        false,
+        "Estimated memory of updates that wait for members or dependencies.",
+        |_, _, hosted| hosted.replica.figures().buffered_bytes,
+    ),
     ("updates", false, "Updates applied.", |_, _, hosted| hosted.replica.state().seen().len()),
     (
         "behind",

@@ -66,7 +66,7 @@ pub(super) struct Waiting {
 
 /// All weak keyspaces of this member. See [the module](self).
 pub struct Weak {
-    config: Settings,
+    pub(super) config: Settings,
     begun: BegunKeyspaces,
     disk: WeakDisk,
     pub(super) hosted: LiteMap<SpaceId, Hosted>,
@@ -209,6 +209,7 @@ impl Weak {
             timing: TIMING,
             limits: Limits {
                 write_bytes_max: usize::try_from(self.config.request_size_max).unwrap_or(usize::MAX),
+                store_bytes_max: usize::try_from(self.config.weak_keyspace_quota).unwrap_or(usize::MAX),
                 ..Limits::default()
             },
             ..weak::Config::new(own, members)
@@ -375,7 +376,7 @@ impl Weak {
                 let shown = events.shows_weak(now, to, &hosted.space.name, &message);
                 if links.contains_key(&to) {
                     hosted.sent += 1;
-                    queues.push(to, *id, &message, shown);
+                    queues.push(to, *id, message, shown);
                 } else if let Some(shown) = shown {
                     // Messages to unreachable peers are lost. Gossip repeats their content.
                     events.weak_unsent(now, to, shown);

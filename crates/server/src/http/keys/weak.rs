@@ -147,8 +147,9 @@ pub(super) async fn write(
     }
     let session = Session::of(member, call, space, level)?;
     let mut token = session.asked();
-    for update in updates(&writes) {
-        token = weak::write(member, space, token, update).await.map_err(failure)?;
+    for (done, update) in updates(&writes).into_iter().enumerate() {
+        token =
+            weak::write(member, space, token, update).await.map_err(|error| failure_after(done, error))?;
     }
     Ok(in_session(json!({"written": writes.len()}), session.next(token)))
 }
@@ -216,6 +217,18 @@ fn size(held: &Held) -> usize {
     }
 }
 
+/// Converts the error of an update that followed `done` others of the same request.
+fn failure_after(done: usize, error: WeakError) -> ApiError {
+    let why = match error {
+        _ if done == 0 => return failure(error),
+        WeakError::Refused(why) => why.to_string(),
+        _ => "the keyspace stopped answering: repeat the request".to_owned(),
+    };
+    // Other codes promise that nothing was done.
+    let text = format!("{done} of the elements were changed, and then {why}");
+    ApiError::new(StatusCode::GATEWAY_TIMEOUT, "unknown-outcome", text)
+}
+
 fn failure(error: WeakError) -> ApiError {
     let unavailable = StatusCode::SERVICE_UNAVAILABLE;
     match error {
@@ -247,6 +260,7 @@ fn refusal(why: Refusal) -> ApiError {
         Refusal::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
         Refusal::Busy => (StatusCode::TOO_MANY_REQUESTS, "busy"),
         Refusal::Full => (StatusCode::INSUFFICIENT_STORAGE, "disk-full"),
+        Refusal::OverQuota { .. } => (StatusCode::INSUFFICIENT_STORAGE, "keyspace-full"),
         Refusal::Behind { .. } => (StatusCode::SERVICE_UNAVAILABLE, "behind"),
         Refusal::ClockBehind { .. } => (StatusCode::SERVICE_UNAVAILABLE, "clock-behind"),
         Refusal::Joining => (StatusCode::SERVICE_UNAVAILABLE, "joining"),

@@ -56,7 +56,7 @@ pub(super) fn document() -> Value {
                         `unknown-outcome`. 400: invalid request; 403: origin or host name not allowed; 404: \
                         not found; 405: method not supported; 409: conflict with the current state; 413: too \
                         large; 429: too many pending requests; 503: not available now or on this member; \
-                        504: outcome unknown; 507: disk full.",
+                        504: outcome unknown; 507: disk or keyspace full.",
                     "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}
                 }
             }
