@@ -41,7 +41,7 @@
 
 use super::dots::CausalContext;
 use super::replica::Replica;
-use super::store::Changes;
+use super::store::{Changes, covered_bytes};
 use super::update::{Message, Record, Update, UpdateLog};
 use super::{Config, Event, Refusal, Request, WeakReplica};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
@@ -67,7 +67,7 @@ impl WeakReplica for Eventual {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.hints.values().map(UpdateLog::memory_bytes).sum()
+        self.hints.values().map(UpdateLog::memory_bytes).sum::<usize>() + self.replica.store.covered_bytes()
     }
 }
 
@@ -132,7 +132,7 @@ impl Eventual {
             Message::Updates { updates } => {
                 for update in updates {
                     let is_new = !self.replica.seen.contains(update.dot);
-                    if is_new && self.replica.may_show(now, &update, out) {
+                    if is_new && self.has_room(&update) && self.replica.may_show(now, &update, out) {
                         self.replica.show(update, out);
                     }
                 }
@@ -145,6 +145,18 @@ impl Eventual {
             Message::Pull { round, leaves } => self.replica.on_pull(from, round, &leaves, out),
             Message::Part { answer } => drop(self.replica.on_part(now, from, answer, out)),
         }
+    }
+
+    /// True if the store may remember the missing cells that this update replaces. Otherwise the update is
+    /// dropped, and anti-entropy brings it together with the missing ones.
+    fn has_room(&self, update: &Update) -> bool {
+        let Replica { seen, store, config, .. } = &self.replica;
+        let mut added = 0;
+        for delta in &update.deltas {
+            let missing = delta.covers.iter().filter(|dot| !seen.contains(**dot));
+            added += missing.count() * covered_bytes(&delta.object);
+        }
+        added == 0 || store.covered_bytes() + added <= self.replica.share_of(config.limits.buffer_bytes_max)
     }
 
     /// Compares contexts and digests with the sender's.

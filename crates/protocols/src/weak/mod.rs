@@ -87,6 +87,7 @@ pub trait WeakReplica:
     fn replica(&self) -> &Replica;
 
     /// Estimated memory of the updates that wait for other members or for their dependencies, in bytes.
+    /// It includes the replaced cells of missing updates.
     fn buffered_bytes(&self) -> usize;
 }
 
@@ -181,7 +182,8 @@ pub struct Limits {
     /// Default 4,096.
     pub early_max: usize,
     /// Estimated memory, in bytes, of the updates under `log_max`, and again of those under `early_max`. It
-    /// has the same effect as these limits. Default 32 MiB.
+    /// has the same effect as these limits. At the eventual level, it also limits the replaced cells of
+    /// missing updates. Default 32 MiB.
     pub buffer_bytes_max: usize,
     /// Bytes of updates or cells in one message, unless a single one is larger. Default 256 KiB.
     pub batch_bytes_max: usize,
@@ -309,7 +311,7 @@ pub enum Refusal {
     Busy,
     /// The disk is full.
     Full,
-    /// The write would exceed [`Limits::store_bytes_max`].
+    /// The write would exceed [`Replica::quota_bytes`].
     OverQuota {
         /// The quota.
         bytes_max: usize,
@@ -369,7 +371,8 @@ impl fmt::Display for Refusal {
             Refusal::OverQuota { bytes_max } => write!(
                 f,
                 "the write would exceed the keyspace's quota of {bytes_max} bytes of memory: raise \
-                 weak-keyspace-quota, or delete existing keys while all members are reachable"
+                 weak-keyspace-quota (at most 3 GiB for all members together), or delete existing keys \
+                 while all members are reachable"
             ),
             Refusal::Empty => write!(f, "the request is empty: name at least one key"),
             Refusal::Twice { name } => {

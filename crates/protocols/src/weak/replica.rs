@@ -20,6 +20,9 @@ use core::hash::Hash;
 use core::time::Duration;
 use litemap::LiteMap;
 
+/// Maximum sum of the members' quotas, in bytes. A checkpoint is one record, which must be below 4 GiB.
+const QUOTAS_BYTES_MAX: usize = 3 << 30;
+
 /// Membership status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReplicaStatus {
@@ -69,6 +72,12 @@ impl Replica {
     /// All objects.
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Quota in bytes: [`store_bytes_max`](super::Limits::store_bytes_max), but at most 3 GiB divided by the
+    /// number of members.
+    pub fn quota_bytes(&self) -> usize {
+        self.config.limits.store_bytes_max.min(self.share_of(QUOTAS_BYTES_MAX))
     }
 
     /// Membership, as known to this replica.
@@ -269,7 +278,7 @@ impl Replica {
         self.may_write(now, writes)?;
         let deltas: Vec<_> =
             writes.iter().map(|write| delta(write, self.store.object(&write.name()), self.origin)).collect();
-        let bytes_max = self.config.limits.store_bytes_max;
+        let bytes_max = self.quota_bytes();
         if self.store.memory_bytes_after(&deltas) > self.store.memory_bytes().max(bytes_max) {
             return Err(Refusal::OverQuota { bytes_max });
         }
@@ -345,6 +354,11 @@ impl Replica {
 
 /// Membership.
 impl Replica {
+    /// Returns one member's part of a limit. During a partition each can fill its part, and merges add them.
+    pub(super) fn share_of(&self, bytes: usize) -> usize {
+        bytes / self.roster.members.len().max(1)
+    }
+
     /// Members with which this replica exchanges messages.
     pub(super) fn peers(&self) -> Vec<NodeId> {
         let own = self.config.id;

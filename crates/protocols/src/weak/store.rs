@@ -32,6 +32,7 @@ pub struct Store {
     /// Cells of missing updates that other updates have already replaced or removed. This occurs only at the
     /// eventual level, where an effect may arrive before its cause.
     covered: BTreeSet<(Dot, Name)>,
+    covered_bytes: usize,
 }
 
 /// Changes of a merge, to be recorded.
@@ -53,6 +54,7 @@ impl Default for Store {
             leaves: vec![0; LEAVES],
             tombstones: BTreeSet::new(),
             covered: BTreeSet::new(),
+            covered_bytes: 0,
         }
     }
 }
@@ -111,6 +113,11 @@ impl Store {
         bytes
     }
 
+    /// Estimated memory for the replaced cells of missing updates, in bytes.
+    pub(super) fn covered_bytes(&self) -> usize {
+        self.covered_bytes
+    }
+
     /// Number of tombstones of deleted registers.
     pub fn tombstones(&self) -> usize {
         self.tombstones.len()
@@ -136,12 +143,13 @@ impl Store {
         for delta in &update.deltas {
             for dot in &delta.covers {
                 self.remove(&delta.object, *dot);
-                if !seen.contains(*dot) {
-                    self.covered.insert((*dot, delta.object.clone()));
+                if !seen.contains(*dot) && self.covered.insert((*dot, delta.object.clone())) {
+                    self.covered_bytes += covered_bytes(&delta.object);
                 }
             }
-            let is_covered = self.covered.remove(&(update.dot, delta.object.clone()));
-            if let (Some(value), false) = (&delta.value, is_covered) {
+            if self.covered.remove(&(update.dot, delta.object.clone())) {
+                self.covered_bytes -= covered_bytes(&delta.object);
+            } else if let Some(value) = &delta.value {
                 let cell = Cell { stamp: update.stamp, value: value.clone() };
                 self.insert(&delta.object, update.dot, cell);
                 self.normalise(&delta.object);
@@ -152,6 +160,7 @@ impl Store {
     /// Creates a store from its objects and the replaced cells of missing updates.
     pub(super) fn restore(objects: Objects, covered: Vec<(Dot, Name)>) -> Store {
         let mut store = Store { covered: covered.into_iter().collect(), ..Store::default() };
+        store.count_covered();
         for (name, cells) in objects {
             cells.into_iter().for_each(|(dot, cell)| store.insert(&name, dot, cell));
         }
@@ -216,6 +225,11 @@ impl Store {
         changes.new.iter().for_each(|(name, dot, cell)| self.insert(name, *dot, cell.clone()));
         self.covered.extend(changes.covered.iter().cloned());
         self.covered.retain(|(dot, _)| !seen.contains(*dot));
+        self.count_covered();
+    }
+
+    fn count_covered(&mut self) {
+        self.covered_bytes = self.covered.iter().map(|(_, name)| covered_bytes(name)).sum();
     }
 
     /// Removes the stable tombstones, and returns their number.
@@ -275,6 +289,11 @@ fn cell_bytes(name: &Name, value: &Value) -> usize {
         Value::Tombstone | Value::Sum { .. } => 0,
     };
     CELL_BYTES + name.key.len() + value_bytes
+}
+
+/// Returns the estimated memory for a replaced cell of a missing update.
+pub(super) fn covered_bytes(name: &Name) -> usize {
+    cell_bytes(name, &Value::Tombstone)
 }
 
 /// Frees the room of removed cells, so that the estimate of the remaining ones covers the object.

@@ -13,6 +13,15 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// Estimated memory of an update without its parts, in bytes.
+const UPDATE_BYTES: usize = 256;
+/// Estimated memory of a change without its key and value, in bytes.
+const DELTA_BYTES: usize = 192;
+/// Memory of a dot, in bytes.
+const DOT_BYTES: usize = 24;
+/// Estimated memory of an origin in a context without gaps, in bytes. Each start of a member can add one.
+const ORIGIN_BYTES: usize = 128;
+
 /// An update: the changes of one request, which become visible together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Update {
@@ -43,8 +52,9 @@ impl Update {
 
     /// Estimated memory in bytes. It is the same on all platforms.
     pub(super) fn memory_bytes(&self) -> usize {
-        let deltas: usize = self.deltas.iter().map(|delta| 192 + 24 * delta.covers.len()).sum();
-        256 + deltas + self.len()
+        let deltas: usize =
+            self.deltas.iter().map(|delta| DELTA_BYTES + DOT_BYTES * delta.covers.len()).sum();
+        UPDATE_BYTES + ORIGIN_BYTES * self.after.origins().count() + deltas + self.len()
     }
 }
 

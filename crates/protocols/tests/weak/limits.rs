@@ -78,6 +78,26 @@ fn updates_without_their_dependencies_are_limited_in_bytes() {
 }
 
 #[test]
+fn replaced_cells_of_missing_updates_are_limited_in_bytes() {
+    let mut world = start::<Eventual>();
+    for byte in 0..100 {
+        write(&mut world, Write::Put { key: vec![0; 3_000].into(), value: vec![byte].into() });
+    }
+    let updates = world.updates.values().skip(1).step_by(2).cloned().collect();
+    world.step(IDS[1], Input::Message { from: IDS[0], message: Message::Updates { updates } });
+    assert!((30_000..=BUFFER_BYTES / IDS.len()).contains(&buffered(&world, IDS[1])));
+    assert_converges(&mut world);
+}
+
+#[test]
+fn the_quotas_of_all_members_fit_into_one_checkpoint() {
+    for (members, mebibytes) in [(3, 512), (8, 384)] {
+        let world = World::<Eventual>::new(members, |config| config.limits.store_bytes_max = 512 << 20);
+        assert_eq!(world.network.process(IDS[0]).expect("it runs").replica().quota_bytes(), mebibytes << 20);
+    }
+}
+
+#[test]
 fn a_sibling_that_is_named_twice_frees_its_memory_once() {
     let mut world = start::<Eventual>();
     let replace =

@@ -36,6 +36,7 @@ fn configure(config: &mut Config) {
     config.limits.early_max = 6;
     if config.id == NodeId(2) {
         config.limits.buffer_bytes_max = 2_500;
+        config.limits.store_bytes_max = 3_500;
     }
     config.limits.batch_bytes_max = 300;
 }

@@ -17,8 +17,8 @@ const FIGURES: [Figure; 18] = [
     ("memory-bytes", false, "Estimated memory of the objects.", |_, _, hosted| {
         hosted.replica.state().store().memory_bytes() as u64
     }),
-    ("memory-bytes-limit", false, "Quota of the objects' memory.", |weak, _, _| {
-        weak.config.weak_keyspace_quota
+    ("memory-bytes-limit", false, "Quota of the objects' memory.", |_, _, hosted| {
+        hosted.replica.state().quota_bytes() as u64
     }),
     (
         "buffered-bytes",
