@@ -166,7 +166,8 @@ impl<M: OrderedMap> Store<M> {
                         that proposed it; upgrade it";
             Refusal::new(Code::InvalidArgument, text)
         };
-        let change = AuthChange::decode(entry.slice(1..)).ok().and_then(|change| change.change);
+        // Decoding a slice copies the fields. Otherwise a permission would keep the entry's buffer in memory.
+        let change = AuthChange::decode(&entry[1..]).ok().and_then(|change| change.change);
         self.auth.admit(checked, true)?;
         for (key, value) in self.auth.change(change.ok_or_else(malformed)?)? {
             match value {

@@ -173,6 +173,14 @@ pub struct Config {
     pub weak_keyspace_quota: u64,
     /// Number of leases in the cluster at which this member refuses to grant more. Default 1,000,000.
     pub leases_max: usize,
+    /// Maximum estimated memory of all users, roles and permissions, in bytes, from 1 MiB to 1 GiB. Changes
+    /// that add memory beyond it are refused. Default 64 MiB.
+    #[serde(deserialize_with = "size")]
+    pub auth_quota: u64,
+    /// Memory of the state's indexes above which the member raises the alarm `NOSPACE`, in bytes, from 1 MiB
+    /// to 1 TiB. Default 256 MiB.
+    #[serde(deserialize_with = "size")]
+    pub state_index_quota: u64,
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
     /// Default none.
     pub allow_origin: Vec<String>,
@@ -231,6 +239,8 @@ impl Default for Config {
             delete_buffer: 512 << 20,
             weak_keyspace_quota: 128 << 20,
             leases_max: 1_000_000,
+            auth_quota: 64 << 20,
+            state_index_quota: 256 << 20,
             allow_origin: Vec::new(),
             fault_injection: false,
             flight_recorder: None,
@@ -385,9 +395,11 @@ impl Config {
         within("segment-size", self.segment_size, 64 << 10, 1 << 30);
         within("state-buffer", self.state_buffer, 128 << 20, 4 << 30);
         within("delete-buffer", self.delete_buffer, 1 << 20, 1 << 36);
-        // A checkpoint is one frame of less than 4 GiB, and each side of a partition can fill the quota.
+        // Checkpoints and repairs copy a whole keyspace in one step.
         within("weak-keyspace-quota", self.weak_keyspace_quota, 1 << 20, 512 << 20);
         within("leases-max", self.leases_max as u64, 1, 1 << 30);
+        within("auth-quota", self.auth_quota, 1 << 20, 1 << 30);
+        within("state-index-quota", self.state_index_quota, 1 << 20, 1 << 40);
         within("state-cache", self.state_cache, 1 << 20, 1 << 36);
         within("flight-recorder-size-max", self.flight_recorder_size_max, 1 << 16, u64::MAX);
     }

@@ -52,6 +52,7 @@ use synod_node::kv::AnyMap;
 use synod_protocols::log::Ticket;
 use synod_store::{CURRENT, OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
+use tokio::sync::oneshot;
 use values::LARGE_KEYS;
 
 pub(crate) use error::StateError;
@@ -241,6 +242,19 @@ impl FileMap {
     /// Approximate size of all pairs, in memory and on disk, in bytes.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.tables.list().bytes + self.unstored_bytes()
+    }
+
+    /// Estimated memory of the indexes outside the cache, in bytes.
+    pub fn index_bytes(&self) -> u64 {
+        self.tables.list().index_bytes
+    }
+
+    /// Removes the pairs that were deleted before the last [`FileMap::flush`] from all tables. No layer is
+    /// stored meanwhile. The channel closes without a result if the member must stop.
+    pub(crate) fn defragment(&self) -> oneshot::Receiver<Stored> {
+        let (done, result) = oneshot::channel();
+        self.give(Work::Defragment(done));
+        result
     }
 
     /// Returns the time since storing or merging last made progress. Zero if there is nothing to store.

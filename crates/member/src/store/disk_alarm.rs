@@ -6,7 +6,8 @@
 //! alarm is raised, the member also keeps reclaiming the space of deleted keys. Otherwise nothing would,
 //! because there are no new writes.
 //!
-//! The same measurement raises the lasting alarm of a member whose state exceeds its quota.
+//! The same measurement raises the lasting alarm of a member whose state exceeds a quota: of its size, or of
+//! the memory of its indexes.
 
 use super::{Calls, Member};
 use crate::base::spawn_local;
@@ -96,7 +97,8 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
             false => member.log(&format!("the disk has free space again: {free} MiB")),
         }
     }
-    let exceeds_quota = exceeds_quota(member);
+    let exceeded = exceeded_quota(member);
+    let exceeds_quota = exceeded.is_some();
     let commands = {
         let calls = &mut *member.calls.borrow_mut();
         let alarm = &mut calls.disk_alarm;
@@ -105,7 +107,7 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
         let machine = core.node.machine();
         let is_sweeping = machine.store().is_sweeping();
         // For a small quota, less is worth storing.
-        let worth_max = if exceeds_quota { member.config.quota_backend_bytes / 8 } else { u64::MAX };
+        let worth_max = exceeded.map_or(u64::MAX, |quota| quota / 8);
         // With too little space, storing the state could fail, and would stop the member.
         if !(is_low || exceeds_quota) || space.free < space.needed {
             alarm.reclaims = 0;
@@ -138,22 +140,27 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
     });
 }
 
-/// True if the state of this member is larger than its quota. Logs a warning if there is no alarm yet.
-fn exceeds_quota(member: &Member) -> bool {
-    let quota = member.config.quota_backend_bytes;
-    let (used, has_alarm) = {
+/// Returns a quota that the state exceeds, in bytes. Logs a warning if there is no alarm yet.
+fn exceeded_quota(member: &Member) -> Option<u64> {
+    let (size, indexes, has_alarm) = {
         let core = member.core.borrow();
         let machine = core.node.machine();
-        (machine.store().files().used_bytes(), machine.lasting_alarms().contains(&member.id))
+        let files = machine.store().files();
+        (files.used_bytes(), files.index_bytes(), machine.lasting_alarms().contains(&member.id))
     };
-    let exceeds = quota > 0 && used > quota;
-    if exceeds && !has_alarm && !member.calls.borrow().disk_alarm.is_telling {
+    let quotas = [
+        ("the state", "quota-backend-bytes", size, member.config.quota_backend_bytes),
+        ("the state's index in memory", "state-index-quota", indexes, member.config.state_index_quota),
+    ];
+    let (what, setting, used, quota) =
+        quotas.into_iter().find(|(.., used, quota)| *quota > 0 && used > quota)?;
+    if !has_alarm && !member.calls.borrow().disk_alarm.is_telling {
         member.warn(&format!(
-            "the state has {used} bytes, but its quota is {quota}. The cluster refuses writes. Delete keys \
-             and compact, or raise quota-backend-bytes. Then run `etcdctl alarm disarm`"
+            "{what} has {used} bytes, but its quota is {quota}. The cluster refuses writes. Delete keys, \
+             compact and defragment, or raise {setting}. Then run `etcdctl alarm disarm`"
         ));
     }
-    exceeds
+    Some(quota)
 }
 
 /// Returns the changes of the alarms that a member has to make. To reclaim space, it repeats its own alarm.
@@ -219,8 +226,8 @@ impl Member {
         match self.health() {
             Readiness::Ready => self.stall(),
             Readiness::DiskFull if has_lasting_alarm => {
-                let text = "the alarm NOSPACE is raised: delete keys and compact, then disarm it with \
-                            `etcdctl alarm disarm`";
+                let text = "the alarm NOSPACE is raised: delete keys, compact and defragment, then disarm \
+                            it with `etcdctl alarm disarm`";
                 Some(text.to_owned())
             }
             why => Some(why.to_string()),

@@ -26,8 +26,8 @@ use synod_protocols::log::{Index, MembershipChange};
 use synod_protocols::weak::TokenError;
 use synod_protocols::{NodeId, Time};
 use synod_store::proto::etcdserverpb::{
-    DefragmentResponse, HashKvRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
-    RangeRequest, ResponseHeader, StatusResponse, TxnRequest, request_op,
+    HashKvRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest,
+    ResponseHeader, StatusResponse, TxnRequest, request_op,
 };
 use synod_store::{
     Code, Command, CommandKind, Limits, Refusal, Revision, TXN_COST_MAX, validate, validate_range,
@@ -396,8 +396,7 @@ fn execute(
         Method::Auth(call) => return auth::serve(member, call, message, responder, deadline),
         Method::Status => return responder.answer(&status(member)),
         Method::Snapshot => return backup::send(member, responder),
-        // etcd sends no header.
-        Method::Defragment => return responder.answer(&DefragmentResponse { header: None }),
+        Method::Defragment => return super::defragment::serve(member, responder),
         Method::Alarm => return alarms::serve(member, message, responder),
     };
     match request {

@@ -15,6 +15,7 @@ pub(crate) mod auto_compaction;
 mod backup;
 mod calls;
 mod changes;
+mod defragment;
 pub(crate) mod disk_alarm;
 mod draft;
 pub mod etcd;

@@ -250,6 +250,16 @@ pub(super) fn metrics(member: &Member) -> String {
             store.files().memory_bytes(),
         ),
         (
+            "state_index_bytes",
+            "Estimated memory of the state's indexes, outside the cache.",
+            (store.files().index_bytes() as usize, config.state_index_quota as usize),
+        ),
+        (
+            "auth_bytes",
+            "Estimated memory of users, roles and permissions.",
+            (store.auth().memory_bytes() as usize, config.auth_quota as usize),
+        ),
+        (
             "log_memory_bytes",
             "Size of the log entries in memory.",
             (status.log_memory_bytes, log.tail_bytes_max + log.uncommitted_bytes_max),

@@ -2,6 +2,7 @@
 
 use crate::client::page;
 use crate::common::*;
+use crate::limits::figure;
 use synod_store::proto::etcdserverpb as pb;
 use synod_store::proto::etcdserverpb::alarm_request::AlarmAction;
 
@@ -59,4 +60,35 @@ fn a_state_above_its_quota_refuses_writes_until_the_alarm_is_disarmed() {
     until("the alarm is still there after a restart", || put(&endpoint, "a", "2").err().filter(is_full));
     assert_eq!(alarm(&endpoint, AlarmAction::Deactivate, 1, NO_SPACE), Ok(vec![1]));
     put(&endpoint, "a", "3").expect("accepted at once");
+}
+
+#[test]
+fn an_index_above_its_quota_refuses_writes_until_its_keys_are_removed() {
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].state_index_quota = 1 << 20;
+    cluster.configs[0].segment_size = 256 << 10;
+    cluster.up(0);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "/last", "v");
+    let mut keys = (0..).map(|number| format!("{number:.<60000}"));
+    until("the quota is exceeded", || put(&endpoint, &keys.next()?, "v").err().filter(is_full));
+    assert_eq!(alarm(&endpoint, AlarmAction::Get, 0, 0), Ok(vec![1]));
+    let delete = |key: &'static str| -> pb::DeleteRangeResponse {
+        let rest = pb::DeleteRangeRequest { key: key.into(), range_end: "a".into(), prev_kv: false };
+        call(&endpoint, "/etcdserverpb.KV/DeleteRange", &rest, TIMEOUT).expect("deleted")
+    };
+    delete("0");
+    // A compaction keeps the changes of its own revision.
+    let deleted = delete("/last");
+    let compact =
+        pb::CompactionRequest { revision: deleted.header.expect("a header").revision, physical: false };
+    let _: pb::CompactionResponse =
+        call(&endpoint, "/etcdserverpb.KV/Compact", &compact, TIMEOUT).expect("compacted");
+    let _: pb::DefragmentResponse =
+        call(&endpoint, "/etcdserverpb.Maintenance/Defragment", &pb::DefragmentRequest {}, TIMEOUT)
+            .expect("merged");
+    let bytes = figure(&endpoint, "synod_state_index_bytes");
+    assert!(bytes < 200_000, "{bytes}");
+    assert_eq!(alarm(&endpoint, AlarmAction::Deactivate, 1, NO_SPACE), Ok(vec![1]));
+    put(&endpoint, "a", "1").expect("accepted at once");
 }

@@ -7,6 +7,7 @@ use prost::Message;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
+use synod_store::proto::authpb::Permission;
 use synod_store::proto::etcdserverpb as pb;
 use synod_store::proto::etcdserverpb::request_op::Request;
 
@@ -142,8 +143,31 @@ fn grants_are_refused_at_the_maximum_number_of_leases() {
     grant(3).expect("there is room again");
 }
 
+#[test]
+fn concurrent_grants_exceed_neither_the_size_of_a_role_nor_the_quota() {
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].auth_quota = 6 << 20;
+    cluster.up(0);
+    cluster.leader();
+    let endpoint = cluster.endpoint(0);
+    let grant = |role: &str, byte: u8| -> Answer<pb::AuthEnableResponse> {
+        let perm = Some(Permission { key: vec![byte; 1_000_000].into(), ..Default::default() });
+        let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
+        call(&endpoint, "/etcdserverpb.Auth/RoleGrantPermission", &request, TIMEOUT)
+    };
+    for (role, megabytes, limit) in [("a", 4, "4 MiB"), ("b", 6, "auth-quota")] {
+        let add = pb::AuthRoleAddRequest { name: role.into() };
+        let _: pb::AuthEnableResponse =
+            call(&endpoint, "/etcdserverpb.Auth/RoleAdd", &add, TIMEOUT).expect("added");
+        std::thread::scope(|scope| (0..12).for_each(|byte| drop(scope.spawn(move || grant(role, byte)))));
+        let refused = (12..20).find_map(|byte| grant(role, byte).err()).expect("there is a limit");
+        assert!(refused.code == 8 && refused.message.contains(limit), "{refused:?}");
+        assert_eq!(figure(&endpoint, "synod_auth_bytes") / 1_000_000, megabytes);
+    }
+}
+
 /// Returns a figure of `/metrics`.
-fn figure(endpoint: &str, name: &str) -> u64 {
+pub(crate) fn figure(endpoint: &str, name: &str) -> u64 {
     let (_, text) = until("metrics are answered", || page(endpoint, "/metrics"));
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("no figure {name} in {text}")).parse().expect("a number")

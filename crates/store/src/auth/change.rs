@@ -66,6 +66,7 @@ impl Auth {
                 let user = self.users.get_mut(&revoke.name).ok_or(Refusal::USER_NOT_FOUND)?;
                 let at = user.roles.binary_search(&revoke.role).map_err(|_| Refusal::ROLE_NOT_GRANTED)?;
                 user.roles.remove(at);
+                user.roles.shrink_to_fit();
                 writes.push(stored(USERS, &revoke.name, user));
                 true
             }
@@ -86,6 +87,7 @@ impl Auth {
                 if role.key_permission.len() == before {
                     return Err(Refusal::PERMISSION_NOT_GRANTED);
                 }
+                role.key_permission.shrink_to_fit();
                 writes.push(stored(ROLES, &revoke.role, role));
                 true
             }
@@ -156,6 +158,7 @@ impl Auth {
                 for (name, user) in &mut self.users {
                     if let Ok(at) = user.roles.binary_search(&delete.role) {
                         user.roles.remove(at);
+                        user.roles.shrink_to_fit();
                         writes.push(stored(USERS, name, user));
                     }
                 }

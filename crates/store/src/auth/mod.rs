@@ -9,6 +9,7 @@
 
 mod access;
 mod change;
+mod memory;
 mod refusals;
 
 use alloc::collections::BTreeMap;
@@ -57,8 +58,8 @@ impl Auth {
         }
     }
 
-    fn take_stored(&mut self, key: &[u8], value: &Bytes) -> Option<()> {
-        let value = value.clone();
+    /// Decoding a slice copies the fields. Otherwise each would keep its whole block in memory.
+    fn take_stored(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         match key {
             [AUTH] => self.settings = Settings::decode(value).ok()?,
             [AUTH, USERS, name @ ..] => {

@@ -228,3 +228,29 @@ fn users_and_roles_are_stored_in_the_map() {
     assert_eq!(again.auth().user("u").unwrap().roles, ["r"]);
     assert!(!format!("{before:?}").contains("hash"), "hashes of passwords are not in logs");
 }
+
+#[test]
+fn the_quota_refuses_only_changes_that_add_memory() {
+    let mut store = enabled(&[]);
+    for each in [add_user("v"), add_role("s"), give_role("v", "s"), permit("s", Type::Readwrite, "a", "b")] {
+        let before = store.auth().memory_bytes();
+        let added = store.auth().check_room(&each, 0, u64::MAX).unwrap();
+        assert_eq!(store.auth().check_room(&each, 0, before + added), Ok(added));
+        assert!(store.auth().check_room(&each, 1, before + added).is_err(), "pending changes count");
+        change(&mut store, each.clone()).unwrap();
+        assert_eq!(store.auth().memory_bytes(), before + added);
+        assert_eq!(store.auth().check_room(&each, 0, 0), Ok(0), "it exists now");
+    }
+    let delete = Change::UserDelete(AuthUserDeleteRequest { name: "v".into() });
+    for restriction in [permit("s", Type::Read, "a", "b"), delete] {
+        assert_eq!(store.auth().check_room(&restriction, 0, 0), Ok(0));
+    }
+}
+
+#[test]
+fn a_permission_does_not_keep_the_buffer_of_its_entry() {
+    let mut store = enabled(&[]);
+    let entry = checked_entry(store.auth().revision(), &change_entry(permit("r", Type::Read, "a", "b")));
+    apply(&mut store, entry.clone()).unwrap();
+    assert!(entry.is_unique());
+}

@@ -30,6 +30,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use synod_protocols::log::Ticket;
+use tokio::sync::oneshot;
 
 /// Interval at which the number of unmerged runs is checked.
 const RUNS_POLL: Duration = Duration::from_millis(20);
@@ -65,6 +66,8 @@ pub(super) enum Work {
     /// Drops something. A layer consists of thousands of allocations, and a list of tables may be the last
     /// user of many files. Both would delay the member.
     Free(Box<dyn Any + Send>),
+    /// Frees the space of deleted pairs, in a tree of any size.
+    Defragment(oneshot::Sender<Stored>),
     /// Ends the thread.
     End,
 }
@@ -201,9 +204,37 @@ impl Storer {
                 let _ = stored.send(self.store(&tree, &layer).map(drop));
             }
             Work::Free(garbage) => drop(garbage),
+            Work::Defragment(done) if done.is_closed() => {}
+            Work::Defragment(done) => match self.defragment() {
+                Err(error) if !error.is_denial() => self.fail(error),
+                // Ignore send errors: the client has left.
+                result if self.failed.is_some() => drop(done.send(result)),
+                _ => {}
+            },
             Work::End => return ControlFlow::Break(()),
         }
         ControlFlow::Continue(())
+    }
+
+    /// Collects the garbage of the value files, and merges all tables if they have deleted pairs.
+    fn defragment(&mut self) -> Stored {
+        self.end_cleaning();
+        let tree = self.published.list().tree.clone();
+        tree.values().begin_layer();
+        while self.collect_garbage().is_some() {}
+        if self.failed.is_some() && tree.keyspace.tree.tombstone_count() > 0 {
+            if !has_room_for_copy(&tree.keyspace) {
+                let needed = (2 * tree.keyspace.disk_space()).div_ceil(1 << 20);
+                let why = format!("it needs {needed} MiB of free disk space. Free some, or raise the quota");
+                return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
+            }
+            self.pieces.wake();
+            // A merge writes nothing while it reads deleted pairs, which would look like a stall.
+            self.progress.end();
+            clean(&self.database, &tree.keyspace, &self.merges)?;
+        }
+        self.publish();
+        Ok(())
     }
 
     /// Begins to merge all tables if that is worth it, just before fjall would merge the newest runs.
@@ -311,10 +342,13 @@ pub(super) fn make_room(database: &Database, tree: &Keyspace, merges: &Merges, w
 
 /// True if a tree is small, the disk has room for a copy, and one of `divisor` pairs is deleted.
 fn is_worth_cleaning(tree: &Keyspace, divisor: u64) -> bool {
-    let bytes = tree.disk_space();
-    bytes <= CLEANED_BYTES_MAX
+    tree.disk_space() <= CLEANED_BYTES_MAX
         && tree.tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / divisor)
-        && free_and_total(tree.path()).is_ok_and(|(free, _)| free / 2 >= bytes)
+        && has_room_for_copy(tree)
+}
+
+fn has_room_for_copy(tree: &Keyspace) -> bool {
+    free_and_total(tree.path()).is_ok_and(|(free, _)| free / 2 >= tree.disk_space())
 }
 
 /// Merges all tables of a tree, which removes its deleted pairs. Scans visit these pairs until then.

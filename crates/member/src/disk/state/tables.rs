@@ -46,6 +46,8 @@ pub(super) struct TableList {
     pub(super) tree: Tree,
     /// Size of the tables and of the values that they refer to, in bytes.
     pub(super) bytes: u64,
+    /// Estimated memory of their indexes outside the cache, in bytes.
+    pub(super) index_bytes: u64,
     runs: Runs,
     values: ValueFiles,
 }
@@ -56,7 +58,8 @@ impl TableList {
         let values = tree.values();
         let runs = Runs::of(&tree.keyspace);
         let bytes = runs.tables().map(|table| table.metadata.file_size).sum::<u64>() + values.live_bytes();
-        TableList { tree: tree.clone(), bytes, runs, values: values.clone() }
+        let index_bytes = (runs.tables().map(pinned_bytes).sum::<usize>() + values.index_bytes()) as u64;
+        TableList { tree: tree.clone(), bytes, index_bytes, runs, values: values.clone() }
     }
 
     /// Returns the paths of all tables and value files.
@@ -129,6 +132,12 @@ impl Runs {
             Ok((pair.key.user_key.into(), value))
         }))
     }
+}
+
+/// Returns the estimated memory that a table needs while it exists, in bytes.
+fn pinned_bytes(table: &Table) -> usize {
+    let keys = &table.metadata.key_range;
+    table.pinned_block_index_size() + table.pinned_filter_size() + keys.min().len() + keys.max().len()
 }
 
 /// Returns the tables of a run that may have keys from `first` to `last`, both inclusive.
@@ -230,5 +239,23 @@ mod tests {
             let each = (read_bytes().expect("it counts") - before) / 100;
             assert!((1..20_000).contains(&each), "{each} bytes for a read of one of {keys} keys");
         }
+    }
+
+    #[test]
+    fn defragmentation_frees_the_index_of_deleted_keys() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = super::super::open_for_test(directory.path()).expect("opens");
+        let key = |number: usize| Bytes::from(format!("{number:.<5000}"));
+        let (mut puts, mut removals) = (WriteBatch::default(), WriteBatch::default());
+        (0..200).for_each(|number| puts.put(key(number), "value".into()));
+        (1..200).for_each(|number| removals.remove(key(number)));
+        map.commit(puts).expect("commits");
+        map.store_all().expect("stores");
+        map.commit(removals).expect("commits");
+        map.store_all().expect("stores");
+        assert!(map.index_bytes() > 1_000_000, "{}", map.index_bytes());
+        map.defragment().blocking_recv().expect("it ends").expect("merges");
+        assert!(map.index_bytes() < 50_000, "{}", map.index_bytes());
+        assert_eq!([0, 1].map(|number| map.get(&key(number)).expect("reads")), [Some("value".into()), None]);
     }
 }

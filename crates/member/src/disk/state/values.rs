@@ -128,6 +128,11 @@ impl ValueFiles {
         self.files.iter().map(|file| file.descriptor.live_bytes).sum()
     }
 
+    /// Estimated memory of the descriptors, in bytes.
+    pub(super) fn index_bytes(&self) -> usize {
+        self.files.iter().map(|file| file.descriptor.memory_bytes()).sum()
+    }
+
     pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
         self.files.iter().map(|file| file.file.path.as_path())
     }

@@ -122,12 +122,14 @@ pub(super) struct Sessions {
     /// Requests in progress, with the revision of users and roles at which they were permitted. Empty unless
     /// permissions are checked.
     permitted: HashMap<Ticket, u64>,
+    /// Estimated memory that the changes in progress add, in bytes.
+    pending_bytes: u64,
 }
 
 impl Default for Sessions {
     fn default() -> Sessions {
         let hashes = Rc::new(Semaphore::new(HASHES_AT_ONCE));
-        Sessions { used: Used::default(), hashes, permitted: HashMap::new() }
+        Sessions { used: Used::default(), hashes, permitted: HashMap::new(), pending_bytes: 0 }
     }
 }
 
@@ -352,12 +354,17 @@ async fn change(
         }
         _ => {}
     }
+    let (pending, quota) = (member.calls.borrow().auth.pending_bytes, member.config.auth_quota);
+    let added = member.core.borrow().node.machine().store().auth().check_room(&change, pending, quota)?;
     let entry = change_entry(change);
     let entry = match checked {
         Some(revision) => checked_entry(revision, &entry),
         None => entry,
     };
-    match member.ask(Request::Command(entry)).await.map_err(refused)? {
+    member.calls.borrow_mut().auth.pending_bytes += added;
+    let outcome = member.ask(Request::Command(entry)).await;
+    member.calls.borrow_mut().auth.pending_bytes -= added;
+    match outcome.map_err(refused)? {
         Outcome::Applied { response: Response::Store(response), .. } => {
             let revision = response?.header_mut().revision;
             Ok(AuthEnableResponse { header: Some(ResponseHeader { revision, ..header(member) }) })

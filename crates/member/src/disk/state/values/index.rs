@@ -51,6 +51,11 @@ impl Descriptor {
         &self.pages[0]
     }
 
+    /// Estimated memory in bytes. All keys of large values have about the same length.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Indexed>() + self.pages.len() * (size_of::<Bytes>() + self.last.len()) + self.removed.len()
+    }
+
     fn is_removed(&self, number: usize) -> bool {
         self.removed.get(number / 8).is_some_and(|byte| byte >> (number % 8) & 1 == 1)
     }

@@ -1,0 +1,85 @@
+//! Limits of the memory of users and roles.
+//!
+//! A member checks them before it proposes a change. Replicas apply every committed change, so their quotas
+//! may differ.
+
+use alloc::format;
+
+use super::Auth;
+use crate::proto::authpb::{Permission, Role, User};
+use crate::proto::etcdserverpb::auth_change::Change;
+use crate::refusal::{Code, Refusal};
+
+/// Estimated memory of a user or role without its name and grants, in bytes. It includes a password's hash.
+const RECORD_BYTES: u64 = 512;
+/// Estimated memory of a permission without its keys, or of a user's role without its name, in bytes.
+const GRANT_BYTES: u64 = 192;
+/// Maximum estimated memory of one role, in bytes. A role is one pair of the map, which each grant writes
+/// again. A member that catches up must receive it in one message.
+const ROLE_BYTES_MAX: u64 = 4 << 20;
+
+impl Auth {
+    /// Estimated memory of all users, roles and permissions, in bytes. It visits all of them.
+    pub fn memory_bytes(&self) -> u64 {
+        self.users.values().map(user_bytes).chain(self.roles.values().map(role_bytes)).sum()
+    }
+
+    /// Returns the estimated memory that a change adds. `pending` is that of the changes which are not
+    /// applied yet. All sizes are in bytes.
+    ///
+    /// # Errors
+    /// [`Code::ResourceExhausted`] if the change adds memory beyond `quota`, or beyond 4 MiB in one role.
+    pub fn check_room(&self, change: &Change, pending: u64, quota: u64) -> Result<u64, Refusal> {
+        let Some(added) = self.added_bytes(change) else { return Ok(0) };
+        if let Change::RoleGrantPermission(grant) = change
+            && self.role(&grant.name).map_or(0, role_bytes) + pending + added > ROLE_BYTES_MAX
+        {
+            let text = "the role and the changes in progress would exceed 4 MiB: grant one permission at \
+                        a time, and divide them among several roles";
+            return Err(Refusal::new(Code::ResourceExhausted, text));
+        }
+        if self.memory_bytes() + pending + added > quota {
+            let text = format!(
+                "users and roles would exceed auth-quota ({quota} bytes): delete unused ones, or raise it"
+            );
+            return Err(Refusal::new(Code::ResourceExhausted, text));
+        }
+        Ok(added)
+    }
+
+    /// Returns `None` if the change adds nothing. A missing user or role may exist when it is applied.
+    fn added_bytes(&self, change: &Change) -> Option<u64> {
+        match change {
+            Change::UserAdd(add) => self.user(&add.name).is_none().then(|| record_bytes(add.name.len())),
+            Change::RoleAdd(add) => self.role(&add.name).is_none().then(|| record_bytes(add.name.len())),
+            Change::UserGrantRole(grant) => {
+                let exists = self.user(&grant.user).is_some_and(|user| user.roles.contains(&grant.role));
+                (!exists).then(|| GRANT_BYTES + grant.role.len() as u64)
+            }
+            Change::RoleGrantPermission(grant) => {
+                let new = grant.perm.as_ref()?;
+                let mut old = self.role(&grant.name).into_iter().flat_map(|role| &role.key_permission);
+                let exists = old.any(|old| old.key == new.key && old.range_end == new.range_end);
+                (!exists).then(|| permission_bytes(new))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A name is in its record, and is also the record's key.
+fn record_bytes(name_len: usize) -> u64 {
+    RECORD_BYTES + 2 * name_len as u64
+}
+
+fn user_bytes(user: &User) -> u64 {
+    record_bytes(user.name.len()) + user.roles.iter().map(|role| GRANT_BYTES + role.len() as u64).sum::<u64>()
+}
+
+fn role_bytes(role: &Role) -> u64 {
+    record_bytes(role.name.len()) + role.key_permission.iter().map(permission_bytes).sum::<u64>()
+}
+
+fn permission_bytes(permission: &Permission) -> u64 {
+    GRANT_BYTES + (permission.key.len() + permission.range_end.len()) as u64
+}
