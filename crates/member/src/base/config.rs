@@ -178,7 +178,7 @@ pub struct Config {
     #[serde(deserialize_with = "size")]
     pub auth_quota: u64,
     /// Memory of the state's indexes above which the member raises the alarm `NOSPACE`, in bytes, from 1 MiB
-    /// to 1 TiB. Default 256 MiB.
+    /// to 1 TiB. Default 128 MiB.
     #[serde(deserialize_with = "size")]
     pub state_index_quota: u64,
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
@@ -240,7 +240,7 @@ impl Default for Config {
             weak_keyspace_quota: 128 << 20,
             leases_max: 1_000_000,
             auth_quota: 64 << 20,
-            state_index_quota: 256 << 20,
+            state_index_quota: 128 << 20,
             allow_origin: Vec::new(),
             fault_injection: false,
             flight_recorder: None,

@@ -156,8 +156,8 @@ fn exceeded_quota(member: &Member) -> Option<u64> {
         quotas.into_iter().find(|(.., used, quota)| *quota > 0 && used > quota)?;
     if !has_alarm && !member.calls.borrow().disk_alarm.is_telling {
         member.warn(&format!(
-            "{what} has {used} bytes, but its quota is {quota}. The cluster refuses writes. Delete keys, \
-             compact and defragment, or raise {setting}. Then run `etcdctl alarm disarm`"
+            "{what} has {used} bytes, but its quota is {quota}. The cluster refuses writes. Delete some \
+             keys, compact and defragment, or raise {setting}. Then run `etcdctl alarm disarm`"
         ));
     }
     Some(quota)
