@@ -310,6 +310,13 @@ impl FileMap {
         Ok(is_ready)
     }
 
+    /// True if the newest layer is full, and an earlier one is still being stored. Optional writes should
+    /// wait then, because further commits soon block the member.
+    pub(crate) fn is_behind(&mut self) -> Result<bool, StateError> {
+        self.settle(false)?;
+        Ok(self.is_layer_full() && !self.sealed.is_empty())
+    }
+
     /// Sets this member's turn for storing layers.
     pub(crate) fn set_turn(&self, turn: Option<Turn>) {
         self.turn.set(turn);
@@ -774,5 +781,25 @@ mod tests {
         let second = map(&directory);
         assert_eq!(second.get(b"a").expect("reads"), None);
         assert_eq!(second.get(b"b").expect("reads"), Some("3".into()));
+    }
+
+    #[test]
+    fn the_map_is_behind_before_a_commit_would_wait() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let config = Config { state_buffer: 8 << 20, ..Config::default() };
+        let mut map = FileMap::open(directory.path(), &config, |_| {}).expect("opens");
+        let tree = map.tree.clone();
+        let blocked = tree.values();
+        let mut commits = 0;
+        while !map.is_behind().expect("no error") {
+            let mut writes = WriteBatch::default();
+            writes.put(format!("{commits}").into(), vec![0; 100_000].into());
+            map.commit(writes).expect("it does not wait for the blocked thread");
+            commits += 1;
+        }
+        drop(blocked);
+        assert!(commits > 20, "{commits}");
+        map.settle(true).expect("stores");
+        assert!(!map.is_behind().expect("no error"));
     }
 }

@@ -58,6 +58,10 @@ fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
     let written = revision - std::mem::replace(&mut seen.revision, revision);
     if store.is_sweeping() {
         seen.flushed = None;
+        // With long keys, the sweep is faster than the disk.
+        if store.files_mut().is_behind().map_err(|error| error.to_string())? {
+            return Ok(STEP_PAUSE_BUSY);
+        }
         store.sweep_if_idle().map_err(|error| error.to_string())?;
         // A few writes a second must not slow the sweep down.
         return Ok(if written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE });
