@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Auth, ROLES, ROOT, USERS, has_role, stored_key};
+use super::{Auth, ROLES, ROOT, USERS, has_role, is_same_range, stored_key};
 use crate::layout::AUTH;
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;
@@ -176,8 +176,7 @@ impl Auth {
 /// Adds a permission to a role, or changes the type of the one with the same range.
 fn grant_permission(role: &mut Role, permission: Permission) -> Result<(), Refusal> {
     let permissions = &mut role.key_permission;
-    let same = |has: &&mut Permission| has.key == permission.key && has.range_end == permission.range_end;
-    if let Some(has) = permissions.iter_mut().find(same) {
+    if let Some(has) = permissions.iter_mut().find(|has| is_same_range(has, &permission)) {
         has.perm_type = permission.perm_type;
         return Ok(());
     }

@@ -5,7 +5,7 @@
 
 use alloc::format;
 
-use super::Auth;
+use super::{Auth, has_role, is_same_range};
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::refusal::{Code, Refusal};
@@ -53,13 +53,13 @@ impl Auth {
             Change::UserAdd(add) => self.user(&add.name).is_none().then(|| record_bytes(add.name.len())),
             Change::RoleAdd(add) => self.role(&add.name).is_none().then(|| record_bytes(add.name.len())),
             Change::UserGrantRole(grant) => {
-                let exists = self.user(&grant.user).is_some_and(|user| user.roles.contains(&grant.role));
+                let exists = self.user(&grant.user).is_some_and(|user| has_role(user, &grant.role));
                 (!exists).then(|| GRANT_BYTES + grant.role.len() as u64)
             }
             Change::RoleGrantPermission(grant) => {
                 let new = grant.perm.as_ref()?;
                 let mut old = self.role(&grant.name).into_iter().flat_map(|role| &role.key_permission);
-                let exists = old.any(|old| old.key == new.key && old.range_end == new.range_end);
+                let exists = old.any(|old| is_same_range(old, new));
                 (!exists).then(|| permission_bytes(new))
             }
             _ => None,

@@ -23,7 +23,7 @@ use prost::Message;
 
 use crate::layout::AUTH;
 use crate::map::OrderedMap;
-use crate::proto::authpb::{Role, Settings, User};
+use crate::proto::authpb::{Permission, Role, Settings, User};
 use crate::refusal::Error;
 
 /// Name of the user that must exist before permissions can be enabled, and of the role with all permissions.
@@ -141,6 +141,10 @@ impl fmt::Debug for Auth {
 /// Returns the map key of a user or role.
 fn stored_key(kind: u8, name: &str) -> Bytes {
     [&[AUTH, kind][..], name.as_bytes()].concat().into()
+}
+
+fn is_same_range(one: &Permission, other: &Permission) -> bool {
+    one.key == other.key && one.range_end == other.range_end
 }
 
 fn has_role(user: &User, role: &str) -> bool {
