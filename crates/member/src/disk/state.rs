@@ -314,7 +314,11 @@ impl FileMap {
     /// wait then, because further commits soon block the member.
     pub(crate) fn is_behind(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
-        Ok(self.is_layer_full() && !self.sealed.is_empty())
+        Ok(self.is_layer_waiting())
+    }
+
+    fn is_layer_waiting(&self) -> bool {
+        !self.sealed.is_empty() && self.is_layer_full()
     }
 
     /// Sets this member's turn for storing layers.
@@ -530,7 +534,7 @@ impl OrderedMap for FileMap {
         if writes.range(LARGE_KEYS.0, Some(LARGE_KEYS.1)).any(|(_, value)| value.is_none()) {
             self.has_removals.store(true, Ordering::Relaxed);
         }
-        if !self.sealed.is_empty() && self.is_layer_full() {
+        if self.is_layer_waiting() {
             self.hurry.store(true, Ordering::Relaxed);
         }
         let (bytes, bytes_max) = self.memory_bytes();
