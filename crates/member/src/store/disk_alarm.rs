@@ -226,8 +226,8 @@ impl Member {
         match self.health() {
             Readiness::Ready => self.stall(),
             Readiness::DiskFull if has_lasting_alarm => {
-                let text = "the alarm NOSPACE is raised: delete keys, compact and defragment, then disarm \
-                            it with `etcdctl alarm disarm`";
+                let text = "the alarm NOSPACE is raised: delete keys in parts, and compact and defragment \
+                            after each. Then disarm it with `etcdctl alarm disarm`";
                 Some(text.to_owned())
             }
             why => Some(why.to_string()),
