@@ -2,8 +2,8 @@
 //!
 //! # The idea
 //!
-//! Every update carries the causal context of the member that accepted it. Another member applies the update
-//! when it has seen everything in that context, and buffers it until then. A client carries its own context
+//! Every update depends on the causal context of the member that accepted it. Another member applies it when
+//! it has seen everything in that context, and buffers it until then. A client carries its own context
 //! from member to member in a session token. A member that lacks a part of it lets the client wait.
 //!
 //! No member waits for another to accept a write or answer a read. So a partition does not stop service. It
@@ -13,7 +13,7 @@
 //!
 //! *Causal order.* An update comes after another one in three cases: one session wrote both in this order, or
 //! it read the first before it wrote the second, or there is a chain of such steps. Because of the token, the
-//! member had seen the first update when it accepted the second. So the first is in `after` of the second,
+//! member had seen the first update when it accepted the second. So `after` of the second implies the first,
 //! and every member applies it first. The set of updates that a member has applied is therefore always
 //! causally closed, and a read of several keys sees one such set.
 //!
@@ -38,8 +38,16 @@
 //!   truncated log
 //! - Terry et al. (PDIS 1994): sessions
 //!
-//! In COPS an update lists only its nearest dependencies. Here it carries the whole context, which is shorter
-//! than a list of keys for the few members of a cluster.
+//! # Size of contexts
+//!
+//! Each start of a member can add an origin to the context. Updates and tokens therefore carry only its
+//! *frontier*, like the nearest dependencies of COPS: the latest origin of each member, and older ones on
+//! which no other update is known to depend. That is enough, because contexts are causally closed.
+//!
+//! Checkpoints and merges have no dependencies, so after them the frontier is the whole context. The
+//! member's next update depends on all of it, and shortens it again. A member that only answers reads writes
+//! an empty update if its tokens would soon be refused as too long. That is a last resort: like any write, it
+//! needs the disk and a correct clock, and sessions depend on it.
 //!
 //! # Logs
 //!
@@ -47,7 +55,7 @@
 //! new member, or one that needs more than the log holds, pulls the differences ([`super::anti_entropy`]) and
 //! merges them in one step. The union of two causally closed contexts is causally closed.
 
-use super::dots::CausalContext;
+use super::dots::{CausalContext, Frontier};
 use super::object::{Name, Write};
 use super::replica::Replica;
 use super::update::{Message, Record, Update, UpdateLog};
@@ -57,6 +65,7 @@ use crate::fingerprint::Fingerprint;
 use crate::log::Ticket;
 use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::hash::Hash;
 use litemap::LiteMap;
 
@@ -67,6 +76,7 @@ const BATCHES_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Causal {
     replica: Replica,
+    frontier: Frontier,
     /// Updates that a member may lack, in the order in which they were applied here.
     log: UpdateLog,
     /// Updates that were seen and are not in the log.
@@ -134,6 +144,7 @@ impl Process for Causal {
     ) -> Causal {
         let (replica, log, floor) = Replica::recover(config, from, now, out);
         let mut causal = Causal {
+            frontier: Frontier::whole(&replica.seen),
             replica,
             log: UpdateLog::default(),
             floor,
@@ -177,6 +188,7 @@ impl Process for Causal {
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
         self.replica.fingerprint(now, digest);
+        self.frontier.hash(digest);
         self.log.iter().chain(self.early.values()).for_each(|update| update.dot.hash(digest));
         for (peer, under_way) in &self.under_way {
             digest.word(peer.0);
@@ -214,6 +226,7 @@ impl Causal {
                 if self.replica.on_part(now, from, answer, out) {
                     // The merged updates are not available as updates.
                     self.floor.join(&self.replica.seen);
+                    self.frontier = Frontier::whole(&self.replica.seen);
                     self.log = UpdateLog::default();
                     self.show_early(out);
                 }
@@ -272,6 +285,7 @@ impl Causal {
     }
 
     fn remember(&mut self, update: Update) {
+        self.frontier.advance(update.dot, &update.after);
         while !self.log.has_room(&update, &self.replica.config.limits) {
             self.floor.insert(self.log.pop().expect("an empty log has room").dot);
         }
@@ -370,21 +384,39 @@ impl Causal {
     fn serve(&mut self, now: Time, ticket: Ticket, wanted: Wanted, out: &mut Effects<Causal>) {
         match wanted {
             Wanted::Read(names) => {
+                self.maybe_shorten_frontier(now, out);
                 let contents = names.iter().map(|name| self.replica.store.read(name)).collect();
-                out.event(Event::Read { ticket, contents, token: Some(self.replica.token()) });
+                out.event(Event::Read { ticket, contents, token: Some(self.token()) });
             }
             Wanted::Write(writes) => {
-                let update = match self.replica.write(now, &writes, self.replica.seen.clone(), out) {
-                    Ok(update) => update,
+                match self.replica.write(now, &writes, self.frontier.context().clone(), out) {
+                    Ok(update) => self.broadcast(update, out),
                     Err(why) => return out.event(Event::Refused { ticket, why }),
-                };
-                for peer in self.replica.peers() {
-                    out.send(peer, Message::Updates { updates: alloc::vec![update.clone()] });
                 }
-                self.remember(update);
-                out.event(Event::Written { ticket, token: Some(self.replica.token()) });
+                out.event(Event::Written { ticket, token: Some(self.token()) });
             }
         }
+    }
+
+    /// Writes an empty update if the token would be too long otherwise.
+    fn maybe_shorten_frontier(&mut self, now: Time, out: &mut Effects<Causal>) {
+        if self.frontier.old_origins() > self.replica.config.limits.old_origins_max
+            && self.replica.may_update(now).is_ok()
+        {
+            let update = self.replica.update(now, Vec::new(), self.frontier.context().clone(), out);
+            self.broadcast(update, out);
+        }
+    }
+
+    fn broadcast(&mut self, update: Update, out: &mut Effects<Causal>) {
+        for peer in self.replica.peers() {
+            out.send(peer, Message::Updates { updates: alloc::vec![update.clone()] });
+        }
+        self.remember(update);
+    }
+
+    fn token(&self) -> Bytes {
+        self.replica.token(self.frontier.context())
     }
 
     /// Serves the waiting requests whose sessions have no newer context any more. Refuses those that have

@@ -114,6 +114,11 @@ impl CausalContext {
         self.runs.keys().copied()
     }
 
+    /// Number of runs of consecutive counts of this origin.
+    pub(super) fn run_count(&self, origin: Origin) -> usize {
+        self.of(origin).len()
+    }
+
     fn of(&self, origin: Origin) -> &[(u64, u64)] {
         self.runs.get(&origin).map_or(&[], Vec::as_slice)
     }
@@ -128,6 +133,46 @@ impl CausalContext {
             to = to.max(runs[last - 1].1);
         }
         runs.splice(first..last, [(from, to)]);
+    }
+}
+
+/// A short form of a causally closed context. It leaves out old origins on which other updates depend.
+///
+/// An update without a successor is never left out. So a causally closed context that includes the frontier
+/// includes the whole context.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Frontier(CausalContext);
+
+impl Frontier {
+    /// Creates the frontier of a context whose dependencies are unknown. It leaves out nothing.
+    pub(super) fn whole(seen: &CausalContext) -> Frontier {
+        Frontier(seen.clone())
+    }
+
+    pub(super) fn context(&self) -> &CausalContext {
+        &self.0
+    }
+
+    /// Number of origins whose member has a later one.
+    pub(super) fn old_origins(&self) -> usize {
+        (0..self.0.runs.len()).filter(|place| self.is_old(*place)).count()
+    }
+
+    /// Adds an update that depends on `after`.
+    pub(super) fn advance(&mut self, dot: Dot, after: &CausalContext) {
+        self.0.insert_run(dot.origin, 1, dot.count);
+        // Backwards, so that a removal moves few origins.
+        for origin in after.runs.keys().rev() {
+            let is_old = self.0.runs.find_index(origin).is_ok_and(|place| self.is_old(place));
+            if is_old && self.0.highest(*origin) <= after.up_to(*origin) {
+                self.0.runs.remove(origin);
+            }
+        }
+    }
+
+    fn is_old(&self, place: usize) -> bool {
+        let node = |place| self.0.runs.get_indexed(place).map(|(origin, _)| origin.node);
+        node(place) == node(place + 1)
     }
 }
 

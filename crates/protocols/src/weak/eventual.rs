@@ -39,7 +39,7 @@
 //! There are no sessions, because this level could not keep their guarantees. Hints are not durable;
 //! anti-entropy finds the same updates. There are no quorum reads with read repair.
 
-use super::dots::CausalContext;
+use super::dots::{CausalContext, Dot};
 use super::replica::Replica;
 use super::store::{Changes, covered_bytes};
 use super::update::{Message, Record, Update, UpdateLog};
@@ -147,10 +147,15 @@ impl Eventual {
         }
     }
 
-    /// True if the store may remember the missing cells that this update replaces. Otherwise the update is
-    /// dropped, and anti-entropy brings it together with the missing ones.
+    /// True if the replica may remember the gap before this update, and the missing cells that it replaces.
+    /// Otherwise the update is dropped, and anti-entropy brings it together with the missing ones.
     fn has_room(&self, update: &Update) -> bool {
         let Replica { seen, store, config, .. } = &self.replica;
+        let Dot { origin, count } = update.dot;
+        let follows_gap = count > 1 && !seen.contains(Dot { origin, count: count - 1 });
+        if follows_gap && seen.run_count(origin) > config.limits.early_max {
+            return false;
+        }
         let mut added = 0;
         for delta in &update.deltas {
             let missing = delta.covers.iter().filter(|dot| !seen.contains(**dot));

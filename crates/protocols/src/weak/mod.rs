@@ -179,8 +179,11 @@ pub struct Limits {
     /// each connection that is down.
     pub log_max: usize,
     /// Updates that are buffered until their dependencies arrive; further ones are dropped and sent again.
-    /// Default 4,096.
+    /// At the eventual level, the gaps in the received updates of one origin. Default 4,096.
     pub early_max: usize,
+    /// Origins in a session token whose member has a later one. Above it, a read first writes an empty update
+    /// that replaces them. Default 1,500, which keeps a token below [`token::TOKEN_BYTES_MAX`].
+    pub old_origins_max: usize,
     /// Estimated memory, in bytes, of the updates under `log_max`, and again of those under `early_max`. It
     /// has the same effect as these limits. At the eventual level, it also limits the replaced cells of
     /// missing updates. Default 32 MiB.
@@ -197,6 +200,7 @@ impl Default for Limits {
             waiting_max: 4_096,
             log_max: 65_536,
             early_max: 4_096,
+            old_origins_max: 1_500,
             buffer_bytes_max: 32 << 20,
             batch_bytes_max: 256 << 10,
         }

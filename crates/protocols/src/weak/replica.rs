@@ -3,7 +3,7 @@
 use super::anti_entropy::{Mismatch, Pull};
 use super::clock::{HybridClock, Stamp, WallTime};
 use super::dots::{CausalContext, Dot, Origin};
-use super::object::{Object, Write, delta};
+use super::object::{Delta, Object, Write, delta};
 use super::roster::{ROSTER_MAX, Reports, Roster};
 use super::store::Store;
 use super::token::{open, seal};
@@ -246,22 +246,27 @@ impl Replica {
         }
     }
 
+    /// Checks whether this replica may create updates.
+    pub(super) fn may_update(&self, now: Time) -> Result<(), Refusal> {
+        self.may_read()?;
+        let behind = self.clock.latest().wall.ahead_of(self.wall(now));
+        match self.status {
+            ReplicaStatus::Joining { .. } => Err(Refusal::Joining),
+            _ if self.is_full => Err(Refusal::Full),
+            _ if behind > self.config.timing.skew_max => Err(Refusal::ClockBehind { by: behind }),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks whether these writes can be accepted.
     pub(super) fn may_write(&self, now: Time, writes: &[Write]) -> Result<(), Refusal> {
-        self.may_read()?;
-        let limits = &self.config.limits;
-        let bytes = writes.iter().map(Write::len).sum();
+        self.may_update(now)?;
+        let (bytes, bytes_max) = (writes.iter().map(Write::len).sum(), self.config.limits.write_bytes_max);
         let mut names = BTreeSet::new();
-        let behind = self.clock.latest().wall.ahead_of(self.wall(now));
         match writes.iter().map(Write::name).find(|name| !names.insert(name.clone())) {
-            _ if matches!(self.status, ReplicaStatus::Joining { .. }) => Err(Refusal::Joining),
-            _ if self.is_full => Err(Refusal::Full),
-            _ if writes.is_empty() => Err(Refusal::Empty),
             Some(name) => Err(Refusal::Twice { name }),
-            _ if bytes > limits.write_bytes_max => {
-                Err(Refusal::TooLarge { bytes, bytes_max: limits.write_bytes_max })
-            }
-            _ if behind > self.config.timing.skew_max => Err(Refusal::ClockBehind { by: behind }),
+            None if writes.is_empty() => Err(Refusal::Empty),
+            None if bytes > bytes_max => Err(Refusal::TooLarge { bytes, bytes_max }),
             None => Ok(()),
         }
     }
@@ -282,11 +287,22 @@ impl Replica {
         if self.store.memory_bytes_after(&deltas) > self.store.memory_bytes().max(bytes_max) {
             return Err(Refusal::OverQuota { bytes_max });
         }
+        Ok(self.update(now, deltas, after, out))
+    }
+
+    /// Creates the next update, applies it and records it. The caller checks [`Replica::may_update`].
+    pub(super) fn update<P: WeakReplica>(
+        &mut self,
+        now: Time,
+        deltas: Vec<Delta>,
+        after: CausalContext,
+        out: &mut Effects<P>,
+    ) -> Update {
         let dot = Dot { origin: self.origin, count: self.seen.up_to(self.origin) + 1 };
         let stamp = self.clock.tick(self.wall(now));
         let update = Update { dot, stamp, after, deltas };
         self.show(update.clone(), out);
-        Ok(update)
+        update
     }
 
     /// Applies an update, so that reads see it.
@@ -345,10 +361,10 @@ impl Replica {
         }
     }
 
-    /// Returns a token with this replica's context.
-    pub(super) fn token(&self) -> Bytes {
+    /// Returns a token with this context.
+    pub(super) fn token(&self, context: &CausalContext) -> Bytes {
         let Config { secret, cluster, keyspace, .. } = self.config;
-        seal(secret, cluster, keyspace, &self.seen)
+        seal(secret, cluster, keyspace, context)
     }
 }
 

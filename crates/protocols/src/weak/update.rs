@@ -29,7 +29,7 @@ pub struct Update {
     pub dot: Dot,
     /// Time at which the update was accepted.
     pub stamp: Stamp,
-    /// Causal context on which the update depends; empty at the eventual level.
+    /// Updates on which this one depends, without some indirect ones; empty at the eventual level.
     pub after: CausalContext,
     /// Its changes, one for each object.
     pub deltas: Vec<Delta>,

@@ -90,6 +90,36 @@ fn replaced_cells_of_missing_updates_are_limited_in_bytes() {
 }
 
 #[test]
+fn gaps_in_the_received_updates_are_limited() {
+    let mut world = World::<Eventual>::new(3, |config| config.limits.early_max = 2);
+    for byte in 0..100 {
+        write(&mut world, Write::Put { key: vec![byte].into(), value: "v".into() });
+    }
+    let updates = world.updates.values().step_by(2).cloned().collect();
+    world.step(IDS[1], Input::Message { from: IDS[0], message: Message::Updates { updates } });
+    let replica = world.network.process(IDS[1]).expect("it runs").replica();
+    assert_eq!(replica.seen().to_string(), "n1:1-1,3-3,5-5");
+    assert_converges(&mut world);
+}
+
+#[test]
+fn tokens_and_updates_do_not_grow_with_restarts() {
+    let mut world = start::<Causal>();
+    let put = || Write::Put { key: "k".into(), value: "v".into() };
+    for _ in 0..100 {
+        world.step(IDS[0], Input::Request(Request::Compact));
+        world.crash(IDS[0], 0);
+        world.start(IDS[0]);
+        write(&mut world, put());
+        world.pass(Duration::from_millis(300));
+    }
+    let Event::Written { token: Some(token), .. } = write(&mut world, put()) else { panic!("a token") };
+    assert!(token.len() < 20, "{} bytes", token.len());
+    assert_eq!(world.updates.last().expect("an update").1.after.to_string(), "n1'101:1-1");
+    assert_converges(&mut world);
+}
+
+#[test]
 fn the_quotas_of_all_members_fit_into_one_checkpoint() {
     for (members, mebibytes) in [(3, 512), (8, 384)] {
         let world = World::<Eventual>::new(members, |config| config.limits.store_bytes_max = 512 << 20);

@@ -34,6 +34,7 @@ fn configure(config: &mut Config) {
     // Small, so that the bounds are met.
     config.limits.log_max = 12;
     config.limits.early_max = 6;
+    config.limits.old_origins_max = 1;
     if config.id == NodeId(2) {
         config.limits.buffer_bytes_max = 2_500;
         config.limits.store_bytes_max = 3_500;

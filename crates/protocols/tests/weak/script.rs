@@ -35,6 +35,7 @@ fn configure(config: &mut Config) {
     (config.cluster, config.keyspace, config.secret) = CLUSTER;
     config.limits.log_max = 4;
     config.limits.early_max = 2;
+    config.limits.old_origins_max = 1;
     config.limits.waiting_max = 2;
     config.limits.batch_bytes_max = 100;
     config.limits.write_bytes_max = 64;
@@ -94,6 +95,7 @@ impl<P: WeakReplica> Verbs for Runner<P> {
             ["restart", id, "damaged", record] => {
                 world.start_damaged(node(id)?, number(record)? as usize - 1)
             }
+            ["lose-record", id] => drop(world.network.machine(node(id)?).host.disk.pop()),
             ["compact", id] => world.step(node(id)?, Input::Request(Request::Compact)),
             ["clock", id, ahead] => {
                 let wall = match ahead.strip_prefix('-') {
@@ -186,6 +188,7 @@ impl<P: WeakReplica> Runner<P> {
     /// | `expect alice written`, `… waits`, `… refused Behind`, `expect operator changed` | the result of its last request |
     /// | `expect n1 x 1`, `expect n1 set s a,b`, `expect n1 x nothing` | the value at a member |
     /// | `expect n1 seen n1:1-2 n2:1-1` | its causal context |
+    /// | `expect token alice n1:1-2` | the context in a session's token |
     /// | `expect n1 tombstones 1`, `expect n1 members n1 n2 -n3`, `expect n1 stands Joining`, `expect n1 warned` | the rest of its state |
     fn expect(&mut self, words: &[&str]) -> Outcome {
         if let [name, rest @ ..] = words
@@ -205,6 +208,7 @@ impl<P: WeakReplica> Runner<P> {
         };
         match words {
             [id, "seen", wanted @ ..] => same(replica(id)?.seen().to_string(), wanted.join(" ")),
+            ["token", session, wanted @ ..] => same(self.token(session)?, wanted.join(" ")),
             [id, "tombstones", wanted] => same(replica(id)?.store().tombstones().to_string(), wanted),
             [id, "members", wanted @ ..] => same(replica(id)?.roster().to_string(), wanted.join(" ")),
             [id, "stands", wanted] => {
@@ -221,6 +225,13 @@ impl<P: WeakReplica> Runner<P> {
             [id, name, key, wanted] => same(self.shown(id, kind(name)?, key)?, wanted),
             _ => Err("expect what?".into()),
         }
+    }
+
+    fn token(&self, name: &str) -> Result<String, String> {
+        let (cluster, keyspace, secret) = CLUSTER;
+        let token =
+            self.sessions.get(name).and_then(|session| session.token.as_ref()).ok_or("it has none")?;
+        Ok(token::open(token, secret, cluster, keyspace).map_err(|error| error.to_string())?.to_string())
     }
 
     fn heard(&self, name: &str) -> String {
