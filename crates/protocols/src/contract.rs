@@ -212,34 +212,38 @@ impl<P: Process> Effects<P> {
     }
 
     /// Stores `record` durably.
+    #[inline]
     pub fn record(&mut self, record: P::Record) {
-        self.records.push(record);
+        push(&mut self.records, record);
     }
 
     /// Sends a message under the durability rule.
+    #[inline]
     pub fn send(&mut self, to: NodeId, message: P::Message) {
-        self.sends.push(Send { to, message, release: Release::Held });
+        push(&mut self.sends, Send { to, message, release: Release::Held });
     }
 
     /// Sends a message immediately. The caller states why that is safe.
+    #[inline]
     pub fn send_early(&mut self, to: NodeId, message: P::Message) {
-        self.sends.push(Send { to, message, release: Release::Early });
+        push(&mut self.sends, Send { to, message, release: Release::Early });
     }
 
     /// Sends a message immediately, even if earlier ones to the same peer are held. The caller states why
     /// that is safe, and why the order does not matter.
     pub fn send_urgent(&mut self, to: NodeId, message: P::Message) {
-        self.sends.push(Send { to, message, release: Release::Urgent });
+        push(&mut self.sends, Send { to, message, release: Release::Urgent });
     }
 
     /// Emits an event under the durability rule.
     pub fn event(&mut self, event: P::Event) {
-        self.events.push(Emit { event, release: Release::Held });
+        push(&mut self.events, Emit { event, release: Release::Held });
     }
 
     /// Emits an event immediately. The caller states why that is safe.
+    #[inline]
     pub fn event_early(&mut self, event: P::Event) {
-        self.events.push(Emit { event, release: Release::Early });
+        push(&mut self.events, Emit { event, release: Release::Early });
     }
 
     /// Sends a request to the host.
@@ -259,6 +263,18 @@ impl<P: Process> Effects<P> {
         self.events.clear();
         self.asks.clear();
     }
+}
+
+/// Appends an effect. With growth in a separate function, the compiler builds the effect in the list. It
+/// would otherwise copy it from the stack. That stalls the processor, because it was just written.
+#[inline(always)]
+fn push<T>(list: &mut Vec<T>, effect: T) {
+    #[cold]
+    #[inline(never)]
+    fn grow_and_push<T>(list: &mut Vec<T>, effect: T) {
+        list.push(effect);
+    }
+    if list.len() < list.capacity() { list.push(effect) } else { grow_and_push(list, effect) }
 }
 
 /// Text form of a message or record, for people.

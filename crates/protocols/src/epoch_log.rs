@@ -23,6 +23,8 @@ pub struct EpochLog<T> {
     base_epoch: T,
     /// Start of each epoch, in ascending order. The first one begins right after the base.
     runs: Vec<Run<T>>,
+    /// Copy of the last run; the base if there is none. Almost all lookups need only this one.
+    last_run: Run<T>,
     /// The entries in memory.
     tail: Tail,
     /// Last entry known to be on this member's disk.
@@ -46,6 +48,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
             base_index,
             base_epoch,
             runs: Vec::new(),
+            last_run: Run { first: base_index, epoch: base_epoch },
             tail: Tail::after(base_index),
             stored: base_index,
             committed: base_index,
@@ -70,7 +73,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// Epoch of the last entry; that of the base if there is none.
     pub fn last_epoch(&self) -> T {
-        self.runs.last().map_or(self.base_epoch, |run| run.epoch)
+        self.last_run.epoch
     }
 
     /// First position in memory; `last + 1` if there is none.
@@ -113,6 +116,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     }
 
     /// Records that the log is committed up to `index`.
+    #[inline(always)]
     pub fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last(), "what is committed is in the log");
         if index > self.committed {
@@ -122,21 +126,20 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     }
 
     /// Returns the epoch at `index`, if it is between the base and the last entry.
+    #[inline(always)]
     pub fn epoch_at(&self, index: Index) -> Option<T> {
-        if index < self.base_index || index > self.last() {
-            return None;
+        match index {
+            _ if index > self.last() => None,
+            _ if index >= self.last_run.first => Some(self.last_run.epoch),
+            _ => (index >= self.base_index).then(|| self.epoch_before_end(index)),
         }
-        Some(self.epoch_before_end(index))
     }
 
+    #[cold]
     fn epoch_before_end(&self, index: Index) -> T {
-        // The index is almost always in the last run.
-        match self.runs.last() {
-            Some(run) if index >= run.first => run.epoch,
-            _ => match self.runs.partition_point(|run| run.first <= index) {
-                0 => self.base_epoch,
-                after => self.runs[after - 1].epoch,
-            },
+        match self.runs.partition_point(|run| run.first <= index) {
+            0 => self.base_epoch,
+            after => self.runs[after - 1].epoch,
         }
     }
 
@@ -165,16 +168,27 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     }
 
     /// Appends entries without copying them. Their epochs must not decrease.
+    #[inline]
     pub fn append(&mut self, entries: Entries) {
         for (entry, index) in entries.outline().iter().zip(self.last().next().0..) {
             let epoch = T::from(entry.epoch);
-            assert!(epoch >= self.last_epoch(), "epochs never go back in a log");
-            if self.runs.last().is_none_or(|run| run.epoch < epoch) {
-                self.runs.push(Run { first: Index(index), epoch });
+            if epoch != self.last_epoch() || self.runs.is_empty() {
+                self.begin_run(Run { first: Index(index), epoch });
             }
         }
         self.uncommitted_bytes += entries.cost();
         self.tail.append(entries);
+    }
+
+    #[cold]
+    fn begin_run(&mut self, run: Run<T>) {
+        assert!(run.epoch >= self.last_epoch(), "epochs never go back in a log");
+        self.runs.push(run);
+        self.copy_last_run();
+    }
+
+    fn copy_last_run(&mut self) {
+        self.last_run = *self.runs.last().unwrap_or(&Run { first: self.base_index, epoch: self.base_epoch });
     }
 
     /// Removes the entries from `from` on, none of which may be committed.
@@ -185,6 +199,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
         while self.runs.last().is_some_and(|run| run.first >= from) {
             self.runs.pop();
         }
+        self.copy_last_run();
         self.stored = self.stored.min(from.previous());
     }
 
@@ -207,9 +222,11 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
         }
         self.runs.drain(..begun - usize::from(goes_on));
         (self.base_index, self.base_epoch) = (index, epoch);
+        self.copy_last_run();
     }
 
     /// Evicts the first entry from memory. It stays in the log.
+    #[inline(never)]
     pub fn evict_first(&mut self) {
         self.tail.evict_to(self.tail.first().min(self.last()));
         self.uncommitted_bytes = self.uncommitted_bytes.min(self.bytes());
@@ -217,6 +234,7 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
 
     /// Evicts committed entries up to `applied` from memory, until the remaining committed ones have at most
     /// `bytes_max`.
+    #[inline]
     pub fn evict(&mut self, applied: Index, bytes_max: usize) {
         while self.bytes() - self.uncommitted_bytes > bytes_max && self.tail.first() <= applied {
             self.evict_first();

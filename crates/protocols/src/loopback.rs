@@ -26,15 +26,17 @@ pub struct Loopback {
 
 impl Loopback {
     /// Sends a message to the process itself, whose id is `own`.
+    #[inline(always)]
     pub fn send<P: Process>(&mut self, own: NodeId, now: Time, message: P::Message, out: &mut Effects<P>) {
+        out.send(own, message);
         match self.pending.back_mut() {
             Some((sent, count)) if *sent == now => *count += 1,
             _ => self.pending.push_back((now, 1)),
         }
-        out.send(own, message);
     }
 
     /// Records that the host has returned the oldest message.
+    #[inline]
     pub fn on_returned(&mut self, now: Time) {
         self.returned = now;
         if let Some((_, count)) = self.pending.front_mut() {

@@ -117,7 +117,20 @@ impl Configuration {
 
     /// Returns the largest value that a quorum has reached. `None` for a member is below any value. Does not
     /// allocate.
+    #[inline]
     pub fn reached<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> Option<T>) -> Option<T> {
+        if let [a, b, c] = &self.members[..]
+            && [a, b, c].iter().all(|member| member.part == MemberPart::Voter)
+        {
+            // The usual cluster needs only the median of three values.
+            let (a, b, c) = (value(a.id), value(b.id), value(c.id));
+            return a.min(b).max(a.max(b).min(c));
+        }
+        self.reached_in_both(value)
+    }
+
+    #[inline(never)]
+    fn reached_in_both<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> Option<T>) -> Option<T> {
         let new = self.reached_in(Half::New, &value)?;
         if self.is_joint() { self.reached_in(Half::Old, &value).map(|old| old.min(new)) } else { Some(new) }
     }
@@ -401,6 +414,11 @@ impl Membership {
         &self.history[0].1
     }
 
+    /// True if the configuration in effect is known to be committed.
+    pub fn is_committed(&self) -> bool {
+        self.history.len() == 1
+    }
+
     /// True if the committed configuration or a later one contains this member.
     pub fn lists(&self, id: NodeId) -> bool {
         self.history.iter().any(|(_, configuration)| configuration.part(id).is_some())
@@ -453,7 +471,7 @@ impl Membership {
     /// last committed one.
     #[inline]
     pub fn commit_to(&mut self, commit: Index) -> bool {
-        if self.history.len() == 1 {
+        if self.is_committed() {
             return false;
         }
         let superseded = self.history.iter().skip(1).take_while(|(index, _)| *index <= commit).count();

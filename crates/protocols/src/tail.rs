@@ -138,6 +138,7 @@ impl Tail {
         self.chunks.back().filter(|chunk| (chunk.first, self.last) == (from, to)).map(|chunk| &chunk.entries)
     }
 
+    #[inline(never)]
     fn last_that_fits(&self, from: Index, to: Index, bytes_max: usize) -> Index {
         assert!(from >= self.first, "only entries in memory can be sent");
         if from > to || self.bytes_after(from.previous()) - self.bytes_after(to) <= bytes_max {
@@ -151,6 +152,7 @@ impl Tail {
         Index(from.0 + self.range(from, to).take_while(fits).count().saturating_sub(1) as u64)
     }
 
+    #[inline(never)]
     fn collect(&self, from: Index, to: Index) -> Entries {
         if from > to {
             return Entries::default();
@@ -166,6 +168,7 @@ impl Tail {
     }
 
     /// Returns the size of the entries before `index`, in bytes. All evicted entries count.
+    #[inline(never)]
     fn bytes_before(&self, index: Index) -> u64 {
         let Some(chunk) = self.chunks.get(self.chunk_of(index)) else { return self.bytes_appended };
         let earlier = &chunk.entries[..chunk.count_before(index)];
@@ -212,7 +215,7 @@ impl Tail {
     }
 
     /// Appends entries without copying them.
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, entries: Entries) {
         if !entries.is_empty() {
             let (first, bytes_before) = (self.last.next(), self.bytes_appended);

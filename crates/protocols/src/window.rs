@@ -14,12 +14,14 @@ pub struct Window {
 
 impl Window {
     /// Adds a sent message whose last entry is `last`.
+    #[inline]
     pub fn sent(&mut self, last: Index, bytes: usize) {
         self.in_flight.push_back((last, bytes));
         self.bytes += bytes;
     }
 
     /// Removes the messages up to `index`, which the peer has stored durably.
+    #[inline]
     pub fn acknowledge(&mut self, index: Index) {
         while let Some((last, bytes)) = self.in_flight.front().copied()
             && last <= index
@@ -27,6 +29,11 @@ impl Window {
             self.in_flight.pop_front();
             self.bytes -= bytes;
         }
+    }
+
+    /// True if all messages are acknowledged.
+    pub fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
     }
 
     /// Removes all messages, which are assumed to be lost.
@@ -37,6 +44,7 @@ impl Window {
 
     /// Number of bytes that may be sent now; 0 if the window is full. An empty window always allows a
     /// message.
+    #[inline]
     pub fn room(&self, limits: &LogLimits) -> usize {
         if self.in_flight.is_empty() {
             return limits.message_bytes_max.max(1);

@@ -210,6 +210,7 @@ impl Deref for Entries {
 }
 
 impl FromIterator<Entry> for Entries {
+    #[inline]
     fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Entries {
         let mut entries = entries.into_iter();
         match entries.size_hint() {
