@@ -65,16 +65,7 @@ impl Raft {
     /// learner that has caught up to a voter.
     ///
     /// Every leader does so, whether it received the request or found the change in its log.
-    #[inline]
     pub(super) fn maybe_advance_change(&mut self, out: &mut Effects<Self>) {
-        let State::Leader(leader) = &self.state else { return };
-        if leader.change.is_some() || !self.membership.current().is_final_with(self.config.id) {
-            self.advance_change(out);
-        }
-    }
-
-    #[cold]
-    fn advance_change(&mut self, out: &mut Effects<Self>) {
         let own_term_committed = self.own_term_committed();
         let State::Leader(leader) = &mut self.state else { return };
         if !own_term_committed || self.membership.current_index() > self.log.committed() {
@@ -132,7 +123,7 @@ impl Raft {
 
     /// Handles a change of the configuration in effect.
     pub(super) fn note_membership(&mut self) {
-        self.members_changed = true;
+        (self.members_changed, self.steady) = (true, false);
         self.sync_progress();
     }
 }

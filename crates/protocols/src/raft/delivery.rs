@@ -6,6 +6,7 @@ use crate::log::{Committed, Entries, Index, LogAnswer, LogEvent};
 
 impl Raft {
     /// Delivers committed entries that are durable on this server.
+    #[inline]
     pub(super) fn deliver(&mut self, out: &mut Effects<Self>) {
         let bytes_max = self.config.limits.message_bytes_max;
         let (ready, first_in_memory) = (self.log.ready(), self.log.first_in_memory());

@@ -8,6 +8,7 @@ use crate::log::{Entries, Index, Payload};
 use crate::membership::Configuration;
 use crate::types::Time;
 use crate::wire::Wire;
+use bytes::Bytes;
 
 /// Number of election timeouts for which a leader's disk may stall before the leader steps down. An election
 /// takes about as long, and the others' disks commit in the meantime.
@@ -20,14 +21,18 @@ impl Raft {
         self.log.append(entries.clone());
         for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
             if let Payload::Membership(bytes) = &entry.payload {
-                let configuration = Configuration::from_bytes(bytes.clone());
-                let configuration = configuration.expect("what is appended was checked");
-                self.membership.push(index, configuration);
-                self.note_membership();
+                self.adopt_configuration(index, bytes);
             }
         }
         out.record(Record::Entries { first, after_term, entries });
         self.send_to_self(Message::Stored { truncations: self.truncations, index: self.log.last() }, out);
+    }
+
+    #[cold]
+    fn adopt_configuration(&mut self, index: Index, encoded: &Bytes) {
+        let configuration = Configuration::from_bytes(encoded.clone()).expect("what is appended was checked");
+        self.membership.push(index, configuration);
+        self.note_membership();
     }
 
     /// Handles the report that the disk holds all entries up to `index` that this log had after `truncations`
@@ -35,12 +40,14 @@ impl Raft {
     ///
     /// If the log has not been truncated since, the disk holds this log up to `index`. Otherwise the report
     /// is ignored; the entries that were appended later have their own reports.
+    #[inline]
     pub(super) fn on_stored(&mut self, truncations: u64, index: Index, out: &mut Effects<Self>) {
         if truncations == self.truncations && self.log.store_to(index) && self.is_leader() {
             self.maybe_commit(out);
         }
     }
 
+    #[inline(always)]
     pub(super) fn send_to_self(&mut self, message: Message, out: &mut Effects<Self>) {
         self.loopback.send(self.config.id, self.now, message, out);
     }

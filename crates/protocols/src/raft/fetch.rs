@@ -134,8 +134,7 @@ impl Raft {
     pub(super) fn on_fetched_log(&mut self, from: NodeId, fetched: FetchedLog, out: &mut Effects<Self>) {
         let Some(mut fetch) = self.fetch.take_if(|fetch| fetch.awaits(from, &fetched)) else { return };
         if !is_well_formed(&fetched) {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         }
         // Adopt the term first: no log holds an entry of a term that its server has not reached.
         self.observe_term(fetched.term, out);
@@ -167,7 +166,7 @@ impl Raft {
     /// Appends the fetched entries as far as that is safe. Returns true to continue fetching.
     fn adopt(&mut self, fetch: &mut Fetch, commit: Index, out: &mut Effects<Self>) -> bool {
         if !self.agrees_at_base(fetch.after, &fetch.held) {
-            self.ignored += 1;
+            self.ignore();
             return false;
         }
         let base = self.log.base();
@@ -183,7 +182,7 @@ impl Raft {
             let conflict = first <= self.log.last();
             if first <= self.log.committed() {
                 // Every log that is ahead contains all committed entries.
-                self.ignored += 1;
+                self.ignore();
                 return false;
             }
             if conflict && highest <= self.log.last_epoch() {

@@ -51,8 +51,9 @@
 //! | `change` | membership changes |
 //! | `snapshot` | log compaction and snapshot offers |
 //! | `read`, `lease` | linearizable reads, by a round of messages or by a lease |
-//! | `transfer` | leadership transfer |
+//! | `leadership_transfer` | leadership transfer |
 //! | `recovery`, `repair` | recovery from the records on disk, and repair of a log that lost some |
+//! | `steady` | the checks that a step skips while nothing but the log changes |
 //! | `state` | state of leaders and candidates |
 //! | `disk`, `delivery` | appends to the disk, and delivery to the host |
 //! | `message`, `record` | encodings |
@@ -121,6 +122,7 @@ mod repair;
 mod replication;
 mod snapshot;
 mod state;
+mod steady;
 mod view;
 
 pub use message::{
@@ -204,6 +206,8 @@ pub struct Raft {
     transfer: Option<LeadershipTransfer>,
     /// Reads forwarded to the leader.
     forwarding: Forwarding,
+    /// Cached result of [`Raft::is_steady`]. Everything that may end the steady state clears it.
+    steady: bool,
     reported: Option<(Role, Term, Option<NodeId>)>,
     ignored: u64,
 }
@@ -252,18 +256,22 @@ impl Process for Raft {
         raft
     }
 
+    // Inlining saves a copy of each message.
+    #[inline(always)]
     fn step(&mut self, now: Time, input: Input<Self>, out: &mut Effects<Self>) {
         self.now = self.now.max(now);
         match input {
-            Input::Message { from, message } => self.on_message(from, message, out),
-            Input::LinkUp { peer, .. } => self.on_link_up(peer, out),
-            Input::LinkDown { peer } => self.on_link_down(peer),
-            Input::Request(request) => self.on_request(request, out),
-            Input::Answer(answer) => self.on_answer(answer, out),
-            Input::StorageFault(fault) => self.on_storage_fault(fault, out),
-            Input::Timeout => self.on_timeout(out),
+            Input::Message { from, mut message } => {
+                if !self.steady || !self.on_steady_message(from, &mut message, out) {
+                    return self.on_input(Input::Message { from, message }, out);
+                }
+            }
+            Input::Request(LogRequest::Propose { ticket, commands }) => {
+                self.on_propose(ticket, commands, out)
+            }
+            input => return self.on_input(input, out),
         }
-        self.settle(out);
+        self.end_step(out);
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -320,6 +328,7 @@ impl Raft {
             fetched_for: None,
             transfer: None,
             forwarding: Forwarding::default(),
+            steady: false,
             reported: None,
             ignored: 0,
             config,
@@ -355,6 +364,21 @@ impl Raft {
 
 /// Inputs.
 impl Raft {
+    /// Runs a step with all checks.
+    fn on_input(&mut self, input: Input<Self>, out: &mut Effects<Self>) {
+        self.steady = false;
+        match input {
+            Input::Message { from, message } => self.on_message(from, message, out),
+            Input::LinkUp { peer, .. } => self.on_link_up(peer, out),
+            Input::LinkDown { peer } => self.on_link_down(peer),
+            Input::Request(request) => self.on_request(request, out),
+            Input::Answer(answer) => self.on_answer(answer, out),
+            Input::StorageFault(fault) => self.on_storage_fault(fault, out),
+            Input::Timeout => self.on_timeout(out),
+        }
+        self.settle(out);
+    }
+
     fn on_message(&mut self, from: NodeId, message: Message, out: &mut Effects<Self>) {
         let to_itself = from == self.config.id;
         if to_itself {
@@ -363,8 +387,7 @@ impl Raft {
         // A leader that is being removed is accepted until the end of its term.
         let excluded = !to_itself && self.leader != Some(from) && self.membership.excludes(from);
         if excluded || !plausible(&message) {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         }
         if self.hard.uncertain {
             return self.on_message_abstaining(from, &message);
@@ -373,14 +396,14 @@ impl Raft {
             Message::PreVote { term, granted } => self.on_pre_vote(from, term, granted, out),
             Message::Vote { term, granted } => self.on_vote(from, term, granted, out),
             Message::Stored { truncations, index } if to_itself => self.on_stored(truncations, index, out),
-            _ if to_itself => self.ignored += 1,
+            _ if to_itself => self.ignore(),
             Message::RequestPreVote(request) => self.on_request_pre_vote(from, request, out),
             Message::RequestVote(request) => self.on_request_vote(from, request, out),
             Message::AppendEntries(append) => self.on_append_entries(from, append, out),
-            Message::AppendEntriesReply(reply) => self.on_append_entries_reply(from, reply, out),
+            Message::AppendEntriesReply(reply) => self.on_append_entries_reply(from, &reply, out),
             Message::ReadIndex { batch } => self.on_read_index(from, batch, out),
             Message::ReadIndexReply { batch, index } => self.on_read_index_reply(from, batch, index, out),
-            Message::Stored { .. } => self.ignored += 1,
+            Message::Stored { .. } => self.ignore(),
             Message::InstallSnapshot(offer) => self.on_install_snapshot(from, offer, out),
             Message::TimeoutNow { term } => self.on_timeout_now(from, term, out),
             Message::RequestLogEnd { nonce } => self.on_request_log_end(from, nonce, out),
@@ -428,8 +451,7 @@ impl Raft {
             return self.refuse(ticket, Refusal::NotLeader { leader: self.leader }, out);
         }
         if commands.is_empty() {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         }
         let cost: usize = commands.iter().map(|command| command.len() + ENTRY_BYTES).sum();
         let uncommitted = self.log.uncommitted_bytes();
@@ -485,8 +507,7 @@ impl Raft {
     /// changed.
     fn settle(&mut self, out: &mut Effects<Self>) {
         self.maybe_end_repair();
-        self.deliver(out);
-        self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
+        self.settle_log(out);
         if let State::Leader(leader) = &mut self.state {
             if core::mem::take(&mut leader.progress_stale) {
                 self.sync_progress();
@@ -513,6 +534,12 @@ impl Raft {
             // disks. A candidate's are not, but a crash ends its candidacy.
             out.event_early(LogEvent::Role { role, epoch: term.epoch(), leader });
         }
+        self.steady = self.is_steady();
+    }
+
+    fn settle_log(&mut self, out: &mut Effects<Self>) {
+        self.deliver(out);
+        self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
         assert!(
             self.delivery.delivered() <= self.log.committed() || self.hard.repairing,
             "only what is committed is delivered"
@@ -520,14 +547,23 @@ impl Raft {
     }
 
     /// Raises the commit index.
+    #[inline(always)]
     fn commit_to(&mut self, index: Index) {
         self.log.commit_to(index);
-        let superseded = self.membership.commit_to(index);
-        if let State::Leader(leader) = &mut self.state {
+        if !self.steady
+            && self.membership.commit_to(index)
+            && let State::Leader(leader) = &mut self.state
+        {
             // Peers that are only in an older configuration learn the new commit index before they are
             // dropped.
-            leader.progress_stale |= superseded;
+            leader.progress_stale = true;
         }
+    }
+
+    /// Counts an impossible message.
+    #[cold]
+    fn ignore(&mut self) {
+        self.ignored += 1;
     }
 
     fn refuse(&self, ticket: Ticket, why: Refusal, out: &mut Effects<Self>) {

@@ -109,6 +109,7 @@ impl Progress {
     }
 
     /// Records that `count` entries with a total size of `cost` bytes were sent.
+    #[inline]
     pub(super) fn sent(&mut self, count: u64, cost: usize) {
         let last = Index(self.next.0 + count - 1);
         self.window.sent(last, cost);
@@ -116,6 +117,7 @@ impl Progress {
     }
 
     /// Records that the peer has durably stored the log up to `index`. Returns true if that is new.
+    #[inline(always)]
     pub(super) fn acknowledge(&mut self, index: Index) -> bool {
         let news = index > self.matched;
         self.matched = self.matched.max(index);

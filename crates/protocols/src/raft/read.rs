@@ -44,8 +44,7 @@ impl Raft {
             return out.send(from, Message::ReadIndexReply { batch, index: None });
         };
         let Some(peer) = leader.peer_mut(from) else {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         };
         if leased {
             // Early: as for a read of this host. The follower needs no end of the lease, because the lease is

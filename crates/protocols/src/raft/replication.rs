@@ -38,6 +38,7 @@ impl Raft {
         self.progress().iter().find(|peer| peer.id == id)
     }
 
+    #[inline]
     pub(super) fn append_as_leader(
         &mut self,
         payloads: impl Iterator<Item = Payload>,
@@ -73,21 +74,27 @@ impl Raft {
                 }
                 Sending::Pipeline if next > self.log.last() => return,
                 Sending::Pipeline if next < self.log.first_in_memory() => {
-                    leader.catch_up_wanted = true;
+                    (leader.catch_up_wanted, self.steady) = (true, false);
                     return;
                 }
                 Sending::Pipeline => {
                     let room = peer.window.room(&self.config.limits);
-                    let cost = self.log.get(next).map_or(0, Entry::cost);
-                    if !peer.window.takes(cost, room) {
+                    let cost = || self.log.get(next).map_or(0, Entry::cost);
+                    if !peer.window.is_empty() && !peer.window.takes(cost(), room) {
                         return;
                     }
-                    self.send_pipelined(i, self.log.batch(next, room), out);
+                    let entries = self.log.batch(next, room);
+                    let is_last = next.0 + entries.len() as u64 > self.log.last().0;
+                    self.send_pipelined(i, entries, out);
+                    if is_last {
+                        return;
+                    }
                 }
             }
         }
     }
 
+    #[inline(always)]
     fn send_pipelined(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
         let (count, cost) = (entries.len() as u64, entries.cost());
         self.send_append(i, entries, true, out);
@@ -98,6 +105,7 @@ impl Raft {
 
     /// Sends the given entries, which begin at the peer's `next`. Offers a snapshot instead if the log no
     /// longer has the entry before them.
+    #[inline(always)]
     fn send_append(&mut self, i: usize, entries: Entries, reply: bool, out: &mut Effects<Self>) {
         let State::Leader(leader) = &mut self.state else { return };
         let peer = &mut leader.progress[i];
@@ -138,6 +146,7 @@ impl Raft {
 
     /// Sends a new commit index to a peer that has all committed entries, unless another message has already
     /// sent it.
+    #[inline(always)]
     fn maybe_push_commit(&mut self, i: usize, out: &mut Effects<Self>) {
         let (peer, committed) = (&self.progress()[i], self.log.committed());
         if peer.sending == Sending::Pipeline
@@ -190,7 +199,7 @@ impl Raft {
     pub(super) fn on_append_entries_reply(
         &mut self,
         from: NodeId,
-        reply: AppendEntriesReply,
+        reply: &AppendEntriesReply,
         out: &mut Effects<Self>,
     ) {
         self.observe_term(reply.term, out);
@@ -199,8 +208,7 @@ impl Raft {
             return;
         }
         let Some(i) = leader.progress.iter().position(|peer| peer.id == from) else {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         };
         let possible = match reply.outcome {
             Outcome::Matched { index } => index <= self.log.last(),
@@ -211,8 +219,7 @@ impl Raft {
             Outcome::Stale => false,
         };
         if !possible || reply.round > leader.reads.latest() {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         }
         let peer = &mut leader.progress[i];
         peer.heard = self.now;
@@ -234,19 +241,27 @@ impl Raft {
             return;
         };
         let (last, now, election) = (self.log.last(), self.now, self.config.timing.election);
+        let has_reads = leader.reads.confirming().is_some() || self.config.lease.is_some();
         // The commit may have removed the peer.
         if let Some(peer) = leader.progress.get_mut(i).filter(|peer| peer.id == from) {
             peer.pace.note(peer.matched, last, now, election);
-            self.replicate(i, out);
+            if peer.sending != Sending::Pipeline || peer.next <= last {
+                self.replicate(i, out);
+            }
             self.maybe_push_commit(i, out);
         }
-        self.maybe_renew_lease();
-        self.maybe_confirm_round(out);
-        self.maybe_advance_change(out);
-        self.maybe_hand_over(out);
+        if has_reads {
+            self.maybe_renew_lease();
+            self.maybe_confirm_round(out);
+        }
+        if !self.steady {
+            self.maybe_advance_change(out);
+            self.maybe_hand_over(out);
+        }
     }
 
     /// Handles a failed consistency check: entries were lost, or the logs differ at `prev_index`.
+    #[cold]
     fn on_rejected(&mut self, i: usize, prev_index: Index, hint_index: Index, hint_term: Term) {
         let State::Leader(leader) = &mut self.state else { return };
         let peer = &mut leader.progress[i];
@@ -284,19 +299,20 @@ impl Raft {
         for i in 0..self.progress().len() {
             self.maybe_push_commit(i, out);
         }
-        self.maybe_begin_round(out);
-        self.maybe_advance_change(out);
+        if !self.steady {
+            self.maybe_begin_round(out);
+            self.maybe_advance_change(out);
+        }
     }
 
     /// Returns the largest value that a quorum has reached, given this server's own value and a function for
     /// the peers' values.
     pub(super) fn reached<T: Ord + Copy>(&self, own: T, of: impl Fn(&Progress) -> T) -> Option<T> {
-        let id = self.config.id;
-        self.membership.current().reached(
-            |member| {
-                if member == id { Some(own) } else { self.peer(member).map(&of) }
-            },
-        )
+        let (id, peers) = (self.config.id, self.progress());
+        self.membership.current().reached(move |member| match member == id {
+            true => Some(own),
+            false => peers.iter().find(|peer| peer.id == member).map(&of),
+        })
     }
 
     /// Handles a new connection. Everything that was in flight may be lost, so sending resumes after the last
@@ -340,8 +356,7 @@ impl Raft {
         }
         let second_leader = append.term == self.hard.term && self.leader.is_some_and(|leader| leader != from);
         if second_leader || !is_well_formed(&append) {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         }
         self.hear_from_leader(from, append.term, out);
         let is_heartbeat = append.reply && append.entries.is_empty();
@@ -370,6 +385,7 @@ impl Raft {
     }
 
     /// Answers the leader, which has committed its log up to `commit`.
+    #[inline(always)]
     pub(super) fn answer_leader(
         &self,
         leader: NodeId,
@@ -396,6 +412,12 @@ impl Raft {
         self.become_follower(term, Some(leader), out);
         // The leader may change the log with which the fetched entries were compared.
         self.fetch = None;
+        self.note_contact();
+    }
+
+    /// Restarts the timers that wait for the leader.
+    #[inline]
+    pub(super) fn note_contact(&mut self) {
         self.loyalty.contact = Some(self.now);
         let promised_until = self.now + self.config.timing.election;
         self.loyalty.promised_until = self.loyalty.promised_until.max(promised_until);
@@ -411,13 +433,13 @@ impl Raft {
             let (hint_index, hint_term) = self.log.last_not_above(prev_index.previous(), prev_term);
             if hint_index >= prev_index {
                 // This can only happen at the base. A leader's log never differs from a snapshot.
-                self.ignored += 1;
+                self.ignore();
                 return None;
             }
             return Some(Outcome::Rejected { prev_index, hint_index, hint_term });
         }
         if !self.agrees_at_base(prev_index, &entries) {
-            self.ignored += 1;
+            self.ignore();
             return None;
         }
         let matched = Index(prev_index.0 + entries.len() as u64);
@@ -432,7 +454,7 @@ impl Raft {
             let first = Index(prev_index.0 + 1 + held as u64);
             if first <= self.log.committed() {
                 // No leader's log differs from committed entries.
-                self.ignored += 1;
+                self.ignore();
                 return None;
             }
             if first <= self.log.last() {

@@ -37,7 +37,7 @@ impl Raft {
             // The log is under repair, and the host's state is ahead of it.
             self.on_snapshot(point, out);
         } else {
-            self.ignored += 1;
+            self.ignore();
         }
     }
 
@@ -50,6 +50,7 @@ impl Raft {
         }
     }
 
+    #[cold]
     pub(super) fn send_snapshot_offer(&mut self, i: usize, out: &mut Effects<Self>) {
         let index = self.log.base();
         let index_term = self.log.epoch_at(index).unwrap_or_default();
@@ -83,8 +84,7 @@ impl Raft {
         }
         let second_leader = term == self.hard.term && self.leader.is_some_and(|leader| leader != from);
         if second_leader || index_term > term || index == Index::ZERO {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         }
         self.hear_from_leader(from, term, out);
         self.commit_heard = self.commit_heard.max(index);
@@ -110,8 +110,7 @@ impl Raft {
         let delivered = self.delivery.delivered();
         let news = index > self.log.base() && (index >= delivered || self.hard.repairing);
         let (true, Some(configuration)) = (news, configuration) else {
-            self.ignored += 1;
-            return;
+            return self.ignore();
         };
         if self.log.epoch_at(index) == Some(term) {
             // Logs that agree at one position are equal before it. Only the state was behind.
