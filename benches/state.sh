@@ -2,11 +2,12 @@
 # Measures three members with a large state: the bytes that a put writes, the start of a member, and the
 # pauses of writes while the history is compacted and while a new member receives the state.
 #
-#   bash benches/state.sh [--quick] [MEGABYTES [FOLDER]]
+#   bash benches/state.sh [--quick] [MEGABYTES [FOLDER [OTHER]]]
 #
 # `synod` must be in the PATH. Needs Linux and curl. MEGABYTES is the size of the state on one member, 200 by
 # default. FOLDER is a folder on the disk to measure; the default is the current one. It needs room for about
 # six times the size. --quick checks in seconds that everything works; its figures mean nothing.
+# OTHER is a folder on another disk for the new member, whose writes then do not delay the others' syncs.
 set -euo pipefail
 
 megabytes=200 span=5s rounds=6 row=(--clients 16 --for 10s --keep)
@@ -19,7 +20,10 @@ bytes=$((${1:-$megabytes} * 1000000))
 read -r c1 c2 c3 c4 p1 p2 p3 p4 <<< "${PORTS:-12471 12472 12473 12474 12481 12482 12483 12484}"
 export SYNOD_ENDPOINTS="127.0.0.1:$c1,127.0.0.1:$c2,127.0.0.1:$c3"
 
+other=$(realpath -e "${3:-${2:-.}}")
 source "$(dirname "$0")/processes.sh" "${2:-.}"
+other=$(mktemp -d "$other/synod-bench.XXXXXX")
+trap 'stop; rm -rf "$folder" "$other"' EXIT
 
 serve() { # number of the member
   synod serve --name "n$1" --data-dir "n$1.data" --member "n1=127.0.0.1:$p1,127.0.0.1:$c1" \
@@ -84,7 +88,7 @@ printf '\nWrites while a new member receives the state:\n'
 command=$(synod member add "127.0.0.1:$p4" --clients "127.0.0.1:$c4" --name n4 --json |
   sed 's/.*"command":"\([^"]*\)".*/\1/')
 began=$(millis)
-eval "$command > n4.log 2>&1 &"
+(cd "$other" && eval "exec $command") > n4.log 2>&1 &
 pids[4]=$!
 (await "$c4" && millis > ready) &
 waiting=$!
