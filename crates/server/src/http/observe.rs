@@ -226,6 +226,12 @@ pub(super) fn metrics(member: &Member) -> String {
     figure("journal_bytes", "gauge", "Size of the records of transactions and sagas.", bytes);
     figure("state_disk_bytes", "gauge", "Size of the state on disk.", size);
     let store = core.node.machine().store();
+    figure(
+        "state_sweeping",
+        "gauge",
+        "1 while this member removes compacted history, or the values of deleted keyspaces.",
+        u64::from(store.is_sweeping()),
+    );
     let (running, completed, time) = store.files().merges();
     figure("state_merges", "gauge", "Merges of the state's tables that are running.", running);
     figure("state_merges_total", "counter", "Merges of the state's tables since the start.", completed);

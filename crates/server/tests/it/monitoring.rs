@@ -69,6 +69,35 @@ fn memory_use_is_shown_with_its_limits() {
 }
 
 #[test]
+fn a_metric_shows_when_compacted_history_is_removed() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    let shows = |value: u8| {
+        let (_, metrics) = page(&endpoint, "/metrics")?;
+        metrics.lines().any(|line| line == format!("synod_state_sweeping {value}")).then_some(())
+    };
+    let put = |key: u8| {
+        let put = pb::PutRequest { key: vec![b'k', key].into(), ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    let puts = pb::TxnRequest { success: (0..128).map(put).collect(), ..Default::default() };
+    until("nothing is removed", || shows(0));
+    // On a busy machine, a sweep can end before the test reads the metric.
+    until("old versions are removed", || {
+        let mut revision = 0;
+        for _ in 0..40 {
+            let written: pb::TxnResponse = call(&endpoint, "/etcdserverpb.KV/Txn", &puts, TIMEOUT).ok()?;
+            revision = written.header?.revision;
+        }
+        let compaction = pb::CompactionRequest { revision, physical: false };
+        let _: pb::CompactionResponse =
+            call(&endpoint, "/etcdserverpb.KV/Compact", &compaction, TIMEOUT).ok()?;
+        shows(1)
+    });
+    until("the removal ends", || shows(0));
+}
+
+#[test]
 fn metrics_with_names_of_etcd_count_puts_deletions_and_calls() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
