@@ -6,14 +6,15 @@
 #
 # `synod` must be in the PATH. Needs Linux and curl. MEGABYTES is the size of the state on one member, 200 by
 # default. FOLDER is a folder on the disk to measure; the default is the current one. It needs room for about
-# six times the size. --quick checks in seconds that everything works; its figures mean nothing.
+# six times the size. With 10000, the script takes 20 minutes or more.
+# --quick checks in seconds that everything works; its figures mean nothing.
 # OTHER is a folder on another disk for the new member, whose writes then do not delay the others' syncs.
 set -euo pipefail
 
-megabytes=200 span=5s rounds=6 row=(--clients 16 --for 10s --keep)
+megabytes=200 span=5s row=(--clients 16 --for 10s --warmup 0s --keep)
 if [ "${1:-}" = --quick ]; then
   shift
-  megabytes=1 span=300ms rounds=1 row=(--clients 4 --for 300ms --warmup 100ms)
+  megabytes=1 span=300ms row=(--clients 4 --for 300ms --warmup 0s)
 fi
 bytes=$((${1:-$megabytes} * 1000000))
 # Ports for clients, then for members.
@@ -31,9 +32,20 @@ serve() { # number of the member
   pids[$1]=$!
 }
 
+fail() {
+  tail -n 5 ./*.log >&2
+  exit 1
+}
+
+check_members() {
+  local pid
+  # With several processes, `kill` succeeds if one of them runs.
+  for pid in "${pids[@]}"; do kill -0 "$pid" || fail; done
+}
+
 await() { # client port
   until curl -sf "127.0.0.1:$1/readyz" > /dev/null; do
-    kill -0 "${pids[@]}" || { tail -n 5 ./*.log >&2 && exit 1; }
+    check_members
     sleep 0.02
   done
 }
@@ -42,8 +54,8 @@ millis() {
   date +%s%3N
 }
 
-figure() { # name in /metrics of the first member
-  curl -sf "127.0.0.1:$c1/metrics" | awk -v name="$1" '$1 == name { print $2 }'
+figure() { # name in /metrics, client port; that of the first member by default
+  curl -sf "127.0.0.1:${2:-$c1}/metrics" | awk -v name="$1" '$1 == name { print $2 }'
 }
 
 written() { # bytes that the first member has written to its disk
@@ -52,6 +64,27 @@ written() { # bytes that the first member has written to its disk
 
 size() {
   echo $(($(figure synod_state_disk_bytes) + $(figure synod_state_unstored_bytes)))
+}
+
+is_waiting() { # true while the command in the background runs
+  kill -0 "$waiting" 2> /dev/null
+}
+
+is_compacting() { # true until all members have removed the compacted history
+  local port
+  is_waiting && return
+  for port in "$c1" "$c2" "$c3" "$c4"; do
+    [ "$(figure synod_state_sweeping "$port")" = 1 ] && return
+  done
+}
+
+measure_while() { # command; prints a table with at least one row, and the longest gap in it
+  while
+    synod bench "${row[@]}" 2> bench.log || fail
+    check_members
+    "$1"
+  do :; done | sed -u '1!{/^clients/d}' | tee rows
+  awk 'NR > 1 && $NF > longest { longest = $NF } END { print "longest gap: " longest " ms" }' rows
 }
 
 for n in 1 2 3; do serve $n; done
@@ -82,7 +115,7 @@ count=$(curl -sf -d '{"key": "AA==", "range_end": "AA==", "limit": 1}' "127.0.0.
 echo "range with a limit, which counts $count keys: $(($(millis) - began)) ms"
 
 printf '\nWrites without other work:\n'
-synod bench "${row[@]}"
+measure_while false
 
 printf '\nWrites while a new member receives the state:\n'
 command=$(synod member add "127.0.0.1:$p4" --clients "127.0.0.1:$c4" --name n4 --json |
@@ -92,18 +125,17 @@ began=$(millis)
 pids[4]=$!
 (await "$c4" && millis > ready) &
 waiting=$!
-while
-  synod bench "${row[@]}"
-  [ ! -e ready ] && kill -0 $waiting
-do :; done
+measure_while is_waiting
 wait $waiting
 echo "start of the new member until it was ready: $(($(cat ready) - began)) ms"
 
 printf '\nWrites during a compaction of the history:\n'
 revision=$(figure etcd_debugging_mvcc_current_revision)
-for _ in $(seq $rounds); do synod bench "${row[@]}"; done &
-load=$!
-sleep 0.2
-curl -sf -d "{\"revision\": \"$revision\"}" "127.0.0.1:$c1/v3/kv/compaction" > /dev/null
-wait $load
+began=$(millis)
+# The first row includes the request.
+(sleep 0.2 && curl -sf -d "{\"revision\": \"$revision\"}" "127.0.0.1:$c1/v3/kv/compaction" > /dev/null) &
+waiting=$!
+measure_while is_compacting
+wait $waiting
+echo "compaction until all members had removed the history: $(($(millis) - began)) ms"
 echo "state: $(($(size) / 1000000)) MB; memory: $(($(figure process_resident_memory_bytes) / 1000000)) MB"
