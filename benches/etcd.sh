@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Measures etcd and Synod one after the other, without and with TLS. Each has three members on this machine.
 #
-#   bash benches/etcd.sh [--quick] [--overwriting] [FOLDER]
+#   bash benches/etcd.sh [--quick] [--overwriting | --large-values] [FOLDER]
 #
 # `etcd` and `synod` must be in the PATH. FOLDER is a folder on the disk to measure; the default is the current
 # one. --quick checks in seconds that everything works; its figures mean nothing.
 #
 # --overwriting measures only puts without TLS, after ten minutes of them with compaction of the history. It
 # takes half an hour. On Linux, it also prints the bytes that the disk has received.
+# --large-values measures only puts of 100 kB and 1.4 MB without TLS. It takes two minutes.
 set -euo pipefail
 
 rows=(--for 3s)
@@ -23,13 +24,12 @@ if [ "${1:-}" = --quick ]; then
   load_seconds=1
   row_seconds=3
 fi
-schemes=(http https)
-compaction=()
-if [ "${1:-}" = --overwriting ]; then
-  shift
-  schemes=(http)
-  compaction=(--auto-compaction-retention 1m)
-fi
+case ${1:-} in
+  --overwriting) load=overwriting schemes=(http) settings=(--auto-compaction-retention 1m) && shift ;;
+  # etcd's default quota of 2 GiB would end the load.
+  --large-values) load=large_values schemes=(http) settings=(--quota-backend-bytes 8000000000) && shift ;;
+  *) load=all schemes=(http https) settings=() ;;
+esac
 # Ports for clients, then for members.
 read -r c1 c2 c3 p1 p2 p3 <<< "${PORTS:-12371 12372 12373 12381 12382 12383}"
 
@@ -100,9 +100,25 @@ measure_overwriting() { # title
   synod status
 }
 
+measure_large_values() { # title
+  measure_puts "$1" $((row_seconds / 3)) --clients 64 --outstanding 4 --value-bytes 100000 --keys 1000
+  measure_puts "$1" $((row_seconds / 3)) --clients 64 --value-bytes 1400000 --keys 1000
+  synod status
+}
+
+measure_all() { # title
+  measure "$1" bench "${rows[@]}"
+  measure "$1" bench "${rows[@]}" --reads 100
+  if [ $scheme = http ]; then
+    measure "$1" bench watchers "${watchers[@]}"
+    measure "$1" bench watchers "${watchers[@]}" --rate 10
+    measure "$1" bench leases "${leases[@]}"
+  fi
+}
+
 for scheme in "${schemes[@]}"; do
   export SYNOD_ENDPOINTS="$scheme://127.0.0.1:$c1,$scheme://127.0.0.1:$c2,$scheme://127.0.0.1:$c3"
-  options=("${compaction[@]}")
+  options=("${settings[@]}")
   [ $scheme = http ] || options=("${with_tls[@]}")
   for server in etcd synod; do
     "start_$server" $scheme "${options[@]}"
@@ -115,19 +131,7 @@ for scheme in "${schemes[@]}"; do
       fi
       sleep 0.5
     done
-    title="$server, $scheme"
-    if [ ${#compaction[@]} -gt 0 ]; then
-      measure_overwriting "$title"
-      stop
-      continue
-    fi
-    measure "$title" bench "${rows[@]}"
-    measure "$title" bench "${rows[@]}" --reads 100
-    if [ $scheme = http ]; then
-      measure "$title" bench watchers "${watchers[@]}"
-      measure "$title" bench watchers "${watchers[@]}" --rate 10
-      measure "$title" bench leases "${leases[@]}"
-    fi
+    "measure_$load" "$server, $scheme"
     stop
   done
 done
