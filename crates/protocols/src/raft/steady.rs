@@ -106,52 +106,68 @@ impl Raft {
 mod tests {
     use super::*;
     use crate::contract::{Input, Process, Recovery, StorageFault};
-    use crate::log::{Index, LogBase, LogConfig, LogRequest, MembershipChange, ReplicatedLog, Ticket};
+    use crate::log::{
+        Index, Lease, LogBase, LogConfig, LogRequest, MembershipChange, ReplicatedLog, SnapshotPoint, Ticket,
+    };
     use crate::rng::Rng;
     use crate::types::Time;
     use alloc::collections::VecDeque;
     use alloc::{format, vec};
 
-    const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+    const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+    const JOINER: NodeId = NodeId(4);
 
     fn start(id: NodeId, seed: u64) -> Raft {
-        let mut config = LogConfig::new(id, IDS.to_vec(), seed + id.0);
+        let mut config = LogConfig::new(id, FOUNDERS.to_vec(), seed + id.0);
         (config.limits.tail_bytes_max, config.limits.window_messages_max) = (500, 2);
-        Raft::recover(
-            Raft::config(config),
-            Recovery::First,
-            LogBase::default(),
-            Time::ZERO,
-            &mut Effects::new(),
-        )
+        config.lease = (seed % 2 == 1).then(Lease::default);
+        let from = if id == JOINER { Recovery::Join } else { Recovery::First };
+        Raft::recover(Raft::config(config), from, LogBase::default(), Time::ZERO, &mut Effects::new())
     }
 
-    fn local_input(rng: &mut Rng) -> Input<Raft> {
+    fn local_input(server: &Raft, rng: &mut Rng) -> Input<Raft> {
         let ticket = Ticket(1);
         Input::Request(match rng.below(200) {
-            0 => LogRequest::ChangeMembership { ticket, change: MembershipChange::Remove(IDS[0]) },
+            0 => LogRequest::ChangeMembership { ticket, change: MembershipChange::Remove(FOUNDERS[0]) },
             1..3 => LogRequest::TransferLeadership { ticket, to: None },
             3 => return Input::StorageFault(StorageFault::Full),
             4..20 => return Input::StorageFault(StorageFault::Cleared),
             20..30 => LogRequest::Read { ticket },
             30..40 => LogRequest::Applied { index: Index(u64::MAX) },
             40..120 => LogRequest::Propose { ticket, commands: vec!["c".into(); 1 + rng.below(2) as usize] },
+            120..124 => {
+                let change =
+                    MembershipChange::Add { id: JOINER, context: "".into(), promote: rng.chance(1, 2) };
+                LogRequest::ChangeMembership { ticket, change }
+            }
+            124..126 => {
+                let index = server.delivery.applied();
+                let epoch = server.log.epoch_at(index).unwrap_or_default().epoch();
+                LogRequest::Compact { point: SnapshotPoint { index, epoch, ..SnapshotPoint::default() } }
+            }
             _ => return Input::Timeout,
         })
     }
 
     #[test]
     fn a_steady_step_has_the_same_result_as_one_with_all_checks() {
-        let mut steady_messages = 0;
-        for seed in 0..20 {
-            let (mut rng, mut servers) = (Rng::new(seed), IDS.map(|id| start(id, seed)));
+        // Messages in the steady state: all, with a lease, at the new member, and after a compaction.
+        let mut counts = [0; 4];
+        for seed in 0..40 {
+            let (mut rng, mut servers) = (Rng::new(seed), [1, 2, 3, 4].map(|id| start(NodeId(id), seed)));
             let mut network = VecDeque::new();
             for now in (0..1_000).map(|step| Time::from_millis(3 * step)) {
                 let arrived = if rng.chance(3, 4) { network.pop_front() } else { None };
-                let (id, input) =
-                    arrived.unwrap_or_else(|| (IDS[rng.below(3) as usize], local_input(&mut rng)));
+                let (id, input) = arrived.unwrap_or_else(|| {
+                    let server = &servers[rng.below(4) as usize];
+                    (server.config.id, local_input(server, &mut rng))
+                });
                 let server = &mut servers[id.0 as usize - 1];
-                steady_messages += u32::from(server.steady && matches!(input, Input::Message { .. }));
+                if server.steady && matches!(input, Input::Message { .. }) {
+                    let kinds =
+                        [true, server.leased_until().is_some(), id == JOINER, server.log.base().0 > 0];
+                    counts.iter_mut().zip(kinds).for_each(|(count, applies)| *count += u32::from(applies));
+                }
                 let (mut checked, mut expected) = (Raft { steady: false, ..server.clone() }, Effects::new());
                 checked.step(now, input.clone(), &mut expected);
                 let mut out = Effects::new();
@@ -165,6 +181,6 @@ mod tests {
                 }
             }
         }
-        assert!(steady_messages > 4_000, "only {steady_messages} messages arrived in the steady state");
+        assert!(counts.iter().all(|count| *count > 500), "too few messages in the steady state: {counts:?}");
     }
 }
