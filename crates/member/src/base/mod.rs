@@ -14,6 +14,7 @@ mod settings;
 mod silence;
 mod task;
 pub mod text;
+mod threads;
 pub mod tls;
 
 pub use config::{
@@ -32,3 +33,5 @@ pub use settings::Settings;
 pub(crate) use silence::{close_when_silent, close_when_stuck};
 pub use task::spawn_local;
 pub(crate) use task::{lock, run_others};
+pub(crate) use threads::{LOG_THREAD, STATE_THREAD};
+pub use threads::{ThreadTimes, thread_times};

@@ -6,6 +6,7 @@
 
 mod segments;
 
+use crate::base::LOG_THREAD;
 use bytes::{Bytes, BytesMut};
 use litemap::LiteMap;
 use std::fs::{self, File, OpenOptions};
@@ -279,6 +280,9 @@ impl Disk for FileDisk {
     }
 }
 
+/// The reply to a disk command, and its execution time if it was a write with a sync.
+pub(crate) type TimedReply = (DiskReply, Option<Duration>);
+
 /// The thread that executes disk commands in order.
 #[derive(Debug)]
 pub(crate) struct DiskThread {
@@ -287,27 +291,23 @@ pub(crate) struct DiskThread {
 }
 
 impl DiskThread {
-    /// Starts the thread. Replies arrive in the order of the commands, each with its execution time. The time
-    /// is zero for commands that create a segment.
+    /// Starts the thread. Replies arrive in the order of the commands.
     pub(crate) fn start(
-        name: &str,
         mut disk: FileDisk,
-    ) -> io::Result<(DiskThread, async_mpsc::UnboundedReceiver<(DiskReply, Duration)>)> {
+    ) -> io::Result<(DiskThread, async_mpsc::UnboundedReceiver<TimedReply>)> {
         let (commands, incoming) = mpsc::channel::<DiskCommand>();
         let (replies, outgoing) = async_mpsc::unbounded_channel();
         let work = move || {
             for command in incoming {
-                // Creating a segment is rare, and its time says nothing about the speed of syncs.
-                let ordinary = !matches!(command, DiskCommand::Append { create: Some(_), .. });
+                let is_synced = matches!(command, DiskCommand::Append { sync: true, .. });
                 let begun = Instant::now();
                 let reply = command.execute(&mut disk);
-                let took = if ordinary { begun.elapsed() } else { Duration::ZERO };
-                if replies.send((reply, took)).is_err() {
+                if replies.send((reply, is_synced.then(|| begun.elapsed()))).is_err() {
                     return;
                 }
             }
         };
-        let thread = thread::Builder::new().name(format!("{name}-disk")).spawn(work)?;
+        let thread = thread::Builder::new().name(LOG_THREAD.to_owned()).spawn(work)?;
         Ok((DiskThread { commands: Some(commands), thread: Some(thread) }, outgoing))
     }
 
@@ -528,7 +528,7 @@ mod tests {
     #[test]
     fn the_thread_answers_commands_in_order() {
         let (_directory, disk) = disk();
-        let (thread, mut replies) = DiskThread::start("n1", disk).expect("a thread");
+        let (thread, mut replies) = DiskThread::start(disk).expect("a thread");
         let segment = SegmentId(1);
         thread.submit(DiskCommand::Append {
             ticket: Ticket(1),

@@ -8,7 +8,7 @@ mod state;
 
 pub use directory::{Directory, sync_directory};
 pub(crate) use directory::{create_private, hold, sync_parents, write_identity};
-pub(crate) use log::{DiskThread, FileDisk, fault};
+pub(crate) use log::{DiskThread, FileDisk, TimedReply, fault};
 pub(crate) use recorder::Recorder;
 pub(crate) use space::{free_and_total, measure};
 pub(crate) use state::Turn;

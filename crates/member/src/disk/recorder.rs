@@ -59,6 +59,11 @@ impl Recorder {
         })
     }
 
+    /// Returns true unless the recording has ended, and the number of bytes that it has accepted.
+    pub(crate) fn status(&self) -> (bool, u64) {
+        (self.pieces.as_ref().is_some_and(|pieces| !pieces.is_closed()), self.written)
+    }
+
     /// Records a piece of tape. Returns a log message if the recording ends here.
     pub(crate) fn record(&mut self, tape: &mut Vec<u8>) -> Option<String> {
         let pieces = self.pieces.as_ref()?;
@@ -75,9 +80,12 @@ impl Recorder {
             self.pieces = None;
             return Some(line);
         }
-        self.written += tape.len() as u64;
+        let bytes = tape.len() as u64;
         match pieces.try_send(std::mem::take(tape)) {
-            Ok(()) => None,
+            Ok(()) => {
+                self.written += bytes;
+                None
+            }
             Err(error) => {
                 let why = match error {
                     TrySendError::Full(_) => "the disk is too slow for its file",

@@ -26,7 +26,7 @@ mod turns;
 mod values;
 
 use super::directory::sync_directory;
-use crate::base::Config;
+use crate::base::{Config, STATE_THREAD};
 use bytes::Bytes;
 use fjall::Database;
 use layer::Layer;
@@ -193,7 +193,7 @@ impl FileMap {
             trash: trash::Trash::start()?,
         };
         let run = move || storer.run(incoming);
-        let storer = thread::Builder::new().name("synod-state".to_owned()).spawn(run)?;
+        let storer = thread::Builder::new().name(STATE_THREAD.to_owned()).spawn(run)?;
         Ok(FileMap {
             path: path.to_owned(),
             layer: Layer::default(),

@@ -137,14 +137,16 @@ pub struct Counters {
     pub inputs: Cell<u64>,
     /// Duration of the longest turn.
     pub turn_micros_max: Cell<u64>,
-    /// Total duration of all disk commands, in microseconds.
+    /// Total duration of all synced log writes, in microseconds.
     pub disk_micros: Cell<u64>,
-    /// Duration of the slowest disk command, in microseconds.
+    /// Duration of the slowest synced log write, in microseconds.
     pub disk_micros_max: Cell<u64>,
-    /// Durations of disk commands.
+    /// Durations of synced log writes.
     pub disk_times: Histogram,
     /// Durations of turns.
     pub turn_times: Histogram,
+    /// Delays of a timer of the event loop.
+    pub lags: Histogram,
     pub elections: Cell<u64>,
     pub leader_changes: Cell<u64>,
     /// Heuristic damage: transactions that a participant has ended differently than their coordinator
@@ -418,6 +420,11 @@ impl<S: Service> Member<S> {
 
     pub fn status(&self) -> NodeStatus {
         self.core.borrow().node.status()
+    }
+
+    /// Returns true if the flight recorder records, and the size of its recording in bytes.
+    pub fn recording(&self) -> (bool, u64) {
+        self.core.borrow().recorder.as_ref().map_or((false, 0), Recorder::status)
     }
 
     pub fn readiness(&self) -> Readiness {

@@ -169,7 +169,7 @@ fn run<S: Service, D: Door<S>>(
             let machine = service.machine(&settings, &directory, persisted)?;
             let (node, outbox) = start_node(&settings, &directory, &mut disk, machine)?;
             let recorder = start_recorder(&settings, node.protocol().name(), node.status().incarnation)?;
-            let (disk, replies) = DiskThread::start(&settings.name, disk).map_err(system("a thread"))?;
+            let (disk, replies) = DiskThread::start(disk).map_err(system("a thread"))?;
             let watchdog = Watchdog::start(settings.election_timeout).map_err(system("a thread"))?;
 
             let (weak, weak_replies) = Weak::open(&settings)?;
@@ -187,6 +187,7 @@ fn run<S: Service, D: Door<S>>(
                     begun.call_unconnected().await;
                 }
             });
+            spawn_local(Rc::clone(&member).measure_lag());
             D::welcome(&member, door);
             let _ = ready.send(addresses);
             let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {

@@ -2,6 +2,7 @@
 
 use super::{Core, Event, Member, Persisted, Service, add, raise, weak};
 use crate::base::{Error, clock, run_others};
+use crate::disk::TimedReply;
 use crate::transport::{FrameError, Kind, Link};
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,6 +12,9 @@ use synod_protocols::log::Role;
 use synod_protocols::{LinkSession, NodeId, Time};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+
+/// Interval between two measurements of the event loop's lag. A pause can be this much longer than its lag.
+const LAG_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time at which the messages of a turn are written to the sockets.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,7 +29,7 @@ impl<S: Service> Member<S> {
     /// Runs turns until a stop is requested or a fatal error occurs.
     pub(crate) async fn run(
         self: &Rc<Self>,
-        mut disk: mpsc::UnboundedReceiver<(DiskReply, Duration)>,
+        mut disk: mpsc::UnboundedReceiver<TimedReply>,
         mut persisted: mpsc::UnboundedReceiver<Persisted>,
         mut weak_disk: mpsc::UnboundedReceiver<weak::Replied>,
         stop: &Notify,
@@ -118,14 +122,23 @@ impl<S: Service> Member<S> {
             || self.inbox.borrow().iter().any(is_from_leader)
     }
 
-    fn disk_took(&self, took: Duration) {
+    /// Measures how late a timer fires, for as long as the member runs. Requests in the sockets wait as long,
+    /// whichever task occupies the thread.
+    pub(super) async fn measure_lag(self: Rc<Self>) {
+        while !self.is_stopping() {
+            let due = Instant::now() + LAG_INTERVAL;
+            tokio::time::sleep_until(due).await;
+            self.counters.lags.observe(due.elapsed());
+        }
+    }
+
+    fn disk_took(&self, took: Option<Duration>) {
+        // The first write fills a whole segment with zeros, and no client waits for it.
+        let Some(took) = took.filter(|_| self.has_begun.get()) else { return };
         let micros = took.as_micros() as u64;
         add(&self.counters.disk_micros, micros);
         raise(&self.counters.disk_micros_max, micros);
-        // Zero: the command created a segment, and its time is not known.
-        if !took.is_zero() {
-            self.counters.disk_times.observe(took);
-        }
+        self.counters.disk_times.observe(took);
         if took > self.config.election_timeout {
             self.log_once(self.id, format!(
                 "a write to the disk took longer than the election timeout of {:?}. A leader can then lose \

@@ -13,6 +13,7 @@ mod gateway;
 mod health;
 mod keys;
 mod keyspaces;
+mod latency_metrics;
 mod leader;
 mod level;
 mod messages;
@@ -214,7 +215,8 @@ async fn routed(transactions: &Transactions, call: &Call) -> Result<Response<Con
         ),
         ["status"] => json_response(StatusCode::OK, &observe::status(member)),
         ["metrics"] => {
-            let metrics = observe::metrics(member) + &etcd_metrics::text(member);
+            let metrics =
+                observe::metrics(member) + &latency_metrics::text(member) + &etcd_metrics::text(member);
             respond(StatusCode::OK, "text/plain; version=0.0.4", metrics)
         }
         ["events"] => observe::events(member),

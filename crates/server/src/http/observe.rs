@@ -307,8 +307,6 @@ pub(super) fn metrics(member: &Member) -> String {
         let _ = writeln!(out, "{queued}{{peer=\"{peer}\"}} {}", link.held_bytes());
     }
     core.weak.metrics(&mut out);
-    counters.disk_times.write("synod_disk_seconds", "Durations of log writes with their syncs.", &mut out);
-    counters.turn_times.write("synod_turn_seconds", "Durations of turns of the event loop.", &mut out);
     out
 }
 

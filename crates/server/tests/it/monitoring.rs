@@ -1,7 +1,8 @@
-//! The dashboard and the alert rules in `deploy/`.
+//! Metrics, and the dashboard and the alert rules in `deploy/`.
 
 use crate::client::page;
 use crate::common::*;
+use crate::limits::figure;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -66,6 +67,67 @@ fn memory_use_is_shown_with_its_limits() {
     }
     assert!(figure("synod_state_unstored_bytes") >= 100_000, "{metrics}");
     assert!(figure("synod_log_memory_bytes") >= 100_000, "{metrics}");
+}
+
+#[test]
+fn exactly_the_synced_writes_are_timed() {
+    let mut cluster = Cluster::stopped(1);
+    cluster.configs[0].segment_size = 128 << 10;
+    cluster.up(0);
+    let endpoint = cluster.endpoint(0);
+    // Most of these begin a segment, and cause the removal of another.
+    for _ in 0..20 {
+        put_surely(&endpoint, "a", &"v".repeat(100_000));
+    }
+    until("all syncs but the first are timed", || {
+        let timed = figure(&endpoint, "synod_disk_seconds_count");
+        (timed + 1 == figure(&endpoint, "synod_log_syncs_total")).then_some(())
+    });
+}
+
+#[test]
+fn the_lag_of_the_event_loop_is_measured_without_writes() {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    let samples = || figure(&endpoint, "synod_event_loop_lag_seconds_count");
+    let before = samples();
+    until("there are more samples", || (samples() > before + 10).then_some(()));
+}
+
+#[test]
+fn each_thread_shows_its_processor_time() {
+    if !Path::new("/proc/thread-self/schedstat").exists() {
+        return eprintln!("SKIPPED: this system has no scheduler statistics");
+    }
+    let cluster = Cluster::start(1);
+    for thread in ["event-loop", "log", "state", "merge"] {
+        until(thread, || {
+            let (_, metrics) = page(&cluster.endpoint(0), "/metrics")?;
+            let seconds = |name: &str| {
+                let name = format!("synod_thread_{name}_seconds_total{{thread=\"{thread}\"}} ");
+                metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())
+            };
+            seconds("cpu_wait").and(seconds("cpu")).filter(|running| *running > 0.0)
+        });
+    }
+}
+
+#[test]
+fn a_metric_shows_when_the_flight_recorder_stops() {
+    let mut cluster = Cluster::stopped(1);
+    let path = cluster.directory.path().join("tape");
+    cluster.configs[0].flight_recorder = Some(path.clone());
+    cluster.configs[0].flight_recorder_size_max = 1 << 20;
+    cluster.up(0);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    assert_eq!(figure(&endpoint, "synod_flight_recorder_active"), 1);
+    put_surely(&endpoint, "a", &"v".repeat(1 << 20));
+    assert_eq!(figure(&endpoint, "synod_flight_recorder_active"), 0);
+    let bytes = figure(&endpoint, "synod_flight_recorder_bytes");
+    cluster.down(0);
+    assert_eq!(std::fs::metadata(path).expect("a recording").len(), bytes);
 }
 
 #[test]
