@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # Measures etcd and Synod one after the other, without and with TLS. Each has three members on this machine.
 #
-#   bash benches/etcd.sh [--quick] [--overwriting | --large-values] [FOLDER]
+#   bash benches/etcd.sh [--quick] [--overwriting | --small-values | --large-values] [FOLDER]
 #
 # `etcd` and `synod` must be in the PATH. FOLDER is a folder on the disk to measure; the default is the current
 # one. --quick checks in seconds that everything works; its figures mean nothing.
 #
 # --overwriting measures only puts without TLS, after ten minutes of them with compaction of the history. It
 # takes half an hour. On Linux, it also prints the bytes that the disk has received.
+# --small-values measures the same rows on a new cluster, without compaction. It takes nine minutes.
 # --large-values measures only puts of 100 kB and 1.4 MB without TLS. It takes two minutes.
+#
+# The variable PROTOCOLS selects Synod's protocols, as in PROTOCOLS='raft zab'. The default is Raft.
 set -euo pipefail
 
 rows=(--for 3s)
@@ -16,6 +19,7 @@ watchers=(--for 5s)
 leases=(--for 20s)
 load_seconds=600
 row_seconds=60
+pause_seconds=20
 if [ "${1:-}" = --quick ]; then
   shift
   rows=(--clients 4 --for 200ms --warmup 100ms)
@@ -23,10 +27,12 @@ if [ "${1:-}" = --quick ]; then
   leases=(--leases 20 --ttl 5s --for 200ms --warmup 0s)
   load_seconds=1
   row_seconds=3
+  pause_seconds=0
 fi
 case ${1:-} in
   --overwriting) load=overwriting schemes=(http) settings=(--auto-compaction-retention 1m) && shift ;;
   # etcd's default quota of 2 GiB would end the load.
+  --small-values) load=small_values schemes=(http) settings=(--quota-backend-bytes 8000000000) && shift ;;
   --large-values) load=large_values schemes=(http) settings=(--quota-backend-bytes 8000000000) && shift ;;
   *) load=all schemes=(http https) settings=() ;;
 esac
@@ -88,8 +94,12 @@ measure_puts() { # title, seconds, options
 }
 
 measure_overwriting() { # title
-  local endpoint
   measure_puts "$1" $load_seconds --clients 64 --outstanding 16
+  measure_small_values "$1"
+}
+
+measure_small_values() { # title
+  local endpoint
   measure_puts "$1" $row_seconds --clients 64 --outstanding 16
   measure_puts "$1" $row_seconds --clients 256
   measure_puts "$1" $row_seconds --clients 64
@@ -120,18 +130,25 @@ for scheme in "${schemes[@]}"; do
   export SYNOD_ENDPOINTS="$scheme://127.0.0.1:$c1,$scheme://127.0.0.1:$c2,$scheme://127.0.0.1:$c3"
   options=("${settings[@]}")
   [ $scheme = http ] || options=("${with_tls[@]}")
-  for server in etcd synod; do
-    "start_$server" $scheme "${options[@]}"
+  for server in etcd ${PROTOCOLS:-raft}; do
+    case $server in
+      etcd) start_etcd $scheme "${options[@]}" ;;
+      *) start_synod $scheme --protocol "$server" "${options[@]}" ;;
+    esac
     tries=0
     until synod put ready yes > /dev/null 2>&1; do
       tries=$((tries + 1))
       if [ $tries = 60 ]; then
-        tail -n 5 "$server-$scheme"-*.log >&2
+        tail -n 5 ./*.log >&2
         exit 1
       fi
       sleep 0.5
     done
     "measure_$load" "$server, $scheme"
     stop
+    rm -rf ./*-"$scheme"-[123]{,.log}
+    # Freeing these files can delay syncs for a while, which the next server must not pay for.
+    sync
+    sleep $pause_seconds
   done
 done

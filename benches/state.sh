@@ -78,13 +78,24 @@ is_compacting() { # true until all members have removed the compacted history
   done
 }
 
-measure_while() { # command; prints a table with at least one row, and the longest gap in it
+count_slow() { # name of a histogram in /metrics; prints the founders' number of durations above 64 ms
+  curl -sf "127.0.0.1:"{"$c1","$c2","$c3"}/metrics | awk -v name="$1" '
+    $1 == name "_count" { slow += $2 }
+    $1 == name "_bucket{le=\"0.064\"}" { slow -= $2 }
+    END { print slow }'
+}
+
+measure_while() { # command; prints a table with at least one row, the longest gap in it, and its likely cause
+  local writes lags
+  writes=$(count_slow synod_disk_seconds) lags=$(count_slow synod_event_loop_lag_seconds)
   while
     synod bench "${row[@]}" 2> bench.log || fail
     check_members
     "$1"
   do :; done | sed -u '1!{/^clients/d}' | tee rows
   awk 'NR > 1 && $NF > longest { longest = $NF } END { print "longest gap: " longest " ms" }' rows
+  echo "log writes above 64 ms: $(($(count_slow synod_disk_seconds) - writes))"
+  echo "lags of the event loop above 64 ms: $(($(count_slow synod_event_loop_lag_seconds) - lags))"
 }
 
 for n in 1 2 3; do serve $n; done
