@@ -6,7 +6,7 @@ mod memory;
 pub use any_map::{AnyMap, AnyView, MapError};
 pub use memory::MemoryState;
 
-use crate::machine::{Part, StateMachine, Stored};
+use crate::machine::{Part, StagingStep, StateMachine, Stored};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use synod_protocols::Reader;
@@ -54,6 +54,11 @@ pub trait StateMap: OrderedMap + 'static {
     /// Stages pairs for [`StateMap::install`]. Keys ascend from call to call. `first` discards what was
     /// staged before.
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Self::Error>;
+
+    /// See [`StateMachine::poll_staging`]. Without these calls, all staged pairs may stay in memory.
+    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
+        Ok(true)
+    }
 
     /// Discards the staged pairs.
     fn unstage(&mut self);
@@ -258,6 +263,10 @@ impl StateMachine for KvMachine {
         self.staged = pairs.last().map(|(key, _)| key.clone()).or(self.staged.take());
         self.store.map_mut().0.stage(first, pairs).map_err(Error::Map)?;
         Ok(Ok(()))
+    }
+
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, Self::Error> {
+        self.store.map_mut().0.poll_staging(next).map_err(Error::Map)
     }
 
     fn unstage(&mut self) {

@@ -63,7 +63,7 @@ pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtoc
 pub use changes::Change;
 pub use disk::{Disk, DiskCommand, DiskFault, DiskReply, SegmentId};
 pub use kv::KvMachine;
-pub use machine::{Part, StateMachine, Stored};
+pub use machine::{Part, StagingStep, StateMachine, Stored};
 pub use node::{
     Bootstrap, ClientError, ClusterId, Input, Node, NodeConfig, NodeLimits, NodeStatus, Notice, Outbox,
     Outcome, PeerSend, Readiness, Reply, Request, Salvaged, StartError, found_alone, salvage,

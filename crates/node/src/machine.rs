@@ -102,6 +102,13 @@ pub trait StateMachine {
     /// part.
     fn read(&self, view: &Self::View, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error>;
 
+    /// Continues to store the staged parts, without waiting. Returns true if `next` would not wait for them.
+    ///
+    /// The node repeats the call until then, because a member that waits cannot answer its peers.
+    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
+        Ok(true)
+    }
+
     /// Stages a part of another member's view, while the current state remains in use.
     ///
     /// Parts arrive in order. `first` discards what was staged before. The inner error gives the reason why
@@ -116,4 +123,15 @@ pub trait StateMachine {
     /// The result is durable on return. A crash leaves either the old state or the new one. This ends a
     /// [`StateMachine::persist`] in flight; the host need not answer it.
     fn install(&mut self, stored: Stored) -> Result<(), Self::Error>;
+}
+
+/// The call that follows [`StateMachine::poll_staging`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StagingStep {
+    /// [`StateMachine::stage`].
+    Stage,
+    /// [`StateMachine::unstage`].
+    Unstage,
+    /// [`StateMachine::install`].
+    Install,
 }

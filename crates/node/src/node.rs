@@ -165,6 +165,9 @@ impl<S: StateMachine> Node<S> {
     /// With leases, `now` must be read after the last step. It decides whether a read under a lease may still
     /// be answered.
     pub fn flush(&mut self, now: Time, out: &mut Outbox<S>) {
+        if !self.stopped && self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.retry_at <= now) {
+            self.continue_fetch(now, out);
+        }
         if !self.stopped {
             self.end_waits(now);
             self.end_leased(now, out);
@@ -173,9 +176,6 @@ impl<S: StateMachine> Node<S> {
                 self.retry_changes(now, out);
             }
             self.snapshots.serving.expire(now);
-            if self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.retry_at <= now) {
-                self.ask_for_part(now, out);
-            }
             let status = self.log_status;
             self.expire(now, status.leader, out);
             self.follow_leader(&status);

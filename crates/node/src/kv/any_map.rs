@@ -4,6 +4,7 @@
 //! and the server share that code.
 
 use super::StateMap;
+use crate::machine::StagingStep;
 use bytes::Bytes;
 use std::any::Any;
 use std::fmt;
@@ -102,6 +103,7 @@ pub(super) trait DynMap: Any {
     fn persist(&mut self, ticket: Ticket) -> Result<(), MapError>;
     fn persisted(&mut self, ticket: Ticket);
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), MapError>;
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, MapError>;
     fn unstage(&mut self);
     fn install(&mut self, writes: WriteBatch) -> Result<(), MapError>;
 }
@@ -151,6 +153,10 @@ impl<M: StateMap> DynMap for M {
 
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), MapError> {
         StateMap::stage(self, first, pairs).map_err(text)
+    }
+
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, MapError> {
+        StateMap::poll_staging(self, next).map_err(text)
     }
 
     fn unstage(&mut self) {

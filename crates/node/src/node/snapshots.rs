@@ -1,7 +1,7 @@
 //! Snapshots for other members, sent in parts.
 //!
-//! The receiver requests a part after it has stored the previous one. So neither side holds more than one
-//! part, and a broken connection costs one part.
+//! The receiver requests a part when it has staged the previous one, and has room for more. So a slow disk
+//! delays the snapshot and not the member, and a broken connection costs one part.
 //!
 //! The sender keeps no state about a receiver's progress. A request names the snapshot, the start of the
 //! part, and the checksum of everything before it. From that the sender computes the checksum of the new
@@ -10,7 +10,7 @@
 use super::compaction::Compaction;
 use super::{LogInput, Node, fail};
 use crate::interface::*;
-use crate::machine::{Part, StateMachine, Stored};
+use crate::machine::{Part, StagingStep, StateMachine, Stored};
 use crate::metadata::Metadata;
 use crate::peer::{Manifest, PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 use bytes::Bytes;
@@ -27,6 +27,8 @@ const VIEW_IDLE: Duration = Duration::from_secs(10);
 const VIEW_SHARED: Duration = Duration::from_secs(2);
 /// Number of consecutive damaged parts after which the member begins the snapshot again.
 const DAMAGED_MAX: u32 = 3;
+/// Interval between two calls of [`StateMachine::poll_staging`] while the disk is behind.
+const STAGING_POLL: Duration = Duration::from_millis(5);
 
 /// A view of the state machine that is being sent to peers.
 struct Served<V> {
@@ -84,13 +86,21 @@ pub(super) struct Fetch {
     /// Checksum of all previous parts.
     checksum: u32,
     damaged: u32,
-    /// Time at which the current part is requested again.
+    /// Step that waits for the state machine's disk. `None` while a part is requested.
+    pending: Option<StagingStep>,
+    /// Time at which that step is tried again, or the part is requested again.
     pub(super) retry_at: Time,
 }
 
 impl Fetch {
     fn new(from: NodeId, index: Index, retry_at: Time) -> Fetch {
-        Fetch { from, index, begun: None, cursor: Bytes::new(), checksum: 0, damaged: 0, retry_at }
+        let pending = Some(StagingStep::Unstage);
+        Fetch { from, index, begun: None, cursor: Bytes::new(), checksum: 0, damaged: 0, pending, retry_at }
+    }
+
+    /// True if a request to `peer` is not answered yet.
+    fn awaits(&self, peer: NodeId) -> bool {
+        self.from == peer && self.pending.is_none()
     }
 }
 
@@ -185,16 +195,31 @@ impl<S: StateMachine> Node<S> {
         if from == self.config.id || self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
             return;
         }
-        self.state.machine.unstage();
         self.snapshots.fetch = Some(Fetch::new(from, index, now));
-        self.ask_for_part(now, out);
+        self.continue_fetch(now, out);
+    }
+
+    /// Takes the pending step if the state machine is ready for it. Without one, repeats the request.
+    pub(super) fn continue_fetch(&mut self, now: Time, out: &mut Outbox<S>) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        let Some(step) = fetch.pending else { return self.ask_for_part(now, out) };
+        match (self.state.machine.poll_staging(step), step) {
+            (Ok(false), _) => fetch.retry_at = now + STAGING_POLL,
+            (Ok(true), StagingStep::Unstage) => {
+                self.state.machine.unstage();
+                self.ask_for_part(now, out);
+            }
+            (Ok(true), StagingStep::Stage) => self.ask_for_part(now, out),
+            (Ok(true), StagingStep::Install) => self.install(now, out),
+            (Err(error), _) => self.stop(format!("a snapshot cannot be stored: {error}"), out),
+        }
     }
 
     /// Requests the next part, for the first time or again.
-    pub(super) fn ask_for_part(&mut self, now: Time, out: &mut Outbox<S>) {
+    fn ask_for_part(&mut self, now: Time, out: &mut Outbox<S>) {
         let retry_at = now + self.clients.resend_after;
         let Some(fetch) = &mut self.snapshots.fetch else { return };
-        fetch.retry_at = retry_at;
+        (fetch.pending, fetch.retry_at) = (None, retry_at);
         let request = SnapshotRequest {
             id: fetch.begun.as_ref().map(|(id, _)| *id),
             index: fetch.index,
@@ -206,13 +231,13 @@ impl<S: StateMachine> Node<S> {
 
     /// Repeats the request to a peer on a new connection. The old connection may have lost it.
     pub(super) fn ask_again_on(&mut self, now: Time, peer: NodeId, out: &mut Outbox<S>) {
-        if self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == peer) {
+        if self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.awaits(peer)) {
             self.ask_for_part(now, out);
         }
     }
 
     pub(super) fn on_snapshot_gone(&mut self, now: Time, from: NodeId, id: Option<SnapshotId>) {
-        let asked = |fetch: &&mut Fetch| fetch.from == from && fetch.begun.as_ref().map(|(id, _)| *id) == id;
+        let asked = |fetch: &&mut Fetch| fetch.awaits(from) && fetch.begun.as_ref().map(|(id, _)| *id) == id;
         if self.snapshots.fetch.as_mut().filter(asked).is_some() {
             self.fetch_anew(now);
         }
@@ -220,7 +245,6 @@ impl<S: StateMachine> Node<S> {
 
     /// Requests the snapshot again from its beginning, after a short delay.
     fn fetch_anew(&mut self, now: Time) {
-        self.state.machine.unstage();
         let retry_at = now + self.config.timing.heartbeat;
         self.snapshots.fetch =
             self.snapshots.fetch.take().map(|fetch| Fetch::new(fetch.from, fetch.index, retry_at));
@@ -233,7 +257,7 @@ impl<S: StateMachine> Node<S> {
         part: SnapshotPart,
         out: &mut Outbox<S>,
     ) {
-        let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else { return };
+        let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.awaits(from)) else { return };
         let first = fetch.begun.is_none();
         // Ignore duplicates and answers to earlier requests.
         if fetch.begun.as_ref().is_some_and(|(id, _)| *id != part.id)
@@ -278,13 +302,9 @@ impl<S: StateMachine> Node<S> {
         let fetch = self.snapshots.fetch.as_mut().expect("it was just there");
         fetch.checksum = checksum;
         fetch.damaged = 0;
-        match part.next {
-            Some(next) => {
-                fetch.cursor = next;
-                self.ask_for_part(now, out);
-            }
-            None => self.install(now, out),
-        }
+        fetch.pending = Some(if part.next.is_some() { StagingStep::Stage } else { StagingStep::Install });
+        fetch.cursor = part.next.unwrap_or_default();
+        self.continue_fetch(now, out);
     }
 
     /// Decodes and checks the manifest of a snapshot.

@@ -34,7 +34,7 @@ pub use registry::{
 };
 
 use crate::kv::{self, AnyMap, AnyView, KvError, KvMachine};
-use crate::machine::{Part, StateMachine, Stored};
+use crate::machine::{Part, StagingStep, StateMachine, Stored};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -484,6 +484,10 @@ impl StateMachine for SpacesMachine {
 
     fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), String>, Self::Error> {
         self.kv.stage(first, part)
+    }
+
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, Self::Error> {
+        self.kv.poll_staging(next)
     }
 
     fn unstage(&mut self) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::cell::Cell;
 use std::convert::Infallible;
-use synod_node::{Part, StateMachine, Stored};
+use synod_node::{Part, StagingStep, StateMachine, Stored};
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::wire::put_bytes;
@@ -25,6 +25,8 @@ pub(crate) struct List {
     pub(crate) queries: Cell<u64>,
     /// Room for changes in bytes, if it is limited.
     pub(crate) room: Option<usize>,
+    /// Step that would wait for the disk.
+    pub(crate) blocked: Option<StagingStep>,
 }
 
 impl List {
@@ -128,7 +130,12 @@ impl StateMachine for List {
         Ok(Ok(()))
     }
 
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, Infallible> {
+        Ok(self.blocked != Some(next))
+    }
+
     fn unstage(&mut self) {
+        assert_ne!(self.blocked, Some(StagingStep::Unstage), "the member would wait");
         self.staged.clear();
     }
 

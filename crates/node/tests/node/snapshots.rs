@@ -134,6 +134,44 @@ fn a_broken_connection_costs_one_part() {
 }
 
 #[test]
+fn each_step_of_a_fetch_is_postponed_while_it_would_wait_for_the_disk() {
+    for (step, parts) in [(StagingStep::Unstage, 0), (StagingStep::Stage, 1), (StagingStep::Install, 3)] {
+        let (mut source, mut target) = pair(30);
+        target.node.machine_mut().blocked = Some(step);
+        target.say([Op::Fetch(ME, 20)]);
+        assert_eq!(talk(&mut source, &mut target, whole), parts, "{step:?}");
+        target.wait(Duration::from_secs(5));
+        target.step(Input::LinkUp { peer: ME, session: LinkSession(2) });
+        assert_eq!((sent(&mut target).len(), target.script().installed.len()), (0, 0), "{step:?}");
+        target.node.machine_mut().blocked = None;
+        target.wait(Duration::from_millis(5));
+        assert_eq!(talk(&mut source, &mut target, whole), 3 - parts, "{step:?}");
+        assert_eq!(target.node.machine().commands, source.node.machine().commands);
+    }
+}
+
+#[test]
+fn late_answers_do_not_change_a_complete_snapshot() {
+    let (mut source, mut target) = pair(30);
+    target.node.machine_mut().blocked = Some(StagingStep::Install);
+    target.say([Op::Fetch(ME, 20)]);
+    let mut late = Vec::new();
+    talk(&mut source, &mut target, |_, message| {
+        let PeerMessage::SnapshotPart(part) = message else { panic!("the source sends parts") };
+        late.extend([
+            PeerMessage::SnapshotPart(part.clone()),
+            PeerMessage::SnapshotGone { id: Some(part.id) },
+        ]);
+        true
+    });
+    late.into_iter().for_each(|message| deliver(&mut target, ME, message));
+    target.node.machine_mut().blocked = None;
+    target.wait(Duration::from_millis(5));
+    assert_eq!(sent(&mut target).len(), 0);
+    assert_eq!(target.node.machine().commands, source.node.machine().commands);
+}
+
+#[test]
 fn a_request_that_was_lost_is_repeated() {
     let (mut source, mut target) = pair(30);
     target.say([Op::Fetch(ME, 20)]);

@@ -21,6 +21,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
+use synod_node::StagingStep;
 use synod_node::kv::StateMap;
 use synod_protocols::log::Ticket;
 use synod_store::{VisitWrite, WriteBatch};
@@ -81,6 +82,19 @@ impl Staging {
     /// Waits until the current run is stored.
     fn settle(&mut self, progress: &Progress) -> Stored {
         self.storing.take().map_or(Ok(()), |stored| progress.wait_for(&stored))
+    }
+
+    /// True while a run is being stored. Returns the error of a run that has failed, or is stuck.
+    fn is_storing(&mut self, progress: &Progress) -> Result<bool, StateError> {
+        match self.storing.as_ref().map(mpsc::Receiver::try_recv) {
+            Some(Err(mpsc::TryRecvError::Empty)) if !progress.is_stuck() => return Ok(true),
+            Some(Ok(result)) => {
+                self.storing = None;
+                result?;
+            }
+            _ => self.settle(progress)?,
+        }
+        Ok(false)
     }
 
     /// Starts to store `layer` as the next run, after the current one.
@@ -215,12 +229,25 @@ impl StateMap for FileMap {
         }
         let Some(staging) = &mut self.staging else { return Ok(()) };
         staging.layer.write(&mut pairs.iter().map(|(key, value)| (&key[..], Some(&value[..]))));
-        if staging.layer.bytes() < STAGE_BYTES {
-            return Ok(());
+        Ok(())
+    }
+
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, StateError> {
+        let Some(staging) = &mut self.staging else { return Ok(true) };
+        let has_run = match next {
+            // One run is gathered while the previous one is stored.
+            StagingStep::Stage if staging.layer.bytes() < STAGE_BYTES => return Ok(true),
+            StagingStep::Stage | StagingStep::Install => !staging.layer.is_empty(),
+            StagingStep::Unstage => false,
+        };
+        if staging.is_storing(&self.progress)? {
+            return Ok(false);
         }
-        // Store one run while gathering the next. Wait here if storing is slower.
-        let layer = std::mem::take(&mut staging.layer);
-        staging.store(layer, &self.progress, &self.work)
+        if has_run {
+            let layer = std::mem::take(&mut staging.layer);
+            staging.store(layer, &self.progress, &self.work)?;
+        }
+        Ok(!has_run || next == StagingStep::Stage)
     }
 
     fn unstage(&mut self) {
@@ -289,6 +316,35 @@ mod tests {
             None => map.scan(b"a", None, &mut visit).expect("scans"),
         }
         pairs
+    }
+
+    fn wait_until_ready(map: &mut FileMap, next: StagingStep) {
+        while !map.poll_staging(next).expect("stores") {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn staging_takes_two_runs_without_waiting_for_the_disk() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.stage(true, Vec::new()).expect("stages");
+        let tree = map.staging.as_ref().expect("it is staged").tree.clone();
+        // The storing thread waits for this lock.
+        let stall = tree.values();
+        let theirs = ["k1", "k2"].map(|key| (Bytes::from(key), Bytes::from(vec![b'.'; STAGE_BYTES])));
+        for pair in &theirs {
+            assert!(map.poll_staging(StagingStep::Stage).expect("polls"));
+            map.stage(false, vec![pair.clone()]).expect("stages");
+        }
+        for next in [StagingStep::Stage, StagingStep::Unstage, StagingStep::Install] {
+            assert!(!map.poll_staging(next).expect("polls"), "{next:?}");
+        }
+        drop(stall);
+        wait_until_ready(&mut map, StagingStep::Install);
+        assert_eq!(tree.keyspace.len().expect("counts"), 2, "both are stored before the installation");
+        map.install(WriteBatch::default()).expect("installs");
+        assert!(pairs(&map, None) == theirs);
     }
 
     #[test]
@@ -376,6 +432,7 @@ mod tests {
             (50..20_000).map(|i| (Bytes::from(format!("k{i:05}")), Bytes::from(vec![b'.'; 1000]))).collect();
         for (i, part) in theirs.chunks(500).enumerate() {
             map.stage(i == 0, part.to_vec()).expect("stages");
+            wait_until_ready(&mut map, StagingStep::Stage);
         }
         assert_eq!(pairs(&map, None).len(), 200, "it goes on serving");
         map.install(batch(60, 61, "ours")).expect("installs");

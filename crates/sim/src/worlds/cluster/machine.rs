@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::hash::Hasher;
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use synod_node::StagingStep;
 use synod_node::kv::{StateMap, is_own};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Fingerprint, Rng};
@@ -46,6 +47,7 @@ struct Storage {
     persisting: Option<(Ticket, u64)>,
     /// Pairs received so far of another member's snapshot.
     staged: WriteBatch,
+    staging_polls: u64,
 }
 
 impl SimMap {
@@ -220,6 +222,13 @@ impl StateMap for SimMap {
         let mut storage = self.0.borrow_mut();
         pairs.into_iter().for_each(|(key, value)| storage.staged.put(key, value));
         Ok(())
+    }
+
+    /// Reports a busy disk in every fifth call, so that faults also occur while the node postpones a step.
+    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Infallible> {
+        let mut storage = self.0.borrow_mut();
+        storage.staging_polls += 1;
+        Ok(!storage.staging_polls.is_multiple_of(5))
     }
 
     fn unstage(&mut self) {
