@@ -7,16 +7,15 @@
 #[cfg(test)]
 mod codes;
 mod errors;
-mod etcd_metrics;
 mod fault;
 mod gateway;
 mod health;
 mod keys;
 mod keyspaces;
-mod latency_metrics;
 mod leader;
 mod level;
 mod messages;
+mod metrics;
 mod observe;
 mod openapi;
 mod origin;
@@ -214,11 +213,7 @@ async fn routed(transactions: &Transactions, call: &Call) -> Result<Response<Con
             &json!({"etcdserver": VERSION, "etcdcluster": "3.4.0", "synod": env!("CARGO_PKG_VERSION")}),
         ),
         ["status"] => json_response(StatusCode::OK, &observe::status(member)),
-        ["metrics"] => {
-            let metrics =
-                observe::metrics(member) + &latency_metrics::text(member) + &etcd_metrics::text(member);
-            respond(StatusCode::OK, "text/plain; version=0.0.4", metrics)
-        }
+        ["metrics"] => respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(member)),
         ["events"] => observe::events(member),
         ["fault"] => fault::fault(member, &call.body),
         _ => return Err(no_such_path(call)),

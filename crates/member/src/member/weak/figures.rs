@@ -1,8 +1,8 @@
 //! Metrics of weak keyspaces, for `GET /status` and `GET /metrics`.
 
 use super::host::{Hosted, Weak};
+use crate::base::{MetricType, Metrics};
 use serde_json::{Map, Value, json};
-use std::fmt::Write;
 use synod_node::spaces::SpaceId;
 use synod_protocols::weak::ReplicaStatus;
 
@@ -94,30 +94,22 @@ impl Weak {
         Value::Object(all)
     }
 
-    /// Returns the number of messages for keyspaces that do not run here, and of messages dropped because a
-    /// queue was full.
-    pub(crate) fn strays(&self) -> (u64, u64) {
-        (self.unknown, self.dropped())
-    }
-
-    /// Appends metrics in the Prometheus text format.
-    pub fn metrics(&self, out: &mut String) {
+    /// Adds the metrics of all weak keyspaces.
+    pub fn metrics(&self, out: &mut Metrics) {
         for (name, grows, help, figure) in FIGURES {
-            let (kind, suffix) = if grows { ("counter", "_total") } else { ("gauge", "") };
+            let (kind, suffix) =
+                if grows { (MetricType::Counter, "_total") } else { (MetricType::Gauge, "") };
             let name = format!("synod_keyspace_{}{suffix}", name.replace('-', "_"));
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+            out.describe(&name, kind, help);
             for (id, hosted) in &self.hosted {
-                let value = figure(self, *id, hosted);
-                let _ = writeln!(out, "{name}{{keyspace=\"{}\"}} {value}", hosted.space.name);
+                out.sample(&name, &[("keyspace", &hosted.space.name)], figure(self, *id, hosted));
             }
         }
-        let (unknown, dropped) = self.strays();
         for (name, help, value) in [
-            ("unknown", "Messages for keyspaces that do not run on this member.", unknown),
-            ("dropped", "Messages dropped because the queue for their receiver was full.", dropped),
+            ("unknown", "Messages for keyspaces that do not run on this member.", self.unknown),
+            ("dropped", "Messages dropped because the queue for their receiver was full.", self.dropped()),
         ] {
-            let name = format!("synod_keyspace_messages_{name}_total");
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
+            out.counter(&format!("synod_keyspace_messages_{name}_total"), help, value);
         }
     }
 }

@@ -1,0 +1,132 @@
+//! Prometheus' text format (version 0.0.4), and histograms of durations.
+
+use std::cell::Cell;
+use std::fmt::{Display, Write};
+use std::time::Duration;
+
+/// Number of buckets with an upper bound. The first bound is 1 ms, and each one doubles it, up to 8.192 s.
+/// etcd's histograms of disk operations have the same bounds.
+const BOUNDS: usize = 14;
+
+/// Type of a metric.
+#[derive(Clone, Copy, Debug)]
+pub enum MetricType {
+    /// A value that only grows until the member restarts.
+    Counter,
+    /// A value that can grow and shrink.
+    Gauge,
+    /// Numbers of observations by size.
+    Histogram,
+}
+
+/// The answer to `GET /metrics`, while it is written.
+///
+/// Nothing is escaped. Descriptions and labels must not contain quotes, backslashes or line breaks.
+#[derive(Debug, Default)]
+pub struct Metrics(String);
+
+impl Metrics {
+    /// Adds a counter without labels.
+    pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
+        self.describe(name, MetricType::Counter, help);
+        self.sample(name, &[], value);
+    }
+
+    /// Adds a gauge without labels.
+    pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+        self.describe(name, MetricType::Gauge, help);
+        self.sample(name, &[], value);
+    }
+
+    /// Adds a gauge that is 1 for true, and 0 for false.
+    pub fn flag(&mut self, name: &str, help: &str, value: bool) {
+        self.gauge(name, help, u8::from(value));
+    }
+
+    /// Adds a histogram, in seconds.
+    pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
+        self.describe(name, MetricType::Histogram, help);
+        let mut count = 0;
+        for (i, bucket) in histogram.buckets.iter().enumerate() {
+            count += bucket.get();
+            let bound = match i < BOUNDS {
+                true => Duration::from_millis(1 << i).as_secs_f64().to_string(),
+                false => "+Inf".to_owned(),
+            };
+            self.sample(&format!("{name}_bucket"), &[("le", &bound)], count);
+        }
+        self.sample(&format!("{name}_sum"), &[], histogram.sum.get().as_secs_f64());
+        self.sample(&format!("{name}_count"), &[], count);
+    }
+
+    /// Begins a metric. All its [samples](Metrics::sample) must follow before the next one begins.
+    pub fn describe(&mut self, name: &str, kind: MetricType, help: &str) {
+        let kind = match kind {
+            MetricType::Counter => "counter",
+            MetricType::Gauge => "gauge",
+            MetricType::Histogram => "histogram",
+        };
+        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    }
+
+    /// Adds a sample to the current metric. Each label is a name and a value.
+    pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
+        let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
+        let _ = match labels.is_empty() {
+            true => writeln!(self.0, "{name} {value}"),
+            false => writeln!(self.0, "{name}{{{}}} {value}", labels.join(",")),
+        };
+    }
+
+    /// Returns the text of all metrics.
+    pub fn finish(self) -> String {
+        self.0
+    }
+}
+
+/// Numbers of durations by length.
+#[derive(Debug, Default)]
+pub struct Histogram {
+    /// Number of durations in each bucket. The last bucket has no upper bound.
+    buckets: [Cell<u64>; BOUNDS + 1],
+    sum: Cell<Duration>,
+}
+
+impl Histogram {
+    /// Counts a duration.
+    pub(crate) fn observe(&self, duration: Duration) {
+        let is_within = |bound: &usize| duration <= Duration::from_millis(1 << *bound);
+        let bucket = &self.buckets[(0..BOUNDS).find(is_within).unwrap_or(BOUNDS)];
+        bucket.set(bucket.get() + 1);
+        self.sum.set(self.sum.get() + duration);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_count_all_durations_up_to_their_bound() {
+        let histogram = Histogram::default();
+        for millis in [0, 1, 2, 497, 9000] {
+            histogram.observe(Duration::from_millis(millis));
+        }
+        let mut metrics = Metrics::default();
+        metrics.histogram("disk_seconds", "Time.", &histogram);
+        let text = metrics.finish();
+        for line in [
+            "# TYPE disk_seconds histogram",
+            "disk_seconds_bucket{le=\"0.001\"} 2",
+            "disk_seconds_bucket{le=\"0.002\"} 3",
+            "disk_seconds_bucket{le=\"0.256\"} 3",
+            "disk_seconds_bucket{le=\"0.512\"} 4",
+            "disk_seconds_bucket{le=\"8.192\"} 4",
+            "disk_seconds_bucket{le=\"+Inf\"} 5",
+            "disk_seconds_sum 9.5",
+            "disk_seconds_count 5",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}: {text}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Metrics under etcd's names, for dashboards and alerts that were made for etcd. Contains only those with
+//! the same meaning.
+
+use crate::base::{MetricType, Metrics, resident_bytes};
+use crate::store::Member;
+use crate::store::etcd::{VERSION, is_learning};
+use crate::transport::Clients;
+
+/// Adds the metrics. `disk_bytes` are the size of the state's files, and the part of it that holds data.
+pub(super) fn write(member: &Member, disk_bytes: (u64, u64), out: &mut Metrics) {
+    write_server(member, out);
+    write_store(member, disk_bytes, out);
+    write_calls(&member.calls.borrow().clients, out);
+    if let Some(bytes) = resident_bytes() {
+        out.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
+    }
+}
+
+fn write_server(member: &Member, out: &mut Metrics) {
+    let status = member.status();
+    let id = format!("{:x}", member.id.0);
+    for (name, help, label) in [
+        ("etcd_server_id", "Id of this member, in hexadecimal.", ("server_id", id.as_str())),
+        ("etcd_server_version", "Version of etcd whose API is supported.", ("server_version", VERSION)),
+        ("etcd_cluster_version", "Version that all members support.", ("cluster_version", "3.4")),
+    ] {
+        out.describe(name, MetricType::Gauge, help);
+        out.sample(name, &[label], 1);
+    }
+    out.flag("etcd_server_has_leader", "1 if a leader is known.", status.log.leader.is_some());
+    out.flag(
+        "etcd_server_is_leader",
+        "1 if this member is the leader.",
+        status.log.leader == Some(member.id),
+    );
+    out.flag("etcd_server_is_learner", "1 if this member does not vote.", is_learning(member));
+    out.counter(
+        "etcd_server_leader_changes_seen_total",
+        "Leaders that this member has seen since its start.",
+        member.counters.leader_changes.get(),
+    );
+    out.gauge(
+        "etcd_server_proposals_committed_total",
+        "Index of the last log entry known to be committed.",
+        status.log.committed.0,
+    );
+    out.gauge(
+        "etcd_server_proposals_applied_total",
+        "Index of the last log entry applied to the state.",
+        status.applied.0,
+    );
+    out.gauge("etcd_server_proposals_pending", "Requests in progress.", member.calls.borrow().waiting());
+    out.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", status.bytes_written);
+}
+
+fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
+    let (watchers, behind) = member.calls.borrow().watchers();
+    let core = member.core.borrow();
+    let store = core.node.machine().store();
+    let (puts, deletions) = store.written();
+    let number = |value: i64| u64::try_from(value).unwrap_or_default();
+    out.gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the state on disk.", size);
+    out.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Size of the part of the state that holds data.",
+        in_use,
+    );
+    out.counter("etcd_mvcc_put_total", "Puts since the start of this member.", puts);
+    out.counter("etcd_mvcc_delete_total", "Deleted keys since the start of this member.", deletions);
+    out.gauge(
+        "etcd_server_quota_backend_bytes",
+        "Size of the state above which writes are refused; 0 without a quota.",
+        member.config.quota_backend_bytes,
+    );
+    out.gauge("etcd_debugging_mvcc_watcher_total", "Number of watchers.", watchers);
+    out.gauge(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        "Watchers that have not received everything yet.",
+        behind,
+    );
+    out.gauge("etcd_debugging_mvcc_keys_total", "Number of keys.", store.key_count());
+    out.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", number(store.revision().0));
+    out.gauge(
+        "etcd_debugging_mvcc_compact_revision",
+        "Revision of the last compaction.",
+        number(store.compacted_revision().0),
+    );
+}
+
+/// Adds the numbers of gRPC calls, as gRPC's libraries for Prometheus write them.
+fn write_calls(clients: &Clients, out: &mut Metrics) {
+    let (started, handled) = ("grpc_server_started_total", "grpc_server_handled_total");
+    out.describe(started, MetricType::Counter, "gRPC calls that have started.");
+    clients.calls.for_each(|path, calls| {
+        let Some(labels) = method_labels(path) else { return };
+        out.sample(started, &labels, calls.started());
+    });
+    out.describe(handled, MetricType::Counter, "gRPC calls that have ended, by status code.");
+    clients.calls.for_each(|path, calls| {
+        let Some([method, service, kind]) = method_labels(path) else { return };
+        for (code, number) in calls.ended() {
+            out.sample(handled, &[("grpc_code", code), method, service, kind], number);
+        }
+    });
+}
+
+fn method_labels(path: &str) -> Option<[(&str, &str); 3]> {
+    let (service, method) = path.trim_start_matches('/').split_once('/')?;
+    let kind = match method {
+        "Watch" | "LeaseKeepAlive" => "bidi_stream",
+        "Snapshot" | "Observe" => "server_stream",
+        _ => "unary",
+    };
+    Some([("grpc_method", method), ("grpc_service", service), ("grpc_type", kind)])
+}
