@@ -310,11 +310,11 @@ impl FileMap {
         Ok(is_ready)
     }
 
-    /// True if the newest layer is full, and an earlier one is still being stored. Optional writes should
-    /// wait then, because further commits soon block the member.
+    /// True if optional writes should wait. If a full layer waits for an earlier one, they would soon block
+    /// the member. If a received state is complete, each new layer would postpone its installation.
     pub(crate) fn is_behind(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
-        Ok(self.is_layer_waiting())
+        Ok(self.is_layer_waiting() || self.staging.as_ref().is_some_and(|staging| staging.is_complete))
     }
 
     fn is_layer_waiting(&self) -> bool {

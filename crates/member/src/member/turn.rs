@@ -223,8 +223,8 @@ impl<S: Service> Member<S> {
         core.step(now, Input::Resumed { after });
         if after > self.config.election_timeout {
             self.warn(&format!(
-                "answered no requests for more than {after:.1?}, because one step took that long. Divide \
-                 large commands, such as deletions of many keys"
+                "answered no requests for more than {after:.1?}, because one step took that long. Check \
+                 if the disk is slow. If not, divide large commands, such as deletions of many keys"
             ));
         }
     }

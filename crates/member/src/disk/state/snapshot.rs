@@ -76,6 +76,8 @@ pub(super) struct Staging {
     layer: Layer,
     /// The run that is being stored.
     storing: Option<mpsc::Receiver<Stored>>,
+    /// True if all parts have arrived. The state is then installed or discarded as soon as the disk allows.
+    pub(super) is_complete: bool,
 }
 
 impl Staging {
@@ -224,7 +226,8 @@ impl StateMap for FileMap {
             let number = (1..).find(unused).unwrap_or_default();
             let name = format!("{FIRST_TREE}-{number}");
             let tree = Tree::open(&self.database, self.database.keyspace(&name, options)?)?;
-            self.staging = Some(Staging { name, tree, layer: Layer::default(), storing: None });
+            self.staging =
+                Some(Staging { name, tree, layer: Layer::default(), storing: None, is_complete: false });
             self.hurry.store(true, Ordering::Relaxed);
         }
         let Some(staging) = &mut self.staging else { return Ok(()) };
@@ -234,6 +237,7 @@ impl StateMap for FileMap {
 
     fn poll_staging(&mut self, next: StagingStep) -> Result<bool, StateError> {
         let Some(staging) = &mut self.staging else { return Ok(true) };
+        staging.is_complete = next == StagingStep::Install;
         let has_run = match next {
             // One run is gathered while the previous one is stored.
             StagingStep::Stage if staging.layer.bytes() < STAGE_BYTES => return Ok(true),
@@ -246,8 +250,11 @@ impl StateMap for FileMap {
         if has_run {
             let layer = std::mem::take(&mut staging.layer);
             staging.store(layer, &self.progress, &self.work)?;
+            return Ok(next == StagingStep::Stage);
         }
-        Ok(!has_run || next == StagingStep::Stage)
+        // An installation also waits for the layers of the old state.
+        self.settle(false)?;
+        Ok(next != StagingStep::Install || self.sealed.is_empty())
     }
 
     fn unstage(&mut self) {
@@ -345,6 +352,35 @@ mod tests {
         assert_eq!(tree.keyspace.len().expect("counts"), 2, "both are stored before the installation");
         map.install(WriteBatch::default()).expect("installs");
         assert!(pairs(&map, None) == theirs);
+    }
+
+    #[test]
+    fn an_installation_is_postponed_while_a_layer_of_the_old_state_is_stored() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+        wait_until_ready(&mut map, StagingStep::Install);
+        let old = map.tree.clone();
+        // The storing thread waits for this lock.
+        let stall = old.values();
+        map.commit(batch(0, 10, "mine")).expect("commits");
+        map.seal(None);
+        assert!(!map.poll_staging(StagingStep::Install).expect("polls"));
+        drop(stall);
+        wait_until_ready(&mut map, StagingStep::Install);
+        map.install(WriteBatch::default()).expect("installs");
+        assert_eq!(pairs(&map, None), [("k".into(), "theirs".into())]);
+    }
+
+    #[test]
+    fn optional_writes_wait_only_for_a_complete_snapshot() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+        for next in [StagingStep::Stage, StagingStep::Install, StagingStep::Unstage] {
+            wait_until_ready(&mut map, next);
+            assert_eq!(map.is_behind().expect("stores"), next == StagingStep::Install, "{next:?}");
+        }
     }
 
     #[test]
