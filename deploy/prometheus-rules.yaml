@@ -58,14 +58,14 @@ groups:
           description: It has not applied {{ $value | humanize }} committed entries.
 
       - alert: SynodSlowDisk
-        expr: rate(synod_disk_microseconds_total[5m]) / rate(synod_log_syncs_total[5m]) > 50000
+        expr: rate(synod_disk_seconds_sum[5m]) / rate(synod_disk_seconds_count[5m]) > 0.05
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: The disk of the Synod member {{ $labels.instance }} is slow
           description: >-
-            Writing and syncing its log takes {{ $value | humanize }} µs on average. Every write waits for a
-            majority of the disks.
+            Writing and syncing its log takes {{ $value | humanizeDuration }} on average. Every write waits
+            for a majority of the disks.
 
       - alert: SynodStateNotStored
         expr: synod_state_stalled_seconds > 10

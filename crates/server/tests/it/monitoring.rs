@@ -20,7 +20,7 @@ fn the_dashboard_and_the_alert_rules_use_metrics_that_exist() {
         page(&cluster.endpoint(0), "/metrics").filter(|(status, _)| *status == 200).map(|(_, text)| text)
     });
     let known: BTreeSet<&str> =
-        metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+        metrics.lines().filter_map(|line| line.trim_start_matches("# TYPE ").split(' ').next()).collect();
     for name in ["grafana-dashboard.json", "prometheus-rules.yaml"] {
         let text = file(name);
         let words = text.split(|character: char| !(character.is_ascii_lowercase() || character == '_'));

@@ -7,15 +7,10 @@ use std::time::Duration;
 pub(super) fn write(member: &Member, out: &mut Metrics) {
     let counters = &member.counters;
     out.histogram("synod_disk_seconds", "Durations of log writes with their syncs.", &counters.disk_times);
-    out.counter(
-        "synod_disk_microseconds_total",
-        "Time spent on log writes and syncs.",
-        counters.disk_micros.get(),
-    );
     out.gauge(
-        "synod_disk_microseconds_max",
+        "synod_disk_seconds_max",
         "Longest log write or sync since the start.",
-        counters.disk_micros_max.get(),
+        Duration::from_micros(counters.disk_micros_max.get()).as_secs_f64(),
     );
     out.histogram("synod_turn_seconds", "Durations of turns of the event loop.", &counters.turn_times);
     out.counter(
@@ -25,9 +20,9 @@ pub(super) fn write(member: &Member, out: &mut Metrics) {
     );
     out.counter("synod_inputs_total", "Inputs handled by the event loop.", counters.inputs.get());
     out.gauge(
-        "synod_turn_microseconds_max",
+        "synod_turn_seconds_max",
         "Longest turn of the event loop since the start.",
-        counters.turn_micros_max.get(),
+        Duration::from_micros(counters.turn_micros_max.get()).as_secs_f64(),
     );
     out.histogram("synod_event_loop_lag_seconds", "Delays of a timer of the event loop.", &counters.lags);
     write_threads(out);

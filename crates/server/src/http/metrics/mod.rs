@@ -147,12 +147,12 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
         store.is_sweeping(),
     );
     let (running, completed, time) = store.files().merges();
-    out.gauge("synod_state_merges", "Merges of the state's tables that are running.", running);
+    out.gauge("synod_state_merges_running", "Merges of the state's tables that are running.", running);
     out.counter("synod_state_merges_total", "Merges of the state's tables since the start.", completed);
     out.counter(
-        "synod_state_merge_microseconds_total",
+        "synod_state_merge_seconds_total",
         "Time spent on merging the state's tables.",
-        time.as_micros(),
+        time.as_secs_f64(),
     );
     out.gauge(
         "synod_state_stalled_seconds",
