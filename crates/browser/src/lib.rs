@@ -38,10 +38,9 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Opens a browser. Prints a notice and returns `None` if Chromium is not installed.
+    /// Opens a browser. If Chromium is not installed, reports that the test is skipped and returns `None`.
     ///
-    /// `SYNOD_CHROMIUM` sets the path of the program. If `SYNOD_REQUIRE_TOOLS` is set, a missing Chromium is
-    /// a panic.
+    /// `SYNOD_CHROMIUM` sets the path of the program.
     pub fn start() -> Option<Browser> {
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         let chromium = shared.upgrade().or_else(|| Chromium::start().map(Arc::new))?;
@@ -80,11 +79,7 @@ struct Chromium {
 impl Chromium {
     fn start() -> Option<Chromium> {
         let Some(program) = find() else {
-            assert!(
-                std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(),
-                "SYNOD_REQUIRE_TOOLS is set, but no Chromium was found"
-            );
-            eprintln!("\n*** SKIPPED: no Chromium found. Install it, or name it in SYNOD_CHROMIUM. ***\n");
+            synod_skip::not_installed("chromium");
             return None;
         };
         let profile =
@@ -142,9 +137,8 @@ fn find() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("SYNOD_CHROMIUM") {
         return Some(named.into());
     }
-    let path = std::env::var_os("PATH")?;
     let names = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
-    std::env::split_paths(&path).flat_map(|dir| names.map(|name| dir.join(name))).find(|file| file.is_file())
+    names.into_iter().find_map(synod_skip::find)
 }
 
 fn unique() -> u128 {

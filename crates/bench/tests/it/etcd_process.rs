@@ -23,13 +23,15 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Starts etcd with these options. Its client port has the scheme `http` or `https`.
     ///
-    /// If etcd is not installed, prints that the test is skipped and returns `None`, or fails if
-    /// `SYNOD_REQUIRE_TOOLS` is set.
+    /// If etcd is not installed, reports that the test is skipped and returns `None`.
     pub(crate) fn start(scheme: &str, options: &[&str]) -> Option<Self> {
+        if !synod_skip::has("etcd") {
+            return None;
+        }
         let began = Instant::now();
         // Another program may take a port before etcd does. Then etcd ends, and is started with other ports.
         for _ in 0..STARTS_MAX {
-            let mut etcd = Self::spawn(scheme, options)?;
+            let mut etcd = Self::spawn(scheme, options);
             while etcd.process.try_wait().unwrap().is_none() {
                 if TcpStream::connect(&etcd.endpoint).is_ok() {
                     return Some(etcd);
@@ -41,7 +43,7 @@ impl Etcd {
         panic!("etcd {options:?} ends at its start");
     }
 
-    fn spawn(scheme: &str, options: &[&str]) -> Option<Self> {
+    fn spawn(scheme: &str, options: &[&str]) -> Self {
         let free_port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let (client, peer) = (free_port(), free_port());
         let number = LAST.fetch_add(1, Ordering::Relaxed);
@@ -55,20 +57,9 @@ impl Etcd {
             .args(options)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            .spawn();
-        let process = match process {
-            Ok(process) => process,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                assert!(
-                    std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(),
-                    "etcd is required here and not installed"
-                );
-                eprintln!("SKIPPED: etcd is not installed (Debian: etcd-server)");
-                return None;
-            }
-            Err(error) => panic!("etcd cannot be started: {error}"),
-        };
-        Some(Self { process, directory, endpoint: client })
+            .spawn()
+            .expect("etcd starts");
+        Self { process, directory, endpoint: client }
     }
 }
 

@@ -16,7 +16,9 @@ fn folder(name: &str) -> Option<PathBuf> {
     if folder.is_dir() {
         return Some(folder);
     }
-    eprintln!("SKIPPED: {} is missing, so no recorded history was checked", folder.display());
+    synod_skip::unavailable(&format!(
+        "the published histories `{name}` are missing. Set SYNOD_HISTORIES to the folder that contains them"
+    ));
     None
 }
 

@@ -18,13 +18,7 @@ fn block(language: &str) -> String {
 
 /// Runs a program in an empty folder, and judges the file `history` that it writes.
 fn records(tool: &str, arguments: &[&str], file: &str, program: &str) {
-    let paths = std::env::var_os("PATH").unwrap_or_default();
-    if !std::env::split_paths(&paths).any(|path| path.join(tool).exists()) {
-        assert!(
-            std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(),
-            "{tool} is required here and not installed"
-        );
-        eprintln!("SKIPPED: {tool} is not installed");
+    if !synod_skip::has(tool) {
         return;
     }
     let folder: PathBuf = std::env::temp_dir().join(format!("synod-recorder-{tool}-{}", std::process::id()));

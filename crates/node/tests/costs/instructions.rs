@@ -43,9 +43,7 @@ fn a_put_takes_as_many_instructions_as_it_did() {
     if cfg!(debug_assertions) {
         panic!("the figures are those of an optimised build: add --release");
     }
-    if Command::new("valgrind").arg("--version").output().is_err() {
-        assert!(std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(), "valgrind is required here");
-        eprintln!("SKIPPED: instructions are not counted, because valgrind is not installed");
+    if !synod_skip::has("valgrind") {
         return;
     }
     let mut record = Record::new(&["instructions"]);

@@ -32,13 +32,15 @@ impl SmallDisk {
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "synod-test"]).arg(path).output();
         let why = match output {
             Ok(output) if output.status.success() => return Some(SmallDisk(path.to_owned())),
-            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+            Ok(output) => String::from_utf8_lossy(&output.stderr).lines().take(1).collect(),
             Err(error) => error.to_string(),
         };
-        let required =
-            std::env::var_os("SYNOD_REQUIRE_TOOLS").is_some() && rustix::process::geteuid().is_root();
-        assert!(!required, "a superuser can mount a file system, but: {why}");
-        eprintln!("\n*** SKIPPED: nothing can be mounted here ({why}), so full disks were NOT tested ***\n");
+        let reason =
+            format!("`mount` failed ({why}). Run the tests as a superuser who may mount file systems");
+        match rustix::process::geteuid().is_root() {
+            true => synod_skip::missing(&reason),
+            false => synod_skip::unavailable(&reason),
+        }
         None
     }
 

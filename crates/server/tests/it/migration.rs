@@ -6,7 +6,6 @@ use crate::etcd_process::Etcd;
 use crate::requests::Random;
 use prost::Message;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 use synod_server::{Error, RestoredEtcd, restore_etcd_snapshot};
@@ -99,6 +98,9 @@ fn the_whole_history_of_a_running_etcd_is_restored() {
 
 #[test]
 fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
+    if !synod_skip::has("etcdctl") {
+        return;
+    }
     let Some(mut both) = Both::start() else { return };
     both.compare(&mut Random(8), 300);
     let endpoint = both.synod.endpoint(0);
@@ -112,14 +114,7 @@ fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
     save(&endpoint, &file);
     let mut restore = Command::new("etcdctl");
     restore.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(&data);
-    let output = match restore.output() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            assert!(std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(), "etcdctl is required here");
-            eprintln!("SKIPPED: etcdctl is not installed (Debian: etcd-client)");
-            return;
-        }
-        output => output.expect("etcdctl runs"),
-    };
+    let output = restore.output().expect("etcdctl runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let etcd = Etcd::start("http", &["--data-dir", &data.display().to_string()]).expect("it is installed");
     have_the_same_history(&endpoint, &etcd.endpoint, last);

@@ -129,9 +129,9 @@ fn a_crashed_or_paused_leader_returns_as_a_follower(protocol: &str) {
     );
 }
 
-fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> Option<(bool, String)> {
+fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> (bool, String) {
     use std::io::Write;
-    let mut child = match Command::new("etcdctl")
+    let mut child = Command::new("etcdctl")
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={endpoints}"))
         .args(["--command-timeout=20s", "--dial-timeout=5s"])
@@ -140,33 +140,27 @@ fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> Option<(bool, St
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-    {
-        Ok(child) => child,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
-        Err(error) => panic!("etcdctl: {error}"),
-    };
+        .expect("etcdctl runs");
     child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("written");
     let output = child.wait_with_output().expect("it ends");
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    Some((output.status.success(), text))
+    (output.status.success(), text)
 }
 
 #[test]
 fn etcdctl_works() {
+    if !synod_skip::has("etcdctl") {
+        return;
+    }
     let processes = Processes::start("raft", 3);
     let leader = processes.leader(&[0, 1, 2]);
     put_surely(&processes.endpoint(leader), "ready", "yes");
     let endpoints = (0..3).map(|i| processes.endpoint(i)).collect::<Vec<_>>().join(",");
-    let Some((ok, text)) = etcdctl(&endpoints, &["put", "greeting", "hello"], "") else {
-        eprintln!(
-            "\n*** SKIPPED: etcdctl is not installed, so its behaviour against Synod was NOT tested ***\n"
-        );
-        return;
-    };
+    let (ok, text) = etcdctl(&endpoints, &["put", "greeting", "hello"], "");
     assert!(ok && text == "OK\n", "{text}");
     let run = |arguments: &[&str], input: &str| {
-        let (ok, text) = etcdctl(&endpoints, arguments, input).expect("installed");
+        let (ok, text) = etcdctl(&endpoints, arguments, input);
         assert!(ok, "etcdctl {arguments:?}: {text}");
         text
     };
@@ -195,7 +189,7 @@ fn etcdctl_works() {
     // For these commands, etcdctl sends an endpoint with a scheme as the authority of its requests.
     let urls = format!("http://{}", endpoints.replace(',', ",http://"));
     for arguments in [["endpoint", "status"], ["endpoint", "hashkv"], ["endpoint", "health"]] {
-        let (ok, text) = etcdctl(&urls, &arguments, "").expect("installed");
+        let (ok, text) = etcdctl(&urls, &arguments, "");
         assert!(ok && text.lines().count() == 3, "{arguments:?}: {text}");
     }
     let granted = run(&["lease", "grant", "60"], "");

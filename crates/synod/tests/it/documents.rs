@@ -3,7 +3,7 @@
 //! The commands are extracted from the texts, so a new one is run without being listed here. [`SPECIAL`]
 //! lists the exceptions. The test fails if an exception has no command any more.
 
-use crate::support::{Demo, NO_ANSWER, tool};
+use crate::support::{Demo, NO_ANSWER};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -444,7 +444,7 @@ fn is_alone(command: &str) -> bool {
 
 #[test]
 fn every_command_of_the_documents_works() {
-    if !tool("curl") || !tool("etcdctl") {
+    if !synod_skip::has("curl") | !synod_skip::has("etcdctl") {
         return;
     }
     let all = all();
@@ -536,7 +536,7 @@ fn run_example(command: &str) {
     // A reader continues when the cluster has started.
     let wait = "\nuntil synod put ready yes > /dev/null 2>&1; do sleep 0.2; done\nsynod put greeting";
     let script = script.replace("\nsynod put greeting", wait);
-    let etcdctl = if tool("etcdctl") { "" } else { "etcdctl() { synod get greeting; }\n" };
+    let etcdctl = if synod_skip::has("etcdctl") { "" } else { "etcdctl() { synod get greeting; }\n" };
     let script = format!("trap 'kill $(jobs -p)' EXIT\n{etcdctl}{script}");
     let path = std::env::var("PATH").unwrap_or_default();
     let output = bash(&script)

@@ -223,6 +223,17 @@ fn protocols_do_not_import_each_other() {
     }
 }
 
+/// A notice that a test prints itself is hidden by the harness.
+#[test]
+fn only_one_crate_reports_skipped_tests() {
+    let words = [["SKIP", "PED"].concat(), ["SYNOD_REQUIRE", "_TOOLS"].concat()];
+    let root = root();
+    sources(&root, &mut |path, source| {
+        let is_own = words.iter().any(|word| source.contains(word));
+        assert!(!is_own || path.starts_with(root.join("crates/skip")), "{}: use synod_skip", path.display());
+    });
+}
+
 /// True if the allowed licences satisfy this licence expression: one alternative of an `OR` is enough.
 fn allowed(expression: &str) -> bool {
     expression

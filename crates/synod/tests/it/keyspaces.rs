@@ -1,6 +1,6 @@
 //! Keyspaces on the command line, and the examples of docs/http-api.md.
 
-use crate::support::{Demo, tool};
+use crate::support::Demo;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -198,7 +198,7 @@ fn is_like(text: &str, expected: &str) -> bool {
 
 #[test]
 fn the_commands_of_the_document_have_the_documented_output() {
-    if !tool("curl") {
+    if !synod_skip::has("curl") {
         return;
     }
     let demo = Demo::steady("http-document");

@@ -15,7 +15,6 @@ mod cluster;
 mod files;
 mod trace;
 
-use crate::support::tool;
 use cluster::{Acknowledged, Cluster, MEMBERS};
 use files::Files;
 use std::collections::BTreeMap;
@@ -27,7 +26,7 @@ use trace::Call;
 /// members' threads, so a failed run keeps its files.
 #[test]
 fn members_keep_acknowledged_writes_after_a_power_loss() {
-    if !tool("strace") {
+    if !synod_skip::has("strace") {
         return;
     }
     trace::assert_allowed();

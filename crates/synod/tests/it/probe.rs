@@ -1,6 +1,6 @@
 //! `synod probe` against a real etcd and against a Synod cluster: it records a history and judges it.
 
-use crate::support::{Demo, tool};
+use crate::support::Demo;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -107,7 +107,7 @@ fn count(lines: &[Value], field: &str, value: &str) -> usize {
 
 #[test]
 fn every_workload_finds_an_etcd_correct() {
-    if !tool("etcd") {
+    if !synod_skip::has("etcd") {
         return;
     }
     let folder = Folder::new("etcd");
@@ -141,7 +141,7 @@ fn every_workload_finds_an_etcd_correct() {
 
 #[test]
 fn unanswered_requests_to_a_paused_etcd_are_unknown_and_the_fault_is_recorded() {
-    if !tool("etcd") {
+    if !synod_skip::has("etcd") {
         return;
     }
     let folder = Folder::new("paused");

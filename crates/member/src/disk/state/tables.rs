@@ -234,7 +234,9 @@ mod tests {
             (0..keys).for_each(|number| writes.put(key(number), "value".into()));
             map.commit(writes).expect("commits");
             map.store_all().expect("stores");
-            let Some(before) = read_bytes() else { return eprintln!("SKIPPED: the kernel counts no reads") };
+            let Some(before) = read_bytes() else {
+                return synod_skip::unavailable("/proc/thread-self/io is missing. Use a kernel that has it");
+            };
             (0..100).for_each(|number| assert!(map.get(&key(number * 17)).expect("reads").is_some()));
             let each = (read_bytes().expect("it counts") - before) / 100;
             assert!((1..20_000).contains(&each), "{each} bytes for a read of one of {keys} keys");

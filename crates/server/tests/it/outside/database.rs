@@ -32,11 +32,7 @@ fn binaries() -> Option<PathBuf> {
     let found = folders.into_iter().find(|folder| folder.join("initdb").exists());
     let found = found.map(|folder| folder.join("initdb").canonicalize().expect("it exists"));
     if found.is_none() {
-        assert!(
-            std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(),
-            "PostgreSQL is required here and not installed"
-        );
-        eprintln!("\n*** SKIPPED: PostgreSQL is not installed, so that it takes part was NOT tested ***\n");
+        synod_skip::not_installed("initdb");
     }
     found.and_then(|initdb| initdb.parent().map(Path::to_owned))
 }

@@ -238,21 +238,6 @@ pub fn again_if_idle<T>(measure: impl Fn() -> T, is_idle: impl Fn(&T) -> bool) -
     (0..4).map(|_| measure()).find(|result| !is_idle(result)).unwrap_or_else(measure)
 }
 
-/// True if a tool is installed. Otherwise prints that the test is skipped, or fails if `SYNOD_REQUIRE_TOOLS`
-/// is set.
-pub fn tool(name: &str) -> bool {
-    let found =
-        std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|p| p.join(name).exists());
-    if !found {
-        assert!(
-            std::env::var_os("SYNOD_REQUIRE_TOOLS").is_none(),
-            "{name} is required here and not installed"
-        );
-        eprintln!("SKIPPED: {name} is not installed");
-    }
-    found
-}
-
 /// etcd's own command line client.
 pub struct Etcdctl {
     endpoints: String,
@@ -260,7 +245,7 @@ pub struct Etcdctl {
 
 /// Returns etcd's own client for these endpoints, if it is installed.
 pub fn etcdctl_or_skip(endpoints: &str) -> Option<Etcdctl> {
-    tool("etcdctl").then(|| Etcdctl { endpoints: endpoints.into() })
+    synod_skip::has("etcdctl").then(|| Etcdctl { endpoints: endpoints.into() })
 }
 
 impl Etcdctl {
