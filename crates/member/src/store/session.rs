@@ -148,7 +148,7 @@ impl Member {
     }
 
     /// Returns the last log index that this member has applied.
-    pub(crate) fn applied_index(&self) -> Index {
+    pub fn applied_index(&self) -> Index {
         self.core.borrow().node.applied()
     }
 

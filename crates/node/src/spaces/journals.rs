@@ -284,6 +284,7 @@ impl SpacesMachine {
                     self.put_value(space, key.as_bytes(), value);
                 }
             }
+            self.prepared.apply(process, &records, resolution);
             head.resolution = resolution;
         }
         if matches!(verdict, Verdict::Began | Verdict::Accepted) {
@@ -310,6 +311,7 @@ impl SpacesMachine {
         self.kv.store_mut().node_remove(&head_key(process));
         self.kv.store_mut().node_remove(&checkpoint_key(process));
         self.must_run.remove(&process);
+        self.prepared.forget(process);
         Ok(())
     }
 

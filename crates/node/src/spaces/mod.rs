@@ -22,11 +22,13 @@ mod alarms;
 mod contacts;
 mod incarnations;
 mod journals;
+mod prepared;
 mod registry;
 
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
+pub use prepared::Visible;
 
 pub use registry::{
     KEYSPACES_MAX, Model, NAME_BYTES_MAX, OUTSIDE_BYTES_MAX, OUTSIDE_MAX, Outside, Refusal, Registry, Secret,
@@ -36,8 +38,10 @@ pub use registry::{
 use crate::kv::{self, AnyMap, AnyView, KvError, KvMachine};
 use crate::machine::{Part, StagingStep, StateMachine, Stored};
 use bytes::Bytes;
+use prepared::Prepared;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use synod_protocols::commit::Changes;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_store::{Error, Leases};
@@ -60,6 +64,33 @@ fn value_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
     out.extend_from_slice(&space.0.to_be_bytes());
     out.extend_from_slice(key);
     out
+}
+
+/// A page of a keyspace's list.
+struct Page {
+    pairs: Vec<(Bytes, Bytes)>,
+    /// Size of the pairs.
+    bytes: usize,
+    /// Maximum number of pairs.
+    max: usize,
+}
+
+impl Page {
+    fn is_full(&self) -> bool {
+        self.pairs.len() == self.max || (self.bytes > LIST_BYTES_MAX && self.pairs.len() > 1)
+    }
+
+    /// Adds a key unless it is deleted. Breaks if the page is full.
+    fn push(&mut self, (key, value): (Bytes, Option<Bytes>)) -> ControlFlow<()> {
+        if self.is_full() {
+            return ControlFlow::Break(());
+        }
+        if let Some(value) = value {
+            self.bytes += key.len() + value.len();
+            self.pairs.push((key, value));
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// A command in the log.
@@ -216,6 +247,7 @@ pub struct SpacesMachine {
     generation: u64,
     /// See [`SpacesMachine::must_run`].
     must_run: MustRun,
+    prepared: Prepared,
     /// See [`SpacesMachine::alarms`].
     alarms: BTreeSet<NodeId>,
     /// See [`SpacesMachine::lasting_alarms`].
@@ -230,7 +262,9 @@ impl SpacesMachine {
     pub fn open(map: AnyMap) -> Result<Self, KvError> {
         let (kv, registry) = (KvMachine::open(map)?, Registry::default());
         let (must_run, alarms, lasting_alarms) = (MustRun::new(), BTreeSet::new(), BTreeSet::new());
-        let mut machine = SpacesMachine { kv, registry, generation: 0, must_run, alarms, lasting_alarms };
+        let prepared = Prepared::default();
+        let mut machine =
+            SpacesMachine { kv, registry, generation: 0, must_run, prepared, alarms, lasting_alarms };
         machine.load()?;
         Ok(machine)
     }
@@ -260,7 +294,8 @@ impl SpacesMachine {
         self.generation
     }
 
-    /// Returns the value of a key in a keyspace on the log.
+    /// Returns the stored value of a key in a keyspace on the log. Clients read with
+    /// [`SpacesMachine::visible_value`].
     ///
     /// # Errors
     /// Errors of the map.
@@ -287,26 +322,44 @@ impl SpacesMachine {
         after: &[u8],
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, KvError> {
+        Ok(self.page(space, (prefix, after), max, Changes::new())?.pairs)
+    }
+
+    /// Same as [`SpacesMachine::values`], as if `changes` were applied. Their keys must be in the range.
+    fn page(
+        &self,
+        space: SpaceId,
+        (prefix, after): (&[u8], &[u8]),
+        max: usize,
+        changes: Changes,
+    ) -> Result<Page, KvError> {
+        let mut page = Page { pairs: Vec::new(), bytes: 0, max };
         if self.registry.space_on_log(space).is_none() {
-            return Ok(Vec::new());
+            return Ok(page);
         }
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut changes = changes.into_iter().map(|(key, value)| (Bytes::from(key), value)).peekable();
         let mut visit = |stored: Bytes, value: &Bytes| {
             let key = stored.slice(VALUE_PREFIX_BYTES..);
-            if found.len() == max || (bytes > LIST_BYTES_MAX && found.len() > 1) {
-                return ControlFlow::Break(());
+            if !after.is_empty() && &key[..] <= after {
+                return ControlFlow::Continue(());
             }
-            if after.is_empty() || &key[..] > after {
-                bytes += key.len() + value.len();
-                found.push((key, value.clone()));
+            while let Some(new) = changes.next_if(|(changed, _)| *changed < key) {
+                page.push(new)?;
             }
-            ControlFlow::Continue(())
+            page.push(changes.next_if(|(changed, _)| *changed == key).unwrap_or((key, Some(value.clone()))))
         };
         // The host's own keys begin with a zero byte, so they come first.
         let first = [u8::from(prefix.first() != Some(&0))];
         let (prefix, from) = (value_key(space, prefix), value_key(space, after.max(&first[..])));
         self.kv.store().node_scan_from(&prefix, &from, &mut visit).map_err(Error::Map)?;
-        Ok(found)
+        let _ = changes.try_for_each(|new| page.push(new));
+        Ok(page)
+    }
+
+    /// Replaces the key for tokens, so that all earlier tokens are refused. Call it only without a log.
+    pub fn replace_secret(&mut self, secret: Secret) {
+        self.registry.replace_secret(secret);
+        self.kv.store_mut().node_put(REGISTRY_KEY, self.registry.to_bytes());
     }
 
     fn put_value(&mut self, space: SpaceId, key: &[u8], value: Option<Bytes>) {
@@ -342,7 +395,8 @@ impl SpacesMachine {
         };
         self.generation += 1;
         self.load_alarms()?;
-        self.load_must_run()
+        self.load_must_run()?;
+        self.load_prepared()
     }
 
     fn apply_own(&mut self, index: Index, command: Command) -> Result<Result<Done, Refusal>, KvError> {

@@ -281,6 +281,11 @@ impl Registry {
         self.secret.get_or_insert(secret);
     }
 
+    /// Replaces the key for session tokens.
+    pub(super) fn replace_secret(&mut self, secret: Secret) {
+        self.secret = Some(secret);
+    }
+
     /// Creates a keyspace. Returns an existing one with the same name and model.
     pub(super) fn create(&mut self, mut space: Space, secret: Secret) -> Result<Space, Refusal> {
         check_name(&space.name)?;

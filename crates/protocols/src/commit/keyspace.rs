@@ -84,7 +84,8 @@ impl KeyOp {
         self.key().len() > KEY_BYTES_MAX
     }
 
-    fn writes(&self) -> bool {
+    /// True if the operation changes its key.
+    pub fn writes(&self) -> bool {
         matches!(self, KeyOp::Put { .. } | KeyOp::Add { .. } | KeyOp::Keep { .. })
     }
 }

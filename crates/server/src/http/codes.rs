@@ -19,6 +19,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("force", "`force` is neither true nor false."),
     ("foreign-origin", "Requests from this web page, or for this host name, are refused."),
     ("if-not-here", "Only linearizable and sequential keyspaces support conditions."),
+    ("in-doubt", "The read timed out while it waited for a prepared transaction of another cluster."),
     ("joining", "This member is still joining the keyspace and refuses writes."),
     ("key", "The key is invalid in a linearizable or sequential keyspace."),
     ("key-empty", "The key is empty."),

@@ -1,5 +1,5 @@
 //! Keys of keyspaces on the log. Every member can read them; the consistency level determines how fresh its
-//! state must be.
+//! state must be. Reads wait for prepared writes of other clusters, see [`Visible`].
 
 use super::super::level::{in_session, seen_on_log};
 use super::super::{Call, keyspaces, leader, session_text};
@@ -8,7 +8,7 @@ use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
 use crate::base::text;
 use crate::store::AskError;
 use crate::store::Member;
-use crate::store::session::WAIT;
+use crate::store::session::{SessionError, WAIT};
 use crate::transactions::{Branch, HostedError, RouteChoice, TIMEOUT_MAX, Transactions, Work};
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
@@ -17,13 +17,35 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::rc::Rc;
 use synod_node::ClientError;
-use synod_node::spaces::{Model, Space};
-use synod_protocols::commit::{Decision, KeyOp, Refusal};
+use synod_node::kv::KvError;
+use synod_node::processes::coordinator_of;
+use synod_node::spaces::{Model, Space, SpacesMachine, Visible};
+use synod_protocols::NodeId;
+use synod_protocols::commit::{Decision, KeyOp, Refusal, TxnId};
 use synod_protocols::log::Index;
+use tokio::time::Instant;
 
-/// Waits until this member's state is fresh enough for a consistency level. Returns the log index that the
-/// session has seen.
-async fn ready(member: &Member, call: &Call, space: &Space, level: Model) -> Result<Index, ApiError> {
+/// The keys that a read covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    /// One key. The read may come before a transaction that is prepared after its beginning. So it waits for
+    /// one transaction at most.
+    Key,
+    /// Several keys. The read waits until none of them is in doubt. Otherwise it could show a commit, and
+    /// miss one that was acknowledged before that.
+    Page,
+}
+
+/// Reads the state once it is fresh enough for a consistency level. Also returns the log index that the
+/// session has then seen. `read` gets the id of this cluster's coordinator.
+async fn read_at<T>(
+    member: &Member,
+    call: &Call,
+    (space, level): (&Space, Model),
+    extent: Extent,
+    read: impl Fn(&SpacesMachine, NodeId) -> Result<Visible<T>, KvError>,
+) -> Result<(T, Index), ApiError> {
+    let deadline = Instant::now() + member.config.request_timeout;
     let seen = seen_on_log(member, call, space)?;
     match level {
         Model::Linearizable => keyspaces::reached(member).await?,
@@ -31,11 +53,43 @@ async fn ready(member: &Member, call: &Call, space: &Space, level: Model) -> Res
         Model::Sequential | Model::Causal => member.catch_up(seen, WAIT).await?,
         Model::Eventual => {}
     }
-    // The keyspace may have been replaced meanwhile by a new one with the same name.
-    match keyspaces::known(member, &space.name)?.id == space.id {
-        true => Ok(seen),
-        false => Err(keyspaces::unknown(&space.name)),
+    let mut must_wait = level != Model::Eventual;
+    loop {
+        // The keyspace may have been replaced meanwhile by a new one with the same name.
+        if keyspaces::known(member, &space.name)?.id != space.id {
+            return Err(keyspaces::unknown(&space.name));
+        }
+        let own = coordinator_of(member.config.cluster_id());
+        let visible = read(member.core.borrow().node.machine(), own).map_err(|error| disk(&error))?;
+        let Some(txn) = visible.in_doubt.filter(|_| must_wait) else {
+            return Ok((visible.found, member.applied_index().max(seen)));
+        };
+        drop(visible);
+        wait_for_end(member, space, txn, deadline).await?;
+        must_wait = extent == Extent::Page;
     }
+}
+
+/// Waits until this member has applied the outcome of a prepared transaction.
+async fn wait_for_end(member: &Member, space: &Space, txn: TxnId, deadline: Instant) -> Result<(), ApiError> {
+    while member.core.borrow().node.machine().is_prepared(space.id, txn) {
+        let left = deadline.saturating_duration_since(Instant::now());
+        match member.catch_up(member.applied_index().next(), left).await {
+            Ok(()) if !left.is_zero() => {}
+            Ok(()) | Err(SessionError::Behind { .. }) => return Err(in_doubt(txn)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+fn in_doubt(txn: TxnId) -> ApiError {
+    let why = format!(
+        "the transaction {txn} of another cluster has prepared a write to these keys, and its outcome has not \
+         arrived in time: try again. `synod txn list` shows it and its coordinator. With \
+         consistency=eventual, a read does not wait, but may miss an acknowledged commit"
+    );
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "in-doubt", why)
 }
 
 pub(super) async fn read(
@@ -49,15 +103,11 @@ pub(super) async fn read(
         let why = "keys that begin with a zero byte are reserved: choose another key";
         return Err(bad_request("key", why.into()));
     }
-    let seen = ready(member, call, space, level).await?;
-    let (value, applied) = {
-        let core = member.core.borrow();
-        let value = core.node.machine().value(space.id, &key).map_err(|error| disk(&error))?;
-        (value, core.node.applied())
-    };
+    let read = |state: &SpacesMachine, own| state.visible_value(own, space.id, &key);
+    let (value, seen) = read_at(member, call, (space, level), Extent::Key, read).await?;
     let value = value.map_or(Value::Null, |value| text::shown(&value));
     let answer = json!({"key": text::shown(&key), "value": value, "consistency": level.to_string()});
-    Ok(answered(member, space, answer, applied.max(seen)))
+    Ok(answered(member, space, answer, seen))
 }
 
 pub(super) async fn list(
@@ -67,13 +117,9 @@ pub(super) async fn list(
     level: Model,
     list: &List,
 ) -> Result<Response<Content>, ApiError> {
-    let seen = ready(member, call, space, level).await?;
-    let (found, applied) = {
-        let core = member.core.borrow();
-        let after = list.after.clone().unwrap_or_default();
-        let found = core.node.machine().values(space.id, &list.prefix, &after, list.limit + 1);
-        (found.map_err(|error| disk(&error))?, core.node.applied())
-    };
+    let range = (&list.prefix[..], list.after.as_deref().unwrap_or_default());
+    let read = |state: &SpacesMachine, own| state.visible_values(own, space.id, range, list.limit + 1);
+    let (found, seen) = read_at(member, call, (space, level), Extent::Page, read).await?;
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
     let count = found.len();
     for (key, value) in found {
@@ -89,7 +135,7 @@ pub(super) async fn list(
     if let Some(last) = last.filter(|_| more) {
         answer["next"] = session_text::to_text(&last).into();
     }
-    Ok(answered(member, space, answer, applied.max(seen)))
+    Ok(answered(member, space, answer, seen))
 }
 
 /// Writes keys on the leader, in a transaction with a single participant. It takes one log entry.

@@ -297,7 +297,7 @@ fn a_keyspace_asks_for_a_lost_commit_message() {
     banks(&here[0], &there, std::slice::from_ref(&gate.url));
     assert_eq!(run(&here[0], &payment(30)).json()["decision"], "commit");
     // The proxy drops every decision, so the keyspace must have asked.
-    until("it has arrived", || (value(&there[0], "bank2", "y") == "130").then_some(()));
+    assert_eq!(value(&there[0], "bank2", "y"), "130");
     nothing_is_open(&there[0]);
     // The keyspace has acknowledged the commit.
     nothing_is_open(&here[0]);
