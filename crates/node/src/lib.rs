@@ -67,6 +67,7 @@ pub use machine::{Part, StagingStep, StateMachine, Stored};
 pub use node::{
     Bootstrap, ClientError, ClusterId, Input, Node, NodeConfig, NodeLimits, NodeStatus, Notice, Outbox,
     Outcome, PeerSend, Readiness, Reply, Request, Salvaged, StartError, found_alone, salvage,
+    skip_member_ids,
 };
 pub use peer::{PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use starts::{Distrust, Introduction, Start};

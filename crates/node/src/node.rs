@@ -32,7 +32,7 @@ use introductions::Introductions;
 use leases::{LeaseState, OWN_COMMANDS};
 pub use readiness::Readiness;
 use requests::{ClientState, Proposals};
-pub use salvage::{Salvaged, found_alone, salvage};
+pub use salvage::{Salvaged, found_alone, salvage, skip_member_ids};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;

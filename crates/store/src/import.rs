@@ -77,8 +77,16 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// A refusal if the revision is negative. Errors of the map.
     pub fn finish_import(&mut self, compacted: Option<Revision>) -> Result<(), Error<M::Error>> {
-        let Some(Revision(revision)) = compacted else { return Ok(()) };
         // If the last changes were deletions, the compaction may have removed all traces of them.
+        compacted.map_or(Ok(()), |revision| self.skip_to(revision))
+    }
+
+    /// Raises the store's revision to at least this one, and compacts the history before it. The keys keep
+    /// their revisions.
+    ///
+    /// # Errors
+    /// A refusal if this revision is compacted already. Errors of the map.
+    pub fn skip_to(&mut self, Revision(revision): Revision) -> Result<(), Error<M::Error>> {
         self.meta.revision = self.meta.revision.max(revision);
         self.compact(&CompactionRequest { revision, physical: false }).map(drop)
     }

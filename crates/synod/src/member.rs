@@ -355,13 +355,14 @@ fn print_members(cluster: &Cluster, members: &[Member], done: Option<(&str, &str
 fn print_table(members: &[Member]) {
     let names: Vec<String> = members.iter().map(called).collect();
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or_default().max(6);
-    println!("{:>4}  {:<width$} {:<8} {:<24} clients", "id", "name", "part", "peers");
+    let ids = members.iter().map(|member| member.id.to_string().len()).max().unwrap_or(0).max(4);
+    println!("{:>ids$}  {:<width$} {:<8} {:<24} clients", "id", "name", "part", "peers");
     for (member, name) in members.iter().zip(&names) {
         let text = |urls: &[String]| urls.iter().map(|url| authority(url)).collect::<Vec<_>>().join(", ");
         let part = if member.is_learner { "learner" } else { "voter" };
         let clients =
             if member.name.is_empty() { "not started".to_owned() } else { text(&member.client_urls) };
-        println!("{:>4}  {name:<width$} {part:<8} {:<24} {clients}", member.id, text(&member.peer_urls));
+        println!("{:>ids$}  {name:<width$} {part:<8} {:<24} {clients}", member.id, text(&member.peer_urls));
     }
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use synod_server::{Epoch, MemberAddress, Remains};
+use synod_server::{Epoch, MemberAddress, Remains, RevisionBump};
 
 pub const EXAMPLE: &str = "\
 Use this command only if a majority of the members is lost for good, with their
@@ -19,7 +19,7 @@ nothing:
 
 Recover the member with the highest epoch, and among those the one with the
 highest entry:
-  synod recover n1.data --to n1-new.data --yes
+  synod recover n1.data --to n1-new.data --bump-revision clock --mark-compacted --yes
 
 The old directory does not change. Never start it again: its former peers would
 accept it as their member. See docs/operations.md.";
@@ -33,12 +33,40 @@ pub struct Recover {
     /// New data directory
     #[arg(long, value_name = "DIR")]
     pub to: PathBuf,
+    #[command(flatten)]
+    pub revisions: Revisions,
     /// Recover without asking for confirmation
     #[arg(long)]
     pub yes: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
+}
+
+/// Options for the revision of a recovered or restored cluster.
+#[derive(Args, Debug)]
+pub struct Revisions {
+    /// Raise the revision, so that revisions and fencing tokens do not repeat. `clock` continues at the time
+    /// in microseconds. A number is added, and must exceed the number of lost revisions
+    #[arg(long, value_name = "clock|NUMBER", requires = "mark_compacted")]
+    pub bump_revision: Option<RevisionBump>,
+    /// Compact the history before the raised revision, so that watchers get an error and read again
+    #[arg(long, requires = "bump_revision")]
+    pub mark_compacted: bool,
+}
+
+impl Revisions {
+    /// Warns if the revision was not raised.
+    pub fn maybe_warn(&self) {
+        if self.bump_revision.is_none() {
+            eprintln!(
+                "Warning: the revision was not raised. If the old cluster had later revisions, they are used \
+                 again: fencing tokens go back, and watchers miss changes without an error. To prevent that, \
+                 do not start the new directory. Repeat the command with another directory, and with \
+                 --bump-revision clock --mark-compacted."
+            );
+        }
+    }
 }
 
 pub fn run(options: &Recover) -> Done {
@@ -50,18 +78,20 @@ pub fn run(options: &Recover) -> Done {
         ));
     }
     let mut found = None;
-    let done = synod_server::recover(&options.from, &options.to, |remains| {
-        if !options.json {
-            println!("{}", told(remains));
-        }
-        let name = found.insert(remains.clone()).cluster.as_str();
-        options.yes || confirmed(name)
-    });
+    let done =
+        synod_server::recover(&options.from, &options.to, options.revisions.bump_revision, |remains| {
+            if !options.json {
+                println!("{}", told(remains));
+            }
+            let name = found.insert(remains.clone()).cluster.as_str();
+            options.yes || confirmed(name)
+        });
     let done = done.map_err(|error| Failure::Storage(error.to_string()))?;
     let remains = found.expect("nothing is done without asking");
     if !done {
         return Err(Failure::No("Nothing was changed.".to_owned()));
     }
+    options.revisions.maybe_warn();
     let member = MemberAddress {
         name: remains.member.clone(),
         peers: remains.peers.clone(),
@@ -69,18 +99,18 @@ pub fn run(options: &Recover) -> Done {
     };
     let command = start_command(&options.to, &member, &remains.cluster, &remains.protocol);
     if options.json {
-        let Remains { cluster, member, last, committed, losses, .. } = &remains;
+        let Remains { cluster, member, last, committed, revision, losses, .. } = &remains;
         println!(
             "{}",
             json!({"cluster": cluster, "member": member, "epoch": last.1.0, "last": last.0.0, "committed": committed.0,
-                "losses": losses, "command": command})
+                "revision": revision, "losses": losses, "command": command})
         );
         return Ok(());
     }
     println!(
-        "\n{} is now a cluster of one member. Start it:\n  {command}\nThen add the other members, each with \
-         an empty data directory: see `synod member add --help`.",
-        remains.cluster
+        "\n{} is now a cluster of one member, with revision {} of the store. Start it:\n  {command}\nThen add \
+         the other members, each with an empty data directory: see `synod member add --help`.",
+        remains.cluster, remains.revision
     );
     Ok(())
 }

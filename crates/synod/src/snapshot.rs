@@ -3,7 +3,7 @@
 use crate::arguments::{Cluster, protocol};
 use crate::client::grpc::{CallError, Connection, NoAnswer, Status, UNAVAILABLE, authenticate};
 use crate::failure::{Done, Failure};
-use crate::recover::start_command;
+use crate::recover::{Revisions, start_command};
 use crate::runtime::block_on;
 use clap::{Args, Subcommand};
 use http::HeaderValue;
@@ -22,7 +22,7 @@ Examples:
   synod snapshot save monday.snapshot
   synod snapshot status monday.snapshot
   # A new cluster of one member, with the data of the snapshot
-  synod snapshot restore monday.snapshot --data-dir restored.data
+  synod snapshot restore monday.snapshot --data-dir restored.data --bump-revision clock --mark-compacted
   # The same with the data of an etcd cluster, saved by `etcdctl snapshot save`
   synod snapshot restore --from-etcd etcd.snapshot --data-dir restored.data
 
@@ -79,6 +79,8 @@ pub struct SnapshotRestore {
     /// Consensus protocol, with --from-etcd: raft, multi-paxos, zab or viewstamped [default: raft]
     #[arg(long, value_name = "NAME", value_parser = protocol, requires = "from_etcd")]
     pub protocol: Option<String>,
+    #[command(flatten)]
+    pub revisions: Revisions,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
@@ -204,11 +206,12 @@ fn restore(options: &SnapshotRestore) -> Done {
     let SnapshotRestore { data_dir, member, json, .. } = options;
     let Created { cluster, cluster_id, protocol, revision, left, snapshot } = create(options)?;
     let command = start_command(data_dir, member, &cluster, &protocol);
+    options.revisions.maybe_warn();
     if *json {
         println!(
             "{}",
             json!({"cluster": cluster, "cluster-id": cluster_id, "left": left, "command": command,
-                "snapshot": snapshot})
+                "revision": revision, "snapshot": snapshot})
         );
         return Ok(());
     }
@@ -223,24 +226,25 @@ fn restore(options: &SnapshotRestore) -> Done {
 
 fn create(options: &SnapshotRestore) -> Result<Created, Failure> {
     let SnapshotRestore { file, data_dir, member, cluster, .. } = options;
+    let bump = options.revisions.bump_revision;
     if !options.from_etcd {
-        let restored = synod_server::restore_snapshot(file, data_dir, member, cluster.as_deref());
+        let restored = synod_server::restore_snapshot(file, data_dir, member, cluster.as_deref(), bump);
         let restored = restored.map_err(failure)?;
         return Ok(Created {
             snapshot: described(&restored.snapshot),
             cluster: restored.cluster,
             cluster_id: restored.cluster_id,
             protocol: restored.snapshot.protocol,
-            revision: restored.snapshot.revision,
+            revision: restored.revision,
             left: restored.left,
         });
     }
     let cluster = cluster.as_deref().unwrap_or("synod");
     let protocol = options.protocol.as_deref().unwrap_or("raft");
-    let restored = synod_server::restore_etcd_snapshot(file, data_dir, member, cluster, protocol);
+    let restored = synod_server::restore_etcd_snapshot(file, data_dir, member, cluster, protocol, bump);
     let restored = restored.map_err(failure)?;
     Ok(Created {
-        snapshot: json!({"revision": restored.revision, "keys": restored.keys, "sha256": restored.hash}),
+        snapshot: json!({"revision": restored.snapshot_revision, "keys": restored.keys, "sha256": restored.hash}),
         cluster: restored.cluster,
         cluster_id: restored.cluster_id,
         protocol: restored.protocol,

@@ -22,6 +22,7 @@ pub mod etcd;
 mod label;
 mod lease;
 mod long_reads;
+mod lost_history;
 mod recipes;
 mod recover;
 mod roster;
@@ -38,6 +39,7 @@ pub use backup::{
     restore_snapshot, verify_snapshot,
 };
 pub use calls::{AskError, Calls, Machine, ProcessEvent, STOPPED};
+pub use lost_history::RevisionBump;
 pub use recover::{Remains, recover};
 
 /// A member that serves the store.

@@ -2,6 +2,7 @@
 //! majority.
 
 use super::draft::{Draft, close_state, open_state, parent};
+use super::lost_history::{RevisionBump, bump_revision, skip_cluster_ids, skip_numbers};
 use crate::base::Error;
 use crate::disk::{FileDisk, create_private, hold, sync_directory};
 use std::fs;
@@ -36,6 +37,8 @@ pub struct Remains {
     /// Index of the last entry that the member knew to be committed. Later entries are kept, although they
     /// may never have been acknowledged.
     pub committed: Index,
+    /// Revision of the etcd store in the recovered cluster.
+    pub revision: u64,
     /// Damaged parts of the member's own log.
     pub losses: Vec<String>,
 }
@@ -45,11 +48,17 @@ pub struct Remains {
 /// `from` is not changed, and must not be started again. `confirm` is called before anything is final.
 /// Returns false if it declined.
 ///
-/// Entries that other members had acknowledged, and this one had not received, are lost.
+/// Entries that other members had acknowledged, and this one had not received, are lost. New work gets
+/// ids that they cannot have used, and all tokens end. Revisions can repeat unless there is a `bump`.
 ///
 /// # Errors
 /// Fails if a directory cannot be used, or if the state or log is too damaged. `to` is not created then.
-pub fn recover(from: &Path, to: &Path, confirm: impl FnOnce(&Remains) -> bool) -> Result<bool, Error> {
+pub fn recover(
+    from: &Path,
+    to: &Path,
+    bump: Option<RevisionBump>,
+    confirm: impl FnOnce(&Remains) -> bool,
+) -> Result<bool, Error> {
     let refused = |path: &Path, why: String| Error::Directory { path: path.to_owned(), why };
     let (_lock, identity) = hold(from)?;
     let draft = Draft::begin(to)?;
@@ -64,7 +73,7 @@ pub fn recover(from: &Path, to: &Path, confirm: impl FnOnce(&Remains) -> bool) -
         admission: Admission::Key(key.public()),
         ..identity.record().ok_or_else(lost)?.clone()
     };
-    let found = apply_all(draft.path(), &identity, &record)?;
+    let found = apply_all(draft.path(), &identity, &record, bump)?;
     if !confirm(&found) {
         return Ok(false);
     }
@@ -84,7 +93,12 @@ pub fn recover(from: &Path, to: &Path, confirm: impl FnOnce(&Remains) -> bool) -
 }
 
 /// Applies the whole log to the state, durably.
-fn apply_all(work: &Path, identity: &Identity, record: &MemberRecord) -> Result<Remains, Error> {
+fn apply_all(
+    work: &Path,
+    identity: &Identity,
+    record: &MemberRecord,
+    bump: Option<RevisionBump>,
+) -> Result<Remains, Error> {
     let path = work.join("state");
     let state = |why: String| Error::State {
         path: path.clone(),
@@ -117,11 +131,16 @@ fn apply_all(work: &Path, identity: &Identity, record: &MemberRecord) -> Result<
         state(format!("this version of Synod does not know the protocol {:?} of the data", charter.protocol))
     };
     let protocol = LogProtocol::named(&charter.protocol).ok_or_else(unknown)?;
-    let salvaged = salvage(protocol, config, &mut disk, machine, record.to_context());
+    let salvaged = salvage(protocol, config, &mut disk, machine, record.to_context(), |machine, metadata| {
+        let skipped = skip_numbers(machine, identity.member, &mut metadata.applied)?;
+        skip_cluster_ids(machine, metadata, (protocol, &charter.founders()), skipped)?;
+        bump_revision(machine, bump).map(drop)
+    });
     let Salvaged { machine, last, committed, losses } = salvaged.map_err(|error| match error {
         StartError::Blank => state("neither the state nor the log contains data".to_owned()),
         other => state(other.to_string()),
     })?;
+    let revision = machine.store().revision().0.unsigned_abs();
     close_state(machine, &persisted).map_err(state)?;
     Ok(Remains {
         cluster: charter.name.clone(),
@@ -131,6 +150,7 @@ fn apply_all(work: &Path, identity: &Identity, record: &MemberRecord) -> Result<
         clients: record.clients.clone(),
         last,
         committed,
+        revision,
         losses,
     })
 }

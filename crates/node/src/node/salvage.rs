@@ -44,16 +44,18 @@ impl Salvaged<()> {
 /// 2. It gives the directory a new key, so that it and the members of the old cluster refuse each other.
 /// 3. It starts the member with [`Bootstrap::Salvaged`](crate::Bootstrap::Salvaged).
 ///
-/// `context` is the member's context in the new membership.
+/// `context` is the member's context in the new membership. `adapt` changes the state and its metadata before
+/// they are stored, for example to skip ids that the lost entries may have used.
 ///
 /// # Errors
-/// As [`Node::start`], and if the state machine cannot apply or store an entry.
+/// As [`Node::start`], and if the state machine cannot apply or store an entry, or if `adapt` fails.
 pub fn salvage<S: StateMachine>(
     protocol: LogProtocol,
     mut config: NodeConfig,
     disk: &mut dyn Disk,
     machine: S,
     context: Bytes,
+    adapt: impl FnOnce(&mut S, &mut Metadata) -> Result<(), String>,
 ) -> Result<Salvaged<S>, StartError> {
     // All entries must be in memory.
     config.log.tail_bytes_max = usize::MAX;
@@ -78,15 +80,22 @@ pub fn salvage<S: StateMachine>(
     if let Some(why) = failure {
         return Err(StartError::Machine(why));
     }
-    let AppliedState { metadata, mut machine, .. } = node.state;
+    let AppliedState { mut metadata, mut machine, .. } = node.state;
     if metadata.applied == Index::ZERO {
         return Err(StartError::Blank);
     }
     let last = (metadata.applied, metadata.epoch);
+    adapt(&mut machine, &mut metadata).map_err(StartError::Machine)?;
     found_alone(protocol, &mut machine, metadata, &founders, (id, context)).map_err(|error| {
         StartError::Machine(format!("the state machine cannot store the applied entries: {error}"))
     })?;
     Ok(Salvaged { machine, last, committed, losses })
+}
+
+/// Marks all member ids up to `highest` as used, in metadata that are passed to [`found_alone`] next.
+pub fn skip_member_ids(protocol: LogProtocol, metadata: &mut Metadata, founders: &[NodeId], highest: NodeId) {
+    // A membership remembers the highest id that it ever had.
+    metadata.membership = protocol.alone(&metadata.point(), founders, highest, Bytes::new());
 }
 
 /// Stores a state as the beginning of a new cluster, and begins to make it durable.

@@ -12,6 +12,7 @@ use super::{HostConfig, Input, Notice, Outbox, ProcessHost, Proposal};
 use crate::machine::StateMachine;
 use crate::node::ClusterId;
 use crate::spaces::{Command, Entry, ProcessId, Response, SpacesMachine, Step, Verdict};
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 use synod_protocols::commit::{self, Phase, TxnId};
@@ -68,12 +69,7 @@ pub fn detach(
     state.detach(member).map_err(|error| error.to_string())?;
     if let Some(counted) = counted {
         // New sagas get new numbers, because keyspaces remember the steps of the old ones.
-        let process = ProcessId::Orchestrator;
-        let begin = Step::new(process, Entry::Begin { member, nonce: 0 });
-        let (Index(incarnation), _) = apply(state, &mut applied, begin)?;
-        let records = vec![counted.to_bytes()];
-        let entry = Entry::Records { incarnation, sequence: 0, replaces: true, records };
-        apply(state, &mut applied, Step::new(process, entry))?;
+        append(state, &mut applied, member, ProcessId::Orchestrator, counted.to_bytes())?;
     }
     Ok((unfinished, applied))
 }
@@ -131,6 +127,20 @@ fn settle(host: &mut ProcessHost, state: &mut SpacesMachine, applied: &mut Index
         first = Input::Timeout;
     }
     Ok(())
+}
+
+/// Adds a record to the journal of a process, in a new incarnation on `member`.
+pub(super) fn append(
+    state: &mut SpacesMachine,
+    applied: &mut Index,
+    member: NodeId,
+    process: ProcessId,
+    record: Bytes,
+) -> Result<(), String> {
+    let (Index(incarnation), _) =
+        apply(state, applied, Step::new(process, Entry::Begin { member, nonce: 0 }))?;
+    let entry = Entry::Records { incarnation, sequence: 0, replaces: false, records: vec![record] };
+    apply(state, applied, Step::new(process, entry)).map(drop)
 }
 
 fn apply(state: &mut SpacesMachine, applied: &mut Index, step: Step) -> Result<(Index, Verdict), String> {

@@ -66,6 +66,7 @@ mod instance;
 mod interface;
 mod orchestrator;
 mod participants;
+mod renumber;
 #[cfg(test)]
 mod tests;
 
@@ -74,6 +75,7 @@ pub use instance::{CHECKPOINT_BYTES_MAX, CHECKPOINT_RECORDS};
 pub use interface::{
     Failure, HostConfig, Input, Notice, Outbox, Outcome, ProcessMessage, Proposal, ProposalId, Reply,
 };
+pub use renumber::{beyond_lost_history, renumber};
 
 use crate::node::ClientError;
 use crate::spaces::{Entry, MustRun, ProcessId, SpaceId, SpacesMachine, Step, Verdict};

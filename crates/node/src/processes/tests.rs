@@ -1,6 +1,6 @@
 use super::*;
 use crate::kv::{AnyMap, MemoryState};
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, Stored};
 use crate::node::ClusterId;
 use crate::spaces::{Command, Journal, Model, Resolution, Response, Secret};
 use bytes::Bytes;
@@ -106,6 +106,31 @@ impl Log {
     fn decision(&mut self, host: &mut ProcessHost, ticket: u64, work: [Vec<KeyOp>; 2]) -> Option<Decision> {
         let (replies, _) = self.run(host, run(ticket, work), usize::MAX);
         decision(&replies)
+    }
+
+    /// Opens the state again, as after a restart.
+    fn reopen(mut self) -> Log {
+        self.state.commit(Stored { replicated: "metadata".into(), own: "log".into() }).expect("committed");
+        Log { state: SpacesMachine::open(self.state.into_map()).expect("the same"), ..self }
+    }
+
+    /// Passes an input to a host, and applies all its proposals. Returns its other effects.
+    fn run_with_outside(&mut self, host: &mut ProcessHost, input: Input) -> Outbox {
+        let mut out = Outbox::default();
+        host.step(self.now, input, &self.state, &mut out);
+        while !out.proposals.is_empty() {
+            let input = self.propose(out.proposals.remove(0));
+            host.step(self.now, input, &self.state, &mut out);
+        }
+        out
+    }
+
+    /// Lists a keyspace for a client. Returns `key=value` for each pair, and the transaction in doubt.
+    fn list(&self, space: SpaceId, (prefix, after): (&str, &str), max: usize) -> (String, Option<TxnId>) {
+        let range = (prefix.as_bytes(), after.as_bytes());
+        let page = self.state.visible_values(coordinator_of(CLUSTER), space, range, max).expect("readable");
+        let pair = |(key, value): &(Bytes, Bytes)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
+        (page.found.iter().map(pair).collect::<Vec<_>>().join(" "), page.in_doubt)
     }
 
     fn balances(&self) -> [u64; 2] {
@@ -226,14 +251,10 @@ fn a_transaction_of_another_cluster_in_doubt_is_aborted_in_a_detached_state() {
         work: Some(work.to_bytes()),
     };
     let to = NodeId(SPACES[0].0);
-    let mut next = Some(Input::Message(ProcessMessage { from: elsewhere, to, message: prepare }));
-    let mut proposals = VecDeque::new();
-    while let Some(input) = next {
-        let mut out = Outbox::default();
-        leader.step(log.now, input, &log.state, &mut out);
-        proposals.extend(out.proposals);
-        next = proposals.pop_front().map(|proposal| log.propose(proposal));
-    }
+    log.run_with_outside(
+        &mut leader,
+        Input::Message(ProcessMessage { from: elsewhere, to, message: prepare }),
+    );
     assert_eq!(log.state.resolution(SPACES[0]), Ok(Resolution::InDoubt));
     let (unfinished, _) = detach(&mut log.state, CLUSTER, NodeId(1), log.index).expect("it settles");
     assert_eq!(unfinished, Unfinished { aborted: vec![(txn, "one".into())], ..Unfinished::default() });
@@ -417,4 +438,111 @@ fn work_is_refused_before_it_has_loaded_too_many_values() {
         keys.flat_map(|key| [KeyOp::Put { key: key.clone(), value: None }, KeyOp::Get { key }]).collect();
     assert_eq!(decide(work.clone()), Some(Decision::Abort));
     assert_eq!(decide(work[..40].to_vec()), Some(Decision::Commit));
+}
+
+fn put(key: &str, value: Option<&'static str>) -> KeyOp {
+    KeyOp::Put { key: key.into(), value: value.map(Bytes::from) }
+}
+
+#[test]
+fn reads_see_a_transaction_in_all_keyspaces_from_the_entry_with_its_decision() {
+    let mut decided_and_unapplied = 0;
+    for entries in 0.. {
+        let (mut log, mut leader) = Log::new();
+        let first = [vec![put("b", Some("1")), put("d", Some("1"))], vec![]];
+        assert_eq!(log.decision(&mut leader, 2, first), Some(Decision::Commit));
+        let mut work = transfer(30);
+        work[0].extend([put("e", Some("2")), put("c", Some("1")), put("b", None)]);
+        work[0].push(KeyOp::Add { key: "c".into(), by: 1, at_least: None });
+        let (_, late) = log.run(&mut leader, run(3, work), entries);
+        let is_commit = |record: &Bytes| {
+            let record = commit::CoordinatorRecord::from_bytes(record.clone());
+            matches!(record, Ok(commit::CoordinatorRecord::Committed { txn, .. }) if txn.number == 3)
+        };
+        let is_decided = log.state.records(ProcessId::Coordinator).expect("readable").iter().any(is_commit);
+        decided_and_unapplied += usize::from(is_decided && log.balances() != [70, 130]);
+        let (all, page, balance) = match is_decided {
+            true => ("account=70 c=2 d=1 e=2", "c=2 d=1", "130"),
+            false => ("account=100 b=1 d=1", "b=1 d=1", "100"),
+        };
+        for _ in 0..2 {
+            assert_eq!(log.list(SPACES[0], ("", ""), 9), (all.into(), None), "after {entries} entries");
+            assert_eq!(log.list(SPACES[0], ("", "account"), 2).0, page, "after {entries} entries");
+            assert_eq!(log.list(SPACES[0], ("d", ""), 9).0, "d=1", "after {entries} entries");
+            let read =
+                log.state.visible_value(coordinator_of(CLUSTER), SPACES[1], b"account").expect("readable");
+            assert_eq!((read.found, read.in_doubt), (Some(balance.into()), None), "after {entries} entries");
+            log = log.reopen();
+        }
+        if late.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(decided_and_unapplied, 2);
+}
+
+#[test]
+fn reads_name_a_transaction_of_another_cluster_while_it_may_change_their_result() {
+    let (mut log, mut leader) = Log::new();
+    let (from, to) = (coordinator_of(ClusterId(CLUSTER.0 + 1)), NodeId(SPACES[0].0));
+    let txn = TxnId { coordinator: from, epoch: 1, number: 1 };
+    let stamp = commit::Stamp { epoch: 1, floor: txn };
+    let work = Some(vec![KeyOp::Get { key: "account".into() }, put("new", Some("1"))].to_bytes());
+    let message = Message::Prepare { stamp, txn, addresses: vec![from], peers: vec![], incarnation: 0, work };
+    log.run_with_outside(&mut leader, Input::Message(ProcessMessage { from, to, message }));
+    // A checkpoint replaces the record of the vote.
+    for ticket in 2..2 + CHECKPOINT_RECORDS as u64 {
+        let work = [vec![put("other", Some("1"))], vec![]];
+        assert_eq!(log.decision(&mut leader, ticket, work), Some(Decision::Commit));
+    }
+    for _ in 0..2 {
+        let in_doubt =
+            |key| log.state.visible_value(coordinator_of(CLUSTER), SPACES[0], key).expect("a read").in_doubt;
+        assert_eq!([&b"new"[..], b"ne", b"account"].map(in_doubt), [Some(txn), None, None]);
+        for (range, max) in [(("", ""), 2), (("n", ""), 1), (("", "account"), 1)] {
+            assert_eq!(log.list(SPACES[0], range, max).1, Some(txn), "{range:?}");
+        }
+        for (range, max) in [(("", ""), 1), (("a", ""), 9), (("", "new"), 9)] {
+            assert_eq!(log.list(SPACES[0], range, max).1, None, "{range:?}");
+        }
+        assert_eq!(log.list(SPACES[1], ("", ""), 9).1, None);
+        log = log.reopen();
+    }
+    let message = Message::Decide { stamp, txn, decision: Decision::Commit };
+    log.run_with_outside(&mut leader, Input::Message(ProcessMessage { from, to, message }));
+    assert_eq!(log.list(SPACES[0], ("n", ""), 9), ("new=1".into(), None));
+}
+
+#[test]
+fn after_renumbering_new_work_has_new_ids_and_unfinished_sagas_keep_theirs() {
+    let begin = || {
+        let steps = vec![saga::Step::new("step", NodeId(99), "act".into(), "undo".into())];
+        Input::Saga(saga::Request::Begin { ticket: Ticket(1), plan: saga::Plan { steps } })
+    };
+    let asked = |out: Outbox| -> Vec<u64> {
+        let saga = |(_, message)| match message {
+            saga::Message::Act { saga, .. } => saga.0,
+            other => panic!("{other:?}"),
+        };
+        out.services.into_iter().map(saga).collect()
+    };
+    let (mut log, mut old) = Log::new();
+    assert_eq!(asked(log.run_with_outside(&mut old, begin())), [1]);
+    let skipped = renumber(&mut log.state, NodeId(1), &mut log.index, Duration::from_secs(5));
+    assert_eq!(skipped, Ok(5_000_000));
+    // The second leader recovers from a checkpoint.
+    let mut last = 5_000_000;
+    for (member, epoch) in [(1, 5_000_001), (2, 5_000_002)] {
+        let mut leader = host(member);
+        log.run_with_outside(&mut leader, Input::Role { leads: true });
+        assert_eq!(asked(log.run_with_outside(&mut leader, Input::Timeout)).first(), Some(&1));
+        assert_eq!(leader.coordinator().map(Coordinator::epoch), Some(epoch));
+        for _ in 0..CHECKPOINT_RECORDS {
+            last += 1;
+            assert_eq!(asked(log.run_with_outside(&mut leader, begin())), [last]);
+        }
+    }
+    // This clock is behind the one of the first renumbering.
+    let skipped = renumber(&mut log.state, NodeId(1), &mut log.index, Duration::from_secs(2));
+    assert_eq!(skipped, Ok(last + 2_000_000));
 }

@@ -29,7 +29,14 @@ fn starts_or_refuses(protocol: LogProtocol) {
         disk.write(segment, 0, input).expect("there is room");
         disk.sync(segment).expect("the disk works");
         let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
-        let _ = salvage(protocol, existing.clone(), &mut disk.clone(), machine.crash(10), Bytes::new());
+        let _ = salvage(
+            protocol,
+            existing.clone(),
+            &mut disk.clone(),
+            machine.crash(10),
+            Bytes::new(),
+            |_, _| Ok(()),
+        );
         let (now, mut out) = (Time::from_millis(1), Outbox::default());
         if let Ok(mut node) = Node::start(protocol, existing, &mut disk, machine.clone(), now, &mut out) {
             node.step(now, Input::Timeout, &mut out);

@@ -32,7 +32,8 @@ fn goes_on_alone(protocol: LogProtocol, state_is_lost: bool) {
     let (mut disk, machine) = left_behind(protocol, 20, state_is_lost);
     let id = NodeId(1);
     let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(id) };
-    let salvaged = salvage(protocol, existing, &mut disk, machine, "alone".into()).expect("it is whole");
+    let salvaged =
+        salvage(protocol, existing, &mut disk, machine, "alone".into(), |_, _| Ok(())).expect("it is whole");
     let mut machine = salvaged.machine;
     machine.persisted(Salvaged::TICKET);
     assert_eq!(machine.commands.len(), 20, "{}", protocol.name());
@@ -82,8 +83,14 @@ fn every_protocol_continues_on_one_member_after_the_loss_of_a_majority() {
 #[test]
 fn an_empty_directory_cannot_be_salvaged() {
     let config = NodeConfig { bootstrap: Bootstrap::Found, ..config(NodeId(1)) };
-    let nothing =
-        salvage(named("raft"), config, &mut MemoryDisk::default(), List::default(), Default::default());
+    let nothing = salvage(
+        named("raft"),
+        config,
+        &mut MemoryDisk::default(),
+        List::default(),
+        Default::default(),
+        |_, _| Ok(()),
+    );
     assert!(matches!(nothing, Err(StartError::Blank)));
 }
 
@@ -111,7 +118,7 @@ fn salvaged_after_damage(protocol: LogProtocol, stored: usize) -> Vec<usize> {
             node.flush(now, &mut out);
             out.disk.into_iter().for_each(|command| drop(command.execute(&mut disk)));
         }
-        let salvaged = salvage(protocol, existing, &mut disk, machine.clone(), "alone".into());
+        let salvaged = salvage(protocol, existing, &mut disk, machine.clone(), "alone".into(), |_, _| Ok(()));
         let commands = salvaged.map(|salvaged| salvaged.machine.commands).unwrap_or_default();
         assert!(commands.iter().zip(0..).all(|(command, number)| *command == number.to_string()));
         commands.len()

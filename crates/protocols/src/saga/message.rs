@@ -192,6 +192,11 @@ pub enum SagaRecord {
         /// The latest saga.
         saga: SagaId,
     },
+    /// Ids are skipped, because lost records may have used them. The host writes this record.
+    Skipped {
+        /// The last skipped id.
+        saga: SagaId,
+    },
 }
 
 crate::wire_format!(enum SagaRecord {
@@ -204,6 +209,7 @@ crate::wire_format!(enum SagaRecord {
     7 => Agreed { saga, step },
     8 => Ended { saga },
     9 => Counted { saga },
+    10 => Skipped { saga },
 });
 
 impl Describe for SagaRecord {
@@ -218,6 +224,7 @@ impl Describe for SagaRecord {
             SagaRecord::Agreed { .. } => "Agreed",
             SagaRecord::Ended { .. } => "Ended",
             SagaRecord::Counted { .. } => "Counted",
+            SagaRecord::Skipped { .. } => "Skipped",
         }
     }
 
@@ -230,7 +237,9 @@ impl Describe for SagaRecord {
             | SagaRecord::Undone { saga, step }
             | SagaRecord::Agreed { saga, step } => format!("{saga} step {step}"),
             SagaRecord::Backward { saga, why } => format!("{saga}: {why}"),
-            SagaRecord::Ended { saga } | SagaRecord::Counted { saga } => format!("{saga}"),
+            SagaRecord::Ended { saga } | SagaRecord::Counted { saga } | SagaRecord::Skipped { saga } => {
+                format!("{saga}")
+            }
         }
     }
 }

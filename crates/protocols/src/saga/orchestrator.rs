@@ -22,6 +22,8 @@ pub struct Orchestrator {
     config: Config,
     /// Id of the latest saga.
     last: SagaId,
+    /// Last id that was skipped, or zero. Skipped ids do not count for [`Limits::window_max`].
+    skipped: SagaId,
     /// Unfinished sagas.
     sagas: LiteMap<SagaId, Saga>,
     /// Latest finished sagas, kept for display only.
@@ -52,6 +54,7 @@ impl Process for Orchestrator {
         let mut orchestrator = Orchestrator {
             config,
             last: SagaId(0),
+            skipped: SagaId(0),
             sagas: LiteMap::new(),
             over: LiteMap::new(),
             is_full: false,
@@ -89,7 +92,7 @@ impl Process for Orchestrator {
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
-        (self.last, self.is_full, self.abstains).hash(digest);
+        (self.last, self.skipped, self.is_full, self.abstains).hash(digest);
         for (id, saga) in &self.sagas {
             (id, &saga.plan, &saga.backward).hash(digest);
             for Progress { state, is_agreed, paused, attempts, resend } in &saga.steps {
@@ -132,6 +135,7 @@ impl Checkpoint for Orchestrator {
                 records.push(Record::Ended { saga: *id });
             }
         }
+        records.extend((self.skipped > SagaId(0)).then_some(Record::Skipped { saga: self.skipped }));
         records.push(Record::Counted { saga: self.last });
         records
     }
@@ -200,6 +204,7 @@ impl Orchestrator {
             }
             Record::Ended { saga } => self.end(saga),
             Record::Counted { saga } => self.last = saga,
+            Record::Skipped { saga } => (self.last, self.skipped) = (saga, saga),
         }
     }
 
@@ -256,7 +261,8 @@ impl Orchestrator {
             return Err(Refusal::Size);
         }
         let Limits { sagas_max, window_max, .. } = self.config.limits;
-        if self.is_full || self.sagas.len() >= sagas_max || self.last.0 + 1 - self.floor().0 >= window_max {
+        let oldest = self.floor().max(self.skipped);
+        if self.is_full || self.sagas.len() >= sagas_max || self.last.0 + 1 - oldest.0 >= window_max {
             return Err(Refusal::Busy);
         }
         self.last = SagaId(self.last.0 + 1);

@@ -15,7 +15,7 @@ on_every_protocol! {
 }
 
 /// Writes a snapshot of a member to a file.
-fn save(endpoint: &str, file: &Path) {
+pub(crate) fn save(endpoint: &str, file: &Path) {
     let parts = until("a snapshot is sent", || {
         let request = pb::SnapshotRequest {};
         let sent: Result<Vec<pb::SnapshotResponse>, _> =
@@ -36,7 +36,7 @@ fn restored(protocol: &str, file: &Path) -> (Cluster, Vec<String>) {
     let config = &mut cluster.configs[0];
     config.protocol = protocol.to_owned();
     let restored =
-        restore_snapshot(file, &config.data_dir, &config.members[0], None).expect("it is restored");
+        restore_snapshot(file, &config.data_dir, &config.members[0], None, None).expect("it is restored");
     cluster.up(0);
     (cluster, restored.left)
 }
@@ -130,7 +130,7 @@ fn members_of_the_old_cluster_refuse_a_restored_one() {
     // The restored member takes the place of the first one.
     let config = &mut cluster.configs[0];
     config.data_dir = directory.path().join("restored");
-    let restored = restore_snapshot(&file, &config.data_dir, &config.members[0], None);
+    let restored = restore_snapshot(&file, &config.data_dir, &config.members[0], None, None);
     let restored = restored.expect("it is restored");
     assert_ne!(restored.cluster_id, restored.snapshot.cluster_id);
     cluster.up(0);
@@ -197,7 +197,7 @@ fn a_damaged_snapshot_and_an_existing_directory_are_refused() {
     ] {
         fs::write(&file, bytes).expect("written");
         let refused =
-            [verify_snapshot(&file).map(drop), restore_snapshot(&file, &to, member, None).map(drop)];
+            [verify_snapshot(&file).map(drop), restore_snapshot(&file, &to, member, None, None).map(drop)];
         for result in refused {
             let why = result.expect_err("it is damaged").to_string();
             assert!(why.contains(expected), "{why}");
@@ -206,7 +206,7 @@ fn a_damaged_snapshot_and_an_existing_directory_are_refused() {
     }
     fs::write(&file, intact).expect("written");
     fs::create_dir(&to).expect("created");
-    let refused = restore_snapshot(&file, &to, member, None).expect_err("the directory exists");
+    let refused = restore_snapshot(&file, &to, member, None, None).expect_err("the directory exists");
     assert!(matches!(&refused, Error::Directory { why, .. } if why.contains("already exists")), "{refused}");
 }
 
@@ -219,7 +219,8 @@ fn a_restored_directory_is_private_and_does_not_start_without_its_last_file() {
     save(&cluster.endpoint(0), &file);
     let config = &cluster.configs[0];
     // A slash at the end makes no difference.
-    restore_snapshot(&file, &directory.path().join("new/"), &config.members[0], None).expect("restored");
+    restore_snapshot(&file, &directory.path().join("new/"), &config.members[0], None, None)
+        .expect("restored");
     let mode = fs::metadata(&to).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "it contains passwords");
     // An interrupted restoration leaves a directory without an identity.

@@ -301,20 +301,21 @@ fn a_cluster_without_majority_is_recovered_from_one_member() {
         let mut cluster = three(protocol);
         (0..3).for_each(|i| cluster.down(i));
         let (from, to) = (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("recovered"));
-        assert!(!synod_server::recover(&from, &to, |_| false).expect("it is whole"), "nobody agreed");
+        assert!(!synod_server::recover(&from, &to, None, |_| false).expect("it is whole"), "nobody agreed");
         assert!(!to.exists());
-        let done = synod_server::recover(&from, &to, |remains| {
+        let done = synod_server::recover(&from, &to, None, |remains| {
             assert_eq!((&*remains.cluster, &*remains.member, &*remains.protocol), ("synod", "n3", *protocol));
             true
         });
         assert!(done.expect("it is whole"));
-        let said = synod_server::recover(&from, &to, |_| true).expect_err("it is there already").to_string();
+        let said =
+            synod_server::recover(&from, &to, None, |_| true).expect_err("it is there already").to_string();
         assert!(said.contains("already exists"), "{said}");
-        let inside =
-            synod_server::recover(&from, &from.join("new"), |_| true).expect_err("it would copy itself");
+        let inside = synod_server::recover(&from, &from.join("new"), None, |_| true)
+            .expect_err("it would copy itself");
         assert!(inside.to_string().contains("choose a directory outside of it"), "{inside}");
         let again = cluster.directory.path().join("again");
-        assert!(synod_server::recover(&to, &again, |_| true).expect("it has yet to start"));
+        assert!(synod_server::recover(&to, &again, None, |_| true).expect("it has yet to start"));
         let members = cluster.configs[2].members[2..].to_vec();
         cluster.configs[2] = Config { data_dir: to, members, ..cluster.configs[2].clone() };
         cluster.up(2);

@@ -26,7 +26,7 @@ fn restored(protocol: &str, file: &Path) -> (Cluster, RestoredEtcd) {
     let config = &mut cluster.configs[0];
     config.protocol = protocol.to_owned();
     let restored =
-        restore_etcd_snapshot(file, &config.data_dir, &config.members[0], &config.cluster, protocol)
+        restore_etcd_snapshot(file, &config.data_dir, &config.members[0], &config.cluster, protocol, None)
             .expect("it is restored");
     cluster.up(0);
     (cluster, restored)
@@ -173,11 +173,12 @@ fn damaged_and_foreign_files_are_refused() {
         (Vec::new(), "etcdctl snapshot save"),
     ] {
         fs::write(&file, bytes).expect("written");
-        let error = restore_etcd_snapshot(&file, &to, member, "synod", "raft").expect_err("it is damaged");
+        let error =
+            restore_etcd_snapshot(&file, &to, member, "synod", "raft", None).expect_err("it is damaged");
         assert!(matches!(&error, Error::Snapshot { why, .. } if why.contains(expected)), "{error}");
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "nothing else is left");
     }
     fs::write(&file, SAMPLE).expect("written");
-    let unknown = restore_etcd_snapshot(&file, &to, member, "synod", "paxakos");
+    let unknown = restore_etcd_snapshot(&file, &to, member, "synod", "paxakos", None);
     assert!(matches!(&unknown, Err(Error::Config(_))), "{unknown:?}");
 }

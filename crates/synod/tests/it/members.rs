@@ -424,9 +424,12 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     let recover = ["recover", from.to_str().expect("text"), "--to", to.to_str().expect("text")];
     let (code, _, err) = cluster.synod(&recover);
     assert!(code == 2 && err.contains("add --yes") && !to.exists(), "{code} {err}");
-    let (code, said, err) = cluster.synod(&[&recover[..], &["--yes"]].concat());
-    assert_eq!(code, 0, "{err}");
-    assert!(said.contains("are lost for good"), "{said}");
+    let (code, _, err) = cluster.synod(&[&recover[..], &["--yes", "--bump-revision", "1000"]].concat());
+    assert!(code == 2 && err.contains("--mark-compacted") && !to.exists(), "{code} {err}");
+    let confirmed = ["--yes", "--bump-revision", "1000", "--mark-compacted"];
+    let (code, said, err) = cluster.synod(&[&recover[..], &confirmed].concat());
+    assert_eq!((code, err.as_str()), (0, ""));
+    assert!(said.contains("are lost for good") && said.contains("with revision 100"), "{said}");
     cluster.paste("n1", &said);
     *cluster.clients.lock().expect("no panic") = vec![first];
     cluster.eventually("n1 goes on alone", |cluster| {
@@ -465,7 +468,8 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
     let member = cluster.founders[0].clone();
     let (code, said, err) =
         cluster.synod(&["snapshot", "restore", &file, "--data-dir", &to, "--member", &member]);
-    assert_eq!(code, 0, "{err}");
+    assert!(code == 0 && err.contains("Warning: the revision was not raised"), "{code} {err}");
+    assert!(said.contains(&format!("with revision {} ", saved["revision"])), "{said}");
     cluster.paste("n1", &said);
     cluster.eventually("n1 has the data", |cluster| {
         let (code, out, _) = cluster.synod(&["get", "a"]);
@@ -494,6 +498,10 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     });
     assert_eq!(cluster.grow(), "n2");
     let other = cluster.folder.join("n1/other").display().to_string();
+    let raised = format!("{other}-raised");
+    let bump = ["--data-dir", &raised, "--bump-revision", "1000", "--mark-compacted"];
+    let (_, said, err) = cluster.synod(&[&restore[..4], &bump].concat());
+    assert!(said.contains("revision 1062") && err.is_empty(), "{said} {err}");
     let (code, _, err) = cluster.synod(&["snapshot", "restore", sample, "--data-dir", &other]);
     assert!(code == 1 && err.contains("--from-etcd"), "{code} {err}");
 }

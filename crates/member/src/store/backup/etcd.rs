@@ -16,6 +16,7 @@ use super::format::damaged;
 use super::new_cluster::{MEMBER, NewCluster};
 use crate::base::{Error, MemberAddress, PROTOCOLS};
 use crate::store::draft::{Persisted, open_map};
+use crate::store::lost_history::{RevisionBump, bump_revision};
 use bytes::Buf;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -50,8 +51,10 @@ pub struct RestoredEtcd {
     pub cluster_id: String,
     /// Consensus protocol of the new cluster.
     pub protocol: String,
-    /// Revision of the store, as in etcd.
+    /// Revision of the store in the new cluster.
     pub revision: u64,
+    /// Revision of the store in the snapshot.
+    pub snapshot_revision: u64,
     /// Number of keys.
     pub keys: u64,
     /// SHA-256 hash of the database in the snapshot, in hexadecimal.
@@ -64,7 +67,8 @@ pub struct RestoredEtcd {
 /// directory `to` of its first member.
 ///
 /// All keys have the same revisions, versions and history as in etcd, so watches and transactions of clients
-/// continue. `protocol` is one of [`PROTOCOLS`]. Further members join as usual.
+/// continue. `protocol` is one of [`PROTOCOLS`]. Further members join as usual. Revisions after the snapshot
+/// repeat unless there is a `bump`.
 ///
 /// # Errors
 /// The file is not an intact snapshot of etcd, a name or an address is invalid, or the directory exists
@@ -75,6 +79,7 @@ pub fn restore_etcd_snapshot(
     member: &MemberAddress,
     cluster: &str,
     protocol: &str,
+    bump: Option<RevisionBump>,
 ) -> Result<RestoredEtcd, Error> {
     let unknown = || {
         let known = PROTOCOLS.join(", ");
@@ -87,8 +92,9 @@ pub fn restore_etcd_snapshot(
 
     let new = NewCluster::begin(to, member, Some(cluster))?;
     let (store, persisted, rest) = import_into(&new, file, (&input, bytes))?;
-    let (revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
-    let machine = SpacesMachine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
+    let (snapshot_revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
+    let mut machine = SpacesMachine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
+    let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
     // The state counts as the first entry of the new cluster's log.
     let metadata = Metadata { applied: Index(1), epoch: Epoch(1), ..Metadata::default() };
     let charter = new.finish((machine, persisted), metadata, &[MEMBER], name)?;
@@ -97,6 +103,7 @@ pub fn restore_etcd_snapshot(
         cluster: charter.name,
         protocol: charter.protocol,
         revision,
+        snapshot_revision,
         keys,
         hash: hash.to_string(),
         left: rest.described(),

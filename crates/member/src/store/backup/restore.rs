@@ -5,6 +5,7 @@ use super::etcd::{HASH_BYTES, import_into, verify};
 use super::format::{Header, OwnParts, damaged};
 use super::new_cluster::{MEMBER, NewCluster};
 use crate::base::{Error, MemberAddress};
+use crate::store::lost_history::{RevisionBump, bump_revision, skip_numbers};
 use std::fs::File;
 use std::path::Path;
 use synod_node::metadata::{LogStart, Metadata};
@@ -50,6 +51,8 @@ pub struct Restored {
     pub cluster: String,
     /// Random id of the new cluster, in hexadecimal.
     pub cluster_id: String,
+    /// Revision of the etcd store in the new cluster.
+    pub revision: u64,
     /// Work of the old cluster that does not continue, one sentence each.
     pub left: Vec<String>,
 }
@@ -66,6 +69,7 @@ pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
 ///
 /// The cluster gets a new random id. Members, databases and other clusters do not take it for the old one.
 /// Its name is that of the old one unless `cluster` gives another. Further members join as usual.
+/// Revisions after the snapshot repeat unless there is a `bump`.
 ///
 /// # Errors
 /// The file is not an intact snapshot, a name or an address is invalid, or the directory exists already or
@@ -75,6 +79,7 @@ pub fn restore_snapshot(
     to: &Path,
     member: &MemberAddress,
     cluster: Option<&str>,
+    bump: Option<RevisionBump>,
 ) -> Result<Restored, Error> {
     let bad = |why: String| bad(file, why);
     let Snapshot { input, bytes, header, info } = Snapshot::open(file)?;
@@ -96,14 +101,16 @@ pub fn restore_snapshot(
     let stored = Stored { replicated: metadata.encode(), own: LogStart::default().encode() };
     machine.commit(stored).map_err(|error| new.failed(error.to_string()))?;
     let mut left = empty(machine.registry());
-    let (unfinished, applied) =
+    let (unfinished, mut applied) =
         detach(&mut machine, old.cluster, MEMBER, metadata.applied).map_err(|why| new.failed(why))?;
     left.extend(told(&unfinished));
+    skip_numbers(&mut machine, MEMBER, &mut applied).map_err(|why| new.failed(why))?;
+    let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
     let metadata = Metadata { applied, ..metadata };
     let name = (cluster.unwrap_or(&old.name), &old.protocol[..]);
     let charter = new.finish((machine, persisted), metadata, &old.founders(), name)?;
     let cluster_id = format!("{:x}", charter.cluster.0);
-    Ok(Restored { snapshot: info, cluster: charter.name, cluster_id, left })
+    Ok(Restored { snapshot: info, cluster: charter.name, cluster_id, revision, left })
 }
 
 fn bad(file: &Path, why: String) -> Error {

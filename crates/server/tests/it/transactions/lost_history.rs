@@ -1,0 +1,169 @@
+//! Ids, revisions and tokens of clusters that continue from the same older data, one after the other.
+
+use super::between::Door;
+use super::clusters::{self, banks, named, urls};
+use super::databases::{self, Ledger};
+use super::*;
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use synod_server::{RevisionBump, recover, restore_snapshot};
+use synod_store::proto::etcdserverpb as pb;
+
+on_every_protocol! {
+    recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token;
+}
+
+/// Returns a copy of the only member's directory. The member continues.
+fn older_copy(cluster: &mut Cluster) -> PathBuf {
+    cluster.down(0);
+    let older = cluster.directory.path().join("older");
+    crate::identity::copy(&cluster.configs[0].data_dir, &older);
+    cluster.up(0);
+    older
+}
+
+/// Replaces the only member by one that is recovered from `older`.
+fn go_back(cluster: &mut Cluster, older: &Path, name: &str) {
+    cluster.down(0);
+    let to = cluster.directory.path().join(name);
+    assert!(recover(older, &to, Some(RevisionBump::Clock), |_| true).expect("it is whole"));
+    cluster.configs[0].data_dir = to;
+    cluster.up(0);
+    cluster.leader();
+}
+
+/// Registers a service that accepts everything. Returns it with the idempotency keys that it receives.
+fn shop(endpoint: &str) -> (Door, Arc<Mutex<HashSet<String>>>) {
+    let keys = Arc::new(Mutex::new(HashSet::new()));
+    let received = Arc::clone(&keys);
+    let door = Door::open(move |asked| {
+        let key = asked.headers.get("idempotency-key").and_then(|key| key.to_str().ok());
+        received.lock().expect("no panic").extend(key.map(str::to_owned));
+        Some((200, None, "{}".into()))
+    });
+    let made = surely(endpoint, "PUT", "/v1/participants/shop", &json!({"kind": "http", "url": door.url}));
+    assert_eq!(made.status, 201, "{made:?}");
+    (door, keys)
+}
+
+/// Begins a saga with one step at the shop. Returns its id.
+fn order(endpoint: &str, waits: bool) -> String {
+    let post = json!({"post": {"path": "/order", "body": {}}});
+    let step = json!({
+        "name": "order", "service": "shop", "action": post, "compensation": post, "waits-for-person": waits
+    });
+    let begun = surely(endpoint, "POST", "/v1/sagas", &json!({"name": "order", "steps": [step]}));
+    begun.json()["saga"].as_str().unwrap_or_else(|| panic!("{begun:?}")).to_owned()
+}
+
+fn wait_until_done(endpoint: &str, saga: &str) {
+    let path = format!("/v1/sagas/{saga}");
+    until("the saga is done", || {
+        (surely(endpoint, "GET", &path, &Value::Null).json()["state"] == "done").then_some(())
+    });
+}
+
+fn next_revision(endpoint: &str) -> i64 {
+    until("a put is accepted", || put(endpoint, "k", "v").ok()).header.expect("a header").revision
+}
+
+/// Adds a member that never starts. Returns its id.
+fn add_member(endpoint: &str) -> u64 {
+    let request = pb::MemberAddRequest {
+        peer_urls: vec!["http://127.0.0.1:1".into()],
+        is_learner: true,
+        ..Default::default()
+    };
+    let added: pb::MemberAddResponse =
+        until("it is added", || call(endpoint, "/etcdserverpb.Cluster/MemberAdd", &request, CALL).ok());
+    added.member.expect("a member").id
+}
+
+fn recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token(protocol: &str) {
+    let ((mut cluster, here), (_other, there)) =
+        (Cluster::of(protocol, 1).with_endpoints(), named("there", 1));
+    let here = &here[0];
+    banks(here, &there, &urls(&there));
+    let (_shop, keys) = shop(here);
+    let waiting = order(here, true);
+    assert_eq!(waiting, "s1");
+    let older = older_copy(&mut cluster);
+    let (mut ids, mut revision, mut token) = (HashSet::new(), 0, None::<String>);
+    for (round, next) in (1..).zip([Some("first"), Some("second"), None]) {
+        let saga = order(here, false);
+        wait_until_done(here, &saga);
+        assert_eq!(keys.lock().expect("no panic").len(), round, "each saga has a new key");
+        let paid = run(here, &clusters::payment(1)).json();
+        assert_eq!(paid["decision"], "commit", "{paid}");
+        assert_eq!(value(&there[0], "bank2", "y"), (100 + round).to_string());
+        let space = surely(here, "PUT", "/v1/keyspaces/new", &json!({"model": "linearizable"})).json();
+        let (space, member) = (format!("keyspace {}", space["id"]), format!("member {}", add_member(here)));
+        for id in [saga, paid["transaction"].to_string(), space, member] {
+            assert!(ids.insert(id.clone()), "{id} is used again");
+        }
+        let before = std::mem::replace(&mut revision, next_revision(here));
+        assert!(revision > before, "{revision} follows {before}");
+        let path = "/v1/keyspaces/bank1/keys/x";
+        if let Some(token) = &token {
+            let refused = exchange(here, "GET", path, &[("synod-session", token)], "").expect("an answer");
+            assert_eq!(refused.code(), "session-forged", "{refused:?}");
+        }
+        token = surely(here, "GET", path, &Value::Null).json()["session"].as_str().map(str::to_owned);
+        assert!(token.is_some());
+        if let Some(name) = next {
+            go_back(&mut cluster, &older, name);
+        }
+    }
+    // The saga that continues keeps its key.
+    let resumed = surely(here, "POST", "/v1/sagas/s1/steps/order/resume", &Value::Null);
+    assert!(resumed.status < 300, "{resumed:?}");
+    wait_until_done(here, &waiting);
+    let keys = keys.lock().expect("no panic");
+    let prefixes: HashSet<_> = keys.iter().filter_map(|key| key.split('/').next()).collect();
+    assert!(prefixes.len() == 1 && keys.iter().any(|key| key.ends_with("/s1/order/act")), "{keys:?}");
+}
+
+#[test]
+fn a_database_executes_the_new_transactions_of_a_recovered_cluster() {
+    let Some(ledger) = Ledger::open() else { return };
+    let (mut cluster, here) = Cluster::start(1).with_endpoints();
+    bank(&here[0], "bank1", &["x"]);
+    assert_eq!(ledger.register(&here[0]).status, 201);
+    let older = older_copy(&mut cluster);
+    for (balance, next) in [(990, Some("first")), (980, Some("second")), (970, None)] {
+        let paid = run(&here[0], &databases::payment(10)).json();
+        assert_eq!(paid["decision"], "commit", "{paid}");
+        until("the database has committed", || (ledger.balance() == balance).then_some(()));
+        if let Some(name) = next {
+            go_back(&mut cluster, &older, name);
+        }
+    }
+}
+
+#[test]
+fn restorations_of_the_same_snapshot_repeat_no_saga_and_no_revision() {
+    let (mut cluster, here) = Cluster::start(1).with_endpoints();
+    let (here, (_shop, keys)) = (&here[0], shop(&here[0]));
+    let (saved, file) = (next_revision(here), cluster.directory.path().join("a.snapshot"));
+    crate::backup::save(here, &file);
+    let (mut sagas, mut revision) = (HashSet::from([order(here, false)]), next_revision(here));
+    wait_until_done(here, "s1");
+    for name in ["first", "second"] {
+        cluster.down(0);
+        let config = &mut cluster.configs[0];
+        config.data_dir = cluster.directory.path().join(name);
+        let bump = Some(RevisionBump::Clock);
+        restore_snapshot(&file, &config.data_dir, &config.members[0], None, bump).expect("it is restored");
+        cluster.up(0);
+        let saga = order(here, false);
+        wait_until_done(here, &saga);
+        assert!(sagas.insert(saga) && keys.lock().expect("no panic").len() == sagas.len(), "{sagas:?}");
+        let current = range(here, &pb::RangeRequest { key: "k".into(), ..Default::default() });
+        assert_eq!(current.expect("a read").kvs[0].mod_revision, saved, "keys keep their revisions");
+        let lost = range(here, &pb::RangeRequest { key: "k".into(), revision, ..Default::default() });
+        assert!(lost.is_err_and(|refused| refused.message.contains("compacted")));
+        let before = std::mem::replace(&mut revision, next_revision(here));
+        assert!(revision > before, "{revision} follows {before}");
+    }
+}
