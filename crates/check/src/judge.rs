@@ -26,6 +26,9 @@ pub use object::Object;
 /// Estimated memory in bytes that every check needs for each operation, beside the history itself.
 const WORKING_BYTES: usize = 300;
 
+/// Reason of the verdict "unknown" for a history in which no operation succeeded.
+pub const NOTHING_SUCCEEDED: &str = "no operation succeeded, so nothing was tested";
+
 /// A consistency model. `docs/checking.md` defines each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
@@ -142,7 +145,7 @@ pub struct Judgement {
     pub object: Object,
     /// Number of operations.
     pub operations: usize,
-    /// Number of operations that succeeded. If it is 0, every model holds trivially and nothing was tested.
+    /// Number of operations that succeeded. If it is 0, nothing was tested, and no answer is "yes".
     pub succeeded: usize,
     /// Number of events: invocations, returns and notes.
     pub events: usize,
@@ -164,6 +167,13 @@ impl Judgement {
         let holds = |finding: &&Finding| finding.answer.is_yes() && finding.follows_from.is_none();
         self.findings.iter().filter(holds).map(|finding| finding.model).collect()
     }
+
+    /// Turns every "yes" into "unknown", because the history shows too little of the system. Violations stay.
+    pub fn mark_inconclusive(&mut self, why: &str) {
+        for finding in self.findings.iter_mut().filter(|finding| finding.answer.is_yes()) {
+            (finding.answer, finding.follows_from) = (Answer::Unknown(why.to_owned()), None);
+        }
+    }
 }
 
 /// Checks a history against `model`, or against all models of its object if `model` is `None`.
@@ -171,8 +181,8 @@ impl Judgement {
 /// If a single model cannot be decided, the stronger ones are tried, because they may be easier to prove.
 ///
 /// If `object` is `None`, [`Object::of`] infers it. `limits` apply to each model separately. For a history
-/// without operations every answer is "unknown", so that a broken recorder does not look like a correct
-/// system.
+/// without a successful operation every answer is "unknown", so that a broken recorder or a dead system does
+/// not look like a correct one.
 ///
 /// # Errors
 ///
@@ -231,13 +241,12 @@ pub fn judge(
     }
     refute_the_stronger(&mut findings);
     let succeeded = history.operations.iter().filter(|found| matches!(found.outcome, Outcome::Ok(_))).count();
-    Ok(Judgement {
-        object,
-        operations: history.operations.len(),
-        succeeded,
-        events: history.events(),
-        findings,
-    })
+    let (operations, events) = (history.operations.len(), history.events());
+    let mut judgement = Judgement { object, operations, succeeded, events, findings };
+    if succeeded == 0 {
+        judgement.mark_inconclusive(NOTHING_SUCCEEDED);
+    }
+    Ok(judgement)
 }
 
 /// Turns "unknown" into "no" for each model that implies a violated one.

@@ -85,13 +85,14 @@ pub struct Follower {
     events: u64,
     invoked: u64,
     returned: u64,
+    succeeded: u64,
     watcher: Option<Watcher>,
 }
 
 impl Follower {
     /// Creates a follower for a new history. The first line must be the header.
     pub fn new(limits: FollowLimits) -> Follower {
-        Follower { limits, number: 0, events: 0, invoked: 0, returned: 0, watcher: None }
+        Follower { limits, number: 0, events: 0, invoked: 0, returned: 0, succeeded: 0, watcher: None }
     }
 
     /// Processes the next line.
@@ -132,6 +133,7 @@ impl Follower {
         self.events += 1;
         self.invoked += u64::from(matches!(event, Event::Invoke { .. }));
         self.returned += u64::from(matches!(event, Event::Complete { .. }));
+        self.succeeded += u64::from(matches!(event, Event::Complete { outcome: Outcome::Ok(_), .. }));
         watcher.event(line, event).map_err(malformed)
     }
 
@@ -180,6 +182,11 @@ impl Follower {
     /// Number of operations that have returned so far.
     pub fn operations(&self) -> u64 {
         self.returned
+    }
+
+    /// Number of operations that have succeeded so far. While it is 0, [`Standing::Yes`] proves nothing.
+    pub fn succeeded(&self) -> u64 {
+        self.succeeded
     }
 
     /// Number of configurations currently held.

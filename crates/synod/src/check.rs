@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use synod_check::answer::Answer;
 use synod_check::history::History;
-use synod_check::judge::{Consistency, Judgement, Object, judge};
+use synod_check::judge::{Consistency, Judgement, NOTHING_SUCCEEDED, Object, judge};
 use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
 use synod_check::report::{self, counted};
 use synod_check::stream::{FollowLimits, Follower, Standing};
@@ -38,7 +38,8 @@ Exit codes:
   0  the required model holds: --require, or else --model, or else the
      strongest model of the object
   1  it does not hold
-  2  undecided within the limits of time and memory
+  2  undecided: a limit of time or memory was reached, or the history shows too
+     little, for example because no operation succeeded
   3  the input or the options are invalid";
 
 /// Exit code if the required model holds.
@@ -140,7 +141,8 @@ fn check(options: &Check) -> Result<u8, String> {
         Err(error) => return Err(format!("{shown}: {error}")),
     };
     let format = Some(format!("{format:?}").to_lowercase());
-    let judged = judge_and_tell(&history, &Subject { shown, format, object, model }, &options.judging);
+    let subject = Subject { shown, format, object, model, inconclusive: None };
+    let judged = judge_and_tell(&history, &subject, &options.judging);
     // The program ends now. Freeing a long history piece by piece would only delay that.
     std::mem::forget(history);
     judged
@@ -176,11 +178,13 @@ pub struct Subject {
     pub object: Option<Object>,
     /// The only model to decide. `None`: all models of the object.
     pub model: Option<Consistency>,
+    /// Reason why the history cannot show that a model holds. It can still show a violation.
+    pub inconclusive: Option<String>,
 }
 
 /// Judges a history, prints and writes the judgement, and returns the exit code.
 pub fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> Result<u8, String> {
-    let Subject { shown, format, object, model } = asked;
+    let Subject { shown, format, object, model, inconclusive } = asked;
     let required = required(judging)?;
     if history.operations.is_empty() {
         return Err(nothing(shown, history.events() as u64));
@@ -192,7 +196,11 @@ pub fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> 
     let mut stop = || Instant::now() >= deadline;
     let judged = |model, stop: &mut dyn FnMut() -> bool| {
         let judged = judge(history, *object, model, &limits, stop);
-        judged.map(|judgement| naming_limits(judgement, judging)).map_err(|error| format!("{shown}: {error}"))
+        let mut judgement = judged.map_err(|error| format!("{shown}: {error}"))?;
+        if let Some(why) = inconclusive {
+            judgement.mark_inconclusive(why);
+        }
+        Ok::<_, String>(naming_limits(judgement, judging))
     };
     let judgement = judged(*model, &mut stop)?;
     let bar = required.or(*model).or_else(|| judgement.findings.first().map(|finding| finding.model));
@@ -341,6 +349,10 @@ fn follow(options: &Check) -> Result<u8, String> {
         return Err(nothing(&shown, follower.events()));
     }
     Ok(match follower.standing() {
+        Standing::Yes if follower.succeeded() == 0 => {
+            say(&format!("{shown}: {operations}, unknown: {NOTHING_SUCCEEDED}\n"));
+            UNKNOWN
+        }
         Standing::Yes => {
             say(&format!("{shown}: {operations}, linearizable\n"));
             VALID

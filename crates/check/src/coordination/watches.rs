@@ -162,9 +162,9 @@ fn all_received(log: &Log<'_>, seen: &Seen<'_>) -> Result<(), Reason> {
 }
 
 /// Returns the reason why the watches are undecided. That is a client that never received its own last write,
-/// or the lack of any watch.
+/// a last write that nobody received, or the lack of any received change.
 pub(super) fn unfinished(log: &Log<'_>, seen: &Seen<'_>) -> Option<String> {
-    if seen.last.is_empty() {
+    if seen.changes.is_empty() {
         return Some("no client received anything from a watch".to_owned());
     }
     let missed = log.writes.iter().filter_map(|write| {
@@ -173,6 +173,11 @@ pub(super) fn unfinished(log: &Log<'_>, seen: &Seen<'_>) -> Option<String> {
         (write.revision >= next).then_some((Reverse(client), write.revision))
     });
     // The first of these clients by name, with its last write.
-    let (Reverse(client), last) = missed.max()?;
-    Some(format!("{client} has not received revision {last}, its own last write. Was it disconnected?"))
+    if let Some((Reverse(client), last)) = missed.max() {
+        return Some(format!(
+            "{client} has not received revision {last}, its own last write. Was it disconnected?"
+        ));
+    }
+    let last = log.writes.iter().map(|write| write.revision).max().filter(|last| *last >= seen.end())?;
+    Some(format!("no client has received revision {last}, the last write"))
 }

@@ -44,8 +44,7 @@ pub fn dbcop(input: impl BufRead, limits: ReadLimits) -> Result<History, Error> 
     let mut sessions = Sessions::default();
     read(&document, &mut sessions, limits.operations_max)?;
     // Newer files number the versions from zero.
-    let starts_at_zero = !sessions.writes_zero;
-    Ok(sessions.finish("dbcop", starts_at_zero))
+    Ok(sessions.finish("dbcop"))
 }
 
 fn read(document: &Value, sessions: &mut Sessions, transactions_max: u64) -> Result<(), Error> {

@@ -24,6 +24,8 @@ const BATCH_BYTES: usize = 4 << 20;
 /// - If reads have values of the form `[key value]`, each key is a separate object.
 /// - `:fail` means that the operation had no effect; `:info` means that the outcome is unknown.
 /// - A `:cas` that failed with `:precondition-failed` gets the answer `false`.
+/// - A `:read` or `:cas` of a register that failed with `:key-does-not-exist`, `:key-not-found` or
+///   `:not-found` is a read of nil. A `:dequeue` that failed with `:empty` gets the answer nil.
 /// - Events of the process `:nemesis` become notes.
 ///
 /// # Errors

@@ -20,6 +20,7 @@ const KINDS: [&str; 4] = [":invoke", ":ok", ":fail", ":info"];
 /// - Lines without these columns are skipped. Events of `:nemesis` become notes.
 /// - `:info` means that the outcome is unknown.
 /// - A `:cas` that failed without a reason, or because of the comparison, gets the answer `false`.
+/// - A failure because of a missing key or an empty queue is an answer, as in [`super::jepsen_edn`].
 /// - Any other `:fail` means that the operation had no effect.
 ///
 /// # Errors

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::edn::Edn;
 use super::sessions::requested;
 use crate::Error;
-use crate::history::{Call, Handle, Header, History, Nanos, Outcome, Recorder, Reply};
+use crate::history::{Call, Handle, Header, History, Nanos, Operation, Outcome, Recorder, Reply};
 use crate::model::UNKNOWN_BALANCES;
 
 /// The process that injects faults.
@@ -31,6 +31,10 @@ const FUNCTIONS: [&str; 12] = [
 ];
 /// Error texts of a compare-and-set whose comparison failed.
 const COMPARISON_FAILED: [&str; 4] = ["precondition-failed", "did-not-match", "not-equal", "cas-failed"];
+/// Errors of a read or a compare-and-set that found no value.
+const KEY_MISSING: [&str; 3] = ["key-does-not-exist", "key-not-found", "not-found"];
+/// Error of a dequeue that found no element.
+const QUEUE_EMPTY: &str = "empty";
 
 /// Estimated memory of a buffered event in bytes.
 const WAITING_BYTES: usize = 512;
@@ -179,7 +183,9 @@ impl Operations {
         if is_bank {
             self.recorder.header_mut().initial = UNKNOWN_BALANCES.into();
         }
-        Ok(self.recorder.finish())
+        let mut history = self.recorder.finish();
+        keep_observed_absences(&mut history);
+        Ok(history)
     }
 
     fn release(&mut self, keys: Keys) -> Result<(), Error> {
@@ -348,6 +354,29 @@ impl Operations {
             Some((_, Edn::Nil)) if reads => Err(wrong(&value)),
             _ => Ok((None, value)),
         }
+    }
+}
+
+/// Turns each failure that reports a missing value into a read with that answer. Jepsen ignores such
+/// failures, so a store that loses every write would pass.
+fn keep_observed_absences(history: &mut History) {
+    // A set or a counter has no answer for a missing key.
+    let is_of_register = |op: &str| ["read", "write", "cas", "get", "put", "append"].contains(&op);
+    let has_registers = history.operations.iter().all(|operation| is_of_register(&operation.call.op));
+    for Operation { call, outcome, .. } in &mut history.operations {
+        let Outcome::Fail { error: Some(error) } = outcome else { continue };
+        // The first word names the error. `node-not-found` is another one.
+        let mut words = error.split(|letter: char| !(letter.is_alphanumeric() || letter == '-'));
+        let name = words.find(|word| !word.is_empty()).unwrap_or_default();
+        match &*call.op {
+            "dequeue" if name == QUEUE_EMPTY => {}
+            "read" | "get" if has_registers && KEY_MISSING.contains(&name) => {}
+            "cas" if has_registers && KEY_MISSING.contains(&name) => {
+                *call = Call { key: call.key.take(), ..Call::new("read") };
+            }
+            _ => continue,
+        }
+        *outcome = Outcome::Ok(Reply::value(history.header.initial.clone()));
     }
 }
 

@@ -17,7 +17,8 @@ const ABORTED: &str = "-1";
 ///
 /// The lines of a transaction need not be adjacent. The transactions of a session are in the order of their
 /// first lines. Blank lines and lines that start with `#` are skipped. Transaction -1 marks the operations of
-/// aborted transactions. Every key is initially 0, unless the file both writes 0 and reads null.
+/// aborted transactions. A read of 0 has read from the transaction that writes 0 to that key. If there is
+/// none, 0 is the initial value, unless the file both writes 0 and reads null.
 ///
 /// # Errors
 ///
@@ -40,8 +41,8 @@ pub fn plume(input: impl BufRead, limits: ReadLimits) -> Result<History, Error> 
             limits.check(lines.number, sessions.len(), sessions.bytes())?;
         }
     }
-    let starts_at_zero = !(sessions.writes_zero && sessions.reads_null);
-    Ok(sessions.finish("plume", starts_at_zero))
+    sessions.start_other_keys_at_zero();
+    Ok(sessions.finish("plume"))
 }
 
 fn line(sessions: &mut Sessions, text: &str) -> Result<(), String> {

@@ -32,8 +32,9 @@ pub(super) struct Sessions {
     known: WordMap<(String, String), usize>,
     /// The transaction of the last line. The lines of a transaction are usually next to each other.
     latest: Option<((String, String), usize)>,
-    pub(super) writes_zero: bool,
-    pub(super) reads_null: bool,
+    /// Keys to which a transaction writes zero.
+    zeroed: WordSet<String>,
+    reads_null: bool,
     reads_and_writes: usize,
 }
 
@@ -50,7 +51,9 @@ impl Sessions {
 
     /// Adds a read or a write to a transaction.
     pub(super) fn add(&mut self, session: &str, transaction: &str, writes: bool, key: &str, value: Value) {
-        self.writes_zero |= writes && value == 0;
+        if writes && value == 0 {
+            self.zeroed.insert(key.to_owned());
+        }
         self.reads_null |= value.is_null();
         self.reads_and_writes += 1;
         let at = self.transaction(session, transaction);
@@ -81,17 +84,31 @@ impl Sessions {
         self.transactions[at].2 = false;
     }
 
+    /// Treats a read of zero as a read of the initial value if nobody writes zero to that key. Does nothing
+    /// if the input has null for the initial value.
+    pub(super) fn start_other_keys_at_zero(&mut self) {
+        if self.zeroed.is_empty() || self.reads_null {
+            return;
+        }
+        for operation in self.transactions.iter_mut().flat_map(|(_, operations, _)| operations) {
+            if operation[2] == 0 && !operation[1].as_str().is_some_and(|key| self.zeroed.contains(key)) {
+                operation[2] = Value::Null;
+            }
+        }
+    }
+
     /// Returns the history. If the input lists one session after another, the sessions are interleaved: the
     /// database probably executed them at the same time, and the checks are fast if the order of the history
     /// is close to that of the execution.
     ///
     /// The header says that only the order within each session is known. Null always stands for the initial
-    /// value.
-    pub(super) fn finish(self, source: &str, starts_at_zero: bool) -> History {
+    /// value. So does zero, unless it is written: in these formats a value identifies its write. A zero with
+    /// both meanings would give a key the same version twice, and hide a lost update.
+    pub(super) fn finish(self, source: &str) -> History {
         let mut header = Header::new("rw-register");
         header.source = Some(source.to_owned());
         header.more.insert("real-time".to_owned(), Value::Bool(false));
-        if starts_at_zero {
+        if self.zeroed.is_empty() {
             header.initial = 0.into();
         }
         let initial = header.initial.clone();

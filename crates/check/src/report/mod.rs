@@ -16,12 +16,9 @@ const ORDER_MAX: usize = 100_000;
 
 /// Formats a judgement as text.
 pub fn text(judgement: &Judgement) -> String {
-    let Judgement { object, operations, succeeded, events, .. } = judgement;
+    let Judgement { object, operations, events, .. } = judgement;
     let (operations, events) = (counted(*operations as u64, "operation"), counted(*events as u64, "event"));
     let mut text = format!("{operations} on a {}, from {events}\n", object.name());
-    if *succeeded == 0 {
-        text.push_str("  No operation succeeded, so nothing was tested.\n");
-    }
     let width = judgement.findings.iter().map(|finding| finding.model.name().len()).max().unwrap_or(0);
     for finding in &judgement.findings {
         let (mark, words) = match &finding.answer {

@@ -47,7 +47,8 @@ struct Older {
 
 /// Checks one session guarantee.
 pub(crate) fn decide(history: &History, observed: &Observed, guarantee: Guarantee) -> Answer {
-    if let Some(found) = &observed.impossible {
+    let misses_own_write = observed.internal.as_ref().filter(|_| guarantee == Guarantee::ReadYourWrites);
+    if let Some(found) = observed.impossible.as_ref().or(misses_own_write) {
         return Answer::No(found.clone());
     }
     let mut chains: Vec<Vec<u32>> = vec![Vec::new(); observed.chains];
@@ -319,7 +320,10 @@ pub(crate) fn conservation(history: &History) -> Answer {
         }
     }
     match first {
-        Some((total, _)) => Answer::yes(format!("all {reads} reads sum up to {total}")),
-        None => Answer::Unknown("the balances were never read".into()),
+        Some((_, Some(_))) if reads == 1 => {
+            Answer::Unknown("the balances were read only once, and their initial sum is not known".into())
+        }
+        Some((total, _)) if reads > 0 => Answer::yes(format!("all {reads} reads sum up to {total}")),
+        _ => Answer::Unknown("the balances were never read".into()),
     }
 }

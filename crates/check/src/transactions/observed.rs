@@ -113,16 +113,22 @@ pub(crate) fn micros(operation: &Operation) -> Result<Vec<Micro<'_>>, String> {
     }
 }
 
-/// Returns an error unless a transaction's answer has the requested writes in their order. Only the answer is
-/// checked.
+/// Returns an error unless a transaction's answer has all requested operations in their order, and no other
+/// writes. Only the answer is checked against a model, so a read that it lacks would never be.
 pub(crate) fn says_what_was_asked(asked: &Value, answered: &[Value]) -> Result<(), String> {
     let asked = asked.as_array().ok_or("the `ops` of a `txn` are an array")?;
     let is_write = |op: &&Value| op[0] == "append" || op[0] == "w";
+    let lacks = |op| format!("a `txn` requested {op}, but its answer does not contain it at that place");
     let mut made = answered.iter().filter(is_write);
     if let Some(op) = asked.iter().filter(is_write).find(|op| made.next() != Some(op)) {
-        return Err(format!("a `txn` requested {op}, but its answer does not contain it at that place"));
+        return Err(lacks(op));
     }
-    made.next().map_or(Ok(()), |op| Err(format!("the answer of a `txn` has {op}, which was not requested")))
+    if let Some(op) = made.next() {
+        return Err(format!("the answer of a `txn` has {op}, which was not requested"));
+    }
+    let mut rest = answered.iter();
+    let missing = asked.iter().find(|op| !rest.any(|other| other[0] == op[0] && other[1] == op[1]));
+    missing.map_or(Ok(()), |op| Err(lacks(op)))
 }
 
 fn micro(op: &Value, answered: bool) -> Result<Micro<'_>, String> {

@@ -159,6 +159,20 @@ fn a_client_that_missed_the_end_leaves_the_verdict_open() {
     assert_eq!(verdict(&text(&nobody)).0, "unknown");
 }
 
+#[test]
+fn a_watch_that_falls_silent_leaves_the_verdict_open() {
+    let [.., first, second, _] = ABANDONED;
+    for (received, expected) in [
+        (r#""value":[]"#, "unknown"),
+        (r#""value":[[[3,"x",1]]]"#, "unknown"),
+        (r#""value":[[[3,"x",1],[4,"x",2]]]"#, "yes"),
+    ] {
+        let (found, words) =
+            verdict(&text(&[first, second, ("c", 9100, r#""op":"watch","value":3"#, received)]));
+        assert_eq!(found, expected, "{received}: {words}");
+    }
+}
+
 /// Returns the verdict on a history whose first operation ends with this event.
 fn verdict_after(event: &str, told: &[Told]) -> &'static str {
     verdict(&text(told).replacen(r#""event":"ok""#, &format!(r#""event":"{event}""#), 1)).0

@@ -274,6 +274,7 @@ impl Counts {
             }
             // Appends that were never read have no known order, so snapshot isolation can remain undecided.
             Answer::Unknown(why) if why.contains("not read") => return self.open += 1,
+            Answer::Unknown(_) if judgement.succeeded == 0 => return,
             Answer::Unknown(why) => panic!("{model}: {why}\n{}", shown(history)),
         }
         self.models.entry(model.name()).or_default()[usize::from(expected)] += 1;

@@ -213,7 +213,10 @@ fn independent_keys_of_every_object() {
         (&[WROTE_1, ("1", "read", "[1 nil]", ":ok", "[1 1]")], Unusable("has a key")),
         (&[("1", "read", "[1 nil]", ":ok", "[1 nil]"), WROTE_1], Unusable("[key value]")),
         (&[("1", "read", "[1 nil]", ":ok", "nil")], Unusable("[key value]")),
-        (&[("1", "read", "[1 nil]", ":fail", "nil"), ("1", "read", "[1 nil]", ":info", ":timeout")], Holds),
+        (
+            &[("1", "read", "[1 nil]", ":fail", "nil"), ("1", "read", "[1 nil]", ":info", ":timeout")],
+            Open("no operation succeeded"),
+        ),
         (&[("0", "txn", "[1 [[:r 1 nil]]]", ":ok", "[1 [[:r 1 nil]]]")], Unusable("txn")),
         (&[("0", "transfer", "[1 {:from 0 :to 1 :amount 5}]", ":ok", "nil")], Unusable("key")),
     ]);
@@ -347,7 +350,10 @@ fn notations_of_edn() {
         (format!("{WRITE}; {}", STALE.replace('\n', " ")), Holds),
         (WRITE.to_owned() + &STALE.replace("{:process 1", "#jepsen.history.Op{:process 1"), Violated),
         (skew.to_owned(), Violated),
-        ("{:process 0 :type :invoke :value [[:append :b 1]]} {:process 0 :type :info}".to_owned(), Holds),
+        (
+            "{:process 0 :type :invoke :value [[:append :b 1]]} {:process 0 :type :info}".to_owned(),
+            Open("no operation succeeded"),
+        ),
         (get("\"7\"", "\"x\""), Violated),
         (get("\"7\"", "\"\""), Holds),
         (get("\"8\"", "\"\""), Unusable("get 8")),
@@ -571,13 +577,19 @@ fn notations_of_logs() {
         (plain.replace(":ok\t:read\t8", ":info\t:read\tjava.net.SocketException: [broken"), Holds),
         (plain.replace(":ok\t:read\t8", ":fail\t:read\tnil\t:timeout"), Holds),
         (plain.replace(":ok\t:write\t4", ":fail\t:write\t4\tconnection refused").replace('8', "4"), Violated),
-        ("0\t:invoke\t:cas\t[nil 1]\n0\t:fail\t:cas\t[nil 1]\t:connection-refused\n".to_owned(), Holds),
+        (
+            "0\t:invoke\t:cas\t[nil 1]\n0\t:fail\t:cas\t[nil 1]\t:connection-refused\n".to_owned(),
+            Open("no operation succeeded"),
+        ),
         (
             "0\t:invoke\t:cas\t[nil 1]\n0\t:fail\t:cas\t[nil 1]\t[:precondition-failed \"x\"]\n".to_owned(),
             Violated,
         ),
         ("0\t:invoke\t:cas\t[nil 1]\n0\t:fail\t:cas\t[nil 1]\n".to_owned(), Violated),
-        ("0 :invoke :cas [nil 1]\n0 :fail :cas [nil 1] :connection-refused\n".to_owned(), Holds),
+        (
+            "0 :invoke :cas [nil 1]\n0 :fail :cas [nil 1] :connection-refused\n".to_owned(),
+            Open("no operation succeeded"),
+        ),
         (STALE.replace('{', "jepsen.util: {"), Violated),
     ];
     assert_all(&cases);
@@ -933,6 +945,100 @@ fn aborted_writes_and_zeros_in_plumes_format() {
         ("w(1,0,0,0)\nr(2,0,1,1)\n".into(), Holds),
         ("w(1,0,0,0)\nr(1,null,0,1)\n".into(), Violated),
     ]);
+}
+
+/// Returns the answer for one model.
+fn answer(text: &str, model: Consistency) -> Answer {
+    let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("it is valid");
+    let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false);
+    judgement.expect("it is valid").findings.remove(0).answer
+}
+
+#[test]
+fn a_written_zero_hides_no_lost_update() {
+    let (zero, first) = ("w(1,0,0,0)\n", "r(1,0,1,1)\nw(1,1,1,1)\n");
+    // Key 2 is never written, and starts at zero.
+    let (lost, kept) = ("r(1,0,2,2)\nr(2,0,2,2)\nw(1,2,2,2)\n", "r(1,1,2,2)\nr(2,0,2,2)\nw(1,2,2,2)\n");
+    for model in [Consistency::Serializable, Consistency::SnapshotIsolation] {
+        for lines in [[zero, first, lost], [first, lost, zero], ["w(3,0,0,0)\n", first, lost]] {
+            assert!(answer(&lines.concat(), model).is_no(), "{model}: {lines:?}");
+        }
+        assert!(answer(&[zero, first, kept].concat(), model).is_yes(), "{model}");
+    }
+}
+
+#[test]
+fn a_failure_that_reports_a_missing_value_is_an_observation() {
+    const WROTE: (&str, &str, &str, &str, &str) = ("0", "write", "[0 1]", ":ok", "[0 1]");
+    let failed = |function, asked, error| ("1", function, asked, ":fail", error);
+    let written = |asked, error| format!("{asked} :error {error}");
+    for error in [":key-does-not-exist", ":not-found", "[:key-does-not-exist \"no\"]"] {
+        let (read, cas, other) =
+            (written("[0 nil]", error), written("[0 [2 3]]", error), written("[7 nil]", error));
+        assert_all(&[
+            (edn(&[WROTE, ("1", "read", "[0 nil]", ":fail", &read)]), Violated),
+            (edn(&[WROTE, ("1", "cas", "[0 [2 3]]", ":fail", &cas)]), Violated),
+            (edn(&[("1", "cas", "[0 [2 3]]", ":fail", &cas), WROTE]), Holds),
+            (edn(&[WROTE, ("1", "read", "[7 nil]", ":fail", &other)]), Holds),
+            (log(&[WROTE, ("1", "read", "[0 nil]", ":fail", &read.replace(" :error ", "\t"))]), Violated),
+        ]);
+    }
+    in_both(&[
+        (&[WROTE_1, failed("read", "nil", ":key-not-found")], Violated),
+        (&[WROTE_1, failed("read", "nil", ":node-not-found")], Holds),
+        (&[WROTE_1, ("1", "read", "nil", ":info", ":not-found")], Holds),
+        (&[("0", "add", "1", ":ok", "1"), failed("read", "nil", ":not-found")], Holds),
+        (&[("0", "enqueue", "1", ":ok", "1"), failed("dequeue", "nil", ":empty")], Violated),
+        (&[failed("dequeue", "nil", ":empty"), ("0", "enqueue", "1", ":ok", "1")], Holds),
+    ]);
+}
+
+#[test]
+fn no_model_holds_if_no_operation_succeeded() {
+    let texts = [
+        edn(&[("0", "write", "1", ":info", "1"), ("1", "read", "nil", ":fail", "nil")]),
+        edn(&[("0", "txn", "[[:append :x 1]]", ":info", "nil")]),
+        edn(&[("0", "enqueue", "1", ":fail", "1")]),
+        "w(1,1,0,-1)\n".to_owned(),
+    ];
+    for (text, name) in texts.iter().flat_map(|text| Consistency::names().map(move |name| (text, name))) {
+        let answer = answer(text, Consistency::named(name).expect("a model"));
+        assert!(matches!(answer, Answer::Unknown(_)), "{name}: {answer:?}\n{text}");
+    }
+}
+
+#[test]
+fn an_answer_that_lacks_or_moves_a_requested_read_proves_nothing() {
+    let txn = |asked, answered| [("0", "txn", asked, ":ok", answered)];
+    let lacks = Open("does not contain it");
+    in_both(&[
+        (&txn("[[:append :x 1] [:r :x nil]]", "[[:append :x 1]]"), lacks),
+        (&txn("[[:append :x 1] [:r :x nil]]", "[[:append :x 1] [:r :y []]]"), lacks),
+        (&txn("[[:append :x 1] [:r :x nil]]", "[[:r :x []] [:append :x 1]]"), lacks),
+        (&txn("[[:w :x 1] [:r :x nil]]", "[[:r :x nil] [:w :x 1]]"), lacks),
+    ]);
+}
+
+#[test]
+fn a_transaction_that_misses_its_own_write_violates_read_your_writes() {
+    assert!(answer("w(1,1,0,0)\nr(1,0,0,0)\n", Consistency::ReadYourWrites).is_no());
+    assert!(answer("w(1,1,0,0)\nr(1,1,0,0)\n", Consistency::ReadYourWrites).is_yes());
+}
+
+#[test]
+fn conservation_needs_two_sums() {
+    let transfer = ("a", r#""op":"transfer","from":"x","to":"y","amount":1"#, "");
+    let read = ("a", r#""op":"read""#, r#","value":{"x":4,"y":1}"#);
+    let (known, unknown) = (r#""object":"bank","initial":{"x":5}"#, r#""object":"bank","initial":"unknown""#);
+    for (header, told, holds) in [
+        (known, &[transfer][..], false),
+        (known, &[transfer, read], true),
+        (unknown, &[transfer, read], false),
+        (unknown, &[transfer, read, read], true),
+    ] {
+        let answer = answer(&ours(header, told), Consistency::Conservation);
+        assert_eq!((answer.is_yes(), answer.is_no()), (holds, false), "{header} {told:?}");
+    }
 }
 
 #[test]

@@ -294,3 +294,12 @@ fn a_file_that_grows_is_followed_until_it_is_idle() {
     assert!(child.wait().expect("it ends").success(), "{out}");
     assert!(out.contains("2 operations, linearizable"), "{out}");
 }
+
+#[test]
+fn a_history_without_a_successful_operation_is_undecided() {
+    let unanswered = format!("{HEADER}{}", WRITE.replace("\"ok\"", "\"unknown\""));
+    for arguments in [&["-"][..], &["-", "--require", "causal"], &["-", "--follow"]] {
+        let (code, said, _) = check_with(arguments, &unanswered);
+        assert!(code == 2 && said.contains("no operation succeeded"), "{arguments:?}: {code}: {said}");
+    }
+}

@@ -100,7 +100,7 @@ pub(super) fn verdicts(history: &History, isolates: bool) -> Vec<(String, String
         let answer = match (finding.answer.is_yes(), finding.answer.is_no()) {
             (true, _) => "yes",
             (_, true) => "no",
-            _ => "undecided within the limits",
+            _ => "undecided",
         };
         (finding.model.name().to_owned(), answer.to_owned())
     };
