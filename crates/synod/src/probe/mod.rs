@@ -3,7 +3,8 @@
 //!
 //! Several clients run the workload until the time is up, each with one request in progress. Meanwhile the
 //! user's own command may inject faults. At the end every client reads all data once more, which reveals lost
-//! writes that were acknowledged.
+//! writes that were acknowledged. A run without these reads, without a successful write or without its faults
+//! is *inconclusive*: it can show a violation, but not that a model holds.
 //!
 //! The recording keeps the real-time order: an invocation is recorded before its request is sent, and an
 //! outcome after its answer has arrived. A request without an answer has an *unknown* outcome. Only a request
@@ -51,13 +52,14 @@ Exit codes, as for `synod check`:
   0  the required model holds: --require, or else the strongest model of the
      workload's object
   1  it does not hold
-  2  undecided within the limits of time and memory
+  2  undecided: a limit of time or memory was reached, no write succeeded, the
+     final reads failed, or the nemesis failed
   3  the options are invalid, no member answered, or the nemesis could not run";
 
 /// Pause of a client after a request without success.
 const BACKOFF: Duration = Duration::from_millis(50);
 
-/// Timeout of the final reads.
+/// Time for which a client repeats each of its final reads. After that the run is inconclusive.
 const LAST_READS: Duration = Duration::from_secs(10);
 
 /// Timeout of the first and the last request of a run.
@@ -118,14 +120,14 @@ fn clients(text: &str) -> Result<usize, String> {
 /// Runs the workload, records and judges the history, and returns the exit code.
 pub fn run(options: &Probe) -> ExitCode {
     let recorded = block_on(async { LocalSet::new().run_until(record(options)).await });
-    let judged = recorded.and_then(|history| {
+    let judged = recorded.and_then(|Recording { history, inconclusive }| {
         let shown = match &options.history {
             Some(path) => path.display().to_string(),
             None => format!("{} on {}", options.workload.name(), options.at.endpoints.join(",")),
         };
         check::judge_and_tell(
             &history,
-            &check::Subject { shown, ..check::Subject::default() },
+            &check::Subject { shown, inconclusive, ..check::Subject::default() },
             &options.judging,
         )
     });
@@ -135,7 +137,14 @@ pub fn run(options: &Probe) -> ExitCode {
     }))
 }
 
-async fn record(options: &Probe) -> Result<History, String> {
+/// Result of a run.
+struct Recording {
+    history: History,
+    /// Reason why the run cannot show that a model holds.
+    inconclusive: Option<String>,
+}
+
+async fn record(options: &Probe) -> Result<Recording, String> {
     let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let seed = options.seed.unwrap_or(clock.as_nanos() as u64);
     let prefix = random_prefix("synod-probe/");
@@ -165,15 +174,26 @@ async fn record(options: &Probe) -> Result<History, String> {
         tokio::task::spawn_local(drive(client, stop.clone(), pause))
     });
     let clients = joined(clients.collect()).await?;
-    let injected: Result<Vec<()>, String> =
-        joined(nemesis.into_iter().collect()).await?.into_iter().collect();
-    if injected.is_ok() {
-        let reads = clients.into_iter().map(|client| tokio::task::spawn_local(client.read_all(LAST_READS)));
-        joined(reads.collect()).await?;
-    }
+    let injected = joined(nemesis.into_iter().collect()).await?.pop().unwrap_or(Ok(None));
+    let unread = if injected.is_ok() { read_finally(clients).await? } else { None };
     shared.clean_up(&mut first, TIMEOUT).await;
-    injected?;
-    log.borrow().history()
+    let uninjected = injected?;
+    let history = log.borrow().history()?;
+    let inconclusive = unread.or_else(|| options.workload.untested(&history)).or(uninjected);
+    Ok(Recording { history, inconclusive })
+}
+
+/// Lets every client read all data. Returns the reason if some could not.
+async fn read_finally(clients: Vec<Client>) -> Result<Option<String>, String> {
+    let reads = clients.into_iter().map(|client| tokio::task::spawn_local(client.read_all(LAST_READS)));
+    let finished = joined(reads.collect()).await?;
+    let (failed, all) = (finished.iter().filter(|has_finished| !**has_finished).count(), finished.len());
+    Ok((failed > 0).then(|| {
+        format!(
+            "the final reads of {failed} of {all} clients failed, so writes may be lost. End all faults \
+             before the load ends"
+        )
+    }))
 }
 
 /// Returns both ends of a channel that becomes true when the time is up, or when the user interrupts the

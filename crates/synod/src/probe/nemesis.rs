@@ -22,16 +22,16 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// Waits, runs the command in a process group of its own, and stops it when the load ends. The history notes
 /// the start of the command, each line that it prints, and its end. Fails if the shell cannot run the
-/// command.
+/// command. Returns a reason if the command may not have injected its faults.
 pub async fn run(
     command: String,
     endpoints: String,
     wait: Duration,
     mut stop: watch::Receiver<bool>,
     log: Rc<RefCell<Log>>,
-) -> Result<(), String> {
+) -> Result<Option<String>, String> {
     if tokio::time::timeout(wait, stop.wait_for(|stop| *stop)).await.is_ok() {
-        return Ok(());
+        return Ok(Some("the load ended before the nemesis began. Let the probe run longer".into()));
     }
     log.borrow_mut().note(&cut(&format!("nemesis begins: {command}")));
     let child = Command::new("sh")
@@ -47,25 +47,22 @@ pub async fn run(
         status = follow(&mut child, &log) => Some(status),
         _ = stop.wait_for(|stop| *stop) => None,
     };
-    let words = match ended {
-        Some(Ok(status)) if status.success() => "nemesis ends".into(),
+    let (words, has_failed) = match ended {
+        Some(Ok(status)) if status.success() => ("nemesis ends".into(), false),
         Some(Ok(status)) if status.code().is_some_and(|code| NOT_RUN.contains(&code)) => {
             return Err(format!(
                 "The nemesis `{command}` could not run: `sh` did not find or execute a command."
             ));
         }
-        Some(Ok(status)) => {
-            eprintln!("The nemesis failed with {status}.");
-            format!("nemesis ends with {status}")
-        }
-        Some(Err(error)) => format!("nemesis is lost: {error}"),
+        Some(Ok(status)) => (format!("nemesis ends with {status}"), true),
+        Some(Err(error)) => (format!("nemesis is lost: {error}"), true),
         None => {
             end(&mut child).await;
-            "nemesis stopped: the load has ended".into()
+            ("nemesis stopped: the load has ended".into(), false)
         }
     };
     log.borrow_mut().note(&words);
-    Ok(())
+    Ok(has_failed.then(|| format!("the faults may be missing ({words}). Correct the command of --nemesis")))
 }
 
 /// Notes each line that the command prints, until it ends.

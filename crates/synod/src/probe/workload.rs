@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use synod_check::history::{Call, Header, Outcome, Reply};
+use synod_check::history::{Call, Header, History, Operation, Outcome, Reply};
 use synod_protocols::rng::Rng;
 use synod_store::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use synod_store::proto::etcdserverpb::request_op::Request;
@@ -61,6 +61,25 @@ impl Workload {
             Workload::Watch => "watch",
             Workload::Lease => "lease",
         }
+    }
+
+    /// Returns the reason if a history lacks the changes that the workload tests. Reads of an empty store
+    /// satisfy every model.
+    pub fn untested(self, history: &History) -> Option<String> {
+        let (name, ops): (&str, &[&str]) = match self {
+            Workload::Register | Workload::Kv | Workload::Watch => ("write", &["write", "put", "cas"]),
+            Workload::Append => ("append", &["txn"]),
+            Workload::Bank => ("transfer", &["transfer"]),
+            Workload::Lock | Workload::Lease => ("acquisition of a lock", &["acquire"]),
+        };
+        let is_change = |Operation { call, outcome, .. }: &Operation| {
+            let steps = call.more.get("ops").and_then(Value::as_array).filter(|_| self == Workload::Append);
+            ops.contains(&&*call.op)
+                && steps.is_none_or(|steps| steps.iter().any(|step| step[0] == "append"))
+                && matches!(outcome, Outcome::Ok(reply) if reply.value != Some(Value::Bool(false)))
+        };
+        let is_tested = history.operations.iter().any(is_change);
+        (!is_tested).then(|| format!("no {name} succeeded. Check the cluster, or use a longer --for"))
     }
 }
 
@@ -206,29 +225,38 @@ impl Client {
         }
     }
 
-    /// Reads all data of the workload. Repeats each read until it succeeds or the time is up.
-    pub async fn read_all(mut self, timeout: Duration) {
-        let until = Instant::now() + timeout;
+    /// Reads all data of the workload, and repeats each read until it succeeds. Returns false if one has not
+    /// succeeded after `timeout`.
+    pub async fn read_all(mut self, timeout: Duration) -> bool {
         let reads: Vec<String> = match self.shared.workload {
             Workload::Register => vec!["register".into()],
             Workload::Kv => (0..KEYS).map(|number| format!("k{number}")).collect(),
             Workload::Append => self.shared.lists.names(),
-            Workload::Bank => vec![String::new()],
-            Workload::Lock => Vec::new(),
-            Workload::Watch | Workload::Lease => return self.watch_to_the_end(until).await,
+            Workload::Bank | Workload::Lock => vec![String::new()],
+            Workload::Watch | Workload::Lease => {
+                return self.watch_to_the_end(Instant::now() + timeout).await;
+            }
         };
         for name in reads {
-            loop {
-                let done = match self.shared.workload {
-                    Workload::Append => self.transact(&[append::Micro::Read(name.clone())]).await,
-                    Workload::Bank => self.balances().await,
-                    _ => self.read(&name).await,
-                };
-                if done || Instant::now() >= until {
-                    break;
+            let until = Instant::now() + timeout;
+            while !self.read_once(&name).await {
+                if Instant::now() >= until {
+                    return false;
                 }
                 tokio::time::sleep(super::BACKOFF).await;
             }
+        }
+        true
+    }
+
+    /// Tries one final read. Returns true if it succeeded.
+    async fn read_once(&mut self, name: &str) -> bool {
+        match self.shared.workload {
+            Workload::Append => self.transact(&[append::Micro::Read(name.to_owned())]).await,
+            Workload::Bank => self.balances().await,
+            // The answer shows a lock that lost its holder, and a token that went back.
+            Workload::Lock => self.acquire().await,
+            _ => self.read(name).await,
         }
     }
 
@@ -486,4 +514,35 @@ fn versions(kv: &synod_store::proto::mvccpb::KeyValue) -> Map<String, Value> {
 /// Decodes a stored value. Bytes that are not JSON were not written by a probe, and become text.
 fn decoded(bytes: &Bytes) -> Value {
     serde_json::from_slice(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_check::history::{Nanos, Recorder};
+
+    #[test]
+    fn a_run_without_a_successful_change_tests_nothing() {
+        let txn = |step: Value| {
+            let mut call = Call::new("txn");
+            call.more.insert("ops".into(), json!([step]));
+            call
+        };
+        let done = || Outcome::Ok(Reply::none());
+        for (workload, call, outcome, is_tested) in [
+            (Workload::Kv, Call::put("k", 1), done(), true),
+            (Workload::Kv, Call::put("k", 1), Outcome::unknown("timeout"), false),
+            (Workload::Kv, Call::get("k"), done(), false),
+            (Workload::Append, txn(json!(["append", "l", 1])), done(), true),
+            (Workload::Append, txn(json!(["r", "l", null])), done(), false),
+            (Workload::Lease, Call::new("write"), done(), false),
+            (Workload::Lock, Call::new("acquire"), Outcome::Ok(Reply::value(false)), false),
+        ] {
+            let mut recorder = Recorder::new(Header::new(""));
+            let handle = recorder.invoke(Nanos(0), "c0", call);
+            recorder.complete(Nanos(1), handle, outcome);
+            let history = recorder.finish();
+            assert_eq!(workload.untested(&history).is_none(), is_tested, "{:?}", history.operations);
+        }
+    }
 }

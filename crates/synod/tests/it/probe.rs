@@ -1,7 +1,8 @@
 //! `synod probe` against a real etcd and against a Synod cluster: it records a history and judges it.
 
-use crate::support::Demo;
-use serde_json::Value;
+use crate::support::{Demo, TIMEOUT};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -70,11 +71,17 @@ fn probe(endpoints: &str, arguments: &[&str]) -> (i32, Value) {
     (output.status.code().expect("an exit code"), judgement)
 }
 
+/// Returns the reason of the verdict on the strongest model.
+fn words(judgement: &Value) -> &str {
+    judgement["models"][0]["words"].as_str().expect("a reason")
+}
+
 /// Maximum time of a run in [`probe_until`], in milliseconds.
 const RUN_MS_MAX: u64 = 60_000;
 
 /// Repeats a probe until its history has `enough`. Each run takes twice as long as the one before, because a
-/// busy machine does less in the same time. Every verdict must be good. Returns the last judgement.
+/// busy machine does less in the same time. Every verdict must be good, unless no write succeeded.
+/// Returns the last judgement.
 fn probe_until(
     endpoints: &str,
     arguments: &[&str],
@@ -86,8 +93,9 @@ fn probe_until(
         let time = format!("{run_ms}ms");
         let options = ["--for", &time, "--history", history];
         let (code, judgement) = probe(endpoints, &[arguments, &options].concat());
-        assert_eq!(code, 0, "{arguments:?}: {judgement}");
-        if enough(&lines(history)) {
+        let is_idle = code == 2 && words(&judgement).contains("use a longer --for");
+        assert!(code == 0 || is_idle, "{arguments:?}: {judgement}");
+        if !is_idle && enough(&lines(history)) {
             return judgement;
         }
         run_ms *= 2;
@@ -219,4 +227,52 @@ fn a_nemesis_that_cannot_run_is_an_error() {
     assert!(begun.elapsed().as_secs() < 45, "the probe ends with its nemesis");
     let (code, keys) = demo.synod(&["get", "--prefix", "synod-probe/"]);
     assert_eq!((code, keys.as_str()), (0, ""), "no key is left");
+}
+
+#[test]
+fn a_nemesis_that_fails_makes_the_run_inconclusive() {
+    let demo = Demo::steady("failing-nemesis");
+    let (code, judgement) =
+        probe(&demo.endpoints, &["--workload", "watch", "--for", "1s", "--nemesis", "false"]);
+    assert!(code == 2 && words(&judgement).contains("the faults may be missing"), "{judgement}");
+}
+
+#[test]
+fn no_workload_finds_a_cluster_valid_that_stays_down() {
+    if !synod_skip::has("etcd") {
+        return;
+    }
+    let folder = Folder::new("dead");
+    let etcd = Etcd::start(&folder.0);
+    let workloads = ["register", "kv", "append", "bank", "lock", "watch", "lease"];
+    let runs = workloads.map(|workload| {
+        let history = folder.file(workload);
+        let process = Command::new(env!("CARGO_BIN_EXE_synod"))
+            .args(["probe", "--json", "--for", "120s", "--rate", "50", "--endpoints", &etcd.endpoint])
+            .args(["--workload", workload, "--history", &history])
+            .stdout(Stdio::piped())
+            .spawn();
+        (workload, history, process.expect("synod runs"))
+    });
+    let begun = std::time::Instant::now();
+    for (workload, history, _) in &runs {
+        let successes = || std::fs::read_to_string(history).unwrap_or_default().matches(r#""ok""#).count();
+        while successes() <= 20 {
+            assert!(begun.elapsed() < TIMEOUT, "{workload} makes no progress");
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+    }
+    drop(etcd);
+    for (.., process) in &runs {
+        kill_process(Pid::from_child(process), Signal::TERM).expect("it runs");
+    }
+    for (workload, _, process) in runs {
+        let output = process.wait_with_output().expect("it ends");
+        let judgement: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(output.status.code(), Some(2), "{workload}: {judgement}");
+        assert_eq!(judgement["strongest"], json!([]), "{workload}");
+        // The checker may have a reason of its own: a client has not received its last write.
+        let reasons = ["the final reads of 5 of 5 clients failed", "received revision"];
+        assert!(reasons.iter().any(|why| words(&judgement).contains(why)), "{workload}: {judgement}");
+    }
 }

@@ -1,8 +1,9 @@
 //! Transactions that read lists and append to them. Each reads its lists, then writes the changed ones if no
 //! list has changed since.
 
-use super::{Client, Is, compare, key, one, operation, put, responses};
+use super::{Client, Is, compare, decoded, key, one, operation, put, responses};
 use crate::probe::session::Lost;
+use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
@@ -93,7 +94,7 @@ impl Client {
                 let Response::ResponseRange(range) = response else { continue };
                 if let Some(kv) = range.kvs.first() {
                     stored.changed = kv.mod_revision;
-                    stored.values = serde_json::from_slice(&kv.value).unwrap_or_default();
+                    stored.values = elements(&kv.value);
                 }
             }
             let answered: Value = micros.iter().map(|micro| carry_out(micro, &mut lists)).collect();
@@ -126,6 +127,14 @@ struct Stored {
     appended: bool,
 }
 
+/// Decodes a stored list. A damaged one becomes an element that nobody appended, which the checker reports.
+fn elements(stored: &Bytes) -> Vec<Value> {
+    match decoded(stored) {
+        Value::Array(elements) => elements,
+        _ => vec![String::from_utf8_lossy(stored).into()],
+    }
+}
+
 /// Applies a step to the lists that were read, and returns its result.
 fn carry_out(micro: &Micro, lists: &mut LiteMap<&str, Stored>) -> Value {
     let stored = lists.get_mut(micro.list()).expect("all lists of the steps were read");
@@ -135,6 +144,19 @@ fn carry_out(micro: &Micro, lists: &mut LiteMap<&str, Stored>) -> Value {
             stored.values.push((*value).into());
             stored.appended = true;
             json!(["append", list, value])
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_list_is_not_read_as_an_empty_one() {
+        assert_eq!(elements(&"[1,2]".into()), [1, 2]);
+        for damaged in ["[1,", "", "7", "null"] {
+            assert_eq!(elements(&damaged.into()), [damaged]);
         }
     }
 }

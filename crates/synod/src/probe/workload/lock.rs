@@ -42,7 +42,7 @@ impl Client {
         }
     }
 
-    async fn acquire(&mut self) -> bool {
+    pub(super) async fn acquire(&mut self) -> bool {
         let (key, owner) = (key(&self.shared.prefix, LOCK), Value::from(self.name.as_str()));
         let mut holder = Value::Null;
         let reply = self

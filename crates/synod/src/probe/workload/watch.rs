@@ -56,6 +56,8 @@ impl Watch {
                 Ok(Ok(Some(response))) if response.compact_revision != 0 => {
                     if responses.is_empty() {
                         self.next = response.compact_revision;
+                        // Their deletions may be among the compacted changes.
+                        self.locks.clear();
                         return Ok(Reply::value(false));
                     }
                     "the next revision was compacted".to_owned()
@@ -159,7 +161,8 @@ impl Client {
     }
 
     /// Writes and receives until this client has received its own last write, and all locks are gone.
-    pub(super) async fn watch_to_the_end(&mut self, until: Instant) {
+    /// Returns false if the time is up before that.
+    pub(super) async fn watch_to_the_end(&mut self, until: Instant) -> bool {
         loop {
             let is_written = self.change().await;
             while self.watch.next <= self.watch.written && Instant::now() < until {
@@ -167,8 +170,10 @@ impl Client {
                     tokio::time::sleep(BACKOFF).await;
                 }
             }
-            if Instant::now() >= until || (is_written && self.watch.locks.is_empty()) {
-                return;
+            let has_finished =
+                is_written && self.watch.next > self.watch.written && self.watch.locks.is_empty();
+            if has_finished || Instant::now() >= until {
+                return has_finished;
             }
             tokio::time::sleep(BACKOFF).await;
         }
