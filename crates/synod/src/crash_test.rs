@@ -50,7 +50,8 @@ checked. Then members are also paused, and their links are cut.
 Exit codes:
   0  all acknowledged writes exist, and members that lost data were refused
   1  an acknowledged write is missing, a member that lost data took part, or the
-     history of --workload is not valid";
+     history of --workload is not valid
+  3  no write was acknowledged, or the writes could not be read back";
 
 /// Options of the members. With small segments, a member stores its state and truncates its log about once a
 /// second, and a new member needs a snapshot.
@@ -273,13 +274,7 @@ impl Test {
                 println!("{operations} operations of synod probe are {}", model.as_str().unwrap_or_default());
             }
         }
-        match missing.first() {
-            None => Ok(()),
-            Some(first) => Err(Failure::No(format!(
-                "{} acknowledged writes are missing. The first is {first}.",
-                missing.len()
-            ))),
-        }
+        writes::verdict(&acknowledged, &missing)
     }
 
     /// Checks that a member has all writes that were acknowledged so far.

@@ -5,7 +5,7 @@
 
 use super::SETTLE_TIMEOUT;
 use crate::client::grpc;
-use crate::failure::Failure;
+use crate::failure::{Done, Failure};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -95,6 +95,20 @@ pub async fn missing(endpoints: &[String], acknowledged: &Acknowledged) -> Resul
     Ok(missing.into_iter().collect())
 }
 
+/// Fails if a write is missing, or if there was none to lose.
+pub fn verdict(acknowledged: &Acknowledged, missing: &[String]) -> Done {
+    match missing.first() {
+        Some(first) => Err(Failure::No(format!(
+            "{} acknowledged writes are missing. The first is {first}.",
+            missing.len()
+        ))),
+        None if acknowledged.keys.is_empty() => Err(Failure::Unreachable(
+            "No write was acknowledged, so nothing was tested. Read the output of the members.".into(),
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Compares the pairs of one member, in order of their keys, with the acknowledged writes.
 fn differences(pairs: &[KeyValue], acknowledged: &Acknowledged) -> Vec<String> {
     let revision = |key: &str| {
@@ -181,6 +195,14 @@ async fn make_garbage(shared: Rc<Shared>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_without_an_acknowledged_write_does_not_pass() {
+        let one = Acknowledged { keys: vec!["w0/1".into()], overwritten: 0 };
+        assert!(verdict(&one, &[]).is_ok());
+        assert!(matches!(verdict(&one, &one.keys), Err(Failure::No(_))));
+        assert!(matches!(verdict(&Acknowledged::default(), &[]), Err(Failure::Unreachable(_))));
+    }
 
     #[test]
     fn lost_stale_and_wrong_values_are_found() {
