@@ -46,7 +46,7 @@ struct Member {
 enum Mark {
     /// Both decisions are possible; two schedules prove it.
     Bivalent,
-    /// All schedules without further retries decide 0.
+    /// No schedule decides 1, with any number of retries.
     Zero,
     One,
     /// Not determined within the limit.
@@ -132,12 +132,9 @@ fn choice(now: &Configuration<Paxos>, step: Step) -> Choice {
 }
 
 fn mark(configuration: &Configuration<Paxos>) -> Mark {
-    let of = |outcome| if outcome { Mark::One } else { Mark::Zero };
-    if let Some(decided) = configuration.decided() {
-        return of(decided);
-    }
     match configuration.classify(PROOF_CONFIGURATIONS_MAX) {
-        Valence::Univalent { outcome: Some(outcome), .. } => of(outcome),
+        Valence::Univalent { outcome: Some(false), .. } => Mark::Zero,
+        Valence::Univalent { outcome: Some(true), .. } => Mark::One,
         Valence::Bivalent => Mark::Bivalent,
         Valence::Univalent { outcome: None, .. } | Valence::Unknown { .. } => Mark::Unknown,
     }

@@ -22,6 +22,9 @@
 //! generality: a value is chosen when a majority has accepted it, and learning of it later does not change
 //! the decision. Configurations are identified by 64-bit fingerprints.
 //!
+//! One more timeout can change the outcome of such an instance. [`Configuration::classify`] has no limit of
+//! timeouts: it uses an argument that only holds for Paxos.
+//!
 //! # The adversary
 //!
 //! [`keep_bivalent`] follows the third lemma of the proof. The processes take turns. Each turn ends with the
@@ -93,7 +96,7 @@ impl Consensus for Paxos {
     }
 
     fn outcome(event: &paxos::Chosen) -> bool {
-        event.0[0] == b'1'
+        bit(&event.0)
     }
 
     fn spreads(message: &paxos::Message) -> bool {
@@ -103,6 +106,11 @@ impl Consensus for Paxos {
     fn round(&self) -> u64 {
         self.attempts()
     }
+}
+
+/// Decodes a value of Paxos.
+fn bit(value: &[u8]) -> bool {
+    value == b"1"
 }
 
 impl Consensus for BenOr {
@@ -335,7 +343,7 @@ impl<P: Consensus> Configuration<P> {
 /// Two schedules from the same configuration: the first decides 0, and the second decides 1.
 pub type Bivalence = [Vec<Step>; 2];
 
-/// Possible outcomes of a configuration in a finite instance.
+/// Possible outcomes of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Valence {
     /// At most one outcome is possible. All reachable configurations were examined.
@@ -418,17 +426,25 @@ impl<P: Consensus> Configuration<P> {
     /// Returns the possible outcomes of the finite instance with at most `wakes` further timeouts. Examines
     /// at most `configurations_max` configurations.
     pub fn valence(&self, wakes: u32, configurations_max: usize) -> Valence {
+        self.explore(wakes, configurations_max, &|_| Vec::new())
+    }
+
+    /// Visits the configurations of a finite instance. `beyond` returns the outcomes that an undecided one
+    /// can reach with more timeouts.
+    fn explore(&self, wakes: u32, configurations_max: usize, beyond: &dyn Fn(&Self) -> Vec<bool>) -> Valence {
         let mut first = self.clone();
         first.spreads_at_once = true;
         let mut seen = HashSet::from([(first.digest(), wakes)]);
         let mut stack = vec![(first, wakes)];
         let mut outcome = None;
         while let Some((configuration, wakes)) = stack.pop() {
-            if let Some(decided) = configuration.decided {
-                match outcome {
-                    Some(other) if other != decided => return Valence::Bivalent,
-                    _ => outcome = Some(decided),
+            for possible in configuration.decided.map_or_else(|| beyond(&configuration), |value| vec![value])
+            {
+                if outcome.replace(possible) == Some(!possible) {
+                    return Valence::Bivalent;
                 }
+            }
+            if configuration.decided.is_some() {
                 continue;
             }
             for step in configuration.enabled() {
@@ -554,13 +570,41 @@ pub fn harmless<P: Consensus>(from: &Configuration<P>, due: Step, turn: u64) -> 
 
 /// The searches for Paxos. They are not generic, so they are optimised even if their caller is not.
 impl Configuration<Paxos> {
-    /// Returns the valence without further retries. If no witness of bivalence is found, searches up to
-    /// `configurations_max` configurations.
+    /// Returns the possible outcomes of all schedules, with any number of timeouts. If no witness of
+    /// bivalence is found, examines up to `configurations_max` configurations.
+    ///
+    /// The search needs no timeouts. Consider the first new ballot that proposes a value. Its majority has
+    /// accepted only present ballots, or it would repeat an earlier new proposal. Other new ballots can only
+    /// prevent these acceptances. So a schedule without timeouts leads to a configuration in which the next
+    /// ballot proposes that value.
     pub fn classify(&self, configurations_max: usize) -> Valence {
+        if let Some(chosen) = self.chosen() {
+            return Valence::Univalent { outcome: Some(chosen), configurations: 1 };
+        }
         match self.bivalence() {
             Some(_) => Valence::Bivalent,
-            None => self.valence(0, configurations_max),
+            None => self.explore(0, configurations_max, &Self::next_proposals),
         }
+    }
+
+    /// Returns the value that a majority has accepted under one ballot. No process may know it yet.
+    fn chosen(&self) -> Option<bool> {
+        let accepted = || self.members.iter().filter_map(|member| member.status().accepted);
+        let chosen = accepted().find(|one| accepted().filter(|other| other == one).count() > MEMBERS / 2);
+        self.decided.or(chosen.map(|(_, value)| bit(value)))
+    }
+
+    /// Returns the values that a new highest ballot can decide: one for each proposer and majority.
+    fn next_proposals(&self) -> Vec<bool> {
+        let mut values = Vec::new();
+        for (at, proposer) in self.members.iter().map(Paxos::status).enumerate() {
+            let Some(attempt) = proposer.attempt else { continue };
+            for (_, helper) in self.members.iter().enumerate().filter(|(other, _)| *other != at) {
+                let highest = proposer.accepted.max(helper.status().accepted);
+                values.push(bit(highest.map_or(attempt.own, |(_, value)| value)));
+            }
+        }
+        values
     }
 
     /// Returns the fewest steps after which `due` keeps both outcomes possible, if the search finds them.
@@ -598,4 +642,28 @@ pub fn with_timeouts(
     let outcome = run_single_paxos(&script, &mut NoTrace);
     let decision = outcome.marks.iter().find(|mark| mark.kind == "event")?;
     Some(Duration::from_nanos(decision.t - at.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_protocols::Rng;
+
+    #[test]
+    fn the_search_finds_outcomes_that_need_another_timeout() {
+        let mut needs_timeout = 0;
+        for seed in 0..40 {
+            let mut rng = Rng::new(seed);
+            let mut now = Configuration::<Paxos>::new([Some(false), Some(true), None], 1);
+            while now.steps() < 10 && now.bivalence().is_some() {
+                let is_fixed = |valence| matches!(valence, Valence::Univalent { .. });
+                assert!(!is_fixed(now.explore(0, 300, &Configuration::next_proposals)), "seed {seed}");
+                needs_timeout += u32::from(is_fixed(now.valence(0, 300)));
+                let mut steps = now.enabled();
+                steps.retain(|step| matches!(step, Step::Deliver(_)));
+                now.apply(steps[rng.below(steps.len() as u64) as usize]);
+            }
+        }
+        assert!(needs_timeout > 0, "a search without timeouts finds both outcomes everywhere");
+    }
 }

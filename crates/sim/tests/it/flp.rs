@@ -1,6 +1,7 @@
 //! The impossibility result of Fischer, Lynch and Paterson: an adversary prevents a decision.
 
 use std::time::Duration;
+use synod_protocols::Rng;
 use synod_protocols::ben_or::BenOr;
 use synod_protocols::paxos::Paxos;
 use synod_sim::flp::{Configuration, MEMBERS, TIMEOUT_MS, Valence, keep_bivalent, with_timeouts};
@@ -30,6 +31,43 @@ fn a_beginning_with_both_values_is_bivalent() {
         schedule.into_iter().for_each(|step| run.apply(step));
         assert_eq!(run.decided(), Some(outcome));
     }
+}
+
+#[test]
+fn a_chosen_value_is_fixed_before_any_process_learns_it() {
+    let mut now = Configuration::<Paxos>::new(TWO, 1);
+    "d1 d2 d3 d4 d8 w1 d6 d9 d12 d13".split(' ').for_each(|step| now.apply(step.parse().expect("a step")));
+    assert_eq!(now.decided(), None);
+    assert!(matches!(now.classify(100), Valence::Univalent { outcome: Some(true), .. }));
+}
+
+#[test]
+fn a_fixed_outcome_is_decided_by_every_random_schedule() {
+    let mut fixed = 0;
+    for seed in 0..150 {
+        let mut rng = Rng::new(seed);
+        let mut step = |now: &mut Configuration<Paxos>| {
+            let enabled = now.enabled();
+            now.apply(enabled[rng.below(enabled.len() as u64) as usize]);
+        };
+        let mut now = Configuration::<Paxos>::new(TWO, 1);
+        while now.decided().is_none() && now.steps() < 30 {
+            let Valence::Univalent { outcome, .. } = now.classify(300) else {
+                step(&mut now);
+                continue;
+            };
+            fixed += 1;
+            for _ in 0..20 {
+                let mut later = now.clone();
+                while later.decided().is_none() && later.steps() < 150 {
+                    step(&mut later);
+                }
+                assert!(later.decided().is_none() || later.decided() == outcome, "seed {seed}");
+            }
+            break;
+        }
+    }
+    assert!(fixed > 30, "{fixed} schedules fixed the outcome");
 }
 
 #[test]
