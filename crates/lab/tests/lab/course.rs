@@ -287,3 +287,131 @@ fn the_last_step_kills_the_process_of_a_live_leader() {
     assert!(reason.contains("the others had a new leader"), "{reason}");
     page.assert_clean();
 }
+
+/// Waits until an element of the course shows this text.
+fn wait_for_text(page: &mut Page, selector: &str, text: &str) {
+    let element = format!("document.querySelector('#learn {selector}')");
+    page.wait_for(
+        text,
+        &format!("{element}?.checkVisibility() && {element}.textContent.includes({})", json!(text)),
+    );
+}
+
+#[test]
+fn the_last_step_kills_no_process_whose_end_shows_no_election() {
+    let Some(browser) = Browser::start() else { return };
+    let (puppet, lab) = with_puppet();
+    let mut page = open(&browser, &lab, 1440, 900, "learn/11");
+    activate(&mut page, Hand::Mouse, ".question .answer");
+    wait_for_text(&mut page, ".run-says", "n1");
+    activate(&mut page, Hand::Mouse, "[data-node=n3]");
+    wait_for_text(&mut page, ".todo", "n3 does not lead");
+    assert_eq!(page.evaluate("document.querySelector('#learn .reason').hidden"), true);
+    activate(&mut page, Hand::Mouse, "[data-node=n1]");
+    page.wait_for("the reason", IS_EXPLAINED);
+    activate(&mut page, Hand::Mouse, "[data-node=n2]");
+    wait_for_text(&mut page, ".todo", "no majority would be left");
+    assert_eq!(puppet.done.lock().expect("no panic").len(), 1);
+    page.assert_clean();
+}
+
+#[test]
+fn a_result_of_paxos_that_is_called_fixed_is_the_one_that_is_decided() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, 1440, 900, "learn/9");
+    activate(&mut page, Hand::Keyboard, ".question .answer");
+    let mut moves = 0;
+    for step in "d1 d2 d3 d4 d8 w1 d6 d9 d12 d13 d15".split(' ') {
+        if step == "w1" {
+            activate(&mut page, Hand::Keyboard, "[data-player=n1] .wake");
+            page.wait_for("the new ballot", "document.querySelectorAll('#learn .letter').length === 7");
+            continue;
+        }
+        activate(&mut page, Hand::Keyboard, &format!("[data-step={step}]"));
+        moves += 1;
+        page.wait_for(step, &format!("{PROGRESS} === '{moves}'"));
+        let score = page.text("#learn .score");
+        assert!(!score.contains("only 0"), "after {step}: {score}");
+    }
+    wait_for_text(&mut page, ".score", "decided: 1");
+    page.assert_clean();
+}
+
+#[test]
+fn a_search_that_reached_its_limit_is_not_shown_as_a_fixed_result() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, 1440, 900, "learn/9");
+    page.evaluate(
+        "const plain = fetch; \
+         window.fetch = async (...all) => new Response((await (await plain(...all)).text()) \
+             .replaceAll('bivalent', 'unknown'), { headers: { 'content-type': 'application/json' } }); 0",
+    );
+    activate(&mut page, Hand::Keyboard, ".question .answer");
+    activate(&mut page, Hand::Keyboard, "[data-step=d1]");
+    wait_for_text(&mut page, ".score", "It is not known");
+    let label = page.evaluate("document.querySelector('#learn .letter').ariaLabel");
+    assert!(label.as_str().is_some_and(|label| label.ends_with("might fix the result")), "{label}");
+    page.assert_clean();
+}
+
+/// Moves the time control of a run to a moment in nanoseconds, or to its end.
+fn seek(page: &mut Page, moment: &str) {
+    page.evaluate(&format!(
+        "(slider => {{ slider.value = {moment}; slider.dispatchEvent(new Event('input')) }})\
+         (document.querySelector('#learn .run-time input'))"
+    ));
+}
+
+#[test]
+fn an_early_click_has_the_result_that_the_words_describe() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, 1440, 900, "learn/5/2");
+    activate(&mut page, Hand::Mouse, ".question .answer");
+    // n1 still leads here. The words are about the crash of its successor.
+    seek(&mut page, "1.45e9");
+    activate(&mut page, Hand::Mouse, "[data-node=n1]");
+    wait_for_text(&mut page, ".todo", "n1 does not lead");
+    assert_eq!(page.evaluate("document.querySelector('#learn .reason').hidden"), true);
+    page.assert_clean();
+}
+
+#[test]
+fn the_reason_appears_after_a_pause_and_after_a_jump_to_the_end() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    for resumes in [true, false] {
+        let mut page = open(&browser, &lab, 1440, 900, "learn/5");
+        activate(&mut page, Hand::Mouse, ".question .answer");
+        page.prefer("prefers-reduced-motion", "no-preference");
+        // The page pauses itself as soon as it plays, however slow this machine is.
+        page.evaluate(
+            "const play = document.querySelector('#learn .run-play'); \
+             new MutationObserver((_, observer) => { \
+                 if (play.textContent !== 'Pause') return; \
+                 observer.disconnect(); play.click(); window.isPaused = true; \
+             }).observe(play, { childList: true, characterData: true, subtree: true })",
+        );
+        activate(&mut page, Hand::Mouse, ".node.leader");
+        page.wait_for("the pause", "window.isPaused");
+        match resumes {
+            true => activate(&mut page, Hand::Mouse, ".run-play"),
+            false => seek(&mut page, "slider.max"),
+        }
+        page.wait_for("the reason", IS_EXPLAINED);
+        page.assert_clean();
+    }
+}
+
+#[test]
+fn the_landing_view_does_not_call_a_crashed_node_a_follower() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, 1440, 900, "");
+    play(&mut page, Hand::Mouse, "", &[".node.leader"]);
+    activate(&mut page, Hand::Keyboard, "[data-node=n1]");
+    wait_for_text(&mut page, ".landing-todo", "n1 has crashed");
+    page.assert_clean();
+}

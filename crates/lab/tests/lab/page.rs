@@ -243,7 +243,7 @@ fn on_a_phone_the_ring_stands_above_the_timeline_and_everything_can_be_touched()
 /// A simulated cluster of three processes. The first one is the leader, and a killed process stays down.
 pub(crate) struct Puppet {
     events: broadcast::Sender<Arc<str>>,
-    done: Mutex<Vec<LiveAction>>,
+    pub(crate) done: Mutex<Vec<LiveAction>>,
 }
 
 impl Puppet {

@@ -38,6 +38,7 @@ const playground =
         from: 0.8,
         at: 1.2,
         logs: true,
+        anyTime: true,
         click: toggle,
         verbs,
         until: (trace, now) => {

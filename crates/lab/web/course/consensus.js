@@ -147,7 +147,9 @@ export const REPLICATION = {
         speed: 0.15,
         logs: true,
         click: (id, v) =>
-          v.byId.get(id)?.up ? `${id} runs. n3 is down.` : { label: `restart ${id}`, line: `restart ${id}` },
+          v.byId.get(id)?.up
+            ? `${id} is running already.`
+            : { label: `restart ${id}`, line: `restart ${id}` },
         until: allEqual,
       }),
       why: () => [

@@ -100,7 +100,7 @@ export const LINEARIZABLE = {
         beginning.`,
       picture: history({ held: STALE_READ, model: 'linearizable', goal: 'yes' }),
       why: () => [
-        'The read now begins before the write is done. The two overlap, so the store may put the read first.',
+        'The read now begins before the write is done, so the store may put the read first.',
         `Before, the write was done when the read began, and a single copy would have returned 1. Such an
           answer is **stale**.`,
       ],

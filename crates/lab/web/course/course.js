@@ -209,7 +209,7 @@ export class Course {
       lab = h('a', { class: 'quiet', href: '#sim', 'data-lab': '', text: 'Open in the lab' });
     const state = (/** @type {'ask'|'act'|'why'} */ name) => {
       this.box.dataset.state = name;
-      todo.hidden = name !== 'act';
+      put(todo, { hidden: name !== 'act' });
       next.classList.toggle('primary', name === 'why');
     };
     /** @type {string|null} */ let guess = null;

@@ -98,7 +98,8 @@ export class History {
     // Before the prediction, the checker says nothing.
     const finding = this.allowed ? this.finding : null,
       { model, verb, idle = [] } = this.plan,
-      holds = finding?.verdict === 'yes';
+      holds = finding?.verdict === 'yes',
+      isOpen = finding?.verdict === 'unknown';
     this.bars.draw(
       { ...this.held, operations: [...this.held.operations, ...idle] },
       {
@@ -110,8 +111,12 @@ export class History {
       this.allowed && !verb,
     );
     put(this.verdict, {
-      class: `course-verdict ${holds ? 'good' : 'bad'}`,
-      text: finding ? (this.plan.says?.[holds ? 'yes' : 'no'] ?? says(model, holds)) : '',
+      class: `course-verdict ${isOpen ? '' : holds ? 'good' : 'bad'}`,
+      text: isOpen
+        ? `The checker could not decide this: ${finding.words}.`
+        : finding
+          ? (this.plan.says?.[holds ? 'yes' : 'no'] ?? says(model, holds))
+          : '',
       'data-verdict': finding?.verdict ?? null,
     });
   }

@@ -93,9 +93,11 @@ function threeNodes(box, does) {
       click: (id, v) => {
         const leader = leaderOf(v);
         if (!leader) return 'The others are electing a leader. Wait a moment.';
+        const down = v.nodes.find((n) => !n.up);
+        if (down) return `${down.id} has crashed, and ${leader.id} leads now. Nothing was lost. Why?`;
         if (id !== leader.id)
           return `${id} is a follower. The leader, ${leader.id}, has two rings: click it.`;
-        return v.nodes.every((n) => n.up) ? { label: `crash ${id}`, line: `crash ${id}` } : null;
+        return { label: `crash ${id}`, line: `crash ${id}` };
       },
       until: elected,
     },

@@ -3,7 +3,7 @@
 
 import { installation } from '../data/ask.js';
 import { request } from '../data/request.js';
-import { view } from '../data/view.js';
+import { leaderOf, view } from '../data/view.js';
 import { summary } from '../data/words.js';
 import { Ring } from '../drawings/ring.js';
 import { LiveTrace, act } from '../live/live.js';
@@ -21,8 +21,9 @@ export class Real {
   constructor(box, does) {
     this.does = does;
     this.frame = 0;
-    this.killed = '';
-    this.killedAt = 0;
+    /** The killed leader, until another node leads. @type {{id:string, epoch:number, at:number}|null} */
+    this.killed = null;
+    /** The moment that is drawn. @type {import('./run.js').View|null} */ this.shown = null;
     this.allowed = false;
     /** True if there is no cluster, so that nothing can be killed. */ this.isExplained = false;
     this.box = h('div', { class: 'run' });
@@ -68,7 +69,7 @@ export class Real {
       messageMenu: nothing,
       delay: nothing,
       tip: this.does.tip,
-      nodeVerb: (node) => `${this.#verb(node)} ${node}`,
+      nodeVerb: (node) => (this.#refusal(node) ? node : `${this.#verb(node)} ${node}`),
       linkVerb: () => '',
     });
     const frame = () => {
@@ -84,15 +85,23 @@ export class Real {
     return process?.pid ? 'kill' : 'start';
   }
 
+  /** Explains why a click on a node does nothing. Empty if it has an effect. @param {string} id */
+  #refusal(id) {
+    return this.shown && this.#verb(id) === 'kill' ? whyNotKill(this.shown, id) : '';
+  }
+
   /** @param {string} node */
   async #click(node) {
-    if (!this.allowed) return;
+    if (!this.allowed || !this.shown) return;
     const verb = this.#verb(node),
-      begun = performance.now();
+      refusal = this.#refusal(node),
+      killed = { id: node, epoch: this.shown.byId.get(node)?.epoch ?? 0, at: performance.now() };
     this.does.tip(null);
+    if (refusal) return this.does.say(refusal);
     try {
       await act({ do: verb, node });
-      if (verb === 'kill') [this.killed, this.killedAt] = [node, begun];
+      // A restarted node may win the election itself, so a start ends the measurement.
+      this.killed = verb === 'kill' ? killed : null;
     } catch (error) {
       this.does.complain(/** @type {Error} */ (error).message);
     }
@@ -102,12 +111,14 @@ export class Real {
     const live = /** @type {LiveTrace} */ (this.live);
     if (!live.header.nodes.length) return;
     const v = view(live, live.until);
+    this.shown = v;
     this.ring?.draw(v, live.header.protocol);
     put(this.says, { text: summary(v, live.header.protocol) });
-    const leader = v.nodes.find((n) => n.up && n.role === 'leader');
-    if (this.killed && leader && leader.id !== this.killed) {
-      this.killed = '';
-      this.does.finish(Math.round(performance.now() - this.killedAt));
+    const leader = leaderOf(v),
+      { killed } = this;
+    if (killed && leader && leader.id !== killed.id && leader.epoch > killed.epoch) {
+      this.killed = null;
+      this.does.finish(Math.round(performance.now() - killed.at));
     }
   }
 
@@ -125,4 +136,17 @@ export class Real {
   lab() {
     return this.live ? '#live' : '#sim';
   }
+}
+
+/**
+ * Explains why the end of a process would show no election. Empty if it would.
+ * @param {import('./run.js').View} v @param {string} id
+ */
+function whyNotKill(v, id) {
+  const leader = leaderOf(v),
+    others = v.nodes.filter((n) => n.id !== id && n.up && !n.paused);
+  if (!leader) return 'There is no leader at the moment.';
+  if (id !== leader.id) return `${id} does not lead, so nobody would be elected. Click ${leader.id}.`;
+  if (2 * others.length > v.nodes.length) return '';
+  return `Without ${id}, no majority would be left to elect a leader. Start the other nodes first.`;
 }

@@ -23,6 +23,8 @@ import { Logs } from './logs.js';
  * @property {string} script
  * @property {number} from start of the first play, in seconds of the run
  * @property {number} at end of the first play
+ * @property {boolean} [anyTime] takes actions before `at` too. Otherwise the run skips to `at` first, because
+ *   an earlier action could have another result than the words describe
  * @property {number} [speed] seconds of the run in one second here
  * @property {(n:NodeView) => string} [inside] text in the nodes, which are large then
  * @property {boolean} [logs] shows all logs, aligned by index
@@ -54,6 +56,8 @@ export class Run {
     this.allowed = false;
     /** True while the notice of a long simulation is shown. */ this.isSlow = false;
     this.frame = 0;
+    /** End of the current play. A pause keeps it. @type {{t:number, then?:() => void}|null} */
+    this.goal = null;
     this.asked = 0;
     this.shownVerbs = '';
     this.says = h('p', { class: 'run-says', role: 'status' });
@@ -101,7 +105,8 @@ export class Run {
       delay: nothing,
       tip: this.does.tip,
       nodeVerb: (/** @type {string} */ id) => {
-        const verb = this.allowed && this.trace ? this.plan.click?.(id, view(this.trace, this.t)) : null;
+        const verb =
+          this.allowed && this.trace ? this.plan.click?.(id, view(this.trace, this.#actionTime())) : null;
         return verb && typeof verb === 'object' ? verb.label : id;
       },
       linkVerb: () => '',
@@ -131,6 +136,8 @@ export class Run {
       if (asked !== this.asked) return false;
       this.#notice(false);
       this.trace = trace;
+      // The effect of an earlier action may not be part of this run.
+      this.goal = null;
       put(this.slider, { max: trace.until });
       this.draw();
       return true;
@@ -161,11 +168,16 @@ export class Run {
     else this.play(then * 1e9);
   }
 
+  /** Moment at which an action of the reader takes place. */
+  #actionTime() {
+    return this.plan.anyTime ? this.t : Math.max(this.t, this.plan.at * 1e9);
+  }
+
   /** @param {string} id */
   click(id) {
     if (!this.allowed || !this.trace || !this.plan.click) return;
     this.does.tip(null);
-    const verb = this.plan.click(id, view(this.trace, this.t));
+    const verb = this.plan.click(id, view(this.trace, this.#actionTime()));
     if (typeof verb === 'string') this.does.say(verb);
     else if (verb?.line) this.act(verb.line);
   }
@@ -173,7 +185,7 @@ export class Run {
   /** Runs the script again with more actions at this moment, and plays on. @param {string} actions */
   async act(actions) {
     if (!this.trace) return;
-    const time = scriptTime(this.t),
+    const time = scriptTime(this.#actionTime()),
       now = nanoseconds(time),
       add = (/** @type {string} */ script, /** @type {string} */ line) =>
         withLine(script, `at ${time} ${line}`),
@@ -209,6 +221,7 @@ export class Run {
   /** @param {number} until @param {() => void} [then] */
   play(until, then) {
     this.stop();
+    this.goal = { t: until, then };
     let last = performance.now();
     const speed = (this.plan.speed ?? SPEED) * 1e6;
     const frame = (/** @type {number} */ now) => {
@@ -216,13 +229,18 @@ export class Run {
       last = now;
       this.seek(Math.min(until, next));
       if (this.t < until && this.t < (this.trace?.until ?? 0)) this.frame = requestAnimationFrame(frame);
-      else {
-        this.stop();
-        then?.();
-      }
+      else this.#arrive();
     };
     this.frame = requestAnimationFrame(frame);
     this.#drawToggle();
+  }
+
+  /** Ends the current play at its goal. */
+  #arrive() {
+    const then = this.goal?.then;
+    this.goal = null;
+    this.stop();
+    then?.();
   }
 
   stop() {
@@ -233,6 +251,7 @@ export class Run {
 
   #toggle() {
     if (this.frame) this.stop();
+    else if (this.goal) this.play(this.goal.t, this.goal.then);
     else if (this.trace) {
       if (this.t >= this.trace.until) this.seek(0);
       this.play(this.trace.until);
@@ -242,6 +261,7 @@ export class Run {
   #drag() {
     this.stop();
     this.seek(Number(this.slider.value));
+    if (this.goal && this.t >= Math.min(this.goal.t, this.trace?.until ?? Infinity)) this.#arrive();
   }
 
   #drawToggle() {

@@ -4,7 +4,7 @@
  */
 
 import { request } from '../data/request.js';
-import { withAdversary } from '../flp/flp.js';
+import { isFixed, withAdversary } from '../flp/flp.js';
 import { h, keep, put, s } from '../shell/dom.js';
 
 /** @typedef {import('../flp/flp.js').View} View @typedef {import('../flp/flp.js').Choice} Choice */
@@ -107,18 +107,8 @@ export class Schedule {
   /** @param {View} view */
   #draw(view) {
     this.view = view;
-    const { moves } = this,
-      open = view.decided === null && view.mark === 'bivalent',
-      count = moves === 1 ? '1 move' : `${moves} moves`;
-    put(this.score, {
-      text: open
-        ? `Undecided for ${count}.`
-        : view.decided === null
-          ? `After ${count} the result is fixed: only ${view.mark === 'one' ? 1 : 0} is possible now.`
-          : `After ${count} they have decided: ${view.decided}.`,
-      'data-moves': moves,
-      'data-open': String(open),
-    });
+    const { moves } = this;
+    put(this.score, { text: standing(view, moves), 'data-moves': moves, 'data-mark': view.mark });
     for (const member of view.members) {
       const accepted = member.state.find(([name]) => name === 'accepted')?.[1] ?? 'nothing';
       put(this.nodes[member.id].wants, { text: member.wants === null ? 'helps' : `wants ${member.wants}` });
@@ -128,7 +118,7 @@ export class Schedule {
       this.#wake(this.nodes[member.id].wake, wake);
     }
     this.back.disabled = this.anew.disabled = this.steps.length === 0;
-    this.play.disabled = !this.allowed || !open;
+    this.play.disabled = !this.allowed || view.mark !== 'bivalent';
     this.#letters(view.enabled.filter((choice) => choice.to !== null));
   }
 
@@ -174,8 +164,8 @@ export class Schedule {
         'data-step': choice.step,
         'data-mark': choice.mark,
         disabled: !this.allowed,
-        'aria-label': `Deliver ${choice.what}${choice.mark === 'bivalent' ? '' : ': this fixes the result'}`,
-        title: choice.mark === 'bivalent' ? choice.what : `${choice.what}: this fixes the result`,
+        'aria-label': `Deliver ${described(choice)}`,
+        title: described(choice),
       },
       arrow(letter.from, to, letter.text),
     );
@@ -218,6 +208,22 @@ export class Schedule {
   lab() {
     return `#flp&${this.steps.join(',')}`;
   }
+}
+
+/** Describes the state of the game. @param {View} view @param {number} moves */
+function standing({ decided, mark }, moves) {
+  const count = moves === 1 ? '1 move' : `${moves} moves`;
+  if (decided !== null) return `After ${count} they have decided: ${decided}.`;
+  if (isFixed(mark))
+    return `After ${count} the result is fixed: only ${mark === 'one' ? 1 : 0} is possible now.`;
+  const doubt = mark === 'unknown' ? ' It is not known if both results are possible.' : '';
+  return `Undecided for ${count}.${doubt}`;
+}
+
+/** Describes a message and its effect. @param {Choice} choice */
+function described({ what, mark }) {
+  if (mark === 'bivalent') return what;
+  return `${what}: this ${isFixed(mark) ? 'fixes' : 'might fix'} the result`;
 }
 
 /** @param {string} id */

@@ -15,8 +15,7 @@ const FOR_REAL = {
       real processes, real disks and real messages.`,
   scenes: [
     {
-      text: `Each node is a process of its own. A click on the leader ends it at once, as a power failure
-        would.`,
+      text: `Each node is a process of its own. A click on the leader ends it at once, as a crash would.`,
       ask: 'The leader’s process is killed. How long does the cluster need to replace it?',
       answers: ['about a second, or less', 'about ten seconds', 'until somebody restarts it'],
       right: 0,

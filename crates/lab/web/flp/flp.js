@@ -34,6 +34,11 @@ const ABOUT =
   'clocks, nobody can tell a slow process from a crashed one. Fischer, Lynch and Paterson proved in 1985 ' +
   'that you can always prevent a decision.';
 
+/** True if only one result is possible, and that is proved. @param {Valence} mark */
+export function isFixed(mark) {
+  return mark === 'zero' || mark === 'one';
+}
+
 /** @param {string} fragment such as `#flp&d0,w1` */
 export function scheduleOf(fragment) {
   const text = unpack([...partsOf(fragment).told.keys()].join(',')) ?? '';
@@ -104,7 +109,7 @@ export class Flp {
   /** @param {View} view */
   draw(view) {
     const mark = view.decided === null ? view.mark : 'decided',
-      fixed = view.enabled.filter((choice) => choice.mark !== 'bivalent').length;
+      fixed = view.enabled.filter((choice) => isFixed(choice.mark)).length;
     update(
       this.box,
       h(
@@ -132,14 +137,14 @@ export class Flp {
           h('p', {
             class: 'quiet-text',
             key: 'danger',
-            text: 'Avoid the steps that are not marked “open”. You would lose.',
+            text: 'Avoid the steps that are marked “only 0” or “only 1”. You would lose.',
           }),
         h('ol', { class: 'flp-choices' }, ...view.enabled.map((one) => this.choice(one, view.turn))),
         h(
           'p',
           { class: 'quiet-text', key: 'terminal' },
-          'With random coins (Ben-Or) or bounded delays, the processes always decide. To see that in a ' +
-            'terminal: ',
+          'With random coins (Ben-Or) or bounded delays, the processes decide with probability 1. To see ' +
+            'that in a terminal: ',
           h('code', { text: 'synod flp' }),
         ),
       ),
@@ -195,12 +200,14 @@ function standing({ decided, mark, witness }, steps) {
 /** Explains the effect of the message that is next in turn. @param {View} view */
 function advice({ turn, enabled }) {
   if (!turn) return '';
-  const what = (/** @type {string} */ step) => enabled.find((choice) => choice.step === step)?.what,
-    due = `Next in turn: ${what(turn.due) ?? ''}.`;
-  if (turn.before === null) return `${due} No way was found to keep the result open after it.`;
-  if (turn.before.length === 0) return `${due} It keeps the result open.`;
-  const first = turn.before.map((step) => what(step) ?? 'the step that follows');
-  return `${due} Now it would fix the result. To avoid that, choose first: ${first.join('; then ')}.`;
+  const choice = (/** @type {string} */ step) => enabled.find((one) => one.step === step),
+    { what = '', mark = 'unknown' } = choice(turn.due) ?? {},
+    due = `Next in turn: ${what}.`;
+  if (mark === 'bivalent') return `${due} It keeps the result open.`;
+  if (!turn.before?.length) return `${due} No way was found to keep the result open after it.`;
+  const first = turn.before.map((step) => choice(step)?.what ?? 'the step that follows'),
+    effect = isFixed(mark) ? 'would' : 'might';
+  return `${due} Now it ${effect} fix the result. To avoid that, choose first: ${first.join('; then ')}.`;
 }
 
 /** @param {Member} member */
