@@ -8,8 +8,8 @@ use std::any::Any;
 use std::fmt;
 use synod_protocols::contract::{Emit, Send};
 use synod_protocols::log::{
-    Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, LogStatus, Member, Payload,
-    ReplicatedLog, SnapshotPoint,
+    Epoch, Index, LogAnswer, LogAsk, LogBase, LogConfig, LogEvent, LogRequest, LogStatus, Member, MemberIds,
+    Payload, ReplicatedLog, SnapshotPoint,
 };
 use synod_protocols::{
     DecodeError, Describe, Effects, Fingerprint, Input, LinkSession, NodeId, Reader, Recovery, StorageFault,
@@ -34,6 +34,7 @@ struct Functions {
     decode_message: fn(&mut Reader) -> Result<AnyMessage, DecodeError>,
     decode_record: fn(&mut Reader) -> Result<AnyRecord, DecodeError>,
     alone: fn(&SnapshotPoint, &[NodeId], NodeId, Bytes) -> Bytes,
+    member_ids: fn(&SnapshotPoint, &[NodeId]) -> MemberIds,
 }
 
 type Recover = fn(LogConfig, Recovery<'_, AnyRecord>, LogBase, Time, &mut LogEffects) -> Box<dyn AnyLog>;
@@ -50,6 +51,7 @@ impl LogProtocol {
                     decode_message: |input| P::Message::decode(input).map(AnyMessage::new),
                     decode_record: |input| P::Record::decode(input).map(AnyRecord::new::<P>),
                     alone: P::alone,
+                    member_ids: P::member_ids,
                 }
             },
         )
@@ -112,6 +114,11 @@ impl LogProtocol {
         context: Bytes,
     ) -> Bytes {
         (self.0.alone)(point, founders, id, context)
+    }
+
+    /// See [`ReplicatedLog::member_ids`].
+    pub(crate) fn member_ids(self, point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds {
+        (self.0.member_ids)(point, founders)
     }
 }
 

@@ -36,7 +36,7 @@ pub use salvage::{Salvaged, found_alone, salvage, skip_member_ids};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;
-use synod_protocols::log::{Index, LogAsk, LogEvent, LogRequest, LogStatus, Role, Ticket};
+use synod_protocols::log::{Index, LogAsk, LogEvent, LogRequest, LogStatus, MemberIds, Role, Ticket};
 use synod_protocols::{NodeId, Time};
 
 /// A member of a cluster.
@@ -253,6 +253,11 @@ impl<S: StateMachine> Node<S> {
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.state.metadata.applied
+    }
+
+    /// Returns the ids of the members at the last applied entry. That membership is committed.
+    pub fn applied_members(&self) -> MemberIds {
+        self.protocol.member_ids(&self.state.metadata.point(), &self.config.members)
     }
 
     /// Returns the member's protocol.

@@ -266,6 +266,15 @@ pub struct SnapshotPoint {
     pub membership: Bytes,
 }
 
+/// Ids of a cluster's members at one position of its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberIds {
+    /// Voters and learners, in ascending order.
+    pub present: Vec<NodeId>,
+    /// Highest id that any member has had. An id up to this one that is not present was removed.
+    pub highest: NodeId,
+}
+
 /// Events of a replicated log for its host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEvent {
@@ -513,8 +522,12 @@ pub trait ReplicatedLog:
     /// Encodes a membership with `member` as the only member, for a new cluster made from the state of a lost
     /// one.
     ///
-    /// `point` and `founders` are those of the lost cluster.
+    /// `point` and `founders` are those of the lost cluster. The ids in `founders` stay used, so the caller
+    /// may add others that the lost cluster has given out after `point`.
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes;
+
+    /// Returns the ids of the latest membership that is committed at `point`.
+    fn member_ids(point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds;
 
     /// Returns the status, for hosts, checkers and people.
     fn status(&self) -> LogStatus;

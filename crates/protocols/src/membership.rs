@@ -5,7 +5,7 @@
 //! ATC'12). A configuration takes effect as soon as it is in the log, committed or not. If its entry is
 //! removed from the log, the previous configuration takes effect again.
 
-use crate::log::{ChangeRefusal, Index, Member, MemberPart, MembershipChange, SnapshotPoint};
+use crate::log::{ChangeRefusal, Index, Member, MemberIds, MemberPart, MembershipChange, SnapshotPoint};
 use crate::types::NodeId;
 use crate::wire::{DecodeError, Reader, Wire, put_bytes, put_list, put_varint};
 use alloc::vec;
@@ -198,9 +198,15 @@ impl Configuration {
     }
 
     /// Keeps only this member, as a voter. This is not a membership change, but the start of a new cluster.
-    pub fn alone(&self, id: NodeId, context: Bytes) -> Configuration {
+    /// No later member gets one of the ids in `used`.
+    pub fn alone(&self, id: NodeId, context: Bytes, used: &[NodeId]) -> Configuration {
         let members = vec![Member { id, part: MemberPart::Voter, context }];
-        Configuration { members, highest: self.highest.max(id) }
+        Configuration { members, highest: used.iter().copied().fold(self.highest.max(id), NodeId::max) }
+    }
+
+    /// Returns the ids of the members.
+    pub fn ids(&self) -> MemberIds {
+        MemberIds { present: self.members.iter().map(|member| member.id).collect(), highest: self.highest }
     }
 
     /// Replaces the context of a member.
@@ -396,7 +402,7 @@ impl Membership {
     /// Encodes a configuration with `member` as the only member. See
     /// [`ReplicatedLog::alone`](crate::log::ReplicatedLog::alone).
     pub fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
-        Membership::of(point, founders).current().alone(member, context).to_bytes()
+        Membership::of(point, founders).current().alone(member, context, founders).to_bytes()
     }
 
     /// Configuration in effect.

@@ -349,6 +349,10 @@ impl ReplicatedLog for Script {
         context
     }
 
+    fn member_ids(_: &SnapshotPoint, founders: &[NodeId]) -> synod_protocols::log::MemberIds {
+        synod_protocols::membership::Configuration::founding(founders).ids()
+    }
+
     fn status(&self) -> LogStatus {
         LogStatus {
             role: self.role(),

@@ -76,10 +76,15 @@ impl Membership {
 
     /// Encodes a membership with `member` as the only member.
     pub(super) fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
+        let configuration = Membership::latest(point, founders).alone(member, context, founders);
+        Stages(vec![Stage { from: point.index, configuration }]).to_bytes()
+    }
+
+    /// Returns the latest configuration that is chosen at a snapshot point.
+    pub(super) fn latest(point: &SnapshotPoint, founders: &[NodeId]) -> Configuration {
         let told =
             Stages::from_bytes(point.membership.clone()).ok().and_then(|Stages(mut stages)| stages.pop());
-        let last = told.map_or_else(|| Configuration::founding(founders), |stage| stage.configuration);
-        Stages(vec![Stage { from: point.index, configuration: last.alone(member, context) }]).to_bytes()
+        told.map_or_else(|| Configuration::founding(founders), |stage| stage.configuration)
     }
 
     /// Configuration of the first open slot.

@@ -5,7 +5,9 @@ use super::progress::Sending;
 use super::state::{Participation, State};
 use super::{Config, MultiPaxos, Record};
 use crate::fingerprint::Fingerprint;
-use crate::log::{Epoch, Index, LogConfig, LogStatus, Member, Payload, ReplicatedLog, Role, SnapshotPoint};
+use crate::log::{
+    Epoch, Index, LogConfig, LogStatus, Member, MemberIds, Payload, ReplicatedLog, Role, SnapshotPoint,
+};
 use crate::types::{NodeId, Time};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,6 +26,10 @@ impl ReplicatedLog for MultiPaxos {
 
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         Membership::alone(point, founders, member, context)
+    }
+
+    fn member_ids(point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds {
+        Membership::latest(point, founders).ids()
     }
 
     fn span(record: &Record) -> Option<(Index, Index)> {

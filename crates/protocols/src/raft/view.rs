@@ -3,7 +3,9 @@
 use super::progress::Sending;
 use super::{Config, Participation, Raft, Record, State};
 use crate::fingerprint::Fingerprint;
-use crate::log::{Epoch, Index, LogConfig, LogStatus, Member, Payload, ReplicatedLog, Role, SnapshotPoint};
+use crate::log::{
+    Epoch, Index, LogConfig, LogStatus, Member, MemberIds, Payload, ReplicatedLog, Role, SnapshotPoint,
+};
 use crate::membership::Membership;
 use crate::types::{NodeId, Time};
 use alloc::format;
@@ -31,6 +33,10 @@ impl ReplicatedLog for Raft {
 
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         Membership::alone(point, founders, member, context)
+    }
+
+    fn member_ids(point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds {
+        Membership::of(point, founders).current().ids()
     }
 
     // Hosts call this after every step, and mostly use only some fields.

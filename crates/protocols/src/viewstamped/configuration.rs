@@ -5,7 +5,7 @@
 
 use super::OpNumber;
 use super::record::{EpochNumber, ViewNumber};
-use crate::log::{Entry, Index, MemberPart, Payload, SnapshotPoint};
+use crate::log::{Entry, Index, MemberIds, MemberPart, Payload, SnapshotPoint};
 use crate::membership;
 use crate::types::NodeId;
 use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
@@ -43,7 +43,12 @@ impl Configuration {
     /// member is left whose views could be confused with the new ones.
     pub(super) fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         let last = Epochs::of(Some(point), Configuration::founding(founders)).current;
-        Configuration::new(last.epoch, last.members.alone(member, context), Vec::new()).to_bytes()
+        Configuration::new(last.epoch, last.members.alone(member, context, founders), Vec::new()).to_bytes()
+    }
+
+    /// Returns the ids of the members at a snapshot point.
+    pub(super) fn member_ids(point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds {
+        Epochs::of(Some(point), Configuration::founding(founders)).current.members.ids()
     }
 
     /// Returns the configuration after a change to these members. A change of the replicas begins a new

@@ -5,7 +5,9 @@ use super::progress::Sending;
 use super::view_change::Campaign;
 use super::{Config, OpNumber, Participation, Record, Status, Viewstamped};
 use crate::fingerprint::Fingerprint;
-use crate::log::{Epoch, Index, LogConfig, LogStatus, Member, Payload, ReplicatedLog, Role, SnapshotPoint};
+use crate::log::{
+    Epoch, Index, LogConfig, LogStatus, Member, MemberIds, Payload, ReplicatedLog, Role, SnapshotPoint,
+};
 use crate::types::{NodeId, Time};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -23,6 +25,10 @@ impl ReplicatedLog for Viewstamped {
 
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         Configuration::alone(point, founders, member, context)
+    }
+
+    fn member_ids(point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds {
+        Configuration::member_ids(point, founders)
     }
 
     fn span(record: &Record) -> Option<(Index, Index)> {

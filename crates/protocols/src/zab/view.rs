@@ -5,7 +5,9 @@ use super::record::Zxid;
 use super::state::{Election, Follower, Phase, ServerState};
 use super::{Config, Record, Zab};
 use crate::fingerprint::Fingerprint;
-use crate::log::{Epoch, Index, LogConfig, LogStatus, Member, Payload, ReplicatedLog, Role, SnapshotPoint};
+use crate::log::{
+    Epoch, Index, LogConfig, LogStatus, Member, MemberIds, Payload, ReplicatedLog, Role, SnapshotPoint,
+};
 use crate::membership::Membership;
 use crate::types::{NodeId, Time};
 use alloc::format;
@@ -33,6 +35,10 @@ impl ReplicatedLog for Zab {
 
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         Membership::alone(point, founders, member, context)
+    }
+
+    fn member_ids(point: &SnapshotPoint, founders: &[NodeId]) -> MemberIds {
+        Membership::of(point, founders).current().ids()
     }
 
     /// The reported epoch is currentEpoch. A leading member has its own epoch there, and no other member ever
