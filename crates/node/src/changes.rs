@@ -12,6 +12,14 @@ pub enum Change {
     Members(MembershipChange),
     /// Leadership transfer to this member, or to the best candidate if none is given.
     TransferLeadership(Option<NodeId>),
+    /// Removal of a member whose data other members must keep. The leader refuses it with
+    /// [`ChangeRefusal::Changed`] if one of those has left, so two removals cannot rely on each other.
+    RemoveIfKept {
+        /// The member to remove.
+        member: NodeId,
+        /// Members that must still be present.
+        keepers: Vec<NodeId>,
+    },
 }
 
 /// Result of a change: the id of the added member (0 if none was added), and the members.
@@ -77,17 +85,23 @@ pub(crate) fn encode_change(change: &Change, out: &mut Vec<u8>) {
             // Member ids are never zero.
             put_varint(out, to.map_or(0, |to| to.0));
         }
+        Change::RemoveIfKept { member, keepers } => {
+            out.push(6);
+            put_varint(out, member.0);
+            put_list(out, keepers, |id, out| put_varint(out, id.0));
+        }
     }
 }
 
 pub(crate) fn decode_change(input: &mut Reader) -> Result<Change, DecodeError> {
     let mut rest = input.clone();
-    if rest.byte("a change's kind")? != 4 {
-        return decode_membership_change(input).map(Change::Members);
-    }
+    let change = match rest.byte("a change's kind")? {
+        4 => Change::TransferLeadership(Some(member(&mut rest)?).filter(|to| to.0 != 0)),
+        6 => Change::RemoveIfKept { member: member(&mut rest)?, keepers: rest.list("keepers", member)? },
+        _ => return decode_membership_change(input).map(Change::Members),
+    };
     *input = rest;
-    let to = member(input)?;
-    Ok(Change::TransferLeadership((to.0 != 0).then_some(to)))
+    Ok(change)
 }
 
 pub(crate) fn encode_changed(result: &Result<Changed, ClientError>, out: &mut Vec<u8>) {
@@ -218,6 +232,7 @@ mod tests {
             }),
             Change::TransferLeadership(None),
             Change::TransferLeadership(Some(id)),
+            Change::RemoveIfKept { member: id, keepers: vec![NodeId(1), NodeId(2)] },
         ];
         for change in changes {
             let mut bytes = Vec::new();

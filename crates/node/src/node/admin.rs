@@ -12,7 +12,7 @@ use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use litemap::LiteMap;
 use std::time::Duration;
-use synod_protocols::log::{ChangeRefusal, LogRequest, MembershipChange, Refusal, Ticket};
+use synod_protocols::log::{ChangeRefusal, LogRequest, MemberPart, MembershipChange, Refusal, Ticket};
 use synod_protocols::{Incarnation, NodeId, Time};
 
 /// Number of election timeouts for which a change is retried that a new leader refused.
@@ -149,6 +149,17 @@ impl<S: StateMachine> Node<S> {
         let request = match asked.change.clone() {
             Change::Members(change) => LogRequest::ChangeMembership { ticket, change },
             Change::TransferLeadership(to) => LogRequest::TransferLeadership { ticket, to },
+            Change::RemoveIfKept { member, keepers } => {
+                let members = self.process.members();
+                let stays = |id: &NodeId| {
+                    members.iter().any(|found| found.id == *id && found.part != MemberPart::Leaving)
+                };
+                if let Some(gone) = keepers.into_iter().find(|id| !stays(id)) {
+                    let refusal = ClientError::Change(ChangeRefusal::Changed(gone));
+                    return self.answer_change(asked.asker, Err(refusal), out);
+                }
+                LogRequest::ChangeMembership { ticket, change: MembershipChange::Remove(member) }
+            }
         };
         self.clients.changes.asked.insert(ticket, asked);
         self.drive(now, LogInput::Request(request), out);

@@ -78,3 +78,21 @@ fn a_refusal_reaches_the_member_that_forwarded_the_change_before_its_timeout() {
         assert_eq!(network.until("an answer", answer), Err(refusal), "{request_timeout:?}");
     }
 }
+
+#[test]
+fn a_member_is_not_removed_if_the_keeper_of_its_data_has_left() {
+    for protocol in protocols() {
+        let (mut network, leader, other) = elected(protocol);
+        network.act("heal");
+        ask(&mut network, leader, Change::RemoveIfKept { member: LATE, keepers: vec![other] });
+        assert_eq!(network.until("an answer", answer), Ok(2), "{}", protocol.name());
+        let ids = network.cluster().node(leader).applied_members();
+        assert_eq!((ids.present, ids.highest), (vec![NodeId(1), NodeId(2)], LATE), "{}", protocol.name());
+        network.ask(other, 2, Request::Change(Change::RemoveIfKept { member: other, keepers: vec![LATE] }));
+        let refused = network.until("a refusal", |cluster| match cluster.replies.get(1)?.outcome {
+            Outcome::Failed(error) => Some(Some(error)),
+            _ => Some(None),
+        });
+        assert_eq!(refused, Some(ClientError::Change(ChangeRefusal::Changed(LATE))), "{}", protocol.name());
+    }
+}
