@@ -73,4 +73,7 @@ pub use peer::{PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use starts::{Distrust, Introduction, Start};
 pub use types::{LeaseAsk, LeaseTime};
 pub use versions::Versions;
-pub use weak::{Blank, WeakFigures, WeakNode, WeakNodeConfig, WeakNotice, WeakOutbox};
+pub use weak::{
+    Blank, Loss, Report, WeakFigures, WeakLog, WeakNode, WeakNodeConfig, WeakNotice, WeakOutbox, keepers,
+    roster_changes,
+};

@@ -20,11 +20,17 @@
 //! A damaged log is never written to. The process abstains and reports the damage, at every later start as
 //! well.
 
+mod members;
+mod salvage;
+
+pub use members::{Loss, Report, keepers, roster_changes};
+pub use salvage::WeakLog;
+
 use crate::disk::{Disk, DiskCommand, DiskFault, DiskReply, SegmentId};
 use crate::frame::{FrameKind, LogIdentity};
 use crate::interface::{ClusterId, StartError};
 use crate::positions::FrameAt;
-use crate::recovery::{LogEnd, Loss, Scanned, ScannedFrame, Scanner};
+use crate::recovery::{self, LogEnd, Scanned, ScannedFrame, Scanner};
 use crate::starts::{Start, Starts};
 use crate::writer::{LogIndex, Volume, Writer};
 use std::time::Duration;
@@ -284,7 +290,7 @@ impl Found {
                     }
                     self.take(&frame)?;
                 }
-                Scanned::Lost(Loss { what, frames }) => {
+                Scanned::Lost(recovery::Loss { what, frames }) => {
                     self.lose(what);
                     // Each lost frame may have started an incarnation.
                     self.incarnation.0 += frames;

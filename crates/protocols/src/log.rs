@@ -522,8 +522,7 @@ pub trait ReplicatedLog:
     /// Encodes a membership with `member` as the only member, for a new cluster made from the state of a lost
     /// one.
     ///
-    /// `point` and `founders` are those of the lost cluster. The ids in `founders` stay used, so the caller
-    /// may add others that the lost cluster has given out after `point`.
+    /// `point` and `founders` are those of the lost cluster.
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes;
 
     /// Returns the ids of the latest membership that is committed at `point`.

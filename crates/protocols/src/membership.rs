@@ -198,10 +198,9 @@ impl Configuration {
     }
 
     /// Keeps only this member, as a voter. This is not a membership change, but the start of a new cluster.
-    /// No later member gets one of the ids in `used`.
-    pub fn alone(&self, id: NodeId, context: Bytes, used: &[NodeId]) -> Configuration {
+    pub fn alone(&self, id: NodeId, context: Bytes) -> Configuration {
         let members = vec![Member { id, part: MemberPart::Voter, context }];
-        Configuration { members, highest: used.iter().copied().fold(self.highest.max(id), NodeId::max) }
+        Configuration { members, highest: self.highest.max(id) }
     }
 
     /// Returns the ids of the members.
@@ -402,7 +401,7 @@ impl Membership {
     /// Encodes a configuration with `member` as the only member. See
     /// [`ReplicatedLog::alone`](crate::log::ReplicatedLog::alone).
     pub fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
-        Membership::of(point, founders).current().alone(member, context, founders).to_bytes()
+        Membership::of(point, founders).current().alone(member, context).to_bytes()
     }
 
     /// Configuration in effect.

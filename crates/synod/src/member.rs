@@ -25,8 +25,9 @@ Examples:
   synod member replace n3
   synod member remove n4
 
-A change that would leave too few reachable voters is refused. What to do after
-the loss of a disk, a machine or a majority: docs/operations.md.";
+A change that would leave too few reachable voters is refused. So is a removal
+that would lose data of causal or eventual keyspaces, unless it has --force. What
+to do after the loss of a disk, a machine or a majority: docs/operations.md.";
 
 /// Pause before retrying a change that was not made.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -45,9 +46,9 @@ pub enum MemberCommand {
     /// Add a member, and print the command that starts it
     Add(MemberAdd),
     /// Replace a member whose disk or machine is lost, and print the command that starts its successor
-    Replace(MemberName),
+    Replace(MemberRemoval),
     /// Remove a member: it stops, and its data directory cannot be used again
-    Remove(MemberName),
+    Remove(MemberRemoval),
     /// Let a learner vote; it must have caught up
     Promote(MemberName),
 }
@@ -76,6 +77,18 @@ pub struct MemberAdd {
 pub struct MemberName {
     /// Name or id of the member, as in `synod member list`
     pub name: String,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// Member to remove or replace.
+#[derive(Args, Debug)]
+pub struct MemberRemoval {
+    /// Name or id of the member, as in `synod member list`
+    pub name: String,
+    /// Remove it even if it has the last copy of data in causal or eventual keyspaces, which are lost then
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -110,7 +123,7 @@ fn add(options: &MemberAdd) -> Done {
     tell(&options.cluster, &new, &added, "added")
 }
 
-fn replace(options: &MemberName) -> Done {
+fn replace(options: &MemberRemoval) -> Done {
     let cluster = &options.cluster;
     let present = listed(cluster)?;
     if present.len() == 1 {
@@ -135,8 +148,8 @@ fn replace(options: &MemberName) -> Done {
     let added = add_one(cluster, &new)?;
     let mut members = added.members.clone();
     for id in replaced(old.id, &new.name, &added) {
-        members = remove_one(cluster, id).map_err(|failure| {
-            let _ = remove_one(cluster, added.id);
+        members = remove_one(cluster, id, options.force).map_err(|failure| {
+            let _ = remove_one(cluster, added.id, false);
             failure.with(&format!("{} was not replaced. Run the same command again.", new.name))
         })?;
     }
@@ -259,15 +272,15 @@ fn command(new: &New, id: u64, token: &str, members: &[Member], status: &StatusR
     words.join(" ")
 }
 
-fn remove(options: &MemberName) -> Done {
+fn remove(options: &MemberRemoval) -> Done {
     let id = find(&options.cluster, &options.name)?.id;
-    let members = remove_one(&options.cluster, id)?;
+    let members = remove_one(&options.cluster, id, options.force)?;
     print_members(&options.cluster, &members, Some(("removed", &options.name)));
     Ok(())
 }
 
-fn remove_one(cluster: &Cluster, id: u64) -> Result<Vec<Member>, Failure> {
-    let remove = || ask(cluster, "/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id });
+fn remove_one(cluster: &Cluster, id: u64, force: bool) -> Result<Vec<Member>, Failure> {
+    let remove = || ask(cluster, "/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id, force });
     let is_gone = |now: &[Member]| now.iter().all(|member| member.id != id);
     settle(cluster, remove, |answer: MemberRemoveResponse| answer.members, is_gone)
 }

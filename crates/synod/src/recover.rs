@@ -99,11 +99,11 @@ pub fn run(options: &Recover) -> Done {
     };
     let command = start_command(&options.to, &member, &remains.cluster, &remains.protocol);
     if options.json {
-        let Remains { cluster, member, last, committed, revision, losses, .. } = &remains;
+        let Remains { cluster, member, last, committed, revision, losses, incomplete, .. } = &remains;
         println!(
             "{}",
             json!({"cluster": cluster, "member": member, "epoch": last.1.0, "last": last.0.0, "committed": committed.0,
-                "revision": revision, "losses": losses, "command": command})
+                "revision": revision, "losses": losses, "incomplete": incomplete, "command": command})
         );
         return Ok(());
     }
@@ -127,6 +127,9 @@ fn told(remains: &Remains) -> String {
             "Entries {} to {last} may never have been acknowledged. They are kept.\n",
             committed.next()
         );
+    }
+    for line in &remains.incomplete {
+        text += &format!("{line}\n");
     }
     text + "Writes that only other members acknowledged after that are lost for good."
 }

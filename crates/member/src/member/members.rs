@@ -160,6 +160,11 @@ impl Members {
         self.leaving.values().copied().chain(gone_at).min()
     }
 
+    /// True if this member has left the membership, and stops soon.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.gone_at.is_some()
+    }
+
     /// True if this member was removed, and [`FAREWELL`] has passed.
     pub(crate) fn is_gone(&self, now: Time) -> bool {
         self.uncommitted.is_none() && self.gone_at.is_some_and(|at| at <= now)

@@ -53,7 +53,10 @@ pub(super) fn of_members(asked: ResponseKind, message: &Bytes) -> Option<Describ
             let MemberAddRequest { name, peer_urls, .. } = read(message);
             ("MemberAdd", format!("{name} at {}", peer_urls.join(", ")))
         }
-        ResponseKind::MemberRemove => ("MemberRemove", id(read::<MemberRemoveRequest>(message).id)),
+        ResponseKind::MemberRemove => {
+            let request: MemberRemoveRequest = read(message);
+            ("MemberRemove", id(request.id) + if request.force { ", forced" } else { "" })
+        }
         ResponseKind::MemberPromote => ("MemberPromote", id(read::<MemberPromoteRequest>(message).id)),
         ResponseKind::MemberUpdate => {
             let MemberUpdateRequest { id, peer_urls, .. } = read(message);
@@ -131,7 +134,7 @@ mod tests {
         };
         let described_add = of_members(ResponseKind::MemberAdd, &request.encode_to_vec().into());
         assert_eq!(described_add, Some(("MemberAdd", "n4 forged line at http://a:1".to_owned())));
-        let remove = MemberRemoveRequest { id: 3 }.encode_to_vec();
+        let remove = MemberRemoveRequest { id: 3, force: false }.encode_to_vec();
         assert_eq!(
             of_members(ResponseKind::MemberRemove, &remove.into()),
             Some(("MemberRemove", "member 3".to_owned()))

@@ -5,7 +5,6 @@ use super::auth::Sessions;
 use super::changes::{Schemes, change_refusal};
 use super::disk_alarm::DiskAlarm;
 use super::long_reads::READS_MAX;
-use super::roster::Check;
 use super::session::Session;
 use super::txn_work::TxnWork;
 use super::watch::Watches;
@@ -69,8 +68,6 @@ pub struct Calls {
     pub(super) read_permits: Rc<Semaphore>,
     pub figures: Figures,
     pub(super) watches: Watches,
-    /// Schedule for comparing the rosters of weak keyspaces with the membership.
-    pub(super) check: Check,
     /// Sends events to the host of transactions and sagas. Does nothing until that host has started.
     tell_host: Box<dyn Fn(ProcessEvent)>,
     /// State last reported to the host: generation of the registry, and the processes that must run.
@@ -112,7 +109,6 @@ enum Call {
 impl Calls {
     pub(crate) fn new(config: &Config) -> Calls {
         Calls {
-            check: Check::default(),
             tell_host: Box::new(drop),
             told: Default::default(),
             cluster: ClusterId(0),

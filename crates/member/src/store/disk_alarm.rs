@@ -224,7 +224,7 @@ impl Member {
     pub fn problem(&self) -> Option<String> {
         let has_lasting_alarm = !self.core.borrow().node.machine().lasting_alarms().is_empty();
         match self.health() {
-            Readiness::Ready => self.stall(),
+            Readiness::Ready => self.stall().or_else(|| self.core.borrow().weak.missing_data()),
             Readiness::DiskFull if has_lasting_alarm => {
                 let text = "the alarm NOSPACE is raised: delete keys in parts, and compact and defragment \
                             after each. Then disarm it with `etcdctl alarm disarm`";

@@ -7,7 +7,7 @@ use super::disk_alarm::may_put;
 use super::long_reads::{self, LongRead};
 use super::session::{ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
 use super::streams::{self, Streamed};
-use super::{Member, alarms, audit, backup, lease};
+use super::{Member, alarms, audit, backup, lease, removal};
 use crate::base::clock;
 use crate::base::spawn_local;
 use crate::disk::InFiles;
@@ -391,7 +391,14 @@ fn execute(
         Method::Streamed(_) => unreachable!("streamed calls have tasks of their own"),
         Method::Members(asked) => {
             kind = asked;
-            members(member, asked, message)
+            match members(member, asked, message.clone()) {
+                Ok(Request::Change(Change::Members(MembershipChange::Remove(id))))
+                    if removal::needs_check(member, id, message) =>
+                {
+                    return removal::serve(member, id, responder, deadline, session);
+                }
+                request => request,
+            }
         }
         Method::Auth(call) => return auth::serve(member, call, message, responder, deadline),
         Method::Status => return responder.answer(&status(member)),

@@ -25,7 +25,7 @@ mod long_reads;
 mod lost_history;
 mod recipes;
 mod recover;
-mod roster;
+mod removal;
 mod service;
 pub mod session;
 pub(crate) mod stall;

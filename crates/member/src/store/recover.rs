@@ -5,6 +5,7 @@ use super::draft::{Draft, close_state, open_state, parent};
 use super::lost_history::{RevisionBump, bump_revision, skip_cluster_ids, skip_numbers};
 use crate::base::Error;
 use crate::disk::{FileDisk, create_private, hold, sync_directory};
+use crate::member::weak::recover_logs;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -41,6 +42,8 @@ pub struct Remains {
     pub revision: u64,
     /// Damaged parts of the member's own log.
     pub losses: Vec<String>,
+    /// Causal and eventual keyspaces of which the member has only a part, one sentence each.
+    pub incomplete: Vec<String>,
 }
 
 /// Creates a cluster of one member in the directory `to`, from the data directory `from` of a stopped member.
@@ -141,6 +144,7 @@ fn apply_all(
         other => state(other.to_string()),
     })?;
     let revision = machine.store().revision().0.unsigned_abs();
+    let incomplete = recover_logs(work, (charter.cluster, identity.member), machine.registry())?;
     close_state(machine, &persisted).map_err(state)?;
     Ok(Remains {
         cluster: charter.name.clone(),
@@ -152,6 +156,7 @@ fn apply_all(
         committed,
         revision,
         losses,
+        incomplete,
     })
 }
 

@@ -1,6 +1,6 @@
 //! [`Service`] implementation of the store.
 
-use super::{Calls, Core, Machine, Member, label, roster, watch};
+use super::{Calls, Core, Machine, Member, label, watch};
 use crate::base::{Config, Error, Settings};
 use crate::disk::{Directory, FileMap, InFiles};
 use crate::member::{Persisted, Service};
@@ -64,9 +64,9 @@ impl Service for Calls {
             let registry = (machine.generation(), status.applied.0, machine.registry());
             core.weak.reconcile(now, registry, status.incarnation, &peers)?;
         }
+        core.weak.maybe_follow(now, || core.node.applied_members());
         member.calls.borrow_mut().applied(core.node.machine());
         watch::turned(member, core);
-        roster::keep(member, core, now);
         Ok(())
     }
 

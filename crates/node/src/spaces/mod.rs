@@ -102,7 +102,7 @@ pub enum Command {
         name: String,
         /// Consistency model.
         model: Model,
-        /// Current members.
+        /// See [`Space::founders`].
         founders: Vec<NodeId>,
         /// Key for session tokens, used if there is none yet.
         secret: Secret,

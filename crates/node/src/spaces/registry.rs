@@ -91,7 +91,7 @@ pub struct Space {
     pub name: String,
     /// Consistency model.
     pub model: Model,
-    /// Members of the cluster when the keyspace was created.
+    /// Members that were connected when the keyspace was created. All others must catch up first.
     pub founders: Vec<NodeId>,
 }
 

@@ -413,3 +413,49 @@ fn a_lost_connection_drops_only_the_messages_to_its_peer() {
     host.settle();
     assert_eq!(host.sent - sent, 2, "a digest that asks");
 }
+
+/// Identifies the log that [`config`] describes, for a member of a cluster.
+fn log_of(cluster: u64, member: u64) -> WeakLog {
+    let (id, model) = (spaces::SpaceId(0), spaces::Model::Causal);
+    let space = spaces::Space { id, name: "feed".into(), model, founders: Vec::new() };
+    WeakLog::new(ClusterId(cluster), &space, NodeId(member))
+}
+
+#[test]
+fn a_salvaged_replica_continues_alone_with_unused_dots() {
+    let mut old = Host::<Causal>::running(MemoryDisk::default(), config(3));
+    old.put("k", &"x".repeat(100_000));
+    old.settle();
+    let (contents, why) = log_of(0, 1).salvage(&mut old.disk).expect("it is readable");
+    assert_eq!((why, contents.highest), (None, NodeId(3)));
+    let mut disk = MemoryDisk::default();
+    log_of(7, 1).create(contents.clone(), 5, &mut disk).expect("it is written");
+    assert!(log_of(7, 1).create(contents, 5, &mut disk.clone()).is_err(), "a log is never overwritten");
+    let mut settings = WeakNodeConfig { blank: Blank::Lost, ..config(1) };
+    settings.replica.cluster = weak::ClusterId(7);
+    let mut new = Host::<Causal>::running(disk.crash(|_| 0), settings);
+    assert_eq!(new.get("k"), Ok(Some("x".repeat(100_000).into())));
+    let replica = new.node.process().replica();
+    assert_eq!(replica.roster().to_string(), "n1");
+    assert!(replica.origin().since > Incarnation(1_000), "the old member may have started again since");
+}
+
+#[test]
+fn salvaging_reports_a_replica_that_was_not_complete() {
+    let joining = WeakNodeConfig { blank: Blank::Joins, ..config(3) };
+    let joining = Host::<Causal>::running(MemoryDisk::default(), joining).disk;
+    let mut damaged = Host::<Causal>::running(MemoryDisk::default(), config(1));
+    for key in ["a", "b", "c"] {
+        damaged.put(key, &key.repeat(100));
+        damaged.settle();
+    }
+    let at = damaged.disk.bytes(SegmentId(1)).windows(100).position(|bytes| bytes == [b'a'; 100]);
+    damaged.disk.flip(SegmentId(1), 8 * at.expect("the value is in the log"));
+    for (mut disk, expected, objects) in
+        [(MemoryDisk::default(), "missing", 0), (joining, "not caught up", 0), (damaged.disk, "damaged", 2)]
+    {
+        let (contents, why) = log_of(0, 1).salvage(&mut disk).expect("it is readable");
+        assert!(why.as_ref().is_some_and(|why| why.contains(expected)), "{why:?}");
+        assert_eq!(contents.objects.len(), objects, "{expected}");
+    }
+}

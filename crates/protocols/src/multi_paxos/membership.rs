@@ -76,7 +76,7 @@ impl Membership {
 
     /// Encodes a membership with `member` as the only member.
     pub(super) fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
-        let configuration = Membership::latest(point, founders).alone(member, context, founders);
+        let configuration = Membership::latest(point, founders).alone(member, context);
         Stages(vec![Stage { from: point.index, configuration }]).to_bytes()
     }
 

@@ -43,7 +43,7 @@ impl Configuration {
     /// member is left whose views could be confused with the new ones.
     pub(super) fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         let last = Epochs::of(Some(point), Configuration::founding(founders)).current;
-        Configuration::new(last.epoch, last.members.alone(member, context, founders), Vec::new()).to_bytes()
+        Configuration::new(last.epoch, last.members.alone(member, context), Vec::new()).to_bytes()
     }
 
     /// Returns the ids of the members at a snapshot point.

@@ -209,8 +209,8 @@ impl Causal {
             Message::Updates { updates } => {
                 updates.into_iter().for_each(|update| self.on_update(now, update, out));
             }
-            Message::Digest { roster, seen, floor, root, clock, is_asking } => {
-                if !self.replica.on_digest(now, from, &roster, &seen, clock, out) {
+            Message::Digest { roster, seen, floor, root, clock, is_asking, is_complete } => {
+                if !self.replica.on_digest(now, from, &roster, (&seen, is_complete), clock, out) {
                     return;
                 }
                 if !self.replica.seen.includes(&floor) {
@@ -430,7 +430,7 @@ impl Causal {
             } else if seen.includes(&waiting.seen) {
                 self.serve(now, ticket, waiting.wanted, out);
             } else if now >= waiting.until {
-                let missing = waiting.seen.len() - waiting.seen.meet(seen).len();
+                let missing = waiting.seen.count_missing_in(seen);
                 out.event(Event::Refused { ticket, why: Refusal::Behind { missing } });
             } else {
                 self.waiting.push(waiting);

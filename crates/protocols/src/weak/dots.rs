@@ -109,6 +109,11 @@ impl CausalContext {
         both
     }
 
+    /// Returns the number of dots that `other` does not contain.
+    pub fn count_missing_in(&self, other: &CausalContext) -> u64 {
+        self.len() - self.meet(other).len()
+    }
+
     /// Origins with at least one dot.
     pub fn origins(&self) -> impl Iterator<Item = Origin> {
         self.runs.keys().copied()

@@ -137,8 +137,8 @@ impl Eventual {
                     }
                 }
             }
-            Message::Digest { roster, seen, root, clock, is_asking, .. } => {
-                if self.replica.on_digest(now, from, &roster, &seen, clock, out) {
+            Message::Digest { roster, seen, root, clock, is_asking, is_complete, .. } => {
+                if self.replica.on_digest(now, from, &roster, (&seen, is_complete), clock, out) {
                     self.compare(now, from, seen, (root, clock), is_asking, out);
                 }
             }

@@ -57,7 +57,7 @@ pub use object::{Content, Kind, Name, Write};
 pub use replica::{Replica, ReplicaStatus};
 pub use roster::Roster;
 pub use token::{Secret, TokenError};
-pub use update::{Message, Record, Update};
+pub use update::{Contents, Message, Record, Update};
 
 use crate::contract::Process;
 use crate::log::Ticket;
@@ -339,7 +339,7 @@ pub enum Refusal {
         /// Time by which the local clock is behind.
         by: Duration,
     },
-    /// The member is new and has not caught up yet.
+    /// The member is new and has not caught up yet. It serves neither reads nor writes.
     Joining,
     /// The member was removed.
     Removed,
@@ -368,7 +368,7 @@ impl fmt::Display for Refusal {
             Refusal::Behind { missing } => write!(
                 f,
                 "this member lacks at least {missing} updates that the session has seen at another member: \
-                 try again, or use that member"
+                 try again, or use that member. If its data are lost, begin a new session"
             ),
             Refusal::Busy => write!(f, "too many requests are waiting for updates or the disk: try again"),
             Refusal::Full => write!(f, "the disk is full: free some space on it, or use another member"),

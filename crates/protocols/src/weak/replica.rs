@@ -7,7 +7,7 @@ use super::object::{Delta, Object, Write, delta};
 use super::roster::{ROSTER_MAX, Reports, Roster};
 use super::store::Store;
 use super::token::{open, seal};
-use super::update::{Message, Record, Update};
+use super::update::{Contents, Message, Objects, Record, Update};
 use super::{Config, Event, Refusal, WeakReplica};
 use crate::contract::{Effects, Recovery};
 use crate::fingerprint::Fingerprint;
@@ -28,7 +28,8 @@ const QUOTAS_BYTES_MAX: usize = 3 << 30;
 pub enum ReplicaStatus {
     /// Accepts reads and writes.
     Member,
-    /// New member. It accepts writes once it has seen everything that its introducer had seen.
+    /// New member. It accepts reads and writes once it has seen everything that its introducer had seen. The
+    /// introducer is the first complete replica that names it as a member.
     Joining {
         /// The introducer and its context, once they are known.
         goal: Option<(NodeId, CausalContext)>,
@@ -88,6 +89,29 @@ impl Replica {
     /// Membership status of this replica.
     pub fn status(&self) -> &ReplicaStatus {
         &self.status
+    }
+
+    /// True if this replica has the keyspace's data: it has founded the keyspace or caught up, and its disk
+    /// is intact. It may still lack recent updates.
+    pub fn is_complete(&self) -> bool {
+        self.status == ReplicaStatus::Member
+    }
+
+    /// Returns a copy of the data. It shares keys and values with the replica.
+    pub fn contents(&self) -> Contents {
+        let named = self.roster.members.iter().chain(&self.roster.removed).copied();
+        let writers = self.seen.origins().map(|origin| origin.node);
+        Contents {
+            highest: named.chain(writers).fold(self.config.id, NodeId::max),
+            seen: self.seen.clone(),
+            clock: self.clock.latest(),
+            objects: self.objects(),
+        }
+    }
+
+    fn objects(&self) -> Objects {
+        let cells = |object: &Object| object.iter().map(|(dot, cell)| (*dot, cell.clone())).collect();
+        self.store.objects().map(|(name, object)| (name.clone(), cells(object))).collect()
     }
 
     /// Origin of this replica's own updates.
@@ -217,14 +241,13 @@ impl Replica {
 
     /// Returns a checkpoint with the updates that other members may lack.
     pub(super) fn everything(&self, log: Vec<Update>) -> Record {
-        let cells = |object: &Object| object.iter().map(|(dot, cell)| (*dot, cell.clone())).collect();
         Record::Everything {
             origin: self.origin,
             is_joining: matches!(self.status, ReplicaStatus::Joining { .. }),
             roster: self.roster.clone(),
             seen: self.seen.clone(),
             clock: self.clock.latest(),
-            objects: self.store.objects().map(|(name, object)| (name.clone(), cells(object))).collect(),
+            objects: self.objects(),
             covered: self.store.covered().cloned().collect(),
             log,
         }
@@ -238,11 +261,15 @@ impl Replica {
     }
 
     /// Checks whether this replica may answer reads.
-    pub(super) fn may_read(&self) -> Result<(), Refusal> {
+    ///
+    /// # Errors
+    /// The reason why it is not [complete](Replica::is_complete).
+    pub fn may_read(&self) -> Result<(), Refusal> {
         match self.status {
+            ReplicaStatus::Member => Ok(()),
+            ReplicaStatus::Joining { .. } => Err(Refusal::Joining),
             ReplicaStatus::Removed => Err(Refusal::Removed),
             ReplicaStatus::Damaged => Err(Refusal::Damaged),
-            ReplicaStatus::Member | ReplicaStatus::Joining { .. } => Ok(()),
         }
     }
 
@@ -250,11 +277,12 @@ impl Replica {
     pub(super) fn may_update(&self, now: Time) -> Result<(), Refusal> {
         self.may_read()?;
         let behind = self.clock.latest().wall.ahead_of(self.wall(now));
-        match self.status {
-            ReplicaStatus::Joining { .. } => Err(Refusal::Joining),
-            _ if self.is_full => Err(Refusal::Full),
-            _ if behind > self.config.timing.skew_max => Err(Refusal::ClockBehind { by: behind }),
-            _ => Ok(()),
+        if self.is_full {
+            Err(Refusal::Full)
+        } else if behind > self.config.timing.skew_max {
+            Err(Refusal::ClockBehind { by: behind })
+        } else {
+            Ok(())
         }
     }
 
@@ -518,6 +546,7 @@ impl Replica {
             root: self.store.root(),
             clock: self.clock.latest(),
             is_asking,
+            is_complete: self.is_complete(),
         }
     }
 
@@ -527,7 +556,7 @@ impl Replica {
         now: Time,
         from: NodeId,
         roster: &Roster,
-        seen: &CausalContext,
+        (seen, is_complete): (&CausalContext, bool),
         clock: Stamp,
         out: &mut Effects<P>,
     ) -> bool {
@@ -542,7 +571,9 @@ impl Replica {
         if self.roster == *roster {
             self.reports.hear(from, seen.clone(), &self.seen);
         }
+        // Two new members must not catch up with each other: both would be complete without any data.
         if let ReplicaStatus::Joining { goal: goal @ None } = &mut self.status
+            && is_complete
             && [from, self.config.id].iter().all(|id| self.roster.members.contains(id))
         {
             *goal = Some((from, seen.clone()));

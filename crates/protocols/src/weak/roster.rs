@@ -5,7 +5,7 @@
 //! Members can be added and removed on any member, during any partition. So the membership is a convergent
 //! data type as well. It consists of a set of added and a set of removed members, each merged by union.
 //! Member ids are never reused. If two members remove each other at the same time, each ignores the other
-//! from then on. The server avoids this: only the leader of its log changes the members.
+//! from then on. The server avoids this: its replicas only follow the committed membership of its log.
 //!
 //! # Causal stability
 //!

@@ -7,6 +7,7 @@ use super::object::{Cell, Delta, Name};
 use super::roster::Roster;
 use super::store::Changes;
 use crate::contract::Describe;
+use crate::types::NodeId;
 use crate::wire::{DecodeError, Output, Reader, Wire, put_list};
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -113,6 +114,8 @@ pub enum Message {
         clock: Stamp,
         /// True if the sender requests missing updates.
         is_asking: bool,
+        /// True if the sender is [complete](super::Replica::is_complete).
+        is_complete: bool,
     },
     /// Requests all objects in the leaves that differ from the sender's.
     Pull {
@@ -130,6 +133,19 @@ pub enum Message {
 
 /// Objects with their cells.
 pub type Objects = Vec<(Name, Vec<(Dot, Cell)>)>;
+
+/// Data of a replica, from which another cluster can continue the keyspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// Highest id of a current or former member that the replica knows.
+    pub highest: NodeId,
+    /// Context of all updates that the replica has seen.
+    pub seen: CausalContext,
+    /// The replica's clock.
+    pub clock: Stamp,
+    /// All objects.
+    pub objects: Objects,
+}
 
 /// A part of an answer to [`Message::Pull`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -223,10 +239,11 @@ impl Wire for Roster {
 
 crate::wire_format!(struct Update { dot, stamp, after, deltas });
 crate::wire_format!(struct Answer { round, part, parts, seen, root, clock, leaves, objects, covered });
+crate::wire_format!(struct Contents { highest, seen, clock, objects });
 crate::wire_format!(struct Changes { gone, new, covered });
 crate::wire_format!(enum Message {
     1 => Updates { updates },
-    2 => Digest { roster, seen, floor, root, clock, is_asking },
+    2 => Digest { roster, seen, floor, root, clock, is_asking, is_complete },
     3 => Pull { round, leaves },
     4 => Part { answer },
 });

@@ -48,6 +48,7 @@ fn hostile_bytes_are_errors_and_hostile_messages_are_ignored() {
         root: 9,
         clock: Stamp { wall: WallTime(1), logical: 1, origin },
         is_asking: true,
+        is_complete: true,
     };
     let messages =
         [Message::Updates { updates: vec![update()] }, digest, Message::Pull { round: 1, leaves: vec![1] }];

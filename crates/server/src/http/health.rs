@@ -15,7 +15,8 @@ const REASON: HeaderName = HeaderName::from_static("synod-reason");
 /// Name of a check, and a function that returns true if the member passes it.
 type Check = (&'static str, fn(Readiness) -> bool);
 
-/// Checks of `/readyz`, without that of storing the state. The names are etcd's if etcd has the same check.
+/// Checks of `/readyz`, without those of the state and the keyspaces. The names are etcd's if etcd has the
+/// same check.
 const CHECKS: [Check; 4] = [
     ("data_corruption", |found| found != Readiness::Abstaining),
     ("disk_space", |found| found != Readiness::DiskFull),
@@ -40,6 +41,7 @@ pub(super) fn readyz(member: &Member, call: &Call) -> Response<Content> {
     let mut checks =
         Vec::from(CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))));
     checks.push(("state_storage", member.stall()));
+    checks.push(("keyspaces", member.core.borrow().weak.missing_data()));
     report(call, &checks)
 }
 
@@ -64,7 +66,7 @@ fn report(call: &Call, checks: &[(&str, Option<String>)]) -> Response<Content> {
 pub(super) fn health(member: &Member, call: &Call) -> Response<Content> {
     let found = member.health();
     let is_local = call.query("serializable") == Some("true");
-    let is_ready = found == Readiness::Ready && member.stall().is_none();
+    let is_ready = member.problem().is_none();
     if is_ready || is_local && reads_locally(found) {
         return json_response(StatusCode::OK, &json!({"health": "true"}));
     }
@@ -101,7 +103,7 @@ pub(super) fn paths() -> serde_json::Value {
         "/readyz": {"get": operation(
             "Check if the member can serve clients",
             "Fails if the log is damaged, the disk is full, the state cannot be stored, no leader is known, \
-             or the member is still catching up after its start.",
+             the member is still catching up after its start, or it lacks the data of a keyspace.",
             [verbose()],
             [
                 page(200, "The member can serve clients.", "text/plain"),

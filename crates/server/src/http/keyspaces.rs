@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use std::rc::Rc;
 use synod_node::spaces::{Command, Done, Model, NAME_BYTES_MAX, Query, Refusal, Space};
 use synod_node::{Outcome, Request};
+use synod_protocols::NodeId;
 
 /// Body of a request to create a keyspace.
 #[derive(Debug, Deserialize)]
@@ -54,7 +55,7 @@ async fn drop_space(member: &Rc<Member>, call: &Call, name: &str) -> Result<Resp
     let force = is_forced(call)?;
     let space = find(member, name).await?;
     // The content of a weak keyspace is not in the log, so each member can check only what it has seen.
-    if !force && !space.model.is_on_log() && super::keys::weak_holds_keys(member, &space) {
+    if !force && !space.model.is_on_log() && super::keys::weak_holds_keys(member, &space)? {
         return Err(refusal(Refusal::HoldsKeys(space.name)));
     }
     match change(member, Command::Drop { name: name.to_owned(), force }).await? {
@@ -126,7 +127,11 @@ pub(super) async fn reached(member: &Member) -> Result<(), ApiError> {
 }
 
 async fn make(member: &Member, name: &str, model: Model) -> Result<Space, ApiError> {
-    let founders = member.core.borrow().node.process().members().iter().map(|member| member.id).collect();
+    if !model.is_on_log() {
+        // The founders depend on the connections, so wait until this member is in contact with a leader.
+        reached(member).await?;
+    }
+    let founders = founders(member);
     let secret = draw_secret().map_err(|error| {
         let why = format!("the operating system did not provide random numbers ({error}): try again");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no-randomness", why)
@@ -136,6 +141,15 @@ async fn make(member: &Member, name: &str, model: Model) -> Result<Space, ApiErr
         Done::Space(space) => Ok(space),
         _ => unreachable!("a new keyspace is answered by itself"),
     }
+}
+
+/// Returns this member and the connected ones. A founder's empty replica counts as complete. So a member that
+/// is down must not be one: it catches up like a new member when it returns.
+fn founders(member: &Member) -> Vec<NodeId> {
+    let core = member.core.borrow();
+    let is_connected = |id: &NodeId| core.links.get(id).is_some_and(|link| link.connection.is_some());
+    let members = core.node.process().members().into_iter().map(|member| member.id);
+    members.filter(|id| *id == member.id || is_connected(id)).collect()
 }
 
 /// Applies a change of the registry on all members.

@@ -14,7 +14,7 @@ use synod_node::Readiness;
 pub(super) fn status(member: &Member) -> serde_json::Value {
     let core = member.core.borrow();
     let status = core.node.status();
-    let readiness = member.health();
+    let problem = member.problem();
     let store = core.node.machine().store();
     let peers: serde_json::Map<_, _> = core
         .links
@@ -44,8 +44,8 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
         "incarnation": status.incarnation.0,
         "format-version": status.version,
         "role": role_name(status.log.role),
-        "ready": readiness == Readiness::Ready,
-        "readiness": readiness.to_string(),
+        "ready": problem.is_none(),
+        "readiness": problem.unwrap_or_else(|| Readiness::Ready.to_string()),
         "term": status.log.epoch.0,
         "leader": status.log.leader.map(|leader| core.members.name(leader)),
         "last": status.log.last.0,

@@ -31,7 +31,7 @@ pub(crate) fn save(endpoint: &str, file: &Path) {
 }
 
 /// Starts a cluster of one member from a snapshot.
-fn restored(protocol: &str, file: &Path) -> (Cluster, Vec<String>) {
+pub(crate) fn restored(protocol: &str, file: &Path) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::stopped(1);
     let config = &mut cluster.configs[0];
     config.protocol = protocol.to_owned();
@@ -166,9 +166,8 @@ fn unfinished_sagas_do_not_continue_in_a_restored_cluster() {
 
     let (new, left) = restored("raft", &file);
     let there = new.endpoint(0);
-    assert_eq!(left.len(), 2, "{left:?}");
-    assert!(left[0].contains("The keyspace feed is empty"), "{left:?}");
-    assert!(left[1].contains("had not ended") && left[1].contains("order"), "{left:?}");
+    assert_eq!(left.len(), 1, "{left:?}");
+    assert!(left[0].contains("had not ended") && left[0].contains("order"), "{left:?}");
     let owner = until("the keyspace is read", || {
         let answer = ask(&there, "GET", "/v1/keyspaces/accounts/keys/owner", &[], "");
         (answer.status == 200).then(|| answer.json())

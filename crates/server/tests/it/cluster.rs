@@ -239,7 +239,7 @@ fn the_http_pages_show_the_members_status() {
     assert_eq!(page("/health"), (200, "{\"health\":\"true\"}".into()));
     assert_eq!((page("/livez"), page("/readyz")), ((200, "ok\n".into()), (200, "ok\n".into())));
     let checks = "[+]data_corruption ok\n[+]disk_space ok\n[+]serializable_read ok\n\
-                  [+]linearizable_read ok\n[+]state_storage ok\nok\n";
+                  [+]linearizable_read ok\n[+]state_storage ok\n[+]keyspaces ok\nok\n";
     assert_eq!(page("/readyz?verbose"), (200, checks.into()));
     assert!(page("/version").1.contains("\"etcdserver\":\"3.4.31\""));
     let status: serde_json::Value = serde_json::from_str(&page("/status").1).expect("JSON");

@@ -77,7 +77,7 @@ const CALLS: [(u64, RandomCall); 16] = [
     }),
     // No member has this id.
     (1, |both, _| {
-        let unknown = pb::MemberRemoveRequest { id: UNKNOWN };
+        let unknown = pb::MemberRemoveRequest { id: UNKNOWN, force: false };
         both.same::<_, pb::MemberRemoveResponse>("Cluster/MemberRemove", &unknown);
     }),
     (1, |both, _| {

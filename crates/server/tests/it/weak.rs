@@ -1,5 +1,7 @@
 //! Causal and eventual keyspaces of running members.
 
+mod members;
+
 use crate::client::page;
 use crate::common::keyspaces::{Api, Session, value};
 use crate::common::*;
@@ -342,7 +344,7 @@ fn an_added_member_catches_up_and_a_removed_one_never_returns() {
         let mut api = cluster.api(0);
         (0..100).for_each(|i| api.put(space, &format!("k{i}"), "v", &mut Session::default()).expect("taken"));
     }
-    add(&mut cluster);
+    assert_eq!(add(&mut cluster), 4);
     for space in ["feed", "cache"] {
         until("it is a member", || (cluster.api(3).figures(space)["status"] == "member").then_some(()));
         cluster.converge(space);
@@ -365,8 +367,8 @@ fn an_added_member_catches_up_and_a_removed_one_never_returns() {
     }
 }
 
-/// Adds a fourth member and starts it.
-fn add(cluster: &mut Cluster) {
+/// Adds a member called n4 and starts it. Returns its id.
+fn add(cluster: &mut Cluster) -> u64 {
     let more = configs(cluster.directory.path(), 4);
     let address = more[3].members[3].clone();
     let clients = address.clients.clone().expect("one");
@@ -376,7 +378,6 @@ fn add(cluster: &mut Cluster) {
         let method = "/etcdserverpb.Cluster/MemberAdd";
         call::<_, pb::MemberAddResponse>(&cluster.endpoint(0), method, &request, CALL).ok()
     });
-    assert_eq!(added.member.map(|member| member.id), Some(4));
     cluster.configs.push(synod_server::Config {
         name: "n4".into(),
         members: cluster.configs[0].members.clone(),
@@ -385,7 +386,8 @@ fn add(cluster: &mut Cluster) {
         ..cluster.configs[0].clone()
     });
     cluster.servers.push(None);
-    cluster.up(3);
+    cluster.up(cluster.configs.len() - 1);
+    added.member.expect("the new member").id
 }
 
 #[test]

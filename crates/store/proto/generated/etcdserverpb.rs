@@ -731,6 +731,9 @@ pub struct MemberAddResponse {
 pub struct MemberRemoveRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    /// Synod only: remove it even if data of causal or eventual keyspaces are lost.
+    #[prost(bool, tag = "1001")]
+    pub force: bool,
 }
 /// The member was removed.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use synod_node::spaces::SpaceId;
 
 const FORMAT: &str = "synod-keyspaces 1";
-const FILE: &str = "KEYSPACES";
+pub(super) const FILE: &str = "KEYSPACES";
 
 /// Contents of the file. See [the module](self).
 #[derive(Debug, Default)]

@@ -18,14 +18,16 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_node::spaces::{Registry, Space, SpaceId};
-use synod_node::{Blank, DiskFault, StartError, WeakNodeConfig, WeakNotice, WeakOutbox};
-use synod_protocols::log::Ticket;
-use synod_protocols::weak::{self, CausalContext, Event, Limits, Message, Request, Roster, Secret};
+use synod_node::{
+    Blank, DiskFault, Report, StartError, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes,
+};
+use synod_protocols::log::{MemberIds, Ticket};
+use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret};
 use synod_protocols::{Incarnation, LinkSession, NodeId, Time};
 use tokio::sync::{mpsc, oneshot};
 
 /// Ticket of the member's own requests, whose answers nobody waits for.
-pub(crate) const NOBODY: Ticket = Ticket(0);
+const NOBODY: Ticket = Ticket(0);
 /// Maximum segment size of a keyspace's log, in bytes. It is small because there may be many keyspaces.
 const SEGMENT_BYTES_MAX: u64 = 4 << 20;
 /// Maximum size of one disk write, in bytes. A single larger step is still written at once.
@@ -34,6 +36,8 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const SEGMENTS_KEPT: u64 = 2;
 /// Pause before starting a keyspace again after the disk was full.
 const RETRY: Duration = Duration::from_secs(1);
+/// Interval between two comparisons of the rosters with the cluster's members.
+const FOLLOW_EVERY: Duration = Duration::from_millis(100);
 
 /// A keyspace's replica and its counters.
 #[derive(Debug)]
@@ -43,8 +47,8 @@ pub(super) struct Hosted {
     pub(super) out: WeakOutbox,
     /// True if the replica was stepped since its last flush.
     is_touched: bool,
-    /// Causal context of each peer, from its last digest.
-    pub(super) heard: LiteMap<NodeId, CausalContext>,
+    /// Last digest of each peer, with the time of its arrival.
+    pub(super) heard: LiteMap<NodeId, (Time, Report)>,
     pub(super) sent: u64,
     pub(super) received: u64,
     pub(super) answered: u64,
@@ -70,11 +74,15 @@ pub struct Weak {
     begun: BegunKeyspaces,
     disk: WeakDisk,
     pub(super) hosted: LiteMap<SpaceId, Hosted>,
+    /// Names of the keyspaces that could not start, because the disk is full.
+    pub(super) unstarted: Vec<String>,
     /// Generation of the registry when the keyspaces were last reconciled with it.
     generation: u64,
     retry_at: Option<Time>,
+    /// Time of the next comparison of the rosters with the cluster's members.
+    follow_at: Time,
     /// Current connections.
-    links: LiteMap<NodeId, LinkSession>,
+    pub(super) links: LiteMap<NodeId, LinkSession>,
     pub(super) waiting: HashMap<Ticket, Waiting>,
     tickets: u64,
     queues: Queues,
@@ -99,8 +107,10 @@ impl Weak {
             begun,
             disk,
             hosted: LiteMap::new(),
+            unstarted: Vec::new(),
             generation: 0,
             retry_at: None,
+            follow_at: Time::ZERO,
             links: LiteMap::new(),
             waiting: HashMap::new(),
             tickets: 0,
@@ -131,7 +141,8 @@ impl Weak {
         incarnation: Incarnation,
         peers: &[NodeId],
     ) -> Result<(), Error> {
-        (self.generation, self.retry_at) = (generation, None);
+        (self.generation, self.retry_at, self.follow_at) = (generation, None, now);
+        self.unstarted.clear();
         let wanted: LiteMap<SpaceId, &Space> = registry
             .spaces()
             .filter(|space| !space.model.is_on_log())
@@ -145,6 +156,26 @@ impl Weak {
             }
         }
         Ok(())
+    }
+
+    /// Updates the rosters of the complete replicas, at most once per [`FOLLOW_EVERY`]. `committed` returns
+    /// the members at the last applied entry. Other replicas learn their rosters from the complete ones.
+    pub(crate) fn maybe_follow(&mut self, now: Time, committed: impl FnOnce() -> MemberIds) {
+        if self.hosted.is_empty() || now < self.follow_at {
+            return;
+        }
+        self.follow_at = now + FOLLOW_EVERY;
+        let (committed, own) = (committed(), self.config.id());
+        let is_connected = |id| id == own || self.links.contains_key(&id);
+        for (_, hosted) in &mut self.hosted {
+            hosted.heard.retain(|id, _| *id > committed.highest || committed.present.contains(id));
+            let replica = hosted.replica.state();
+            if replica.is_complete() {
+                for request in roster_changes(replica.roster(), &committed, is_connected, NOBODY) {
+                    hosted.step(now, Happening::Request(request));
+                }
+            }
+        }
     }
 
     /// Removes the data of dropped keyspaces. A keyspace's id is the index of the log entry that created it.
@@ -239,11 +270,8 @@ impl Weak {
         let replica = match started {
             Ok(replica) => replica,
             Err(StartError::Disk(DiskFault::Full)) => {
-                let line = format!(
-                    "the disk is full, so the keyspace `{}` cannot start: free some space on its file system",
-                    space.name
-                );
-                self.lines.push(line);
+                self.lines.push(cannot_start(&space.name));
+                self.unstarted.push(space.name.clone());
                 self.retry_at = Some(now + RETRY);
                 return Ok(());
             }
@@ -306,8 +334,8 @@ impl Weak {
             return;
         };
         hosted.received += 1;
-        if let Message::Digest { seen, .. } = &message {
-            hosted.heard.insert(from, seen.clone());
+        if let Message::Digest { seen, is_complete, .. } = &message {
+            hosted.heard.insert(from, (now, Report { is_complete: *is_complete, seen: seen.clone() }));
         }
         hosted.step(now, Happening::Message { from, message });
     }
@@ -430,14 +458,36 @@ impl Weak {
         self.queues.dropped
     }
 
-    /// True if no weak keyspace runs on this member.
+    /// True if the cluster has no weak keyspace.
     pub(crate) fn is_empty(&self) -> bool {
-        self.hosted.is_empty()
+        self.hosted.is_empty() && self.unstarted.is_empty()
     }
 
-    /// Returns the members of each keyspace, as its own replica has them.
-    pub(crate) fn rosters(&self) -> Vec<(SpaceId, Roster)> {
-        self.hosted.iter().map(|(id, hosted)| (*id, hosted.replica.state().roster().clone())).collect()
+    /// Returns the reason why this member lacks the data of a keyspace, and the remedy. `None` if all of its
+    /// replicas are complete.
+    pub fn missing_data(&self) -> Option<String> {
+        if let Some(name) = self.unstarted.first() {
+            return Some(cannot_start(name));
+        }
+        self.hosted.values().find_map(|hosted| {
+            let name = &hosted.space.name;
+            Some(match hosted.replica.state().may_read().err()? {
+                Refusal::Joining => format!(
+                    "the keyspace `{name}` is still catching up: check that a member with its data is \
+                     reachable. If all of those are lost for good, drop the keyspace and create it again"
+                ),
+                why => format!("the keyspace `{name}` is not served: {why}"),
+            })
+        })
+    }
+
+    /// Returns the contents of all keyspaces, in ascending order of their ids.
+    ///
+    /// # Errors
+    /// [`Weak::missing_data`].
+    pub(crate) fn contents(&self) -> Result<Vec<(SpaceId, Contents)>, String> {
+        self.missing_data().map_or(Ok(()), Err)?;
+        Ok(self.hosted.iter().map(|(id, hosted)| (*id, hosted.replica.state().contents())).collect())
     }
 
     /// Takes the log messages for the operator.
@@ -449,6 +499,10 @@ impl Weak {
     pub(crate) fn stop(&mut self) {
         self.waiting.clear();
     }
+}
+
+fn cannot_start(space: &str) -> String {
+    format!("the disk is full, so the keyspace `{space}` cannot start: free some space on its file system")
 }
 
 /// Returns a log message for an event that answers no caller, if it matters to the operator.

@@ -13,12 +13,16 @@ mod begun;
 mod disk;
 mod figures;
 mod host;
+mod offline;
 mod queues;
 mod replica;
+mod reports;
 mod wall;
 
 pub(crate) use disk::Replied;
-pub(crate) use host::{NOBODY, Weak};
+pub(crate) use host::Weak;
+pub(crate) use offline::{create_log, recover_logs};
+pub(crate) use reports::{Unkept, catch_up, keepers};
 
 use super::{Event, Member, Service};
 use bytes::Bytes;
@@ -61,6 +65,10 @@ pub async fn write<S: Service>(
     token: Option<Bytes>,
     writes: Vec<Write>,
 ) -> Result<Option<Bytes>, WeakError> {
+    // A removed member uses its last seconds to send the updates that it has acknowledged.
+    if member.core.borrow().members.is_leaving() {
+        return Err(WeakError::Refused(Refusal::Removed));
+    }
     match ask(member, space, |ticket| Request::Write { ticket, token, writes }).await? {
         weak::Event::Written { token, .. } => Ok(token),
         weak::Event::Refused { why, .. } => Err(WeakError::Refused(why)),
@@ -84,17 +92,17 @@ pub async fn read<S: Service>(
 }
 
 /// Lists objects at this member, without a session. Returns at most `max` objects after `after` whose keys
-/// begin with `prefix`.
+/// begin with `prefix`. Fails if the replica is not complete.
 pub fn list<S: Service>(
     member: &Member<S>,
     space: &Space,
     prefix: &[u8],
     after: Option<&Name>,
     max: usize,
-) -> Vec<(Name, Content)> {
+) -> Result<Vec<(Name, Content)>, WeakError> {
     let core = member.core.borrow();
-    let hosted = core.weak.hosted.get(&space.id);
-    hosted.map(|hosted| hosted.replica.list(prefix, after, max)).unwrap_or_default()
+    let hosted = core.weak.hosted.get(&space.id).ok_or(WeakError::NotHere)?;
+    hosted.replica.list(prefix, after, max).map_err(WeakError::Refused)
 }
 
 /// Sends a request to a keyspace's replica and waits for the answer.

@@ -3,7 +3,7 @@
 use crate::disk::FileDisk;
 use synod_node::spaces::{Model, Space};
 use synod_node::{DiskReply, StartError, WeakFigures, WeakNode, WeakNodeConfig, WeakOutbox};
-use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Request, WeakReplica};
+use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Refusal, Request, WeakReplica};
 use synod_protocols::{Input, LinkSession, NodeId, Time};
 
 /// A causal or eventual replica.
@@ -92,9 +92,15 @@ impl Replica {
     }
 
     /// Lists at most `max` objects after `after` whose keys begin with `prefix`.
-    pub(super) fn list(&self, prefix: &[u8], after: Option<&Name>, max: usize) -> Vec<(Name, Content)> {
+    pub(super) fn list(
+        &self,
+        prefix: &[u8],
+        after: Option<&Name>,
+        max: usize,
+    ) -> Result<Vec<(Name, Content)>, Refusal> {
+        self.state().may_read()?;
         let shown = self.state().store().shown(prefix, after);
-        shown.take(max).map(|(name, content)| (name.clone(), content)).collect()
+        Ok(shown.take(max).map(|(name, content)| (name.clone(), content)).collect())
     }
 }
 

@@ -1,29 +1,35 @@
-//! Synod's own bucket in a snapshot file. `docs/formats.md` documents it.
+//! Synod's own buckets in a snapshot file. `docs/formats.md` documents them.
 //!
-//! | key | value |
-//! |---|---|
-//! | `header` | the [`Header`] |
-//! | `ff` and number:8 | a part of the state: pairs that ascend from part to part |
+//! | bucket | key | value |
+//! |---|---|---|
+//! | `synod` | `header` | the [`Header`] |
+//! | `synod` | `ff` and number:8 | a part of the state: pairs that ascend from part to part |
+//! | `synod_keyspaces` | id:8 and number:8 | a part of the [`Contents`] of a causal or eventual keyspace |
 //!
-//! It contains everything for which etcd's buckets have no place.
+//! They contain everything for which etcd's buckets have no place.
 
 use super::bolt::{Database, Pairs};
 use bytes::Bytes;
+use litemap::LiteMap;
 use std::io::{Cursor, Read, Seek};
 use synod_node::Versions;
 use synod_node::identity::Charter;
 use synod_node::kv::read_pairs;
 use synod_node::metadata::Metadata;
+use synod_node::spaces::SpaceId;
+use synod_protocols::weak::Contents;
 use synod_protocols::wire::{put_bytes, put_varint};
-use synod_protocols::{DecodeError, Reader};
+use synod_protocols::{DecodeError, Reader, Wire};
 
 /// Name of the bucket.
 pub(super) const BUCKET: &str = "synod";
+/// Name of the bucket for causal and eventual keyspaces.
+pub(super) const KEYSPACES_BUCKET: &str = "synod_keyspaces";
 /// Key of the header.
 pub(super) const HEADER: &[u8] = b"header";
 /// First byte of the keys of all parts.
 pub(super) const PART: u8 = 0xff;
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// Beginning of the bucket: the snapshot's origin, and the log position that it covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,13 +129,31 @@ impl<F: Read + Seek> OwnParts<'_, F> {
     }
 }
 
+/// Reads the contents of all causal and eventual keyspaces. Error messages begin with a verb: their subject
+/// is the file.
+pub(super) fn read_keyspaces<F: Read + Seek>(
+    database: &mut Database<F>,
+) -> Result<LiteMap<SpaceId, Contents>, String> {
+    let mut parts = database.bucket(KEYSPACES_BUCKET.as_bytes()).map_err(|why| damaged(&why))?;
+    let mut encoded: LiteMap<SpaceId, Vec<u8>> = LiteMap::new();
+    while let Some(part) = parts.next_pair().map_err(|why| damaged(&why))? {
+        let id = part.key.first_chunk().ok_or_else(|| damaged("a part of a keyspace has no id"))?;
+        encoded.entry(SpaceId(u64::from_be_bytes(*id))).or_default().extend_from_slice(&part.value);
+    }
+    let mut keyspaces = LiteMap::new();
+    for (id, bytes) in encoded {
+        keyspaces.insert(id, Contents::from_bytes(bytes.into()).map_err(|why| damaged(&why.to_string()))?);
+    }
+    Ok(keyspaces)
+}
+
 /// True if these bytes are a database with a valid bucket of Synod. They are a snapshot without its hash.
 pub fn is_snapshot(bytes: &[u8]) -> bool {
     let read = || -> Result<(), String> {
         let mut database = Database::open(Cursor::new(bytes), bytes.len() as u64)?;
         let (_, mut parts) = OwnParts::open(&mut database)?;
         while parts.next_part()?.is_some() {}
-        Ok(())
+        read_keyspaces(&mut database).map(drop)
     };
     read().is_ok()
 }
@@ -179,7 +203,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_header_survives_its_encoding_which_never_changes() {
-        let expected: &[u8] = b"\x02\x45cluster 00000000000000c1 test\nprotocol raft\n\
+        let expected: &[u8] = b"\x03\x45cluster 00000000000000c1 test\nprotocol raft\n\
             founder 1 address a:1 n1\n\x05\x03\x09\x02\0\0\xac\x02\x02\x05\x050.1.0";
         assert_eq!(header().encode(), expected);
         assert_eq!(Header::decode(Bytes::from_static(expected)), Ok(header()));

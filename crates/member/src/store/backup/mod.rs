@@ -7,7 +7,7 @@
 //! `serve.rs` sends it to clients as etcd's `Maintenance/Snapshot`. `restore.rs` turns it into the data
 //! directory of a new cluster's first member. `etcd.rs` does the same with a snapshot of etcd.
 //!
-//! Causal and eventual keyspaces are not on the log. A snapshot contains their names, but not their values.
+//! Causal and eventual keyspaces are not on the log. A snapshot has the replicas of the member that sends it.
 
 mod bolt;
 mod bolt_writer;

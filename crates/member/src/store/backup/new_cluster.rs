@@ -2,13 +2,16 @@
 
 use crate::base::{Config, Error, MemberAddress, keys};
 use crate::disk::create_private;
+use crate::member::weak;
 use crate::store::Machine;
 use crate::store::draft::{Draft, Persisted, close_state};
 use std::path::{Path, PathBuf};
 use synod_node::identity::{Admission, Charter, Identity, LogState, MemberRecord};
 use synod_node::metadata::Metadata;
+use synod_node::spaces::Space;
 use synod_node::{ClusterId, LogProtocol, found_alone};
 use synod_protocols::NodeId;
+use synod_protocols::weak::Contents;
 
 /// Id of the new cluster's first member.
 pub(super) const MEMBER: NodeId = NodeId(1);
@@ -16,6 +19,7 @@ pub(super) const MEMBER: NodeId = NodeId(1);
 /// A new cluster, until its data directory is complete. Dropping it removes the directory.
 pub(super) struct NewCluster {
     draft: Draft,
+    id: ClusterId,
     /// Name and addresses of the first member.
     record: MemberRecord,
     state: PathBuf,
@@ -44,7 +48,13 @@ impl NewCluster {
             clients: member.clients.clone(),
             admission: Admission::Key(draft.create_key()?.public()),
         };
-        Ok(NewCluster { state: draft.path().join("state"), draft, record })
+        let id = keys::random().map_err(|error| Error::System { what: "random numbers", error })?;
+        Ok(NewCluster { state: draft.path().join("state"), draft, id: ClusterId::from_random(id), record })
+    }
+
+    /// Stores the contents of a causal or eventual keyspace.
+    pub(super) fn add_keyspace(&self, space: &Space, contents: Contents) -> Result<(), Error> {
+        weak::create_log(self.draft.path(), (self.id, MEMBER), space, contents)
     }
 
     /// Directory for the state.
@@ -78,9 +88,8 @@ impl NewCluster {
         found_alone(log, &mut machine, metadata, founders, (MEMBER, context))
             .map_err(|error| self.failed(error.to_string()))?;
         close_state(machine, &persisted).map_err(|why| self.failed(why))?;
-        let id = keys::random().map_err(|error| Error::System { what: "random numbers", error })?;
         let charter = Charter {
-            cluster: ClusterId::from_random(id),
+            cluster: self.id,
             name: name.to_owned(),
             protocol: protocol.to_owned(),
             founders: vec![(MEMBER, self.record)],

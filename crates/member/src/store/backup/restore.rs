@@ -2,7 +2,7 @@
 
 use super::bolt::Database;
 use super::etcd::{HASH_BYTES, import_into, verify};
-use super::format::{Header, OwnParts, damaged};
+use super::format::{Header, OwnParts, damaged, read_keyspaces};
 use super::new_cluster::{MEMBER, NewCluster};
 use crate::base::{Error, MemberAddress};
 use crate::store::lost_history::{RevisionBump, bump_revision, skip_numbers};
@@ -10,9 +10,8 @@ use std::fs::File;
 use std::path::Path;
 use synod_node::metadata::{LogStart, Metadata};
 use synod_node::processes::{Unfinished, detach};
-use synod_node::spaces::{Registry, SpacesMachine};
-use synod_node::{StateMachine, Stored};
-use synod_protocols::catalogue::replicated_log;
+use synod_node::spaces::SpacesMachine;
+use synod_node::{LogProtocol, StateMachine, Stored, skip_member_ids};
 use synod_store::{OrderedMap, WriteBatch};
 
 /// Description of a snapshot file that is intact.
@@ -84,9 +83,9 @@ pub fn restore_snapshot(
     let bad = |why: String| bad(file, why);
     let Snapshot { input, bytes, header, info } = Snapshot::open(file)?;
     let Header { charter: old, metadata, .. } = header;
-    if replicated_log(&old.protocol).is_none() {
+    let Some(protocol) = LogProtocol::named(&old.protocol) else {
         return Err(bad(format!("has the protocol {:?}, which this version does not know", old.protocol)));
-    }
+    };
     let new = NewCluster::begin(to, member, cluster)?;
     let (store, persisted, _) = import_into(&new, file, (&input, bytes))?;
     let mut map = store.into_map();
@@ -100,13 +99,21 @@ pub fn restore_snapshot(
     let mut machine = SpacesMachine::open(map).map_err(|error| new.failed(error.to_string()))?;
     let stored = Stored { replicated: metadata.encode(), own: LogStart::default().encode() };
     machine.commit(stored).map_err(|error| new.failed(error.to_string()))?;
-    let mut left = empty(machine.registry());
+    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, MEMBER);
+    for space in machine.registry().spaces().filter(|space| !space.model.is_on_log()) {
+        let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
+        let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
+        highest = highest.max(contents.highest);
+        new.add_keyspace(space, contents)?;
+    }
     let (unfinished, mut applied) =
         detach(&mut machine, old.cluster, MEMBER, metadata.applied).map_err(|why| new.failed(why))?;
-    left.extend(told(&unfinished));
+    let left = told(&unfinished);
     skip_numbers(&mut machine, MEMBER, &mut applied).map_err(|why| new.failed(why))?;
     let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
-    let metadata = Metadata { applied, ..metadata };
+    let mut metadata = Metadata { applied, ..metadata };
+    // A replica may have heard of a new member before the log.
+    skip_member_ids(protocol, &mut metadata, &old.founders(), highest);
     let name = (cluster.unwrap_or(&old.name), &old.protocol[..]);
     let charter = new.finish((machine, persisted), metadata, &old.founders(), name)?;
     let cluster_id = format!("{:x}", charter.cluster.0);
@@ -147,18 +154,6 @@ impl Snapshot {
         };
         Ok(Snapshot { input, bytes, header, info })
     }
-}
-
-/// Names the keyspaces whose values are not in a snapshot.
-fn empty(registry: &Registry) -> Vec<String> {
-    let weak = registry.spaces().filter(|space| !space.model.is_on_log());
-    weak.map(|space| {
-        format!(
-            "The keyspace {} is empty: snapshots do not contain the values of {} keyspaces.",
-            space.name, space.model
-        )
-    })
-    .collect()
 }
 
 /// Describes the unfinished work.

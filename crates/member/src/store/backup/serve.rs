@@ -9,6 +9,7 @@ use super::format::Header;
 use super::write::{Context, write};
 use crate::base::spawn_local;
 use crate::disk::{self, InFiles};
+use crate::member::weak;
 use crate::store::Member;
 use crate::store::calls::{AskError, Machine, STOPPED, failure};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
@@ -112,10 +113,12 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         AskError::Node(error) => failure(error),
         AskError::Stopped => STOPPED,
     })?;
+    weak::catch_up(member).await.map_err(incomplete)?;
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
     let files = [file()?, file()?];
     let mut core = member.core.borrow_mut();
+    let keyspaces = core.weak.contents().map_err(incomplete)?;
     let (metadata, view) = core.node.view().map_err(|error| unreadable(&error))?;
     let store = core.node.machine().store();
     let taken = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -132,9 +135,16 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         compacted: store.compacted_revision(),
         leases: store.leases().clone(),
         auth: store.auth().clone(),
+        keyspaces,
     };
     let (_, estimate) = store.files().disk_bytes();
     Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
+}
+
+/// The client of `synod` tries another member then.
+fn incomplete(why: String) -> Refusal {
+    let text = format!("a snapshot of this member would be incomplete, so use another member: {why}");
+    Refusal::new(Code::Unavailable, text)
 }
 
 fn unreadable(error: &impl Display) -> Refusal {

@@ -6,7 +6,7 @@
 
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
-use super::format::{BUCKET, HEADER, Header, PART};
+use super::format::{BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
 use super::sorter::Sorter;
 use bytes::Bytes;
 use prost::Message;
@@ -17,8 +17,10 @@ use std::mem;
 use std::vec;
 use synod_node::Part;
 use synod_node::kv::read_pairs;
-use synod_protocols::Reader;
+use synod_node::spaces::SpaceId;
+use synod_protocols::weak::Contents;
 use synod_protocols::wire::put_bytes;
+use synod_protocols::{Reader, Wire};
 use synod_store::auth::Auth;
 use synod_store::proto::authpb::User;
 use synod_store::proto::mvccpb::KeyValue;
@@ -36,6 +38,8 @@ pub(super) struct Context {
     pub(super) compacted: Revision,
     pub(super) leases: Leases,
     pub(super) auth: Auth,
+    /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
+    pub(super) keyspaces: Vec<(SpaceId, Contents)>,
 }
 
 /// Calls a function once for a number of bytes.
@@ -105,6 +109,7 @@ pub(super) fn write(
         own = merged.next_pair()?;
     }
     bucket.end()?;
+    write_keyspaces(writer.bucket(KEYSPACES_BUCKET), &context.keyspaces, &mut check)?;
     let (_, bytes) = writer.finish()?;
     database.rewind()?;
     Ok((database, bytes))
@@ -180,6 +185,20 @@ fn sort_own<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
             put_bytes(&mut part, &value);
         }
     }
+}
+
+fn write_keyspaces<F: Write + Seek, C: Fn() -> io::Result<()>>(
+    mut bucket: Bucket<'_, F>,
+    keyspaces: &[(SpaceId, Contents)],
+    check: &mut Check<C>,
+) -> io::Result<()> {
+    for (id, contents) in keyspaces {
+        for (number, part) in (0_u64..).zip(contents.to_bytes().chunks(OWN_PART_BYTES)) {
+            check.count(part.len())?;
+            bucket.put([id.0.to_be_bytes(), number.to_be_bytes()].concat(), part.to_vec())?;
+        }
+    }
+    bucket.end()
 }
 
 fn write_auth<F: Write + Seek>(writer: &mut Writer<F>, auth: &Auth) -> io::Result<()> {

@@ -84,7 +84,7 @@ pub(super) fn tell_changed_otherwise(member: &Member, name: &str) {
 }
 
 /// True if a weak keyspace holds keys, as far as this member has seen.
-pub(super) fn weak_holds_keys(member: &Member, space: &Space) -> bool {
+pub(super) fn weak_holds_keys(member: &Member, space: &Space) -> Result<bool, ApiError> {
     weak::holds_keys(member, space)
 }
 

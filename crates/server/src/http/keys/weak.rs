@@ -95,23 +95,27 @@ pub(super) async fn list(
     if let Some(token) = session.asked() {
         weak::read(member, space, Some(token), beacon()).await.map_err(failure)?;
     }
-    let mut answer = page(member, space, list, after);
+    let mut answer = page(member, space, list, after)?;
     answer.insert("consistency".into(), level.to_string().into());
     let (_, token) = weak::read(member, space, session.asked(), beacon()).await.map_err(failure)?;
     Ok(in_session(Value::Object(answer), session.next(token)))
 }
 
-/// True if this member sees any keys in the keyspace.
-pub(super) fn holds_keys(member: &Member, space: &Space) -> bool {
-    let list = List { prefix: Bytes::new(), limit: 1, after: None, kind: None };
-    page(member, space, &list, None)["keys"].as_array().is_some_and(|keys| !keys.is_empty())
+/// True if this member sees any keys in the keyspace. Fails if its replica is not complete.
+pub(super) fn holds_keys(member: &Member, space: &Space) -> Result<bool, ApiError> {
+    Ok(!weak::list(member, space, b"", None, 1).map_err(failure)?.is_empty())
 }
 
 /// Lists as many objects as fit into one response.
-fn page(member: &Member, space: &Space, list: &List, after: Option<Name>) -> Map<String, Value> {
+fn page(
+    member: &Member,
+    space: &Space,
+    list: &List,
+    after: Option<Name>,
+) -> Result<Map<String, Value>, ApiError> {
     // Objects are sorted by kind, and keys are never empty.
     let mut last = after.max(list.kind.map(|kind| Name { kind, key: Bytes::new() }));
-    let found = weak::list(member, space, &list.prefix, last.as_ref(), list.limit + 1);
+    let found = weak::list(member, space, &list.prefix, last.as_ref(), list.limit + 1).map_err(failure)?;
     let fits = |name: &Name| list.kind.is_none_or(|kind| kind == name.kind);
     let (mut keys, mut bytes, mut more) = (Vec::new(), 0, false);
     for (name, held) in found.into_iter().take_while(|(name, _)| fits(name)) {
@@ -127,7 +131,7 @@ fn page(member: &Member, space: &Space, list: &List, after: Option<Name>) -> Map
     if let Some(last) = last.filter(|_| more) {
         answer.insert("next".into(), session_text::to_text(&last.to_bytes()).into());
     }
-    answer
+    Ok(answer)
 }
 
 pub(super) async fn write(

@@ -8,7 +8,6 @@ use crate::disk::InFiles;
 use crate::store::Member;
 use crate::store::etcd::disk_bytes;
 use crate::transport::Link;
-use synod_node::Readiness;
 use synod_protocols::log::LogLimits;
 use synod_store::RECENT_BYTES_MAX;
 
@@ -31,7 +30,7 @@ pub(super) fn text(member: &Member) -> String {
 
 fn write_consensus(member: &Member, out: &mut Metrics) {
     let (status, counters) = (member.status(), &member.counters);
-    let is_ready = member.health() == Readiness::Ready && member.stall().is_none();
+    let is_ready = member.problem().is_none();
     out.flag("synod_ready", "1 if this member can serve clients.", is_ready);
     out.flag("synod_has_leader", "1 if a leader is known.", status.log.leader.is_some());
     out.flag("synod_is_leader", "1 if this member is the leader.", status.log.leader == Some(member.id));

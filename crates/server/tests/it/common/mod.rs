@@ -368,7 +368,7 @@ pub fn put_surely(endpoint: &str, key: &str, value: &str) {
 
 /// Removes a member. Repeats the request until it succeeds, because an answer may be lost with the leader.
 pub fn remove_surely(endpoint: &str, id: u64) {
-    let request = pb::MemberRemoveRequest { id };
+    let request = pb::MemberRemoveRequest { id, force: false };
     until("the member is removed", || {
         let removed: Answer<pb::MemberRemoveResponse> =
             call(endpoint, "/etcdserverpb.Cluster/MemberRemove", &request, CALL);

@@ -19,6 +19,8 @@ pub(super) trait Member:
     fn content(&self, name: &Name) -> Content;
     /// True if the member takes part, and must converge with the others.
     fn counts(&self) -> bool;
+    /// True if the member is new, and does not have the data yet.
+    fn is_joining(&self) -> bool;
     /// True if this member and another one have converged.
     fn agrees_with(&self, other: &Self) -> bool;
 }

@@ -298,6 +298,11 @@ impl Member for Ordered {
         self.raft.status().role != Role::Abstaining
     }
 
+    /// The membership of these levels is fixed.
+    fn is_joining(&self) -> bool {
+        false
+    }
+
     fn agrees_with(&self, other: &Ordered) -> bool {
         self.applied == other.applied
     }
@@ -311,7 +316,11 @@ impl<P: WeakReplica + 'static> Member for P {
     }
 
     fn counts(&self) -> bool {
-        *self.replica().status() == ReplicaStatus::Member
+        self.replica().is_complete()
+    }
+
+    fn is_joining(&self) -> bool {
+        matches!(self.replica().status(), ReplicaStatus::Joining { .. })
     }
 
     fn agrees_with(&self, other: &P) -> bool {

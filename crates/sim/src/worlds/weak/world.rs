@@ -258,6 +258,9 @@ impl<'a, P: Hosted> World<'a> for Replicas<'a, P> {
                 "{id} serves requests, although its disk has lost data that it may have acknowledged"
             ));
         }
+        if is_served && self.hosts.machine(id).process().is_some_and(P::is_joining) {
+            self.complain(format!("{id} serves requests, although it has not caught up"));
+        }
         let is_behind = matches!(event, Told::Refused { why: Refusal::Behind { .. }, .. });
         let (ticket, outcome, token, content) = match event {
             Told::Written { ticket, token } => (ticket, Ended::Ok(Reply::none()), token, None),
