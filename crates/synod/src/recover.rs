@@ -108,8 +108,8 @@ pub fn run(options: &Recover) -> Done {
         return Ok(());
     }
     println!(
-        "\n{} is now a cluster of one member, with revision {} of the store. Start it:\n  {command}\nThen add \
-         the other members, each with an empty data directory: see `synod member add --help`.",
+        "\n{} is now a cluster of one member, with revision {} of the store. Start it:\n  {command}\n\
+         Then add the other members, each with an empty data directory: see `synod member add --help`.",
         remains.cluster, remains.revision
     );
     Ok(())

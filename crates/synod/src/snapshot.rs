@@ -244,7 +244,8 @@ fn create(options: &SnapshotRestore) -> Result<Created, Failure> {
     let restored = synod_server::restore_etcd_snapshot(file, data_dir, member, cluster, protocol, bump);
     let restored = restored.map_err(failure)?;
     Ok(Created {
-        snapshot: json!({"revision": restored.snapshot_revision, "keys": restored.keys, "sha256": restored.hash}),
+        snapshot: json!({"revision": restored.snapshot_revision, "keys": restored.keys,
+            "sha256": restored.hash}),
         cluster: restored.cluster,
         cluster_id: restored.cluster_id,
         protocol: restored.protocol,

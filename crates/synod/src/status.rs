@@ -147,8 +147,9 @@ impl Found {
 }
 
 fn print_table(rows: &[Value]) {
+    let width = rows.iter().map(|row| row["revision"].to_string().len()).max().unwrap_or(0).max(10);
     println!(
-        "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>10}  ready",
+        "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>width$}  ready",
         "endpoint", "name", "role", "leader", "term", "log", "applied", "revision"
     );
     for row in rows {
@@ -160,7 +161,7 @@ fn print_table(rows: &[Value]) {
             println!("{:<22} not started: {}", text("endpoint"), text("reason"));
         } else if row["error"].is_null() {
             println!(
-                "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>10}  {}",
+                "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>width$}  {}",
                 text("endpoint"),
                 text("name"),
                 text("role"),

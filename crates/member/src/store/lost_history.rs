@@ -17,7 +17,12 @@ use synod_store::Revision;
 /// Maximum number by which a revision is raised. More is refused, so that revisions cannot overflow.
 const BUMP_MAX: u64 = 1_000_000_000_000_000_000;
 /// Minimum number of log indexes that a recovery skips. It skips fewer than twice as many.
-const SKIPPED_INDEXES_MIN: u64 = 1 << 31;
+const INDEX_GAP_MIN: u64 = 1 << 31;
+/// Number of log indexes for which a recovery skips one member id.
+const INDEXES_PER_MEMBER_ID: u64 = 1 << 18;
+/// Highest member id that a recovery skips, because Multi-Paxos needs ids below a million. Beyond it, the ids
+/// of lost members can be used again. Their keys still distinguish them.
+const MEMBER_ID_MAX: u64 = 900_000;
 
 /// Increase of the revision in a restored or recovered cluster. The history before the new revision counts as
 /// compacted, so watchers get an error, and read their keys again.
@@ -77,8 +82,10 @@ pub(super) fn skip_cluster_ids(
 ) -> Result<(), String> {
     // The ids of keyspaces and participants are log indexes. They stay far below those of coordinators, so
     // they cannot follow the clock. The remainder separates two recoveries from the same directory.
-    metadata.applied = Index(metadata.applied.0 + SKIPPED_INDEXES_MIN + skipped % SKIPPED_INDEXES_MIN);
-    skip_member_ids(protocol, metadata, founders, NodeId(skipped));
+    metadata.applied = Index(metadata.applied.0 + INDEX_GAP_MIN + skipped % INDEX_GAP_MIN);
+    // Member ids must stay smaller still. They follow the index, which includes all earlier gaps.
+    let highest = NodeId((metadata.applied.0 / INDEXES_PER_MEMBER_ID).min(MEMBER_ID_MAX));
+    skip_member_ids(protocol, metadata, founders, highest);
     // A token may stand for writes or a user that are lost.
     let secret = draw_secret().map_err(|error| format!("there are no random numbers: {error}"))?;
     machine.replace_secret(secret);

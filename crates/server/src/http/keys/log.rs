@@ -85,8 +85,8 @@ async fn wait_for_end(member: &Member, space: &Space, txn: TxnId, deadline: Inst
 
 fn in_doubt(txn: TxnId) -> ApiError {
     let why = format!(
-        "the transaction {txn} of another cluster has prepared a write to these keys, and its outcome has not \
-         arrived in time: try again. `synod txn list` shows it and its coordinator. With \
+        "the transaction {txn} of another cluster has prepared a write to these keys, and its outcome has \
+         not arrived in time: try again. `synod txn list` shows it and its coordinator. With \
          consistency=eventual, a read does not wait, but may miss an acknowledged commit"
     );
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "in-doubt", why)

@@ -7,11 +7,12 @@ use super::*;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use synod_server::{RevisionBump, recover, restore_snapshot};
+use synod_server::{RevisionBump, new_token, recover, restore_snapshot};
 use synod_store::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token;
+    a_member_with_a_new_id_joins_a_recovered_cluster_and_leads_it;
 }
 
 /// Returns a copy of the only member's directory. The member continues.
@@ -122,6 +123,37 @@ fn recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token(protocol:
     let keys = keys.lock().expect("no panic");
     let prefixes: HashSet<_> = keys.iter().filter_map(|key| key.split('/').next()).collect();
     assert!(prefixes.len() == 1 && keys.iter().any(|key| key.ends_with("/s1/order/act")), "{keys:?}");
+}
+
+fn a_member_with_a_new_id_joins_a_recovered_cluster_and_leads_it(protocol: &str) {
+    let mut cluster = Cluster::stopped(2);
+    cluster.configs.iter_mut().for_each(|config| config.protocol = protocol.to_owned());
+    cluster.configs[0].members.truncate(1);
+    cluster.up(0);
+    let [first, second] = [0, 1].map(|i| cluster.endpoint(i));
+    put_surely(&first, "a", "1");
+    let older = older_copy(&mut cluster);
+    go_back(&mut cluster, &older, "recovered");
+    let (token, digest) = new_token().expect("random numbers");
+    let request = pb::MemberAddRequest {
+        peer_urls: vec![format!("http://{}", cluster.configs[1].peer_address())],
+        name: "n2".into(),
+        token_digest: digest.to_vec().into(),
+        ..Default::default()
+    };
+    let added: pb::MemberAddResponse =
+        until("it is added", || call(&first, "/etcdserverpb.Cluster/MemberAdd", &request, CALL).ok());
+    cluster.configs[1].token = Some(token);
+    cluster.up(1);
+    let request =
+        pb::MoveLeaderRequest { target_id: added.member.expect("a member").id, ..Default::default() };
+    until("it leads", || {
+        let _: Result<pb::MoveLeaderResponse, _> =
+            call(&first, "/etcdserverpb.Maintenance/MoveLeader", &request, CALL);
+        leader_name(&second).filter(|name| name == "n2")
+    });
+    put_surely(&second, "b", "2");
+    assert_eq!(get_surely(&second, "a"), Some("1".into()));
 }
 
 #[test]

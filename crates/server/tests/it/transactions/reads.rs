@@ -78,7 +78,10 @@ fn a_step_of_a_saga_waits_for_a_prepared_write() {
     let orders = Orders { coordinator: SILENT, participant: NodeId(7), reply: "http://127.0.0.1:1".into() };
     until("the keyspace votes", || orders.post(there, prepare(SILENT, 1, 1)).pop());
     // Only the prepared write makes the balance high enough.
-    let step = json!({"name": "pay", "service": "bank2", "action": [add("y", -110)], "compensation": [add("y", 110)]});
+    let step = json!({
+        "name": "pay", "service": "bank2",
+        "action": {"ops": [add("y", -110)]}, "compensation": {"ops": [add("y", 110)]},
+    });
     let begun = surely(there, "POST", "/v1/sagas", &json!({"name": "payment", "steps": [step]})).json();
     let path = format!("/v1/sagas/{}", begun["saga"].as_str().expect("an id"));
     let saga = || surely(there, "GET", &path, &Value::Null).json();
