@@ -141,8 +141,8 @@ impl Connection {
     /// # Errors
     /// The reason for a missing answer.
     pub async fn lines(mut self, request: &Request<'_>, line_bytes_max: usize) -> Result<Lines, NoAnswer> {
-        let body = self.send(request).await?.into_body();
-        Ok(Lines { _connection: self, body, read: BytesMut::new(), line_bytes_max })
+        let (head, body) = self.send(request).await?.into_parts();
+        Ok(Lines { status: head.status, _connection: self, body, read: BytesMut::new(), line_bytes_max })
     }
 
     async fn send(&mut self, request: &Request<'_>) -> Result<Response<Incoming>, NoAnswer> {
@@ -208,6 +208,8 @@ fn start(stream: Box<dyn Duplex>, host: String) -> Started {
 /// Lines of a streaming answer.
 #[derive(Debug)]
 pub struct Lines {
+    /// Status of the answer.
+    pub status: StatusCode,
     _connection: Connection,
     body: Incoming,
     read: BytesMut,

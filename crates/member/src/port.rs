@@ -5,7 +5,7 @@ mod secure;
 use crate::base::tls::{PortTls, Stream, client_port};
 use crate::base::{Config, Error, close_when_silent, raise_file_limit, spawn_local};
 use crate::member::{Door, Log, Running, Waits, listen};
-use crate::store::{Calls, Member, auto_compaction, disk_alarm, etcd, stall, sweep};
+use crate::store::{Calls, Member, audit, auto_compaction, disk_alarm, etcd, stall, sweep};
 use crate::transport::{Caller, ClientConnection};
 use futures_util::future::LocalBoxFuture;
 use std::net::SocketAddr;
@@ -89,6 +89,7 @@ impl Door<Calls> for ClientPort {
     }
 
     fn welcome(member: &Rc<Member>, open: OpenPort) {
+        spawn_local(audit::renew_budget(Rc::clone(member)));
         spawn_local(auto_compaction::run(Rc::clone(member)));
         spawn_local(disk_alarm::watch(Rc::clone(member)));
         spawn_local(sweep::run(Rc::clone(member)));

@@ -194,6 +194,18 @@ pub(crate) fn stand_in(ops: &[Value]) -> Vec<Value> {
     ops
 }
 
+/// Returns the part of a key before its first reference, and true if that is the whole key. Nothing is known
+/// of a malformed key.
+pub(crate) fn known_prefix(key: &str) -> (String, bool) {
+    let Ok(pieces) = pieces(key) else { return (String::new(), false) };
+    let mut prefix = String::new();
+    for piece in pieces {
+        let Piece::Text(text) = piece else { return (prefix, false) };
+        prefix.push_str(text);
+    }
+    (prefix, true)
+}
+
 /// Inserts the referenced outputs into operations.
 ///
 /// # Errors

@@ -7,6 +7,8 @@
 //! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
 //! | `23` | memory for deletions in eight bytes, and the command. It may be inside `21` or `22` |
 
+use alloc::collections::BTreeSet;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
@@ -15,7 +17,7 @@ use crate::command::{Command, Response};
 use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{AuthChange, AuthEnableResponse, TxnRequest};
+use crate::proto::etcdserverpb::{AuthChange, AuthEnableResponse, PutRequest, TxnRequest};
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Store, header};
 
@@ -43,8 +45,8 @@ pub fn checked_entry(revision: u64, entry: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Like [`checked_entry`], for a command with a lease. The store checks that `user` may write all keys of the
-/// lease when it applies the command, because keys can be attached until then.
+/// Like [`checked_entry`], for a command with leases. The store checks that `user` may write all keys of the
+/// leases when it applies the command, because keys can be attached until then.
 pub fn checked_lease_entry(revision: u64, user: Option<&str>, entry: &[u8]) -> Bytes {
     let user = user.unwrap_or_default();
     let mut out = BytesMut::new();
@@ -108,13 +110,30 @@ fn split(entry: &Bytes) -> Option<(u64, Option<Bytes>, Bytes)> {
 }
 
 impl Command {
-    /// Returns the lease whose keys the command's user must be permitted to write. As in etcd, puts within
-    /// transactions have none.
-    pub fn guarded_lease(&self) -> Option<i64> {
+    /// Returns the leases whose keys the command's user must be permitted to write. As in etcd, both branches
+    /// of a transaction count.
+    pub fn guarded_leases(&self) -> BTreeSet<i64> {
+        let mut leases = BTreeSet::new();
         match self {
-            Command::Put(put) if put.lease != 0 => Some(put.lease),
-            Command::LeaseRevoke(revoke) => Some(revoke.id),
-            _ => None,
+            Command::Put(put) => leases.extend(lease_of(put)),
+            Command::Txn(txn) => add_leases(txn, &mut leases),
+            Command::LeaseRevoke(revoke) => leases.extend([revoke.id]),
+            _ => {}
+        }
+        leases
+    }
+}
+
+fn lease_of(put: &PutRequest) -> Option<i64> {
+    (put.lease != 0).then_some(put.lease)
+}
+
+fn add_leases(txn: &TxnRequest, leases: &mut BTreeSet<i64>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) => leases.extend(lease_of(put)),
+            Some(Request::RequestTxn(nested)) => add_leases(nested, leases),
+            _ => {}
         }
     }
 }
@@ -150,14 +169,16 @@ impl<M: OrderedMap> Store<M> {
         if entry.first() != Some(&CHANGE) {
             let (memory_max, entry) = split_limit(entry);
             let command = Command::decode(entry)?;
-            // Leases that were not renewed end without a user.
-            let needs_user = matches!(
-                command,
-                Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_)
-            );
+            // Members compact the history and end expired leases by themselves.
+            let needs_user =
+                !matches!(command, Command::Compact(_) | Command::LeaseBegin(_) | Command::LeaseExpire(_));
             self.auth.admit(checked, needs_user)?;
-            if let (Some(user), Some(lease)) = (user, command.guarded_lease()) {
-                self.check_lease_keys(str::from_utf8(&user).ok().filter(|user| !user.is_empty()), lease)?;
+            if let Some(user) = user {
+                let user = str::from_utf8(&user).ok().filter(|user| !user.is_empty());
+                command
+                    .guarded_leases()
+                    .into_iter()
+                    .try_for_each(|lease| self.check_lease_keys(user, lease))?;
             }
             return self.apply_within(&command, memory_max);
         }

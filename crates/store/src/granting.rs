@@ -10,9 +10,12 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::budget::DeletionBudget;
-use crate::layout::{Span, attached_key, encode_numbers, end_of_prefix, key_of_attached, lease_key};
+use crate::layout::{
+    ATTACHED, Span, attached_key, encode_numbers, end_of_prefix, key_of_attached, lease_key,
+};
 use crate::leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 use crate::map::OrderedMap;
+use crate::proto::authpb::permission::Type;
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
@@ -56,19 +59,44 @@ impl<M: OrderedMap> Store<M> {
         Ok(keys)
     }
 
-    /// Checks if a user may write all keys of a lease. As in etcd, the revocation of the lease and a put with
-    /// it need this.
-    pub(crate) fn check_lease_keys(&self, user: Option<&str>, id: i64) -> Result<(), Error<M::Error>> {
+    /// Checks if a user may write all keys of a lease. As in etcd, renewing and revoking the lease need this,
+    /// and so does a put with it.
+    ///
+    /// # Errors
+    /// The refusal for the client, and errors of the map.
+    pub fn check_lease_keys(&self, user: Option<&str>, id: i64) -> Result<(), Error<M::Error>> {
         let end = end_of_prefix(&attached_key(id, b""));
         let mut next = Some(Vec::new());
         // Every member does this. So it reads one key for each range of permissions, not all keys.
         while let Some(from) = next.take() {
             self.scan(&attached_key(id, &from), &end, &mut |entry, _| {
-                next = self.auth.writable_until(user, &key_of_attached(entry))?;
+                next = self.auth.permitted_until(user, &key_of_attached(entry), Type::Write)?;
                 Ok(ControlFlow::Break(()))
             })?;
         }
         Ok(())
+    }
+
+    /// Checks if a user may read the keys of all leases. As in etcd, listing the leases needs this.
+    ///
+    /// # Errors
+    /// The refusal for the client, and errors of the map.
+    pub fn check_keys_of_all_leases(&self, user: Option<&str>) -> Result<(), Error<M::Error>> {
+        if self.auth.check_read(user, &[0], &[0]).is_ok() {
+            return Ok(());
+        }
+        // Most keys are in the same range of permissions as the key before.
+        let mut readable: Option<(Bytes, Option<Vec<u8>>)> = None;
+        self.scan(&[ATTACHED], &[ATTACHED + 1], &mut |entry, _| {
+            let key = key_of_attached(entry);
+            let contains = |(from, until): &(Bytes, Option<Vec<u8>>)| {
+                *from <= key && until.as_ref().is_none_or(|until| key[..] < until[..])
+            };
+            if !readable.as_ref().is_some_and(contains) {
+                readable = Some((key.clone(), self.auth.permitted_until(user, &key, Type::Read)?));
+            }
+            Ok(ControlFlow::Continue(()))
+        })
     }
 
     pub(crate) fn grant_lease(

@@ -213,6 +213,12 @@ pub(crate) fn end_of_prefix(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
+/// Returns the `range_end` of a request for all keys with a prefix: the smallest key after all of them. If
+/// there is none, returns `"\0"`, which etcd treats as the end of all keys.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    if prefix.iter().all(|byte| *byte == u8::MAX) { Bytes::from_static(b"\0") } else { end_of_prefix(prefix) }
+}
+
 /// Prefix of all versions of `key`, and of no other map key.
 pub(crate) fn version_prefix(key: &[u8]) -> Bytes {
     version_prefix_with_room(key, 0).freeze()

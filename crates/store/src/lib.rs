@@ -117,7 +117,9 @@ pub use entry::{change_entry, checked_entry, checked_lease_entry, entry_content,
 pub use export::{Readable, StoredChange};
 pub use hash::HashReader;
 pub use history::HistoryReader;
-pub use layout::{CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX};
+pub use layout::{
+    CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX, prefix_end,
+};
 pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
 pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes, skip_removed};
 pub use range::RangeReader;

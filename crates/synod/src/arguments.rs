@@ -9,10 +9,13 @@ use std::str::FromStr;
 use std::sync::OnceLock;
 use std::time::Duration;
 use synod_protocols::catalogue::{REPLICATED_LOGS, replicated_log};
-use synod_server::parse_duration;
+use synod_server::{basic_authorization, parse_duration};
 
 /// Endpoints of the first demo on a machine.
 const DEMO_ENDPOINTS: &str = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793";
+
+/// Maximum length of a password in bytes.
+const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// Cluster to send requests to.
 #[derive(Args, Debug)]
@@ -32,9 +35,62 @@ pub struct Cluster {
 /// User who makes the requests.
 #[derive(Args, Debug)]
 pub struct Login {
-    /// User of the etcd store, if it checks permissions
+    /// User and password, if the cluster checks permissions
     #[arg(long, env = "SYNOD_USER", value_name = "NAME:PASSWORD", hide_env_values = true)]
     pub user: Option<User>,
+}
+
+impl Login {
+    /// Returns the header `Authorization` with the user's password, if there is a user. A member verifies it
+    /// without a quorum.
+    pub fn basic(&self) -> Result<Option<String>, String> {
+        Ok(self.name_and_password()?.map(|(name, password)| basic_authorization(name, password)))
+    }
+
+    /// Returns the user's name and password, if there is a user.
+    pub fn name_and_password(&self) -> Result<Option<(&str, &str)>, String> {
+        let Some(User { name, password }) = &self.user else { return Ok(None) };
+        let password =
+            password.as_deref().ok_or("--user and SYNOD_USER need a name, a colon and the password")?;
+        Ok(Some((name, password)))
+    }
+}
+
+/// Source of a password. Other users of the machine could read one on the command line.
+#[derive(Args, Debug)]
+pub struct PasswordSource {
+    /// Environment variable with the password
+    #[arg(long, value_name = "NAME", conflicts_with = "password_file")]
+    pub password_env: Option<String>,
+    /// File whose first line is the password
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+}
+
+impl PasswordSource {
+    /// Returns the password, or `None` without a source. The error is one line for the user.
+    pub fn read(&self) -> Result<Option<String>, String> {
+        let (text, from) = match (&self.password_env, &self.password_file) {
+            (Some(name), _) => {
+                let text = std::env::var(name).map_err(|_| {
+                    format!("--password-env: the variable {name} is not set, or is not UTF-8.")
+                })?;
+                (text, name.clone())
+            }
+            (None, Some(path)) => {
+                let from = path.display().to_string();
+                let text = std::fs::read_to_string(path)
+                    .map_err(|error| format!("--password-file: cannot read {from}: {error}."))?;
+                (text.lines().next().unwrap_or_default().to_owned(), from)
+            }
+            (None, None) => return Ok(None),
+        };
+        match text.len() {
+            0 => Err(format!("The password in {from} is empty.")),
+            1..=PASSWORD_BYTES_MAX => Ok(Some(text)),
+            _ => Err(format!("The password in {from} is longer than {PASSWORD_BYTES_MAX} bytes.")),
+        }
+    }
 }
 
 /// Name and password of a user. `Debug` shows neither.

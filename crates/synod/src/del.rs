@@ -4,7 +4,7 @@ use crate::arguments::{Cluster, Login};
 use crate::client::api::segment;
 use crate::client::grpc;
 use crate::failure::{Done, Failure};
-use crate::keys::{Asking, InKeyspace, api_name, prefix_end};
+use crate::keys::{Asking, InKeyspace, api_name};
 use crate::progress::Progress;
 use crate::runtime::block_on;
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use http::Method;
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::time::Duration;
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse,
 };

@@ -4,7 +4,7 @@ use crate::arguments::Cluster;
 use crate::client::api::segment;
 use crate::client::grpc;
 use crate::failure::{Done, Failure};
-use crate::keys::{Asking, InKeyspace, api_name, prefix_end};
+use crate::keys::{Asking, InKeyspace, api_name};
 use crate::runtime::block_on;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 pub const EXAMPLE: &str = "\

@@ -7,8 +7,9 @@ use crate::failure::{Done, Failure};
 use crate::runtime::asked_to_stop;
 use bytes::Bytes;
 use clap::Args;
+use http::HeaderValue;
 use rustix::process::{Pid, Signal, kill_process};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -56,13 +57,12 @@ pub type Waited = Result<Result<Place, Status>, NoAnswer>;
 pub async fn hold(options: &Holding, wait: impl AsyncFn(&mut Connection, i64) -> Waited) -> Done {
     let endpoints = &options.at.endpoints;
     for tried in 0.. {
-        let token = grpc::authenticate(&options.login, endpoints, options.ttl.max(PAUSE)).await?;
         // Each attempt has a lease of its own. A member that lost the connection to this process gives the
         // earlier place back, perhaps late.
         let lease = Lease::grant(options).await?;
         let waited = async {
             let mut connection = Connection::open(&endpoints[tried % endpoints.len()]).await?;
-            connection.token = token;
+            connection.token = lease.token.borrow().clone();
             wait(&mut connection, lease.id).await
         };
         let waited = tokio::select! {
@@ -134,6 +134,8 @@ fn code(status: ExitStatus) -> u8 {
 struct Lease<'a> {
     endpoints: &'a [String],
     login: &'a Login,
+    /// Token of the user, if permissions are checked.
+    token: RefCell<Option<HeaderValue>>,
     id: i64,
     ttl: Duration,
     /// Time at which the last successful request was sent. The lease lasts from then on.
@@ -144,11 +146,14 @@ impl<'a> Lease<'a> {
     async fn grant(Holding { ttl, at, login, .. }: &'a Holding) -> Result<Lease<'a>, Failure> {
         let endpoints = &at.endpoints;
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX).max(1);
+        let timeout = (*ttl).max(PAUSE);
+        let token = grpc::authenticate(login, endpoints, timeout).await?;
         let (request, granted) = (LeaseGrantRequest { id: 0, ttl: seconds }, Instant::now());
         let answer: LeaseGrantResponse =
-            grpc::call(endpoints, (*ttl).max(PAUSE), "/etcdserverpb.Lease/LeaseGrant", &request).await?;
+            grpc::call_as(token.as_ref(), endpoints, timeout, "/etcdserverpb.Lease/LeaseGrant", &request)
+                .await?;
         let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
-        Ok(Lease { endpoints, login, id: answer.id, ttl, renewed: Cell::new(granted) })
+        Ok(Lease { endpoints, login, token: token.into(), id: answer.id, ttl, renewed: Cell::new(granted) })
     }
 
     /// Time for which the lease certainly lasts.
@@ -165,16 +170,31 @@ impl<'a> Lease<'a> {
             }
             let endpoint = &self.endpoints[tried % self.endpoints.len()..][..1];
             let request = LeaseKeepAliveRequest { id: self.id };
-            let answer: Result<LeaseKeepAliveResponse, _> =
-                grpc::call(endpoint, left.min(self.ttl / 4), "/etcdserverpb.Lease/LeaseKeepAlive", &request)
-                    .await;
+            let (token, timeout) = (self.token.borrow().clone(), left.min(self.ttl / 4));
+            let answer: Result<LeaseKeepAliveResponse, _> = grpc::call_as(
+                token.as_ref(),
+                endpoint,
+                timeout,
+                "/etcdserverpb.Lease/LeaseKeepAlive",
+                &request,
+            )
+            .await;
             match answer {
                 Ok(answer) if answer.ttl <= 0 => return "its lease has expired".to_owned(),
                 Ok(_) => {
                     self.renewed.set(sent);
                     sleep(self.ttl / 3).await;
                 }
-                Err(_) => sleep(PAUSE.min(self.ttl / 10).min(self.left())).await,
+                Err(error) => {
+                    // The token may have expired, or authentication may have been enabled.
+                    if matches!(error, CallError::Refused { code, .. } if code != UNAVAILABLE)
+                        && let Ok(token) =
+                            grpc::authenticate(self.login, endpoint, timeout.min(self.left())).await
+                    {
+                        self.token.replace(token);
+                    }
+                    sleep(PAUSE.min(self.ttl / 10).min(self.left())).await;
+                }
             }
         }
         unreachable!("the loop has no end")
@@ -209,7 +229,14 @@ mod tests {
             let began = block_on(async {
                 let (began, login) = (Instant::now(), Login { user: None });
                 let renewed = Cell::new(began);
-                let lease = Lease { endpoints: &endpoints, login: &login, id: 7, ttl, renewed };
+                let lease = Lease {
+                    endpoints: &endpoints,
+                    login: &login,
+                    token: RefCell::default(),
+                    id: 7,
+                    ttl,
+                    renewed,
+                };
                 assert!(lease.lost().await.contains("could not be renewed"));
                 began
             });

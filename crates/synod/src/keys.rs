@@ -4,7 +4,6 @@ use crate::arguments::Cluster;
 use crate::client::api::{Session, segment};
 use crate::failure::Failure;
 use crate::session_file::{self, Place};
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde_json::Value;
@@ -72,7 +71,7 @@ impl Asking {
     pub fn of(place: &InKeyspace, cluster: &Cluster) -> Result<Asking, Failure> {
         let opened = place.session.as_deref().map(session_file::open).transpose()?;
         let (kept, token) = opened.map_or((None, None), |(kept, token)| (Some(kept), token));
-        let mut session = Session::new(cluster.endpoints(), 0, cluster.timeout);
+        let mut session = Session::of(cluster)?;
         session.show(token);
         Ok(Asking { session, place: kept, consistency: place.consistency.as_ref().map(api_name) })
     }
@@ -104,19 +103,6 @@ pub fn random_prefix(beginning: &str) -> String {
     format!("{beginning}{:08x}/", random as u32)
 }
 
-/// Returns the end of the key range for a prefix: the smallest key after all keys with that prefix. If there
-/// is none, returns `"\0"`, which etcd treats as the end of all keys.
-pub fn prefix_end(prefix: &Bytes) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,13 +112,5 @@ mod tests {
         let (one, other) = (random_prefix("sb-"), random_prefix("sb-"));
         assert_ne!(one, other);
         assert_eq!((one.len(), other.len()), (12, 12), "{one} {other}");
-    }
-
-    #[test]
-    fn the_end_of_a_prefix_is_the_next_string_of_its_length_or_shorter() {
-        assert_eq!(prefix_end(&Bytes::from_static(b"user/")), Bytes::from_static(b"user0"));
-        assert_eq!(prefix_end(&Bytes::from_static(b"a\xFF")), Bytes::from_static(b"b"));
-        assert_eq!(prefix_end(&Bytes::from_static(b"\xFF\xFF")), Bytes::from_static(b"\0"));
-        assert_eq!(prefix_end(&Bytes::new()), Bytes::from_static(b"\0"));
     }
 }

@@ -1,13 +1,12 @@
 //! `synod participant`: external systems that take part in transactions and sagas.
 
-use crate::arguments::Cluster;
+use crate::arguments::{Cluster, PasswordSource};
 use crate::client::api::{self, segment};
 use crate::client::http::authority;
 use crate::failure::{Done, Failure};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
-use std::path::PathBuf;
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -23,9 +22,6 @@ Examples:
 
 Other users of the machine can see the command line, so keep passwords out of
 it: use --password-env or --password-file. The cluster never shows a password.";
-
-/// Maximum length of a password in bytes.
-const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// Subcommands of `synod participant`.
 #[derive(Subcommand, Debug)]
@@ -62,12 +58,14 @@ pub struct ParticipantAdd {
     /// HTTP service that recognises a repeated request by its Idempotency-Key
     #[arg(long, group = "kind", value_name = "URL")]
     pub http: Option<String>,
-    /// Environment variable with the password
-    #[arg(long, value_name = "NAME", conflicts_with = "password_file")]
-    pub password_env: Option<String>,
-    /// File whose first line is the password
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<PathBuf>,
+    /// User of the other cluster, if it checks permissions
+    #[arg(long, value_name = "NAME", requires = "other")]
+    pub cluster_user: Option<String>,
+    #[command(flatten)]
+    pub password: PasswordSource,
+    /// Show the member's certificate to this participant if it asks for one
+    #[arg(long)]
+    pub member_certificate: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -131,43 +129,29 @@ fn remove(options: &ParticipantRemove) -> Done {
 
 /// Returns the API request for the options. The error is one line for the user.
 fn form(options: &ParticipantAdd) -> Result<Value, String> {
-    let password = password(options)?;
-    if let Some(url) = &options.postgres {
-        return Ok(json!({"kind": "postgres", "url": with_password(url, password.as_deref())?}));
-    }
-    if let Some(url) = &options.http {
-        return Ok(json!({"kind": "http", "url": with_password(url, password.as_deref())?}));
-    }
-    if password.is_some() {
-        return Err("Another cluster needs no password: remove --password-env and --password-file.".into());
-    }
-    let endpoints = options.other.iter().map(|endpoint| match endpoint.contains("://") {
-        true => endpoint.clone(),
-        false => format!("http://{endpoint}"),
-    });
-    Ok(json!({"kind": "cluster", "endpoints": endpoints.collect::<Vec<_>>(), "keyspace": options.keyspace}))
-}
-
-fn password(options: &ParticipantAdd) -> Result<Option<String>, String> {
-    let (text, from) = match (&options.password_env, &options.password_file) {
-        (Some(name), _) => {
-            let text = std::env::var(name)
-                .map_err(|_| format!("--password-env: the variable {name} is not set, or is not UTF-8."))?;
-            (text, name.clone())
-        }
-        (None, Some(path)) => {
-            let from = path.display().to_string();
-            let text = std::fs::read_to_string(path)
-                .map_err(|error| format!("--password-file: cannot read {from}: {error}."))?;
-            (text.lines().next().unwrap_or_default().to_owned(), from)
-        }
-        (None, None) => return Ok(None),
+    let password = options.password.read()?;
+    let mut form = if let Some(url) = &options.postgres {
+        json!({"kind": "postgres", "url": with_password(url, password.as_deref())?})
+    } else if let Some(url) = &options.http {
+        json!({"kind": "http", "url": with_password(url, password.as_deref())?})
+    } else if password.is_some() != options.cluster_user.is_some() {
+        return Err(
+            "A login at another cluster needs --cluster-user, and --password-env or --password-file.".into(),
+        );
+    } else {
+        let endpoints = options.other.iter().map(|endpoint| match endpoint.contains("://") {
+            true => endpoint.clone(),
+            false => format!("http://{endpoint}"),
+        });
+        json!({"kind": "cluster", "endpoints": endpoints.collect::<Vec<_>>(), "keyspace": options.keyspace})
     };
-    match text.len() {
-        0 => Err(format!("The password in {from} is empty.")),
-        1..=PASSWORD_BYTES_MAX => Ok(Some(text)),
-        _ => Err(format!("The password in {from} is longer than {PASSWORD_BYTES_MAX} bytes.")),
+    if let Some(user) = &options.cluster_user {
+        (form["user"], form["password"]) = (json!(user), json!(password));
     }
+    if options.member_certificate {
+        form["member-certificate"] = true.into();
+    }
+    Ok(form)
 }
 
 /// Inserts the password after the user in `scheme://user@host/...`. Errors never repeat the URL, which may

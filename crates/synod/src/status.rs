@@ -19,6 +19,10 @@ Examples:
   synod status
   synod status --endpoints 127.0.0.1:23791 --json";
 
+/// gRPC statuses with which a member refuses a login.
+const INVALID_ARGUMENT: u32 = 3;
+const PERMISSION_DENIED: u32 = 7;
+
 /// Options of `synod status`.
 #[derive(Args, Debug)]
 pub struct Status {
@@ -40,7 +44,7 @@ pub fn run(options: &Status) -> Done {
     let (mut waiting, mut failed): (Vec<Value>, Vec<Value>) = (Vec::new(), Vec::new());
     for endpoint in cluster.endpoints() {
         let begun = Instant::now();
-        match ask(cluster, endpoint) {
+        match ask(cluster, endpoint)? {
             Ok(status) => {
                 let id = status.header.unwrap_or_default().cluster_id;
                 let at = clusters.iter().position(|found| found.id == id).unwrap_or_else(|| {
@@ -88,14 +92,24 @@ pub fn run(options: &Status) -> Done {
     }
 }
 
-/// Returns the status of one member. The error is one line.
-fn ask(cluster: &Cluster, endpoint: &str) -> Result<StatusResponse, String> {
+/// Returns the status of one member. The inner error is one line. A refused login ends the command.
+fn ask(cluster: &Cluster, endpoint: &str) -> Result<Result<StatusResponse, String>, Failure> {
     let (endpoints, request) = ([endpoint.to_owned()], StatusRequest::default());
-    let asked = grpc::call(&endpoints, cluster.timeout, "/etcdserverpb.Maintenance/Status", &request);
-    block_on(asked).map_err(|error| match error {
-        CallError::Unreachable(tried) => tried.into_iter().next().map(|(_, why)| why).unwrap_or_default(),
-        refused => refused.to_string(),
-    })
+    let asked = grpc::call_without_quorum(
+        &cluster.login,
+        &endpoints,
+        cluster.timeout,
+        "/etcdserverpb.Maintenance/Status",
+        &request,
+    );
+    match block_on(asked) {
+        Ok(status) => Ok(Ok(status)),
+        Err(CallError::Unreachable(tried)) => Ok(Err(tried.into_iter().next().unwrap_or_default().1)),
+        Err(refused @ CallError::Refused { code: INVALID_ARGUMENT | PERMISSION_DENIED, .. }) => {
+            Err(refused.into())
+        }
+        Err(error) => Ok(Err(error.to_string())),
+    }
 }
 
 /// Returns the reason why a member has not started yet. Such a member answers only HTTP/1.1.
@@ -113,7 +127,8 @@ impl Found {
     /// Returns the title of the cluster, and a row for each member.
     fn table(&self, cluster: &Cluster) -> (String, Vec<Value>) {
         let endpoints: Vec<String> = self.members.iter().map(|(endpoint, _)| endpoint.clone()).collect();
-        let listed: Result<MemberListResponse, _> = block_on(grpc::call(
+        let listed: Result<MemberListResponse, _> = block_on(grpc::call_without_quorum(
+            &cluster.login,
             &endpoints,
             cluster.timeout,
             "/etcdserverpb.Cluster/MemberList",

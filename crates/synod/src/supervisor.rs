@@ -431,6 +431,12 @@ impl Supervisor {
         let member = &self.shared.members[i];
         let mut lines =
             HttpClient::new(&member.client.to_string()).lines("/events").await.map_err(|e| e.to_string())?;
+        if lines.status == http::StatusCode::UNAUTHORIZED {
+            let text = "authentication is enabled, and the page has no login: see `synod auth disable`";
+            self.tell(json!({"k": "note", "n": member.name, "text": text}));
+            // Each attempt is a line in the member's audit log.
+            tokio::time::sleep(Duration::from_secs(10)).await;
+        }
         while let Some(line) = lines.next_line().await.map_err(|e| e.to_string())? {
             let Some(Ok(mut event)) = line.strip_prefix("data:").map(serde_json::from_str::<Value>) else {
                 continue;

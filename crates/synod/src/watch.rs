@@ -3,12 +3,12 @@
 use crate::arguments::Cluster;
 use crate::client::grpc::{Watching, authenticate};
 use crate::failure::{Done, Failure};
-use crate::keys::prefix_end;
 use crate::runtime::block_on;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use synod_store::proto::mvccpb::Event;
 use synod_store::proto::mvccpb::event::EventType;

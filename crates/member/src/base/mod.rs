@@ -23,6 +23,7 @@ pub use config::{
 };
 pub use error::Error;
 pub(crate) use files::{evict_from_cache, file_limit, raise_file_limit};
+pub(crate) use log::{AUDIT_PERIOD, AuditBudget, AuditKind};
 pub use log::{Audit, Level, LogMessage};
 pub use memory::resident_bytes;
 pub(crate) use metrics::Histogram;

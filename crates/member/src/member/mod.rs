@@ -41,7 +41,7 @@ pub use running::{Running, Stop};
 pub use service::{Door, Service};
 
 use crate::base::keys::{self, SIGNATURE_BYTES};
-use crate::base::{Audit, Error, Histogram, Level, LogMessage, Settings, clock};
+use crate::base::{Audit, AuditBudget, Error, Histogram, Level, LogMessage, Settings, clock};
 use crate::disk::{Directory, DiskThread, Recorder};
 use crate::transport::{Connection, FaultChange, Hello, Link};
 use applied::Applied;
@@ -189,6 +189,7 @@ pub struct Member<S: Service> {
     failure: RefCell<Option<Error>>,
     said: RefCell<LiteMap<(NodeId, String), Time>>,
     log: Log,
+    pub(crate) audit_budget: AuditBudget,
     stopping: Cell<bool>,
     /// Dropped last, so that the directory stays locked while the state and the log are closed.
     directory: Rc<RefCell<Directory>>,
@@ -249,6 +250,7 @@ impl<S: Service> Member<S> {
             failure: RefCell::default(),
             said: RefCell::default(),
             log,
+            audit_budget: AuditBudget::default(),
             stopping: Cell::new(false),
         })
     }
@@ -294,7 +296,7 @@ impl<S: Service> Member<S> {
         self.log_message(&LogMessage::new(Level::Warn, line));
     }
 
-    /// Writes the result of an administrative request to the log.
+    /// Writes an audit message to the log.
     pub(crate) fn audit(&self, audit: &Audit) {
         let text = audit.to_string();
         self.log_message(&LogMessage { audit: Some(audit), ..LogMessage::new(Level::Info, &text) });

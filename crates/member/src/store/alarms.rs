@@ -19,7 +19,7 @@ use synod_store::proto::etcdserverpb::alarm_request::AlarmAction;
 use synod_store::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use synod_store::{Code, Refusal};
 
-/// True if a request only lists alarms. Everybody may do that.
+/// True if a request only lists alarms. Every user may do that.
 pub(super) fn is_list(message: &Bytes) -> bool {
     decode::<AlarmRequest>(message.clone()).is_ok_and(|request| request.action == AlarmAction::Get as i32)
 }

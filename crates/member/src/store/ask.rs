@@ -14,18 +14,27 @@ use synod_store::proto::etcdserverpb::{
 use synod_store::{Command, Refusal, Response, validate_range};
 
 /// Check of a permission of a user.
-type Permission<'a> = &'a dyn Fn(&Auth, Option<&str>) -> Result<(), Refusal>;
+pub type Permission<'a> = &'a dyn Fn(&Auth, Option<&str>) -> Result<(), Refusal>;
 
-/// The client of a call that has a task of its own. Its requests are made as the call's user.
-pub(super) struct Client {
-    pub(super) member: Rc<Member>,
-    pub(super) credentials: Credentials,
+/// The client of a request that runs in a task. Its requests to the store are made as the request's user.
+#[derive(Clone)]
+pub struct Client {
+    pub member: Rc<Member>,
+    pub credentials: Credentials,
 }
 
 impl Client {
+    /// True if this member knows that permissions are checked.
+    pub fn is_restricted(&self) -> bool {
+        auth::checked(&self.member).is_some()
+    }
+
     /// Checks a permission with the users and roles that this member knows.
-    pub(super) fn check(&self, permission: Permission<'_>) -> Result<(), Refusal> {
-        let user = auth::user(&self.member, &self.credentials)?;
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub fn check(&self, permission: Permission<'_>) -> Result<(), Refusal> {
+        let user = self.credentials.user(&self.member)?;
         let core = self.member.core.borrow();
         permission(core.node.machine().store().auth(), user.as_deref())
     }
@@ -35,6 +44,25 @@ impl Client {
         match self.check(permission) {
             Err(refusal) if auth::is_denial(&refusal) => {
                 auth::up_to_date(&self.member).await?;
+                self.check(permission)
+            }
+            checked => checked,
+        }
+    }
+
+    /// Verifies the credentials, and checks a permission. Needs no quorum: without one, the last known users
+    /// and roles decide. Ignores the credentials while authentication is disabled.
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub async fn permit_locally(&self, permission: Permission<'_>) -> Result<(), Refusal> {
+        if !self.is_restricted() {
+            return Ok(());
+        }
+        self.credentials.verify(&self.member).await?;
+        match self.check(permission) {
+            Err(refusal) if auth::is_denial(&refusal) => {
+                auth::try_to_catch_up(&self.member).await;
                 self.check(permission)
             }
             checked => checked,

@@ -1,107 +1,194 @@
-//! Audit messages: each request to change members, users or roles, with its client and its result.
+//! Audit messages: administrative requests and refused ones, each with its client and its result.
 
-use super::Member;
-use super::auth::{self, ChangeCall, Credentials};
+use super::auth::{ChangeCall, Credentials, is_access_refusal};
 use super::calls::ResponseKind;
-use crate::base::Audit;
-use crate::transport::grpc::Responder;
+use super::{Client, Member};
+use crate::base::{AUDIT_PERIOD, Audit, AuditKind};
 use bytes::Bytes;
 use prost::Message;
-use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use synod_protocols::commit::one_line;
-use synod_store::proto::authpb::Permission;
+use synod_store::Refusal;
+use synod_store::proto::authpb::Scope;
 use synod_store::proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
+    AlarmRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, MemberAddRequest,
-    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
+    CompactionRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    MoveLeaderRequest,
 };
+use tokio::time::sleep;
 
 /// Maximum length of a key in an audit message, in bytes.
 const KEY_BYTES_MAX: usize = 100;
 
-/// Name and target of an administrative call.
-pub(super) type Described = (&'static str, String);
+/// A request in progress. It is reported if it is administrative, or if access is refused. An administrative
+/// request that is dropped before its end is reported too, because it may take effect.
+pub struct Audited {
+    /// Weak, because the member holds a call's responder until the call has ended.
+    member: Weak<Member>,
+    credentials: Credentials,
+    route: &'static str,
+    target: String,
+    /// True for an administrative request that is not reported yet.
+    is_due: bool,
+}
 
-/// Reports the result of an administrative call when its response is sent.
-pub(super) fn report(
-    member: &Rc<Member>,
-    client: Option<SocketAddr>,
-    credentials: &Credentials,
-    (action, target): Described,
-    responder: Responder,
-) -> Responder {
-    let client = client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
-    // A call with an invalid token is refused, and has no user.
-    let user = auth::user(member, credentials).ok().flatten().map(|user| one_line(&user));
-    // The member holds the responder until the call has ended.
-    let member = Rc::downgrade(member);
-    responder.on_end(move |refusal| {
-        let error = refusal.map(|refusal| one_line(&refusal.message));
-        if let Some(member) = member.upgrade() {
-            member.audit(&Audit { client, user, action, target, error });
+impl Audited {
+    /// Begins to follow a request. `route` is its name in the table of permissions.
+    pub fn begin(client: &Client, route: &'static str, is_admin: bool, target: String) -> Audited {
+        let (member, credentials) = (Rc::downgrade(&client.member), client.credentials.clone());
+        Audited { member, credentials, route, target, is_due: is_admin }
+    }
+
+    /// Ends a request that was permitted, with the error that the client received, if any.
+    pub fn end(mut self, error: Option<&str>) {
+        if self.is_due {
+            self.report(error.map_or(AuditKind::Done, |_| AuditKind::Failed), error);
         }
-    })
+    }
+
+    /// Ends a request whose access was refused.
+    pub fn refuse(mut self, error: &str) {
+        self.report(AuditKind::Refused, Some(error));
+    }
+
+    /// Ends a request that was redirected. The member that executes it reports it.
+    pub fn redirect(mut self) {
+        self.is_due = false;
+    }
+
+    /// Ends a gRPC call.
+    pub(super) fn end_call(self, refusal: Option<&Refusal>) {
+        match refusal {
+            Some(refusal) if is_access_refusal(refusal) => self.refuse(&refusal.message),
+            _ => self.end(refusal.map(|refusal| &*refusal.message)),
+        }
+    }
+
+    fn report(&mut self, kind: AuditKind, error: Option<&str>) {
+        self.is_due = false;
+        let Some(member) = self.member.upgrade() else { return };
+        let audit = Audit {
+            client: self.credentials.address().map_or_else(|| "unknown".to_owned(), |at| at.to_string()),
+            user: self.credentials.name().map(|user| one_line(&user)),
+            // A gRPC call is named without its service.
+            action: self
+                .route
+                .strip_prefix('/')
+                .and_then(|path| path.rsplit('/').next())
+                .unwrap_or(self.route),
+            target: one_line(&self.target),
+            error: error.map(one_line),
+        };
+        if member.audit_budget.take(kind) {
+            member.audit(&audit);
+        }
+    }
+}
+
+impl Drop for Audited {
+    fn drop(&mut self) {
+        if self.is_due {
+            self.report(
+                AuditKind::Failed,
+                Some("the request ended without a response: its outcome is unknown"),
+            );
+        }
+    }
+}
+
+/// Reports the refusal of a streamed call, if it is about access.
+pub(super) fn refused(client: &Client, route: &'static str, refusal: &Refusal) {
+    Audited::begin(client, route, false, String::new()).end_call(Some(refusal));
+}
+
+/// Renews the budget of audit messages after each period, and reports how many were omitted.
+pub(crate) async fn renew_budget(member: Rc<Member>) {
+    while !member.is_stopping() {
+        sleep(AUDIT_PERIOD).await;
+        member.audit_budget.renew().for_each(|summary| member.audit(&summary));
+    }
+}
+
+pub(super) fn of_login(message: &Bytes) -> String {
+    format!("user {}", read::<AuthenticateRequest>(message).name)
+}
+
+pub(super) fn of_compaction(message: &Bytes) -> String {
+    format!("revision {}", read::<CompactionRequest>(message).revision)
+}
+
+pub(super) fn of_alarm(message: &Bytes) -> String {
+    let request: AlarmRequest = read(message);
+    format!(
+        "{} {} of {}",
+        request.action().as_str_name(),
+        request.alarm().as_str_name(),
+        id(request.member_id)
+    )
 }
 
 /// Describes a call that changes the members. Omits the digests of tokens.
-pub(super) fn of_members(asked: ResponseKind, message: &Bytes) -> Option<Described> {
-    let (action, target) = match asked {
-        ResponseKind::Data | ResponseKind::MemberList => return None,
+pub(super) fn of_members(asked: ResponseKind, message: &Bytes) -> String {
+    match asked {
+        ResponseKind::Data | ResponseKind::MemberList => String::new(),
         ResponseKind::MemberAdd => {
             let MemberAddRequest { name, peer_urls, .. } = read(message);
-            ("MemberAdd", format!("{name} at {}", peer_urls.join(", ")))
+            format!("{name} at {}", peer_urls.join(", "))
         }
         ResponseKind::MemberRemove => {
             let request: MemberRemoveRequest = read(message);
-            ("MemberRemove", id(request.id) + if request.force { ", forced" } else { "" })
+            id(request.id) + if request.force { ", forced" } else { "" }
         }
-        ResponseKind::MemberPromote => ("MemberPromote", id(read::<MemberPromoteRequest>(message).id)),
+        ResponseKind::MemberPromote => id(read::<MemberPromoteRequest>(message).id),
         ResponseKind::MemberUpdate => {
             let MemberUpdateRequest { id, peer_urls, .. } = read(message);
-            ("MemberUpdate", format!("member {id} at {}", peer_urls.join(", ")))
+            format!("member {id} at {}", peer_urls.join(", "))
         }
-        ResponseKind::MoveLeader => ("MoveLeader", id(read::<MoveLeaderRequest>(message).target_id)),
-    };
-    Some((action, one_line(&target)))
+        ResponseKind::MoveLeader => id(read::<MoveLeaderRequest>(message).target_id),
+    }
 }
 
 /// Describes a call that changes users or roles. Omits passwords.
-pub(super) fn of_users(call: ChangeCall, message: &Bytes) -> Described {
+pub(super) fn of_users(call: ChangeCall, message: &Bytes) -> String {
     let user = |name: String| format!("user {name}");
     let role = |name: String| format!("role {name}");
-    let (action, target) = match call {
-        ChangeCall::Enable => ("AuthEnable", "permissions".to_owned()),
-        ChangeCall::Disable => ("AuthDisable", "permissions".to_owned()),
-        ChangeCall::UserAdd => ("UserAdd", user(read::<AuthUserAddRequest>(message).name)),
-        ChangeCall::UserDelete => ("UserDelete", user(read::<AuthUserDeleteRequest>(message).name)),
-        ChangeCall::UserChangePassword => {
-            ("UserChangePassword", user(read::<AuthUserChangePasswordRequest>(message).name))
-        }
+    match call {
+        ChangeCall::Enable | ChangeCall::Disable => "permissions".to_owned(),
+        ChangeCall::UserAdd => user(read::<AuthUserAddRequest>(message).name),
+        ChangeCall::UserDelete => user(read::<AuthUserDeleteRequest>(message).name),
+        ChangeCall::UserChangePassword => user(read::<AuthUserChangePasswordRequest>(message).name),
         ChangeCall::UserGrantRole => {
             let AuthUserGrantRoleRequest { user, role } = read(message);
-            ("UserGrantRole", format!("role {role} to user {user}"))
+            format!("role {role} to user {user}")
         }
         ChangeCall::UserRevokeRole => {
             let AuthUserRevokeRoleRequest { name, role } = read(message);
-            ("UserRevokeRole", format!("role {role} from user {name}"))
+            format!("role {role} from user {name}")
         }
-        ChangeCall::RoleAdd => ("RoleAdd", role(read::<AuthRoleAddRequest>(message).name)),
-        ChangeCall::RoleDelete => ("RoleDelete", role(read::<AuthRoleDeleteRequest>(message).role)),
+        ChangeCall::RoleAdd => role(read::<AuthRoleAddRequest>(message).name),
+        ChangeCall::RoleDelete => role(read::<AuthRoleDeleteRequest>(message).role),
         ChangeCall::RoleGrantPermission => {
             let AuthRoleGrantPermissionRequest { name, perm } = read(message);
-            let permission = perm.unwrap_or_default();
-            let access = permission.perm_type().as_str_name();
-            let Permission { key, range_end, .. } = &permission;
-            ("RoleGrantPermission", format!("{access} of {} for role {name}", keys(key, range_end)))
+            let granted = perm.unwrap_or_default();
+            let subject = subject(granted.scope(), &granted.name, keys(&granted.key, &granted.range_end));
+            format!("{} of {subject} for role {name}", granted.perm_type().as_str_name())
         }
         ChangeCall::RoleRevokePermission => {
-            let AuthRoleRevokePermissionRequest { role, key, range_end } = read(message);
-            ("RoleRevokePermission", format!("{} from role {role}", keys(&key, &range_end)))
+            let revoked: AuthRoleRevokePermissionRequest = read(message);
+            let subject = subject(revoked.scope(), &revoked.name, keys(&revoked.key, &revoked.range_end));
+            format!("{subject} from role {}", revoked.role)
         }
-    };
-    (action, one_line(&target))
+    }
+}
+
+/// Describes the subject of a permission.
+fn subject(scope: Scope, name: &str, keys: String) -> String {
+    match scope {
+        Scope::Store => keys,
+        _ => format!("{} {name} {keys}", scope.word()).trim_end().to_owned(),
+    }
 }
 
 /// Describes a range of keys as in a request of the etcd API. Truncates long keys.
@@ -122,50 +209,47 @@ fn read<M: Message + Default>(message: &Bytes) -> M {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use synod_store::proto::authpb::Permission;
     use synod_store::proto::authpb::permission::Type;
 
     #[test]
-    fn changes_of_the_members_are_described_and_reads_are_not() {
+    fn changes_of_the_members_are_described_without_tokens() {
         let request = MemberAddRequest {
-            name: "n4\nforged line".into(),
+            name: "n4".into(),
             peer_urls: vec!["http://a:1".into()],
             token_digest: vec![7; 32].into(),
             ..Default::default()
         };
-        let described_add = of_members(ResponseKind::MemberAdd, &request.encode_to_vec().into());
-        assert_eq!(described_add, Some(("MemberAdd", "n4 forged line at http://a:1".to_owned())));
-        let remove = MemberRemoveRequest { id: 3, force: false }.encode_to_vec();
-        assert_eq!(
-            of_members(ResponseKind::MemberRemove, &remove.into()),
-            Some(("MemberRemove", "member 3".to_owned()))
-        );
-        assert_eq!(of_members(ResponseKind::MemberList, &Bytes::new()), None);
-        assert!(of_members(ResponseKind::MemberUpdate, &Bytes::from_static(b"\xFF")).is_some());
+        assert_eq!(of_members(ResponseKind::MemberAdd, &request.encode_to_vec().into()), "n4 at http://a:1");
+        assert_eq!(of_members(ResponseKind::MemberRemove, &Bytes::from_static(b"\x08\x03")), "member 3");
+        assert_eq!(of_members(ResponseKind::MoveLeader, &Bytes::from_static(b"\xFF")), "member 0");
     }
 
     #[test]
     fn changes_of_users_and_roles_are_described_without_passwords() {
         let add = AuthUserAddRequest { name: "ann".into(), password: "hunter2".into(), ..Default::default() };
-        let described = of_users(ChangeCall::UserAdd, &add.encode_to_vec().into());
-        assert_eq!(described, ("UserAdd", "user ann".to_owned()));
+        assert_eq!(of_users(ChangeCall::UserAdd, &add.encode_to_vec().into()), "user ann");
         let change = AuthUserChangePasswordRequest {
             name: "ann".into(),
             password: "hunter2".into(),
             ..Default::default()
         };
-        let described = of_users(ChangeCall::UserChangePassword, &change.encode_to_vec().into());
-        assert_eq!(described, ("UserChangePassword", "user ann".to_owned()));
+        assert_eq!(of_users(ChangeCall::UserChangePassword, &change.encode_to_vec().into()), "user ann");
         let mut permission = Permission { key: "a\n".into(), range_end: "b".into(), ..Default::default() };
         permission.set_perm_type(Type::Readwrite);
-        let grant = AuthRoleGrantPermissionRequest { name: "ops".into(), perm: Some(permission) };
-        let described = of_users(ChangeCall::RoleGrantPermission, &grant.encode_to_vec().into());
-        assert_eq!(described, ("RoleGrantPermission", "READWRITE of a\\n to b for role ops".to_owned()));
+        let granted = |permission: Permission| {
+            let grant = AuthRoleGrantPermissionRequest { name: "ops".into(), perm: Some(permission) };
+            of_users(ChangeCall::RoleGrantPermission, &grant.encode_to_vec().into())
+        };
+        assert_eq!(granted(permission.clone()), "READWRITE of a\\n to b for role ops");
+        let scoped = Permission { scope: Scope::Keyspace.into(), name: "bank".into(), ..permission };
+        assert_eq!(granted(scoped), "READWRITE of keyspace bank a\\n to b for role ops");
         let long = AuthRoleRevokePermissionRequest {
             role: "ops".into(),
             key: vec![b'k'; 1_000].into(),
-            range_end: Bytes::new(),
+            ..Default::default()
         };
-        let (_, target) = of_users(ChangeCall::RoleRevokePermission, &long.encode_to_vec().into());
+        let target = of_users(ChangeCall::RoleRevokePermission, &long.encode_to_vec().into());
         assert!(target.len() < 200 && target.ends_with("from role ops"), "{target}");
     }
 }

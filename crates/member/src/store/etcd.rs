@@ -7,7 +7,7 @@ use super::disk_alarm::may_put;
 use super::long_reads::{self, LongRead};
 use super::session::{ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
 use super::streams::{self, Streamed};
-use super::{Member, alarms, audit, backup, lease, removal};
+use super::{Access, Audited, Client, Member, Route, alarms, audit, backup, lease, removal};
 use crate::base::clock;
 use crate::base::spawn_local;
 use crate::disk::InFiles;
@@ -17,7 +17,6 @@ use crate::transport::{Caller, policy};
 use bytes::Bytes;
 use http::HeaderValue;
 use prost::Message;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use synod_node::kv;
 use synod_node::spaces::{self, Query};
@@ -55,8 +54,22 @@ enum Method {
     Snapshot,
 }
 
+/// A gRPC method with its permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Rpc {
+    method: Method,
+    route: Route,
+}
+
+impl Rpc {
+    /// Returns the method for a gRPC path. A method without a permission is not served.
+    fn of(path: &str) -> Result<Rpc, Refusal> {
+        let route = Route::find(path).ok_or_else(|| unknown(path))?;
+        Ok(Rpc { method: Method::of(path)?, route })
+    }
+}
+
 impl Method {
-    /// Returns the method for a gRPC path.
     fn of(path: &str) -> Result<Method, Refusal> {
         Ok(match path {
             "/etcdserverpb.KV/Range" => Method::Range,
@@ -107,48 +120,57 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
         message_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
         answer_timeout: config.answer_timeout,
     };
-    let take = |call: Accepted<Method>| {
-        let call = match call {
-            Accepted::Unary(call) => call,
-            Accepted::Streamed(call) => {
-                if let Method::Streamed(method) = call.method {
-                    streams::open(member, method, call, caller.common_name.clone());
-                }
-                return;
-            }
-        };
-        let (address, common_name) = (caller.address, caller.common_name.clone());
-        match auth::awaited(member, call.token.as_ref()) {
-            None => begin(member, call, address, common_name),
-            Some(index) => {
-                let member = Rc::clone(member);
-                spawn_local(async move {
-                    // If this member remains behind, it refuses the token, and the client gets a new one.
-                    let _ = member.catch_up(index, WAIT).await;
-                    begin(&member, call, address, common_name);
-                });
+    let take = |call: Accepted<Rpc>| match call {
+        Accepted::Unary(call) => identify(member, call, caller),
+        Accepted::Streamed(call) => {
+            if let Rpc { method: Method::Streamed(method), route } = call.method {
+                streams::open(member, route, method, call, caller);
             }
         }
     };
-    let methods = (Method::of, |method: &Method| matches!(method, Method::Streamed(_)));
+    let methods = (Rpc::of, |rpc: &Rpc| matches!(rpc.method, Method::Streamed(_)));
     let (connection, is_stopping) = (&caller.connection, || member.is_stopping());
     grpc::serve(stream, connection, &policy(config), bounds, is_stopping, methods, take).await;
 }
 
-fn begin(member: &Rc<Member>, call: Call<Method>, address: Option<SocketAddr>, common_name: Option<Rc<str>>) {
-    let Call { method, message, mut responder, deadline, session, token } = call;
-    let credentials = Credentials::new(token, common_name);
-    let described = match method {
-        Method::Members(asked) => audit::of_members(asked, &message),
-        Method::Auth(AuthCall::Change(call)) => Some(audit::of_users(call, &message)),
-        _ => None,
-    };
-    if let Some(described) = described {
-        responder = audit::report(member, address, &credentials, described, responder);
+/// Begins a call once its user is known. Most calls need not wait for that.
+fn identify(member: &Rc<Member>, mut call: Call<Rpc>, caller: &Caller) {
+    let Rpc { method, route } = call.method;
+    let client =
+        Client { member: Rc::clone(member), credentials: Credentials::new(caller, call.token.as_ref()) };
+    let is_admin =
+        route.access == Access::Admin || method == Method::Alarm && !alarms::is_list(&call.message);
+    let audited = Audited::begin(&client, route.name, is_admin, target(method, &call.message));
+    call.responder = call.responder.on_end(move |refusal| audited.end_call(refusal));
+    // A client that asks for a new token may still send its old one.
+    if route.access == Access::Open || client.credentials.user(member).is_ok() {
+        return begin(member, call, client.credentials);
     }
+    spawn_local(async move {
+        match client.credentials.verify(&client.member).await {
+            Ok(()) => begin(&client.member, call, client.credentials),
+            Err(refusal) => refuse(&client.member, call.responder, &refusal),
+        }
+    });
+}
+
+/// Describes the subject of a call for the audit log. Empty for calls about keys.
+fn target(method: Method, message: &Bytes) -> String {
+    match method {
+        Method::Members(asked) => audit::of_members(asked, message),
+        Method::Auth(AuthCall::Change(call)) => audit::of_users(call, message),
+        Method::Auth(AuthCall::Authenticate) => audit::of_login(message),
+        Method::Write(CommandKind::Compact) => audit::of_compaction(message),
+        Method::Alarm => audit::of_alarm(message),
+        _ => String::new(),
+    }
+}
+
+fn begin(member: &Rc<Member>, call: Call<Rpc>, credentials: Credentials) {
+    let Call { method: rpc, message, responder, deadline, session, .. } = call;
     match session {
-        None => dispatch(member, method, message, responder, deadline, None, credentials),
-        Some(session) => call_in_session(member, method, message, responder, deadline, session, credentials),
+        None => dispatch(member, rpc, message, responder, deadline, None, credentials),
+        Some(session) => call_in_session(member, rpc, message, responder, deadline, session, credentials),
     }
 }
 
@@ -156,7 +178,7 @@ fn begin(member: &Rc<Member>, call: Call<Method>, address: Option<SocketAddr>, c
 /// the session.
 fn call_in_session(
     member: &Rc<Member>,
-    method: Method,
+    rpc: Rpc,
     message: Bytes,
     responder: Responder,
     deadline: Option<Time>,
@@ -167,7 +189,7 @@ fn call_in_session(
     spawn_local(async move {
         let session = async {
             let session = session(&member, &shown).await?;
-            if is_local_read(&member, method, &message, &credentials) {
+            if is_local_read(&member, rpc.method, &message, &credentials) {
                 let left = deadline.map_or(WAIT, |deadline| deadline.since(clock::now()).min(WAIT));
                 member.catch_up(session.seen, left).await.map_err(|error| not_in_session(&error))?;
             }
@@ -177,7 +199,7 @@ fn call_in_session(
             Ok(session) => {
                 // Token for an immediate response. A later response gets a newer one in `Calls::answer`.
                 let responder = responder.in_session(&session.token(member.applied_index()));
-                dispatch(&member, method, message, responder, deadline, Some(session), credentials);
+                dispatch(&member, rpc, message, responder, deadline, Some(session), credentials);
             }
             Err(refusal) => refuse(&member, responder, &refusal),
         }
@@ -196,7 +218,10 @@ async fn session(member: &Member, shown: &HeaderValue) -> Result<Session, Refusa
 }
 
 /// Returns the seal for tokens. Creates the cluster's secret if there is none yet.
-pub(super) async fn seal(member: &Member) -> Result<Seal, Refusal> {
+///
+/// # Errors
+/// The reason why the secret could not be created.
+pub async fn seal(member: &Member) -> Result<Seal, Refusal> {
     if member.seal().is_none() {
         let secret = draw_secret().map_err(|error| {
             Refusal::new(
@@ -227,61 +252,54 @@ fn is_local_read(member: &Member, method: Method, message: &Bytes, credentials: 
     let request = match method {
         Method::Range => range(member, message.clone()),
         Method::Write(kind) => write(member, kind, message.clone(), credentials),
+        Method::Status => return true,
+        Method::Alarm => return alarms::is_list(message),
         _ => return false,
     };
     matches!(request, Ok(Request::LocalRead(_)))
 }
 
-/// Checks if the user of a call may make it now. As in etcd, everybody may ask for members, alarms and
-/// leases, grant leases, and transfer the leadership. A client that asks for a new token may still send its
-/// old one.
-fn permit(
-    member: &Member,
-    method: Method,
-    message: &Bytes,
-    credentials: &Credentials,
-) -> Result<(), Refusal> {
-    if let Method::Status
-    | Method::Leases
-    | Method::Auth(AuthCall::Authenticate)
-    | Method::Members(ResponseKind::MemberList | ResponseKind::MoveLeader) = method
-    {
+/// Checks if the user of a call may make it now.
+fn permit(member: &Member, rpc: Rpc, message: &Bytes, credentials: &Credentials) -> Result<(), Refusal> {
+    let Rpc { method, route: Route { access, .. } } = rpc;
+    // As in etcd, only calls that would need more than a login refuse a token from before `auth disable`.
+    if access == Access::Open || access == Access::User && auth::checked(member).is_none() {
         return Ok(());
     }
-    if method == Method::Alarm && alarms::is_list(message) {
-        return Ok(());
-    }
-    let user = auth::user(member, credentials)?;
+    let user = credentials.user(member)?;
     let user = user.as_deref();
-    if let Method::Auth(call) = method {
-        return auth::permit(member, call, message, user);
-    }
     let core = member.core.borrow();
-    let auth = core.node.machine().store().auth();
+    let store = core.node.machine().store();
+    let auth = store.auth();
     if !auth.is_enabled() {
         return Ok(());
     }
-    match method {
-        Method::LeaseGrant => Ok(()),
-        Method::Range => {
+    access.check(auth, user)?;
+    match (access, method) {
+        (Access::User | Access::Admin, _) => Ok(()),
+        (Access::AdminOrOwn, Method::Alarm) if alarms::is_list(message) => Ok(()),
+        (Access::AdminOrOwn, Method::Auth(call)) if auth::is_own(auth, call, message, user) => Ok(()),
+        (Access::Keys, Method::Range) => {
             let range: RangeRequest = decode(message.clone())?;
             validate_range(&range, &limits(member))?;
             auth.check_read(user, &range.key, &range.range_end)
         }
-        Method::Write(kind) => {
+        (Access::Keys, Method::Write(kind)) => {
             let command = Command::decode_request(kind, message.clone())?;
             validate(&command, &limits(member))?;
             auth.check_command(user, &command)
         }
+        (Access::Keys, Method::Leases) => store.check_keys_of_all_leases(user).map_err(lease::unreadable),
         _ => auth.check_admin(user),
     }
 }
 
 /// True if permissions are checked again after this member has caught up: by the log, or before the response
-/// to a read is sent.
+/// to a read is sent. A transfer of the leadership must also work if the leader is too slow to catch up.
 fn is_checked_later(method: Method) -> bool {
     match method {
-        Method::Snapshot => false,
+        // The log accepts a compaction without a user, because members compact by themselves.
+        Method::Snapshot | Method::Write(CommandKind::Compact) => false,
         Method::Members(asked) => matches!(asked, ResponseKind::MemberList | ResponseKind::MoveLeader),
         _ => true,
     }
@@ -290,18 +308,19 @@ fn is_checked_later(method: Method) -> bool {
 /// Executes a call if its user may make it.
 fn dispatch(
     member: &Rc<Member>,
-    method: Method,
+    rpc: Rpc,
     message: Bytes,
     responder: Responder,
     deadline: Option<Time>,
     session: Option<Session>,
     credentials: Credentials,
 ) {
+    let method = rpc.method;
     let is_checked = member.core.borrow().node.machine().store().auth().is_enabled();
     let responder = match is_checked {
         true => again_with_new_permissions(
             member,
-            method,
+            rpc,
             message.clone(),
             responder,
             deadline,
@@ -310,7 +329,7 @@ fn dispatch(
         ),
         false => responder,
     };
-    match permit(member, method, &message, &credentials) {
+    match permit(member, rpc, &message, &credentials) {
         Ok(()) if is_checked_later(method) => {
             return execute(member, method, message, responder, deadline, session, &credentials);
         }
@@ -325,7 +344,7 @@ fn dispatch(
     let member = Rc::clone(member);
     spawn_local(async move {
         let permitted =
-            auth::up_to_date(&member).await.and_then(|()| permit(&member, method, &message, &credentials));
+            auth::up_to_date(&member).await.and_then(|()| permit(&member, rpc, &message, &credentials));
         match permitted {
             Ok(()) => execute(&member, method, message, responder, deadline, session, &credentials),
             // Nothing was proposed, but clients take a timeout for an unknown outcome.
@@ -344,7 +363,7 @@ fn dispatch(
 /// etcd, the client does not notice.
 fn again_with_new_permissions(
     member: &Rc<Member>,
-    method: Method,
+    rpc: Rpc,
     message: Bytes,
     responder: Responder,
     deadline: Option<Time>,
@@ -355,7 +374,7 @@ fn again_with_new_permissions(
     responder.again_after(Refusal::AUTH_CHANGED, move |responder| {
         // A task, because the response to the first attempt is being handled now.
         spawn_local(async move {
-            dispatch(&member, method, message, responder, deadline, session, credentials);
+            dispatch(&member, rpc, message, responder, deadline, session, credentials);
         });
     })
 }
@@ -386,7 +405,7 @@ fn execute(
             }
             Err(refusal) => Err(refusal),
         },
-        Method::LeaseGrant => lease::grant(member, message),
+        Method::LeaseGrant => lease::grant(member, message, credentials),
         Method::Leases => Ok(Request::Read(Query::Store(kv::Query::Leases))),
         Method::Streamed(_) => unreachable!("streamed calls have tasks of their own"),
         Method::Members(asked) => {
@@ -602,6 +621,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_call_with_a_permission_has_a_method() {
+        for (path, _) in crate::store::PERMISSIONS.iter().filter(|(name, _)| name.starts_with('/')) {
+            assert!(Rpc::of(path).is_ok(), "{path}");
+        }
+    }
+
+    #[test]
     fn unsupported_methods_are_named() {
         assert_eq!(Method::of("/etcdserverpb.KV/Put"), Ok(Method::Write(CommandKind::Put)));
         assert_eq!(Method::of("/etcdserverpb.Watch/Watch"), Ok(Method::Streamed(Streamed::Watch)));
@@ -609,7 +635,7 @@ mod tests {
             ("/etcdserverpb.Maintenance/Downgrade", "/etcdserverpb.Maintenance/Downgrade is not supported"),
             ("/nonsense", "/nonsense is not supported"),
         ] {
-            let refusal = Method::of(path).expect_err("not offered");
+            let refusal = Rpc::of(path).expect_err("not offered");
             assert_eq!(refusal.code, Code::Unimplemented);
             assert!(refusal.message.contains(expected), "{refusal}");
         }

@@ -2,12 +2,14 @@
 
 use super::Member;
 use super::ask::{Client, ask, command, read};
+use super::auth::{Credentials, stamped};
 use super::etcd::{admit, decode, header};
 use crate::base::keys;
 use crate::transport::grpc::{Disconnected, Messages, Requests};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_node::spaces::Query;
@@ -25,10 +27,14 @@ const RENEWALS_MAX: usize = 1_024;
 const TTL_MIN: i64 = 2;
 
 /// Converts a request for a lease to a command. Chooses an id if the request has none.
-pub(super) fn grant(member: &Member, message: Bytes) -> Result<Request<Query>, Refusal> {
+pub(super) fn grant(
+    member: &Member,
+    message: Bytes,
+    credentials: &Credentials,
+) -> Result<Request<Query>, Refusal> {
     let command = grant_command(member, decode(message)?)?;
     admit(member, &command)?;
-    Ok(Request::Command(command.encode()))
+    Ok(Request::Command(stamped(member, credentials, &command, command.encode())?))
 }
 
 fn grant_command(
@@ -73,8 +79,8 @@ pub(super) async fn grant_lease(
     }
 }
 
-/// Returns the time that a lease has left, and its keys on request. As in etcd, only the keys need a
-/// permission.
+/// Returns the time that a lease has left, and its keys on request. As in etcd, only the keys need more
+/// than a login.
 pub(super) async fn time_to_live(
     client: &Client,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
@@ -103,13 +109,31 @@ pub(super) async fn time_to_live(
     Ok(LeaseTimeToLiveResponse { header: Some(header(member)), id, ttl, granted_ttl, keys })
 }
 
-/// Renews a lease. The response has a time to live of 0 if there is no such lease.
-async fn keep_alive(member: Rc<Member>, id: i64) -> Result<LeaseKeepAliveResponse, Refusal> {
+/// Renews a lease, if the user may write all of its keys. The response has a time to live of 0 if there is no
+/// such lease.
+async fn keep_alive(client: Rc<Client>, id: i64) -> Result<LeaseKeepAliveResponse, Refusal> {
+    let member = &*client.member;
+    if client.is_restricted() {
+        let may_renew = |_: &_, user: Option<&str>| {
+            member.core.borrow().node.machine().store().check_lease_keys(user, id).map_err(unreadable)
+        };
+        client.permit(&may_renew).await?;
+    }
     // As in etcd, its revision is older than that of any later end of the lease.
-    let header = header(&member);
-    let time = lease_time(&member, id, true).await?;
+    let header = header(member);
+    let time = lease_time(member, id, true).await?;
     let ttl = time.map_or(0, |time| seconds(time.granted));
     Ok(LeaseKeepAliveResponse { header: Some(header), id, ttl })
+}
+
+/// Converts the error of a check that has read the keys of leases.
+pub(super) fn unreadable<E: Display>(error: synod_store::Error<E>) -> Refusal {
+    match error {
+        synod_store::Error::Refused(refusal) => refusal,
+        error => {
+            Refusal::new(Code::Unavailable, format!("cannot read the state ({error}): use another member"))
+        }
+    }
 }
 
 async fn lease_time(member: &Member, lease: i64, renews: bool) -> Result<Option<LeaseTime>, Refusal> {
@@ -125,7 +149,7 @@ fn seconds(time: Duration) -> i64 {
 
 /// Serves a stream of renewals. They are answered in order, and do not wait for each other.
 pub(super) async fn keep_alives(
-    member: &Rc<Member>,
+    client: &Rc<Client>,
     requests: &mut Requests,
     responses: &mut Messages,
 ) -> Result<(), Option<Refusal>> {
@@ -136,7 +160,7 @@ pub(super) async fn keep_alives(
             request = requests.next(), if is_open && renewals.len() < RENEWALS_MAX => match request? {
                 Some(message) => {
                     let LeaseKeepAliveRequest { id } = decode(message)?;
-                    renewals.push_back(keep_alive(Rc::clone(member), id));
+                    renewals.push_back(keep_alive(Rc::clone(client), id));
                 }
                 None => is_open = false,
             },

@@ -9,7 +9,7 @@
 mod alarms;
 mod api_errors;
 mod ask;
-mod audit;
+pub(crate) mod audit;
 mod auth;
 pub(crate) mod auto_compaction;
 mod backup;
@@ -23,6 +23,7 @@ mod label;
 mod lease;
 mod long_reads;
 mod lost_history;
+mod permissions;
 mod recipes;
 mod recover;
 mod removal;
@@ -34,12 +35,16 @@ pub(crate) mod sweep;
 mod txn_work;
 mod watch;
 
+pub use ask::{Client, Permission};
+pub use audit::Audited;
+pub use auth::{Credentials, ReplyToken, basic_authorization, is_access_refusal};
 pub use backup::{
     Restored, RestoredEtcd, SnapshotInfo, is_etcd_database, is_snapshot, restore_etcd_snapshot,
     restore_snapshot, verify_snapshot,
 };
 pub use calls::{AskError, Calls, Machine, ProcessEvent, STOPPED};
 pub use lost_history::RevisionBump;
+pub use permissions::{Access, PERMISSIONS, Route};
 pub use recover::{Remains, recover};
 
 /// A member that serves the store.

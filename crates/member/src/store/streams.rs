@@ -1,15 +1,15 @@
 //! gRPC calls that take longer than one request to the node: streams, and unary calls that may wait.
 
 use super::ask::Client;
-use super::auth::{self, Credentials};
+use super::auth::Credentials;
 use super::calls::failure;
 use super::etcd::decode;
 use super::recipes::Observer;
-use super::session::WAIT;
 use super::watch::{Next, WatchSession};
-use super::{Member, lease, recipes};
+use super::{Member, Route, audit, lease, recipes};
 use crate::base::clock;
 use crate::base::spawn_local;
+use crate::transport::Caller;
 use crate::transport::grpc::{Disconnected, Messages, Requests, StreamedCall};
 use prost::Message;
 use std::future::pending;
@@ -60,23 +60,24 @@ impl Streamed {
     }
 }
 
-/// Starts a call. `common_name` is that of the client's certificate.
+/// Starts a call.
 pub(super) fn open<M>(
     member: &Rc<Member>,
+    route: Route,
     method: Streamed,
     call: StreamedCall<M>,
-    common_name: Option<Rc<str>>,
+    caller: &Caller,
 ) {
     let StreamedCall { mut requests, mut responses, deadline, needs_leader, token, .. } = call;
-    let awaited = auth::awaited(member, token.as_ref());
-    let credentials = Credentials::new(token, common_name);
+    let credentials = Credentials::new(caller, token.as_ref());
     let client = Rc::new(Client { member: Rc::clone(member), credentials });
     spawn_local(async move {
         let member = &client.member;
         let serving = async {
-            if let Some(index) = awaited {
-                // If this member remains behind, it refuses the token, and the client gets a new one.
-                let _ = member.catch_up(index, WAIT).await;
+            client.credentials.verify(member).await?;
+            // etcd's clients expect the refusal of a watcher in a response, so each request is checked.
+            if method != Streamed::Watch && client.is_restricted() {
+                client.permit(&|auth, user| route.access.check(auth, user)).await?;
             }
             serve(&client, method, &mut requests, &mut responses).await
         };
@@ -91,6 +92,7 @@ pub(super) fn open<M>(
             Ok(()) => responses.end(),
             Err(Some(refusal)) => {
                 member.calls.borrow_mut().figures.refused += 1;
+                audit::refused(&client, route.name, &refusal);
                 responses.fail(&refusal);
             }
             // The client has disconnected.
@@ -125,7 +127,7 @@ async fn serve(
 ) -> Result<(), Option<Refusal>> {
     match method {
         Streamed::Watch => watch(client, requests, responses).await,
-        Streamed::KeepAlive => lease::keep_alives(&client.member, requests, responses).await,
+        Streamed::KeepAlive => lease::keep_alives(client, requests, responses).await,
         Streamed::TimeToLive => unary(requests, responses, |ask| lease::time_to_live(client, ask)).await,
         Streamed::Lock => unary(requests, responses, |ask| recipes::lock(client, ask)).await,
         Streamed::Unlock => unary(requests, responses, |ask| recipes::unlock(client, ask)).await,
@@ -177,7 +179,7 @@ async fn watch(
     loop {
         tokio::select! {
             request = requests.next(), if is_open && !session.is_full() => match request? {
-                Some(message) => session.take(decode(message)?).await,
+                Some(message) => session.take(decode(message)?).await?,
                 // As in etcd, a client that sends no more requests still receives changes.
                 None => is_open = false,
             },

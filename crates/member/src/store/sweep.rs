@@ -23,7 +23,7 @@ const IDLE_REVISIONS_MAX: i64 = 100;
 /// Sweeps after each compaction, for as long as the member runs. Stops an idle member whose state
 /// cannot be stored.
 pub(crate) async fn run(member: Rc<Member>) {
-    let mut seen = Seen { revision: 0, flushed: Some(-1) };
+    let mut seen = Seen { revision: 0, flushed: Some(-1), permissions: None };
     while !member.is_stopping() {
         let stored = member.core.borrow().node.machine().store().files().check();
         if let Err(why) = stored {
@@ -43,6 +43,8 @@ struct Seen {
     revision: i64,
     /// Last compaction whose removals are on their way to the disk. `None` after further removals.
     flushed: Option<i64>,
+    /// Users and roles that are on their way to the disk, see [`synod_store::auth::Auth::checked`].
+    permissions: Option<u64>,
 }
 
 /// Makes one step. Returns the time until the next one.
@@ -54,6 +56,12 @@ fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
     }
     let mut core = member.core.borrow_mut();
     let store = core.node.machine_mut().store_mut();
+    // After a crash, a member without a quorum cannot replay its log. It serves causal and eventual keyspaces
+    // by the stored permissions, so these must not be old.
+    let permissions = store.auth().checked();
+    if permissions != seen.permissions && store.files_mut().flush().map_err(|error| error.to_string())? {
+        seen.permissions = permissions;
+    }
     let (revision, compacted) = (store.revision().0, store.compacted_revision().0);
     let written = revision - std::mem::replace(&mut seen.revision, revision);
     if store.is_sweeping() {

@@ -443,15 +443,20 @@ impl WatchSession {
     }
 
     /// Handles a client's request. [`WatchSession::next`] returns the response.
-    pub(super) async fn take(&mut self, request: WatchRequest) {
+    pub(super) async fn take(&mut self, request: WatchRequest) -> Result<(), Refusal> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id, String::new()),
             Some(RequestUnion::ProgressRequest(_)) => {
+                // The response has the revision. Watchers that were permitted before may still ask for it.
+                if self.watches.is_empty() && self.client.is_restricted() {
+                    self.client.permit(&|auth, user| auth.check_user(user)).await?;
+                }
                 self.progress_asked = self.progress_asked.saturating_add(1);
             }
             None => {}
         }
+        Ok(())
     }
 
     /// Checks the permission of a watcher that is not confirmed.
@@ -525,7 +530,10 @@ impl WatchSession {
         let permitted = self.client.permit(&|auth, user| auth.check_read(user, key, range_end)).await;
         let chosen = match permitted {
             Ok(()) => self.choose_id(&request).map_err(str::to_owned),
-            Err(refusal) => Err(reason_of(&refusal)),
+            Err(refusal) => {
+                super::audit::refused(&self.client, "Watch", &refusal);
+                Err(reason_of(&refusal))
+            }
         };
         let response = self.response(NO_WATCHER, None);
         let id = match chosen {

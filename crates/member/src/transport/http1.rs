@@ -188,6 +188,11 @@ impl ApiError {
         (self.status, self.code)
     }
 
+    /// Returns the message for people.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
     /// Returns the response body.
     pub(crate) fn json(&self) -> String {
         json!({"error": {"code": self.code, "message": self.message}}).to_string()

@@ -25,9 +25,13 @@ pub struct Contact {
     pub participant: NodeId,
     /// Client endpoints of that cluster's members, such as `http://127.0.0.1:2379`.
     pub endpoints: Vec<String>,
+    /// Credential for requests to these endpoints, which the coordinator has issued.
+    pub reply_token: String,
+    /// User of this cluster as whom the coordinator has sent its messages. Empty if there was none.
+    pub user: String,
 }
 
-wire_format!(struct Contact { participant, endpoints });
+wire_format!(struct Contact { participant, endpoints, reply_token, user });
 
 fn contacts_prefix(space: SpaceId) -> Vec<u8> {
     let mut key = vec![b'c'];

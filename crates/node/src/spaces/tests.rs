@@ -228,6 +228,8 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
     let contact = |endpoints: &[&str]| Contact {
         participant: NodeId(9),
         endpoints: endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect(),
+        reply_token: "token".to_owned(),
+        user: "ann".to_owned(),
     };
     let keep = |space: u64, coordinator: u64, contact: &Contact| Command::Contact {
         space: SpaceId(space),

@@ -2,13 +2,12 @@
 //! back.
 
 use super::keyspaces::{change, find, reached};
-use super::leader::redirect;
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, elsewhere, operation};
-use super::{Call, keys, no_such_path};
+use super::{Call, access, keys, no_such_path};
 use crate::outside::{Description, Envelope, KeyspaceThere, To, admitted};
-use crate::store::Member;
+use crate::store::{Member, ReplyToken};
 use crate::transactions::{self, Transactions, check_key};
 use crate::transport::http1::{ApiError, Content, respond};
 use http::{Method, Response, StatusCode};
@@ -18,14 +17,15 @@ use synod_node::processes::{COORDINATOR_MIN, coordinator_of};
 use synod_node::spaces::{Command, Contact, SpaceId};
 use synod_protocols::commit::{Decision, KeyOp, Message};
 use synod_protocols::{NodeId, Wire};
+use synod_store::auth::Auth;
+use synod_store::proto::authpb::Scope;
 
 pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
     if (&call.method, call.path.get(1).map(String::as_str)) != (&Method::POST, Some("messages")) {
         return Err(no_such_path(call));
     }
-    redirect(member, call)?;
-    let Envelope { coordinator, participant, to, reply, messages } =
+    let Envelope { coordinator, participant, to, reply, reply_token, messages } =
         Envelope::decode(&call.body).map_err(|why| ApiError::malformed(why.to_string()))?;
     let admit = |message| admitted(coordinator, to == To::Coordinator, message);
     let messages = messages.into_iter().map(admit).collect::<Option<Vec<_>>>();
@@ -34,11 +34,29 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             "a message belongs to another coordinator, or its kind does not fit its receiver".to_owned(),
         )
     })?;
-    messages.iter().try_for_each(check_work)?;
+    let ops = messages.iter().map(checked_work).collect::<Result<Vec<_>, _>>()?.concat();
+    match &to {
+        To::Keyspace(there) => {
+            access::permit_named(call, Scope::Coordinator, &there.name).await?;
+            access::permit_ops(call, &there.name, &ops).await?;
+        }
+        To::Coordinator if access::reply_token(call) == Some(ReplyToken { participant }) => {}
+        To::Coordinator => {
+            let needed = || "the reply token that this cluster has sent to the participant".to_owned();
+            access::permit(call, &needed, &|auth, user| auth.check_admin(user)).await?;
+        }
+    }
     let own = coordinator_of(member.config.cluster_id());
     let respond_with = |messages| {
         let reply = transactions::endpoints(member);
-        let answer = Envelope { coordinator, participant, to: To::Coordinator, reply, messages };
+        let answer = Envelope {
+            coordinator,
+            participant,
+            to: To::Coordinator,
+            reply,
+            reply_token: String::new(),
+            messages,
+        };
         let text = String::from_utf8_lossy(&answer.encode()).into_owned();
         Ok(respond(StatusCode::OK, "application/json", text))
     };
@@ -53,8 +71,9 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         To::Keyspace(there) => {
             let space = keyspace(member, own, coordinator, there).await?;
             keys::tell_changed_otherwise(member, &there.name);
-            let contact = Contact { participant, endpoints: reply };
-            know(member, space, coordinator, contact, &messages).await?;
+            let user = call.client.credentials.name().unwrap_or_default();
+            let contact = Contact { participant, endpoints: reply, reply_token, user };
+            know(call, (space, &there.name), coordinator, contact, &messages).await?;
             (coordinator, NodeId(space.0))
         }
         To::Coordinator => {
@@ -68,20 +87,21 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
     respond_with(transactions.exchange(ends, messages).await)
 }
 
-/// Checks the keys of a message's work, as the other cluster should have done. The keyspace refuses work that
-/// cannot be decoded.
-fn check_work(message: &Message) -> Result<(), ApiError> {
+/// Returns the operations of a message. Checks their keys, as the other cluster should have done. The keyspace
+/// refuses work that cannot be decoded.
+fn checked_work(message: &Message) -> Result<Vec<KeyOp>, ApiError> {
     let (Message::Work { work, .. }
     | Message::Prepare { work: Some(work), .. }
     | Message::OnePhase { work: Some(work), .. }) = message
     else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
     if ops.iter().any(|op| matches!(op, KeyOp::Keep { .. })) {
         return Err(ApiError::malformed("only the sagas of this cluster may keep what they have read"));
     }
-    ops.iter().try_for_each(|op| check_key(op.key())).map_err(|error| bad_request(error.code, error.why))
+    ops.iter().try_for_each(|op| check_key(op.key())).map_err(|error| bad_request(error.code, error.why))?;
+    Ok(ops)
 }
 
 fn are_commits(messages: &[Message]) -> bool {
@@ -140,17 +160,16 @@ async fn keyspace(
     Ok(space.id)
 }
 
-/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it.
+/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it. Refuses a user who
+/// passes for the coordinator of another user.
 async fn know(
-    member: &Member,
-    space: SpaceId,
+    call: &Call,
+    (space, name): (SpaceId, &str),
     coordinator: NodeId,
     contact: Contact,
     messages: &[Message],
 ) -> Result<(), ApiError> {
-    if messages.iter().all(|message| matches!(message, Message::Decide { .. })) {
-        return Ok(());
-    }
+    let member = &call.client.member;
     let known = member.core.borrow().node.machine().contact(space, coordinator);
     let known = known.map_err(|error| {
         ApiError::new(
@@ -159,7 +178,17 @@ async fn know(
             format!("the state cannot be read: {error}"),
         )
     })?;
-    if known.as_ref() != Some(&contact) {
+    if let Some(Contact { user: owner, .. }) = known.as_ref().filter(|known| known.user != contact.user) {
+        let needed =
+            || "the user that this coordinator had before, or that user's permission revoked".to_owned();
+        let is_free = |auth: &Auth| auth.check_named(Some(owner), Scope::Coordinator, name).is_err();
+        access::permit(call, &needed, &|auth, user| {
+            if is_free(auth) { Ok(()) } else { auth.check_admin(user) }
+        })
+        .await?;
+    }
+    let are_decisions = messages.iter().all(|message| matches!(message, Message::Decide { .. }));
+    if !are_decisions && known.as_ref() != Some(&contact) {
         change(member, Command::Contact { space, coordinator, contact }).await?;
     }
     Ok(())
@@ -205,6 +234,10 @@ pub(super) fn paths() -> Value {
             }
         });
         if keyspace {
+            schema["properties"]["reply-token"] = json!({
+                "type": "string",
+                "description": "Value of the header Authorization for messages to the sender's coordinator."
+            });
             schema["properties"]["keyspace"] = json!({
                 "type": "object", "required": ["cluster", "id", "name"], "additionalProperties": false,
                 "description": "The participant that receives the messages. If omitted, the coordinator \

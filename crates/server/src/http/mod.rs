@@ -2,8 +2,9 @@
 //!
 //! The OpenAPI document at `/openapi.json` ([`openapi`]) defines all paths, except those of etcd's JSON API
 //! ([`gateway`]). Requests that it does not contain are refused early. Each area has its own file, with
-//! `paths()` for the document and `answer` for the requests.
+//! `paths()` for the document and `answer` for the requests. [`access`] checks permissions.
 
+mod access;
 #[cfg(test)]
 mod codes;
 mod errors;
@@ -25,14 +26,14 @@ mod transactions;
 
 use crate::base::Config;
 use crate::base::tls::Stream;
-use crate::store::AskError;
-use crate::store::Member;
 use crate::store::etcd::VERSION;
 use crate::store::session as session_text;
+use crate::store::{Access, AskError, Audited, Client, Credentials, Member, Route};
 use crate::transactions::Transactions;
 use crate::transport::http1::{self, ApiError, Content, body, json_response, respond};
 use crate::transport::{Caller, ClientConnection, policy};
 use bytes::Bytes;
+use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -108,15 +109,40 @@ async fn answer(
     if synod_gateway::has(request.uri().path()) {
         return gateway::answer(&transactions.member, caller, request).await;
     }
-    let answer = match taken_apart(&transactions.member, request).await {
-        Ok(call) => routed(transactions, &call).await,
-        Err(error) => Err(error),
+    let call = match taken_apart(&transactions.member, caller, request).await {
+        Ok(call) => call,
+        Err(error) => return error.response(),
     };
+    // Cancelling and resuming a saga are an operator's decisions too.
+    let is_admin = call.route.access == Access::Admin || call.route.name.starts_with("POST /v1/sagas/");
+    // The query may contain anything, also a secret that was sent by mistake.
+    let path = call.target.split('?').next().unwrap_or_default();
+    let audited = Audited::begin(&call.client, call.route.name, is_admin, path.to_owned());
+    let answer = permitted(transactions, &call).await;
+    match &answer {
+        Ok(response) if response.status().is_success() => audited.end(None),
+        Ok(response) => audited.end(Some(&response.status().to_string())),
+        Err(error) if access::is_refusal(error) => audited.refuse(error.message()),
+        Err(error) if error.outcome().0.is_redirection() => audited.redirect(),
+        Err(error) => audited.end(Some(error.message())),
+    }
     answer.unwrap_or_else(|error| error.response())
+}
+
+/// Executes a request if its user may make it.
+async fn permitted(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
+    access::admit(call).await?;
+    let answer = routed(transactions, call).await;
+    if call.method == Method::GET {
+        access::permit_route(call).await?;
+    }
+    answer
 }
 
 /// A parsed API request.
 struct Call {
+    client: Client,
+    route: Route,
     method: Method,
     /// Path and query as received.
     target: String,
@@ -156,7 +182,11 @@ impl Call {
 }
 
 /// Parses a request, and checks it against the OpenAPI document.
-async fn taken_apart(member: &Member, request: Request<Incoming>) -> Result<Call, ApiError> {
+async fn taken_apart(
+    member: &Rc<Member>,
+    caller: &Caller,
+    request: Request<Incoming>,
+) -> Result<Call, ApiError> {
     let (parts, incoming) = request.into_parts();
     let path = parts.uri.path().trim_start_matches('/');
     let mut segments = path.split('/').map(|part| decoded(part, false)).collect::<Result<Vec<_>, _>>()?;
@@ -167,7 +197,7 @@ async fn taken_apart(member: &Member, request: Request<Incoming>) -> Result<Call
         Ok::<_, ApiError>((name, decoded(value, true)?))
     });
     let query = query.collect::<Result<Vec<_>, _>>()?;
-    openapi::check(&parts.method, &segments, &query)?;
+    let route = openapi::check(&parts.method, &segments, &query)?;
     let bytes_max = match path {
         "fault" => FAULT_BYTES_MAX,
         _ => body_bytes_max(&member.config),
@@ -182,7 +212,19 @@ async fn taken_apart(member: &Member, request: Request<Incoming>) -> Result<Call
     }
     let path = segments.iter().map(|part| String::from_utf8_lossy(part).into_owned()).collect();
     let body = body(incoming, bytes_max, member.config.answer_timeout).await?;
-    Ok(Call { method: parts.method, target, path, segments, query, headers: parts.headers, body })
+    let credentials = Credentials::new(caller, parts.headers.get(AUTHORIZATION));
+    let client = Client { member: Rc::clone(member), credentials };
+    Ok(Call {
+        client,
+        route,
+        method: parts.method,
+        target,
+        path,
+        segments,
+        query,
+        headers: parts.headers,
+        body,
+    })
 }
 
 /// Dispatches a request to its handler.
@@ -214,7 +256,7 @@ async fn routed(transactions: &Transactions, call: &Call) -> Result<Response<Con
         ),
         ["status"] => json_response(StatusCode::OK, &observe::status(member)),
         ["metrics"] => respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(member)),
-        ["events"] => observe::events(member),
+        ["events"] => observe::events(call),
         ["fault"] => fault::fault(member, &call.body),
         _ => return Err(no_such_path(call)),
     })

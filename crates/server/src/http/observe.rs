@@ -1,15 +1,18 @@
 //! Monitoring: status and the event stream. The [metrics](super::metrics) have their own module.
 
+use super::Call;
 #[cfg(test)]
 use super::openapi::{answer, operation, page};
-use crate::base::clock;
+use crate::base::{clock, spawn_local};
 use crate::member::{WATCHERS_MAX, role_name};
 use crate::store::Member;
+use crate::transactions::endpoints;
 use crate::transport::http1::{Content, text};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use serde_json::json;
 use synod_node::Readiness;
+use tokio::sync::mpsc;
 
 pub(super) fn status(member: &Member) -> serde_json::Value {
     let core = member.core.borrow();
@@ -38,6 +41,7 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
     json!({
         "cluster": member.config.cluster,
         "cluster-id": format!("{:x}", member.config.cluster_id().0),
+        "endpoints": endpoints(member),
         "name": member.config.name,
         "id": member.id.0,
         "protocol": member.protocol,
@@ -73,9 +77,11 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
     })
 }
 
-pub(super) fn events(member: &Member) -> Response<Content> {
+/// Streams the events, for as long as the user may read them.
+pub(super) fn events(call: &Call) -> Response<Content> {
+    let member = &call.client.member;
     let watcher = member.core.borrow_mut().events.watch(clock::now(), member.protocol);
-    let Some(receiver) = watcher else {
+    let Some(mut events) = watcher else {
         return text(
             StatusCode::SERVICE_UNAVAILABLE,
             &format!(
@@ -85,6 +91,20 @@ pub(super) fn events(member: &Member) -> Response<Content> {
         );
     };
     member.wake();
+    let (client, access) = (call.client.clone(), call.route.access);
+    let (permitted, receiver) = mpsc::channel(1);
+    spawn_local(async move {
+        let forward = async {
+            while let Some(event) = events.recv().await
+                && client.permit_locally(&|auth, user| access.check(auth, user)).await.is_ok()
+                && permitted.send(event).await.is_ok()
+            {}
+        };
+        tokio::select! {
+            () = permitted.closed() => {}
+            () = forward => {}
+        }
+    });
     let mut response = Response::new(Content::Events(receiver));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

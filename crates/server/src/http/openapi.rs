@@ -12,6 +12,7 @@
 #[cfg(test)]
 mod description;
 
+use crate::store::Route;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
 #[cfg(test)]
@@ -46,6 +47,7 @@ enum Part {
 
 struct Operation {
     method: Method,
+    route: Route,
     /// Names of the query parameters.
     parameters: Vec<String>,
 }
@@ -63,8 +65,12 @@ pub(super) fn text() -> &'static str {
 }
 
 /// Checks a request's path, method and query parameters against the document. `segments` are the parts of the
-/// path.
-pub(super) fn check(method: &Method, segments: &[Bytes], query: &[(String, Bytes)]) -> Result<(), ApiError> {
+/// path. Returns the route, with its permission.
+pub(super) fn check(
+    method: &Method,
+    segments: &[Bytes],
+    query: &[(String, Bytes)],
+) -> Result<Route, ApiError> {
     let path = DOCUMENT.paths.iter().find(|path| path.fits(segments));
     let target = || {
         let parts: Vec<_> = segments.iter().map(|part| String::from_utf8_lossy(part)).collect();
@@ -83,7 +89,7 @@ pub(super) fn check(method: &Method, segments: &[Bytes], query: &[(String, Bytes
     };
     // Monitoring tools may add parameters to the paths outside of `/v1`.
     if segments.first().is_none_or(|first| first != "v1") {
-        return Ok(());
+        return Ok(operation.route);
     }
     for (name, value) in query {
         if !operation.parameters.contains(name) {
@@ -99,7 +105,7 @@ pub(super) fn check(method: &Method, segments: &[Bytes], query: &[(String, Bytes
             return Err(ApiError::malformed(format!("the parameter `{name}` is not UTF-8: send text")));
         }
     }
-    Ok(())
+    Ok(operation.route)
 }
 
 /// Creates the error for an unknown path.
@@ -125,10 +131,12 @@ impl Path {
         let parts = path.trim_start_matches('/').split('/').map(part).collect();
         let operation = |(method, operation): (&String, &Value)| {
             let method = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).ok()?;
+            // An operation without a permission is not served.
+            let route = Route::find(&format!("{method} {path}"))?;
             let parameters = operation["parameters"].as_array().into_iter().flatten();
             let parameters = parameters.filter(|parameter| parameter["in"] == "query");
             let parameters = parameters.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()));
-            Some(Operation { method, parameters: parameters.collect() })
+            Some(Operation { method, route, parameters: parameters.collect() })
         };
         Path { parts, operations: item.as_object().into_iter().flatten().filter_map(operation).collect() }
     }
@@ -162,6 +170,13 @@ mod tests {
         );
     }
 
+    #[test]
+    fn an_operation_without_a_permission_is_not_served() {
+        let item = serde_json::json!({"get": {}, "put": {}});
+        assert!(Path::of("/v1/new", &item).operations.is_empty());
+        assert_eq!(Path::of("/status", &item).operations.len(), 1);
+    }
+
     fn checked(method: Method, target: &str) -> Result<(), String> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let segments: Vec<Bytes> =
@@ -171,7 +186,7 @@ mod tests {
             .filter_map(|pair| pair.split_once('='))
             .map(|(name, value)| (name.to_owned(), Bytes::from(value.to_owned())))
             .collect();
-        check(&method, &segments, &query).map_err(|error| format!("{error:?}"))
+        check(&method, &segments, &query).map(drop).map_err(|error| format!("{error:?}"))
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! Registration of external participants.
 
 use super::keyspaces::{change, is_forced, reached};
-use super::leader::redirect;
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
 use super::{Call, no_such_path};
 use crate::outside::{Description, Found, KeyspaceThere, database, find_keyspace};
 use crate::store::Member;
+use crate::store::etcd::seal;
 use crate::transactions::{Seen, Transactions};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Method, Response, StatusCode};
@@ -37,8 +37,6 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         }
         (&Method::PUT, [name]) => register(transactions, call, name).await,
         (&Method::DELETE, [name]) => {
-            redirect(member, call)?;
-            reached(member).await?;
             let outside = known(member, name).ok_or_else(|| unknown(name))?;
             check_is_free(transactions, &outside, is_forced(call)?).await?;
             change(member, Command::Unregister { name: outside.name.clone() }).await?;
@@ -54,22 +52,20 @@ async fn register(
     name: &str,
 ) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
-    redirect(member, call)?;
     let mut description = Description::parse(&call.body).map_err(ApiError::malformed)?;
     description.check().map_err(|why| bad_request("address", why))?;
-    reached(member).await?;
     let before = known(member, name);
     look(member, name, &mut description).await?;
     let written = description.written();
-    // Open transactions may need a new password to end.
+    // Open transactions may need a new password or endpoint to end.
     if let Some(before) = &before
         && !Description::parse(&before.description).is_ok_and(|old| old.is_same_place(&description))
     {
         check_is_free(transactions, before, false).await?;
     }
-    if let Description::Postgres { url } = &description {
+    if let Description::Postgres { url, member_certificate } = &description {
         let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
-        let adapter = database(url, id).map_err(|why| cannot(why.to_string()))?;
+        let adapter = database(url, id, *member_certificate).map_err(|why| cannot(why.to_string()))?;
         adapter.register().await.map_err(|why| cannot(why.to_string()))?;
     }
     let command = Command::Register { name: name.to_owned(), description: written.into() };
@@ -88,8 +84,11 @@ fn cannot(why: String) -> ApiError {
 
 /// Identifies the keyspace and its cluster, and checks that it can take part.
 async fn look(member: &Member, name: &str, description: &mut Description) -> Result<(), ApiError> {
-    let Description::Cluster { endpoints, keyspace, found } = description else { return Ok(()) };
-    let there = find_keyspace(endpoints, keyspace, LOOK_TIMEOUT).await.map_err(cannot)?;
+    let credentials = description.credentials();
+    let Description::Cluster { endpoints, keyspace, found, .. } = description else { return Ok(()) };
+    let there = find_keyspace(endpoints, keyspace, credentials, LOOK_TIMEOUT).await.map_err(cannot)?;
+    // Reply tokens need the cluster's secret.
+    seal(member).await.map_err(|why| cannot(why.message.into_owned()))?;
     if there.cluster == coordinator_of(member.config.cluster_id()) {
         let why = "the keyspace belongs to this cluster: use its name in transactions, without registration";
         return Err(cannot(why.into()));
@@ -141,8 +140,11 @@ async fn check_is_free(transactions: &Transactions, outside: &Outside, force: bo
             outside.name, open.saga
         ));
     }
-    let Ok(Description::Postgres { url }) = Description::parse(&outside.description) else { return Ok(()) };
-    let Ok(adapter) = database(&url, NodeId(outside.id.0)) else { return Ok(()) };
+    let Ok(Description::Postgres { url, member_certificate }) = Description::parse(&outside.description)
+    else {
+        return Ok(());
+    };
+    let Ok(adapter) = database(&url, NodeId(outside.id.0), member_certificate) else { return Ok(()) };
     match adapter.in_doubt().await {
         Ok(in_doubt) if in_doubt.is_empty() => Ok(()),
         Ok(in_doubt) => {
@@ -187,13 +189,27 @@ fn endpoints() -> Value {
     json!({
         "type": "array", "items": {"type": "string"}, "minItems": 1,
         "maxItems": crate::outside::ENDPOINTS_MAX,
-        "description": "For a cluster: its client endpoints, such as http://127.0.0.1:2579."
+        "description": "For a cluster: its client endpoints, such as http://127.0.0.1:2579. Registration adds \
+            those of its other members. Messages are sent to no other address."
     })
 }
 
 #[cfg(test)]
 fn keyspace() -> Value {
     json!({"type": "string", "description": "For a cluster: name of a linearizable or sequential keyspace."})
+}
+
+#[cfg(test)]
+fn user() -> Value {
+    json!({"type": "string", "description": "For a cluster with authentication: a user of that cluster."})
+}
+
+#[cfg(test)]
+fn member_certificate() -> Value {
+    json!({
+        "type": "boolean", "default": false,
+        "description": "True if the participant gets the member's certificate when it asks for one."
+    })
 }
 
 #[cfg(test)]
@@ -249,7 +265,9 @@ pub(super) fn paths() -> Value {
                         "description": "Address and user of a database, or the address of a service. \
                             Responses omit the password."
                     },
-                    "endpoints": endpoints(), "keyspace": keyspace(), "found": found()
+                    "endpoints": endpoints(), "keyspace": keyspace(), "found": found(), "user": user(),
+                    "password": {"type": "string", "description": "Password of `user`. Responses omit it."},
+                    "member-certificate": member_certificate()
                 }
             }), json!({"kind": "http", "url": "http://127.0.0.1:8080"})),
             "get": operation(
@@ -290,7 +308,8 @@ pub(super) fn schemas() -> Value {
                     "type": "string",
                     "description": "Address of a database or service, without the password."
                 },
-                "endpoints": endpoints(), "keyspace": keyspace(), "found": found()
+                "endpoints": endpoints(), "keyspace": keyspace(), "found": found(), "user": user(),
+                "member-certificate": member_certificate()
             }
         }
     })

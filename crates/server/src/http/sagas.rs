@@ -1,6 +1,7 @@
 //! Sagas: sequences of steps, each with a compensation that undoes it.
 
-use super::keyspaces::acquainted;
+use super::access::{self, Keys};
+use super::keyspaces::{acquainted, known};
 #[cfg(test)]
 use super::openapi::{answer as answered, body, elsewhere, finds_nothing, operation, path_parameter};
 use super::{Call, keys, leader, no_such_path};
@@ -16,6 +17,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use synod_protocols::NodeId;
 use synod_protocols::saga::{Plan, Refusal, SagaId, Step};
+use synod_store::proto::authpb::Scope;
+use synod_store::proto::authpb::permission::Type;
 
 /// Maximum length of the name of a saga or step, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -64,32 +67,82 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         (&Method::POST, []) => {
             let form: SagaForm = call.json(FORM)?;
             acquainted(member, form.steps.iter().map(|step| step.service.as_str())).await?;
-            let plan = plan(member, form)?;
+            for step in &form.steps {
+                permit_step(call, step).await?;
+            }
+            let plan = plan(member, form, &call.client.credentials.name().unwrap_or_default())?;
             let saga = transactions.ask_saga(SagaAsk::Begin(plan)).await.map_err(failure)?;
             Ok(json_response(StatusCode::CREATED, &json!({"saga": saga.to_string()})))
         }
         (&Method::GET, []) => {
-            let seen: Vec<Value> = transactions.look_at_sagas().await?.iter().map(shown).collect();
+            let seen: Vec<Value> = visible(transactions, call).await?.iter().map(shown).collect();
             Ok(json_response(StatusCode::OK, &json!({"sagas": seen})))
         }
         (&Method::GET, [id]) => {
             let saga = named(id)?;
-            let seen = transactions.look_at_sagas().await?;
+            let seen = visible(transactions, call).await?;
             let found = seen.iter().find(|seen| seen.saga == saga).ok_or_else(|| unknown(saga))?;
             Ok(json_response(StatusCode::OK, &shown(found)))
         }
         (&Method::POST, [id, "cancel"]) => {
             let saga = named(id)?;
+            permit_control(transactions, call, saga).await?;
             transactions.ask_saga(SagaAsk::Cancel(saga)).await.map_err(|error| of(saga, error))?;
             Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
         }
         (&Method::POST, [id, "steps", step, "resume"]) => {
             let saga = named(id)?;
+            permit_control(transactions, call, saga).await?;
             let ask = SagaAsk::Resume(saga, (*step).to_owned());
             transactions.ask_saga(ask).await.map_err(|error| of(saga, error))?;
             Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
         }
         _ => Err(no_such_path(call)),
+    }
+}
+
+/// Checks the permissions for the action and the compensation of a step. They are not checked again when the
+/// step runs: a saga that has begun must be able to end.
+async fn permit_step(call: &Call, step: &StepForm) -> Result<(), ApiError> {
+    if known(&call.client.member, &step.service).is_err() {
+        return access::permit_named(call, Scope::Participant, &step.service).await;
+    }
+    // A step without operations still takes a log entry.
+    let needed = || format!("a permission for the keyspace `{}`", step.service);
+    access::permit(call, &needed, &|auth, user| auth.check_named(user, Scope::Keyspace, &step.service))
+        .await?;
+    // The plan is refused later if its work is malformed.
+    let works = step.compensation.iter().chain([&step.action]).filter_map(|work| work["ops"].as_array());
+    for op in works.filter_map(|ops| read_ops(&outputs::stand_in(ops)).ok()).flatten() {
+        let (text, is_whole) = outputs::known_prefix(op.key());
+        let keys = if is_whole { Keys::One(text.as_bytes()) } else { Keys::Prefix(text.as_bytes()) };
+        access::permit_keys(call, &step.service, keys, access::access_of(&op)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the sagas that the user may see: all with the permission to read sagas, otherwise the own ones.
+async fn visible(transactions: &Transactions, call: &Call) -> Result<Vec<SagaSeen>, ApiError> {
+    let mut seen = transactions.look_at_sagas().await?;
+    if !sees_all(call).await {
+        let user = call.client.credentials.name();
+        seen.retain(|saga| !saga.user.is_empty() && Some(&saga.user) == user.as_ref());
+    }
+    Ok(seen)
+}
+
+async fn sees_all(call: &Call) -> bool {
+    call.client
+        .permit_locally(&|auth, user| auth.check_scope(user, Scope::Sagas, Some(Type::Read)))
+        .await
+        .is_ok()
+}
+
+/// Checks that the user may see the saga that is to be cancelled or resumed.
+async fn permit_control(transactions: &Transactions, call: &Call, saga: SagaId) -> Result<(), ApiError> {
+    match sees_all(call).await || visible(transactions, call).await?.iter().any(|seen| seen.saga == saga) {
+        true => Ok(()),
+        false => Err(access::denied("a permission `sagas` for reading, or a saga of the same user")),
     }
 }
 
@@ -168,7 +221,7 @@ fn wrong(why: String) -> ApiError {
 
 /// Converts a request to a plan for the orchestrator. Validates services and work; the orchestrator validates
 /// the order of steps and the pivot.
-fn plan(member: &Member, form: SagaForm) -> Result<Plan, ApiError> {
+fn plan(member: &Member, form: SagaForm, user: &str) -> Result<Plan, ApiError> {
     for name in form.steps.iter().map(|step| &step.name).chain([&form.name]) {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(wrong(format!(
@@ -184,7 +237,7 @@ fn plan(member: &Member, form: SagaForm) -> Result<Plan, ApiError> {
                 Wrong::Api(error) => error,
                 Wrong::Words(why) => wrong(format!("the {what} of {}: {why}", step.name)),
             })?;
-            Ok::<_, ApiError>(sagas::work(&form.name, checked))
+            Ok::<_, ApiError>(sagas::work(&form.name, user, checked))
         };
         Ok::<_, ApiError>(Step {
             action: work("action", &step.action)?,
@@ -297,6 +350,9 @@ fn shown(seen: &SagaSeen) -> Value {
         "saga": seen.saga.to_string(), "name": seen.name, "state": seen.state,
         "steps": seen.steps.iter().map(step).collect::<Vec<Value>>(),
     });
+    if !seen.user.is_empty() {
+        saga["user"] = seen.user.as_str().into();
+    }
     if let Some(why) = &seen.why {
         saga["why"] = why.as_str().into();
     }
@@ -364,7 +420,8 @@ pub(super) fn paths() -> Value {
                 serde_json::from_str(FORM).unwrap_or_default(),
             )),
             "get": operation(
-                "List sagas", "All running sagas, and the latest that have ended.", [],
+                "List sagas", "All running sagas, and the latest that have ended. Without the permission to \
+                    read sagas, only those of the same user.", [],
                 [answered(200, "The sagas.", list), elsewhere()],
             )
         },
@@ -403,6 +460,7 @@ pub(super) fn schemas() -> Value {
                     "type": "string", "enum": ["running", "compensating", "paused", "done", "compensated"]
                 },
                 "why": {"type": "string"},
+                "user": {"type": "string", "description": "User who started the saga, if there was one."},
                 "steps": {"type": "array", "items": {
                     "type": "object", "required": ["name", "service", "state", "after", "attempts"],
                     "additionalProperties": false,

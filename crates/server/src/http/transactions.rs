@@ -1,11 +1,11 @@
 //! Transactions: atomic operations on one or several participants.
 
-use super::keyspaces::acquainted;
+use super::keyspaces::{acquainted, known};
 #[cfg(test)]
 use super::openapi::{
     answer as answered, body, elsewhere, finds_nothing, operation, path_parameter, query_parameter,
 };
-use super::{Call, leader, no_such_path};
+use super::{Call, access, leader, no_such_path};
 use crate::transactions::{
     Branch, BranchState, Ended, Listing, RouteChoice, Seen, SeenBranch, Transactions, Work, read_ops,
     shown_values, takes_keys,
@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_protocols::commit::{Decision, TxnId};
+use synod_store::proto::authpb::Scope;
 
 /// Default timeout of a transaction.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,7 +82,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
     match (&call.method, path.as_slice()) {
         (&Method::POST, []) => {
             let form: Run = call.json(FORM)?;
-            let ended = run(transactions, form).await?;
+            let ended = run(transactions, call, form).await?;
             Ok(json_response(StatusCode::OK, &shown(&ended)))
         }
         (&Method::GET, []) => {
@@ -130,19 +131,25 @@ fn unknown(txn: TxnId, not_asked: &[(String, String)]) -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "transaction-unknown", why)
 }
 
-async fn run(transactions: &Transactions, form: Run) -> Result<Ended, ApiError> {
+async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ended, ApiError> {
     let member = &transactions.member;
     acquainted(member, form.branches.iter().map(|branch| branch.participant.as_str())).await?;
     let mut branches = Vec::new();
     for BranchForm { participant, work } in form.branches {
-        super::keys::tell_changed_otherwise(member, &participant);
         let work = match takes_keys(member, &participant) {
             true => Work::Keys(read_ops(&work)?),
             // The participant's adapter validates this work.
             false => Work::Sql(Bytes::from(Value::from(work).to_string())),
         };
+        match &work {
+            Work::Keys(ops) if known(member, &participant).is_ok() => {
+                access::permit_ops(call, &participant, ops).await?;
+            }
+            _ => access::permit_named(call, Scope::Participant, &participant).await?,
+        }
         branches.push(Branch { participant, work });
     }
+    branches.iter().for_each(|branch| super::keys::tell_changed_otherwise(member, &branch.participant));
     let route = match form.route {
         RouteForm::Auto => RouteChoice::Auto,
         RouteForm::OneEntry => RouteChoice::OneEntry,

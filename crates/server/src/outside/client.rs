@@ -34,11 +34,35 @@ impl fmt::Display for BadUrl {
 
 impl std::error::Error for BadUrl {}
 
+/// Credentials that a member shows to one external participant. By default there are none.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// Value of the header `Authorization`.
+    pub authorization: Option<String>,
+    /// True if a server that asks for a client certificate gets the member's.
+    pub shows_certificate: bool,
+}
+
+impl Credentials {
+    pub(crate) fn certificate(shows_certificate: bool) -> Credentials {
+        Credentials { authorization: None, shows_certificate }
+    }
+}
+
+/// Without the password.
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials")
+            .field("shows_certificate", &self.shows_certificate)
+            .finish_non_exhaustive()
+    }
+}
+
 /// Base URL for requests: host, port and path prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Base {
     /// True if connections use TLS.
-    is_secure: bool,
+    pub(super) is_secure: bool,
     /// Host and port, as in the Host header.
     authority: String,
     /// Host and port, also if the port is the default.
@@ -76,17 +100,14 @@ impl Base {
         })
     }
 
-    /// Resolves a `Location` header against this URL. Returns a base without a prefix, and the full path.
-    pub(crate) fn resolve(&self, location: &str) -> Result<(Base, String), BadUrl> {
-        if location.starts_with('/') && !location.starts_with("//") {
-            return Ok((Base { prefix: String::new(), ..self.clone() }, location.to_owned()));
-        }
-        let elsewhere = Base::parse(location)?;
-        if self.is_secure && !elsewhere.is_secure {
-            return Err(BadUrl(format!("{self} redirects to {elsewhere}, which is not encrypted")));
-        }
-        let path = if elsewhere.prefix.is_empty() { "/".to_owned() } else { elsewhere.prefix.clone() };
-        Ok((Base { prefix: String::new(), ..elsewhere }, path))
+    /// True if both URLs have the same scheme, host and port.
+    pub(crate) fn is_same_origin(&self, other: &Base) -> bool {
+        self.is_secure == other.is_secure && self.address.eq_ignore_ascii_case(&other.address)
+    }
+
+    /// Returns the URL without its path.
+    pub(crate) fn origin(&self) -> Base {
+        Base { prefix: String::new(), ..self.clone() }
     }
 }
 
@@ -97,14 +118,20 @@ impl fmt::Display for Base {
     }
 }
 
-/// An HTTP client with a pool of idle connections, for any number of addresses.
+/// An HTTP client with a pool of idle connections, for the addresses of one participant. It follows no
+/// redirects.
 #[derive(Debug, Default)]
 pub(crate) struct Client {
+    credentials: Credentials,
     /// By authority. The flag is true for TLS.
     idle: Mutex<LiteMap<(bool, String), Vec<Connection>>>,
 }
 
 impl Client {
+    pub(crate) fn new(credentials: Credentials) -> Client {
+        Client { credentials, idle: Mutex::default() }
+    }
+
     /// Sends a POST request with a JSON body. `bounds` are the timeout for the whole response, and the
     /// maximum size of its body in bytes. The request may be sent twice if a pooled connection closes: it
     /// must be idempotent.
@@ -141,13 +168,16 @@ impl Client {
         request: &Request<'_>,
         (timeout, bytes_max): (Duration, usize),
     ) -> Result<Answer, String> {
+        let authorization = self.credentials.authorization.as_deref().map(|value| ("authorization", value));
+        let headers = &[request.headers, authorization.as_slice()].concat();
+        let request = &Request { headers, ..*request };
         let exchange = async {
             if let Some(kept) = self.kept(base)
                 && let Ok((answer, kept)) = kept.ask(request, bytes_max).await
             {
                 return Ok((answer, kept));
             }
-            let fresh = connect(base).await?;
+            let fresh = connect(base, self.credentials.shows_certificate).await?;
             fresh.ask(request, bytes_max).await.map_err(|why| one_line(&format!("{base}: {why}")))
         };
         let (answer, connection) = tokio::time::timeout(timeout, exchange)
@@ -169,9 +199,13 @@ impl Client {
     }
 }
 
-async fn connect(base: &Base) -> Result<Connection, String> {
+async fn connect(base: &Base, shows_certificate: bool) -> Result<Connection, String> {
     let unreachable = |error: &dyn fmt::Display| one_line(&format!("cannot connect to {base}: {error}"));
-    let client = base.is_secure.then(outgoing::client).transpose().map_err(|why| unreachable(&why))?;
+    let client = base
+        .is_secure
+        .then(|| outgoing::client(shows_certificate))
+        .transpose()
+        .map_err(|why| unreachable(&why))?;
     let stream = dial(&base.address, client.as_deref(), Protocol::Http1).await;
     let stream = stream.map_err(|error| unreachable(&error))?;
     Connection::new(stream, &base.authority).await.map_err(|error| unreachable(&error))

@@ -2,13 +2,13 @@
 //!
 //! The participant is a keyspace of the other cluster, which runs the same code as a local one. Messages are
 //! posted in an [`Envelope`] to `/v1/participant/messages` of any endpoint. Its member redirects to the
-//! leader.
+//! leader. A redirect is followed only to another of the known endpoints.
 //!
 //! Answers arrive in the HTTP response, in an envelope for the opposite direction. Later answers are posted
 //! to one of the endpoints in `reply`. A participant stores these endpoints durably with its promise, because
 //! it must find its coordinator when in doubt. The protocol tolerates lost, repeated and late messages.
 
-use super::client::{BadUrl, Base, Client};
+use super::client::{BadUrl, Base, Client, Credentials};
 use super::{from_base64, to_base64};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub const ENDPOINTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 256;
 /// Maximum length of an invalid id in an error message, in characters.
 const NUMBER_SHOWN_MAX: usize = 24;
+/// Maximum length of a reply token, in bytes.
+const TOKEN_BYTES_MAX: usize = 256;
 /// Maximum number of redirects followed for one request.
 const REDIRECTS_MAX: usize = 3;
 
@@ -67,6 +69,8 @@ pub struct Envelope {
     pub to: To,
     /// Endpoints of the sender's cluster, for late answers and for questions about transactions in doubt.
     pub reply: Vec<String>,
+    /// Value of the header `Authorization` for requests to `reply`. Empty in messages for the coordinator.
+    pub reply_token: String,
     /// The messages, at most [`MESSAGES_MAX`].
     pub messages: Vec<Message>,
 }
@@ -132,6 +136,8 @@ struct Written {
     keyspace: Option<WrittenKeyspace>,
     #[serde(default)]
     reply: Vec<String>,
+    #[serde(default, rename = "reply-token", skip_serializing_if = "String::is_empty")]
+    reply_token: String,
     messages: Vec<String>,
 }
 
@@ -159,6 +165,7 @@ impl Envelope {
             participant: self.participant.0.to_string(),
             keyspace,
             reply: self.reply.clone(),
+            reply_token: self.reply_token.clone(),
             messages: self.messages.iter().map(|message| to_base64(&message.to_bytes())).collect(),
         };
         // Cannot fail: the struct contains only strings, lists and options.
@@ -193,7 +200,16 @@ impl Envelope {
             )));
         }
         for endpoint in &written.reply {
-            Base::parse(endpoint).map_err(|why| bad(format!("the endpoint {endpoint:?}: {why}")))?;
+            let base =
+                Base::parse(endpoint).map_err(|why| bad(format!("the endpoint {endpoint:?}: {why}")))?;
+            if base != base.origin() {
+                return Err(bad(format!("the endpoint {endpoint:?} has a path")));
+            }
+        }
+        let token = &written.reply_token;
+        if token.len() > TOKEN_BYTES_MAX || !token.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())
+        {
+            return Err(bad(format!("the reply token is not ASCII text of at most {TOKEN_BYTES_MAX} bytes")));
         }
         let message = |text: &String| {
             let bytes = from_base64(text).ok_or_else(|| bad("a message is not base64".into()))?;
@@ -210,6 +226,7 @@ impl Envelope {
             participant: node(&written.participant)?,
             to,
             reply: written.reply,
+            reply_token: written.reply_token,
             messages: written.messages.iter().map(message).collect::<Result<_, _>>()?,
         })
     }
@@ -234,6 +251,13 @@ impl fmt::Display for PeerError {
 }
 
 impl std::error::Error for PeerError {}
+
+/// Result of a request to one endpoint.
+enum Posted {
+    Answered(Vec<Message>),
+    /// The leader has this address, which is not among the endpoints.
+    Redirected(String),
+}
 
 /// HTTP client for messages to one participant or coordinator in another cluster.
 #[derive(Debug)]
@@ -261,6 +285,11 @@ impl ClusterPeer {
         let endpoints = endpoints.iter().map(|url| Base::parse(url)).collect::<Result<_, _>>()?;
         let (latest, client) = (AtomicUsize::new(0), Client::default());
         Ok(ClusterPeer { endpoints, latest, header, timeout, client })
+    }
+
+    /// Sets the credentials for the other cluster.
+    pub fn with_credentials(self, credentials: Credentials) -> ClusterPeer {
+        ClusterPeer { client: Client::new(credentials), ..self }
     }
 
     /// Sends messages, and returns the answers in the responses. Many messages are split into several
@@ -295,45 +324,56 @@ impl ClusterPeer {
     /// Tries all endpoints, starting with the one that answered last.
     async fn post(&self, body: &Bytes) -> Result<Vec<Message>, PeerError> {
         let first = self.latest.load(Ordering::Relaxed);
-        let mut why = String::new();
+        let (mut silent, mut unknown) = (None, String::new());
         for place in 0..self.endpoints.len() {
-            let place = (first + place) % self.endpoints.len();
-            match self.post_to(&self.endpoints[place], body).await {
-                Ok(answers) => {
-                    self.latest.store(place, Ordering::Relaxed);
-                    return Ok(answers);
-                }
-                Err(PeerError::NoAnswer(reason)) => why = reason,
+            match self.post_to((first + place) % self.endpoints.len(), body).await {
+                Ok(Posted::Answered(answers)) => return Ok(answers),
+                Ok(Posted::Redirected(to)) => unknown = to,
+                Err(PeerError::NoAnswer(reason)) => silent = Some(reason),
                 Err(refused) => return Err(refused),
             }
         }
-        Err(PeerError::NoAnswer(why))
+        Err(silent.map_or_else(
+            || {
+                PeerError::Refused(format!(
+                    "its leader is at {unknown}, which is not registered: register the participant again, with \
+                     the endpoints of all its members"
+                ))
+            },
+            PeerError::NoAnswer,
+        ))
     }
 
-    /// Sends an envelope to an endpoint, and follows redirects.
-    async fn post_to(&self, endpoint: &Base, body: &Bytes) -> Result<Vec<Message>, PeerError> {
-        let (mut base, mut path) = (endpoint.clone(), MESSAGES_PATH.to_owned());
+    /// Sends an envelope to the endpoint at `place`, and follows redirects to other known endpoints.
+    async fn post_to(&self, mut place: usize, body: &Bytes) -> Result<Posted, PeerError> {
         for _ in 0..=REDIRECTS_MAX {
-            let bounds = (self.timeout, ENVELOPE_BYTES_MAX);
-            let answer = self.client.post(&base, &path, &[], body, bounds).await;
+            let (base, bounds) = (&self.endpoints[place], (self.timeout, ENVELOPE_BYTES_MAX));
+            let answer = self.client.post(base, MESSAGES_PATH, &[], body, bounds).await;
             let answer = answer.map_err(PeerError::NoAnswer)?;
             let status = answer.status;
             if status.is_redirection() {
-                let location = answer.header("location").unwrap_or_default();
-                (base, path) = base.resolve(location).map_err(|why| PeerError::NoAnswer(why.to_string()))?;
+                let location = Base::parse(answer.header("location").unwrap_or_default());
+                let location =
+                    location.map_err(|why| PeerError::NoAnswer(format!("{base} redirects: {why}")))?;
+                match self.endpoints.iter().position(|known| known.is_same_origin(&location)) {
+                    Some(known) => place = known,
+                    None => return Ok(Posted::Redirected(location.origin().to_string())),
+                }
                 continue;
             }
             if status.is_success() {
-                return self.open(&answer.body);
+                let answers = self.open(&answer.body)?;
+                self.latest.store(place, Ordering::Relaxed);
+                return Ok(Posted::Answered(answers));
             }
             let said =
                 one_line(&format!("{base} answered {status}: {}", String::from_utf8_lossy(&answer.body)));
             return Err(match status.as_u16() {
-                400 | 404 | 409 | 413 => PeerError::Refused(said),
+                400 | 401 | 403 | 404 | 409 | 413 => PeerError::Refused(said),
                 _ => PeerError::NoAnswer(said),
             });
         }
-        Err(PeerError::NoAnswer(format!("{endpoint} redirected more than {REDIRECTS_MAX} times")))
+        Err(PeerError::NoAnswer(format!("its members redirected more than {REDIRECTS_MAX} times")))
     }
 
     /// Decodes a response, and checks that it belongs to this coordinator and participant.

@@ -1,8 +1,9 @@
 //! Descriptions of external participants, as stored in the registry.
 
-use super::client::Base;
+use super::client::{Base, Credentials};
 use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
 use super::database;
+use crate::store::basic_authorization;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use synod_node::spaces::NAME_BYTES_MAX;
@@ -10,17 +11,22 @@ use synod_protocols::NodeId;
 
 /// Description of an external participant. Contains passwords: use [`Description::shown`] for output.
 #[derive(Clone, Deserialize, Serialize)]
-#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
+#[serde(tag = "kind", rename_all = "kebab-case", rename_all_fields = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Description {
     /// A PostgreSQL database, for transactions.
     Postgres {
         /// Connection URL with user and password.
         url: String,
+        /// True if the participant gets the member's certificate when it asks for one.
+        #[serde(default)]
+        member_certificate: bool,
     },
     /// An HTTP service, for sagas.
     Http {
         /// Base URL.
         url: String,
+        #[serde(default)]
+        member_certificate: bool,
     },
     /// A keyspace of another Synod cluster, for transactions.
     Cluster {
@@ -31,6 +37,13 @@ pub(crate) enum Description {
         /// Ids of the cluster and the keyspace, determined at registration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         found: Option<Found>,
+        /// User of the other cluster, with `password`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        password: Option<String>,
+        #[serde(default)]
+        member_certificate: bool,
     },
 }
 
@@ -63,24 +76,47 @@ impl Description {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// True if both descriptions are equal, except for a database's password.
+    /// True if both descriptions are of the same system. Its credentials may differ, and so may the endpoints
+    /// of a cluster.
     pub(crate) fn is_same_place(&self, other: &Description) -> bool {
         match (self, other) {
-            (Description::Postgres { url }, Description::Postgres { url: other }) => {
+            (Description::Postgres { url, .. }, Description::Postgres { url: other, .. }) => {
                 around_password(url) == around_password(other)
             }
-            _ => self.written() == other.written(),
+            (Description::Http { url, .. }, Description::Http { url: other, .. }) => url == other,
+            (Description::Cluster { found, .. }, Description::Cluster { found: other, .. }) => found == other,
+            _ => false,
+        }
+    }
+
+    /// Returns the credentials for HTTP requests and for TLS.
+    pub(crate) fn credentials(&self) -> Credentials {
+        match self {
+            Description::Postgres { member_certificate, .. }
+            | Description::Http { member_certificate, .. } => Credentials::certificate(*member_certificate),
+            Description::Cluster { user, password, member_certificate, .. } => {
+                let login = user.as_ref().zip(password.as_ref());
+                let authorization = login.map(|(user, password)| basic_authorization(user, password));
+                Credentials { authorization, shows_certificate: *member_certificate }
+            }
         }
     }
 
     /// Validates the description without contacting the participant.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
-            Description::Postgres { url } => {
-                database(url, NodeId(0)).map(drop).map_err(|why| why.to_string())
+            Description::Postgres { url, .. } => {
+                database(url, NodeId(0), false).map(drop).map_err(|why| why.to_string())
             }
-            Description::Http { url } => Base::parse(url).map(drop).map_err(|why| why.to_string()),
-            Description::Cluster { endpoints, keyspace, .. } => {
+            Description::Http { url, .. } => Base::parse(url).map(drop).map_err(|why| why.to_string()),
+            Description::Cluster { endpoints, keyspace, user, password, .. } => {
+                if user.is_some() != password.is_some()
+                    || user.as_ref().is_some_and(|user| user.contains(':'))
+                {
+                    return Err(
+                        "`user` and `password` belong together: send both, and a name without `:`".into()
+                    );
+                }
                 if endpoints.is_empty() || endpoints.len() > ENDPOINTS_MAX {
                     return Err(format!(
                         "wrong number of endpoints: use 1 to {ENDPOINTS_MAX} for the other cluster"
@@ -101,29 +137,36 @@ impl Description {
 
     /// Returns the keyspace and the endpoints, if this describes a keyspace of another cluster.
     pub(crate) fn elsewhere(&self) -> Option<(KeyspaceThere, &[String])> {
-        let Description::Cluster { endpoints, keyspace, found: Some(found) } = self else { return None };
+        let Description::Cluster { endpoints, keyspace, found: Some(found), .. } = self else { return None };
         let (cluster, id) = (NodeId(found.cluster.parse().ok()?), NodeId(found.id.parse().ok()?));
         Some((KeyspaceThere { cluster, id, name: keyspace.clone() }, endpoints))
     }
 
     /// Returns the description as JSON without passwords.
     pub(crate) fn shown(&self) -> Value {
-        match self {
-            Description::Postgres { url } => {
-                let adapter = database(url, NodeId(0));
+        let mut shown = match self {
+            Description::Postgres { url, .. } => {
+                let adapter = database(url, NodeId(0), false);
                 let url = adapter.map_or_else(|_| String::new(), |adapter| adapter.url().to_owned());
                 json!({"kind": "postgres", "url": url})
             }
             // HTTP URLs cannot contain a password.
-            Description::Http { url } => json!({"kind": "http", "url": url}),
-            Description::Cluster { endpoints, keyspace, found } => {
+            Description::Http { url, .. } => json!({"kind": "http", "url": url}),
+            Description::Cluster { endpoints, keyspace, found, user, .. } => {
                 let mut shown = json!({"kind": "cluster", "endpoints": endpoints, "keyspace": keyspace});
                 if let Some(Found { cluster, id }) = found {
                     shown["found"] = json!({"cluster": cluster, "id": id});
                 }
+                if let Some(user) = user {
+                    shown["user"] = user.as_str().into();
+                }
                 shown
             }
+        };
+        if self.credentials().shows_certificate {
+            shown["member-certificate"] = true.into();
         }
+        shown
     }
 }
 

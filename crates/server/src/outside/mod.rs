@@ -27,7 +27,7 @@ pub(crate) use neighbour::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
-pub use client::BadUrl;
+pub use client::{BadUrl, Credentials};
 pub use cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, KeyspaceThere, MESSAGES_MAX,
     MESSAGES_PATH, PeerError, To,
@@ -43,9 +43,17 @@ use bytes::Bytes;
 
 /// Creates the adapter for the database at `url`, with this member's settings for TLS.
 #[cfg(feature = "postgres")]
-pub(crate) fn database(url: &str, participant: synod_protocols::NodeId) -> Result<Postgres, CannotUrl> {
-    let load = || Ok(crate::base::tls::outgoing::client()?.without_protocol());
-    Ok(Postgres::new(url, participant, Timing::default())?.with_tls(load))
+pub(crate) fn database(
+    url: &str,
+    participant: synod_protocols::NodeId,
+    shows_certificate: bool,
+) -> Result<Postgres, CannotUrl> {
+    use crate::base::tls::outgoing::client;
+    let adapter = Postgres::new(url, participant, Timing::default())?;
+    Ok(match shows_certificate {
+        true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),
+        false => adapter.with_tls(|| Ok(client(false)?.without_protocol())),
+    })
 }
 
 fn to_base64(bytes: &[u8]) -> String {

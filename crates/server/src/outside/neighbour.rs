@@ -1,7 +1,7 @@
 //! Identification of another cluster and its keyspace, for registration.
 
-use super::client::{Base, Client};
-use super::cluster::KeyspaceThere;
+use super::client::{Base, Client, Credentials};
+use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
 use http::StatusCode;
 use serde_json::Value;
 use std::time::Duration;
@@ -14,21 +14,28 @@ use synod_protocols::commit::one_line;
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// Finds a keyspace and the id of its cluster. Endpoints that do not answer are skipped, as long as one does.
+/// Adds the endpoints of the other members, because messages must reach the leader and follow no redirect to
+/// an unregistered address.
 ///
 /// # Errors
 /// A message with the problem, and what to do.
 pub(crate) async fn find_keyspace(
-    endpoints: &[String],
+    endpoints: &mut Vec<String>,
     name: &str,
+    credentials: Credentials,
     timeout: Duration,
 ) -> Result<KeyspaceThere, String> {
-    let client = Client::default();
+    let client = Client::new(credentials);
+    let mut advertised = Vec::new();
     let mut cluster: Option<(NodeId, Base)> = None;
     let mut why = "it has no endpoint".to_owned();
     let mut there = Err("no endpoint answered".to_owned());
-    for endpoint in endpoints {
+    for endpoint in endpoints.iter() {
         let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
         let status = match get(&client, &base, "/status", timeout).await {
+            Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _)) => {
+                return Err(format!("{base} refuses the login: register it with a user of that cluster"));
+            }
             Ok((_, status)) => status,
             Err(silent) => {
                 why = silent;
@@ -51,12 +58,28 @@ pub(crate) async fn find_keyspace(
             Some(_) => {}
             None => cluster = Some((found, base.clone())),
         }
+        let urls = status["endpoints"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        advertised = urls.filter_map(|url| Base::parse(url).ok()).map(|base| base.origin()).collect();
         if there.is_err() {
             there = keyspace_at(&client, &base, name, timeout).await;
         }
     }
     let (cluster, _) = cluster.ok_or_else(|| format!("the other cluster does not answer: {why}"))?;
+    complete(endpoints, &advertised);
     Ok(KeyspaceThere { cluster, id: there?, name: name.to_owned() })
+}
+
+/// Adds the advertised endpoints that are missing. Adds none unless all given ones are advertised: a cluster
+/// that is reached through a proxy may advertise addresses that mean something else here. Never adds an
+/// endpoint without TLS to one with TLS.
+fn complete(endpoints: &mut Vec<String>, advertised: &[Base]) {
+    let given: Vec<Base> = endpoints.iter().filter_map(|url| Base::parse(url).ok()).collect();
+    if given.iter().all(|base| advertised.contains(base)) {
+        let is_missing =
+            |base: &&Base| !given.contains(base) && given.iter().all(|one| one.is_secure == base.is_secure);
+        endpoints.extend(advertised.iter().filter(is_missing).map(Base::to_string));
+        endpoints.truncate(ENDPOINTS_MAX);
+    }
 }
 
 /// Returns the id of a keyspace, which must be on the log.

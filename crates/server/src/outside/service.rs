@@ -22,11 +22,11 @@
 //! A gateway in front of the service may respond with 401 or 403 even if the service has acted. Therefore
 //! these do not count as a refusal. If such a step is given up, it is compensated.
 
-use super::client::{BadUrl, Base, Client};
+use super::client::{BadUrl, Base, Client, Credentials};
 use crate::outputs::readable;
 use bytes::Bytes;
 use http::StatusCode;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::HashSet;
@@ -85,6 +85,11 @@ impl HttpService {
     pub fn new(url: &str, cluster: &str, timeout: Duration) -> Result<HttpService, BadUrl> {
         let (base, cluster) = (Base::parse(url)?, escape(cluster));
         Ok(HttpService { base, cluster, timeout, client: Client::default(), busy: Mutex::default() })
+    }
+
+    /// Sets the credentials for the service.
+    pub fn with_credentials(self, credentials: Credentials) -> HttpService {
+        HttpService { client: Client::new(credentials), ..self }
     }
 
     /// Validates the work of a step.
@@ -190,6 +195,11 @@ fn parse(work: &[u8]) -> Result<Post, String> {
             ASCII characters"
         ));
     }
+    if may_leave_prefix(path) {
+        return Err(
+            "the path could leave the registered URL: remove `..`, and a `//` at its beginning".into()
+        );
+    }
     if body.contains_key("given") {
         return Err(
             "the field \"given\" of the body is reserved for the outputs of earlier steps: choose another \
@@ -198,6 +208,25 @@ fn parse(work: &[u8]) -> Result<Post, String> {
         );
     }
     Ok(work.post)
+}
+
+/// True if a server may resolve a path to something outside the URL to which it is appended. Servers differ:
+/// some decode a path more than once, take `\` for `/`, or ignore the rest of a segment after `;`.
+fn may_leave_prefix(target: &str) -> bool {
+    let mut path = target.split('?').next().unwrap_or_default().as_bytes().to_vec();
+    loop {
+        let decoded: Vec<u8> = percent_decode(&path).collect();
+        if decoded == path {
+            break;
+        }
+        path = decoded;
+    }
+    let segments: Vec<&[u8]> = path.split(|byte| b"/\\".contains(byte)).collect();
+    let names_host = matches!(segments[..], [_, [], _, ..]);
+    let is_parent = |segment: &&[u8]| {
+        segment.strip_prefix(b"..").is_some_and(|rest| !rest.first().is_some_and(u8::is_ascii_alphanumeric))
+    };
+    names_host || segments.iter().any(is_parent)
 }
 
 /// Percent-encodes a name for use in an idempotency key.

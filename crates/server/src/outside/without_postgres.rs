@@ -12,7 +12,11 @@ const MISSING: &str =
 
 pub(crate) struct Postgres;
 
-pub(crate) fn database(_url: &str, _participant: NodeId) -> Result<Postgres, String> {
+pub(crate) fn database(
+    _url: &str,
+    _participant: NodeId,
+    _shows_certificate: bool,
+) -> Result<Postgres, String> {
     Ok(Postgres)
 }
 

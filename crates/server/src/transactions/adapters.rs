@@ -132,8 +132,8 @@ impl Adapters {
             return Some(Arc::clone(&known.adapter));
         }
         let new = Description::parse(&outside.description).ok()?;
-        let Description::Postgres { url } = &new else { return None };
-        let mut adapter = database(url, id).ok()?;
+        let Description::Postgres { url, member_certificate } = &new else { return None };
+        let mut adapter = database(url, id, *member_certificate).ok()?;
         if let Some(known) = self.databases.get(&id)
             && Description::parse(&known.description).is_ok_and(|old| old.is_same_place(&new))
         {

@@ -6,7 +6,7 @@
 
 use super::host::{Happened, Mailbox};
 use crate::base::spawn_local;
-use crate::outside::{ClusterPeer, Envelope, PeerError, To, admitted};
+use crate::outside::{ClusterPeer, Credentials, Envelope, PeerError, To, admitted};
 use litemap::LiteMap;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -35,10 +35,18 @@ pub(super) struct Connections {
 /// Identifies a message by its transaction and type.
 type Said = (Option<TxnId>, &'static str);
 
+/// A process in another cluster, and the way to it.
+#[derive(PartialEq, Eq)]
+pub(super) struct Remote {
+    pub(super) endpoints: Vec<String>,
+    pub(super) credentials: Credentials,
+    /// Template of the envelopes.
+    pub(super) header: Envelope,
+}
+
 struct Connection {
-    /// Endpoints that the client was created with. They may change.
-    endpoints: Vec<String>,
-    header: Envelope,
+    /// Settings that the client was created with. They may change.
+    remote: Remote,
     peer: Rc<ClusterPeer>,
     /// Messages in progress. Repetitions of them are not sent.
     under_way: Rc<RefCell<Vec<Said>>>,
@@ -98,11 +106,11 @@ impl Connections {
         &mut self,
         mailbox: &Mailbox,
         (from, to): (NodeId, NodeId),
-        (endpoints, header): (&[String], Envelope),
+        remote: Remote,
         message: Message,
     ) {
         let what = (message.txn(), message.name());
-        let Some(connection) = self.connection((from, to), endpoints, header) else { return };
+        let Some(connection) = self.connection((from, to), remote) else { return };
         {
             let mut under_way = connection.under_way.borrow_mut();
             let of_type = under_way.iter().filter(|(_, name)| *name == what.1).count();
@@ -113,7 +121,7 @@ impl Connections {
         }
         let (peer, under_way) = (Rc::clone(&connection.peer), Rc::clone(&connection.under_way));
         let (coordinator, is_for_coordinator) =
-            (connection.header.coordinator, connection.header.to != To::Coordinator);
+            (connection.remote.header.coordinator, connection.remote.header.to != To::Coordinator);
         let mailbox = mailbox.clone();
         spawn_local(async move {
             let answers = match peer.send(vec![message.clone()]).await {
@@ -130,18 +138,11 @@ impl Connections {
         });
     }
 
-    fn connection(
-        &mut self,
-        ends: (NodeId, NodeId),
-        endpoints: &[String],
-        header: Envelope,
-    ) -> Option<&Connection> {
-        let is_made =
-            |connection: &Connection| connection.endpoints == endpoints && connection.header == header;
-        if !self.connections.get(&ends).is_some_and(is_made) {
-            let peer = Rc::new(ClusterPeer::new(endpoints, header.clone(), TIMEOUT).ok()?);
-            let (endpoints, under_way) = (endpoints.to_vec(), Rc::default());
-            self.connections.insert(ends, Connection { endpoints, header, peer, under_way });
+    fn connection(&mut self, ends: (NodeId, NodeId), remote: Remote) -> Option<&Connection> {
+        if self.connections.get(&ends).is_none_or(|connection| connection.remote != remote) {
+            let peer = ClusterPeer::new(&remote.endpoints, remote.header.clone(), TIMEOUT).ok()?;
+            let peer = Rc::new(peer.with_credentials(remote.credentials.clone()));
+            self.connections.insert(ends, Connection { remote, peer, under_way: Rc::default() });
         }
         self.connections.get(&ends)
     }

@@ -1,14 +1,16 @@
 //! Messages to and from processes of other clusters.
 
+use super::connections::Remote;
 use super::host::{Happened, Host};
 use super::{Transactions, connections};
-use crate::outside::{Description, ENDPOINTS_MAX, Envelope, To};
-use crate::store::Member;
+use crate::outside::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
+use crate::store::{Member, ReplyToken};
 use std::time::Duration;
 use synod_node::processes::coordinator_of;
 use synod_node::spaces::SpaceId;
 use synod_protocols::NodeId;
 use synod_protocols::commit::Message;
+use synod_store::proto::authpb::Scope;
 use tokio::sync::mpsc::unbounded_channel;
 
 /// Maximum time for which an incoming request waits for answers. Later answers are sent as separate requests.
@@ -54,31 +56,47 @@ impl Host {
         if self.connections.give(from, to, message) {
             return true;
         }
-        let Some((endpoints, coordinator, participant, whom)) = self.connection(from, to) else {
-            return false;
-        };
+        let Some(remote) = self.remote(from, to) else { return false };
         // Only the coordinator talks to participants in other clusters. It also gets the questions of local
         // participants, so these can be dropped.
-        if from != self.processes.coordinator_id() && whom != To::Coordinator {
-            return true;
+        if from == self.processes.coordinator_id() || remote.header.to == To::Coordinator {
+            self.connections.send(&self.mailbox, (from, to), remote, message.clone());
         }
-        let reply = self::endpoints(&self.member);
-        let header = Envelope { coordinator, participant, to: whom, reply, messages: Vec::new() };
-        self.connections.send(&self.mailbox, (from, to), (&endpoints, header), message.clone());
         true
     }
 
-    /// Returns the endpoints of a process in another cluster, and the ids for the message header.
-    fn connection(&self, from: NodeId, to: NodeId) -> Option<(Vec<String>, NodeId, NodeId, To)> {
+    /// Finds a process of another cluster: a registered keyspace, or a coordinator that has contacted `from`.
+    fn remote(&self, from: NodeId, to: NodeId) -> Option<Remote> {
         let core = self.member.core.borrow();
         let machine = core.node.machine();
+        let header = |coordinator, participant, to, reply_token| Envelope {
+            coordinator,
+            participant,
+            to,
+            reply: endpoints(&self.member),
+            reply_token,
+            messages: Vec::new(),
+        };
         if let Some(outside) = machine.registry().outside().find(|outside| outside.id.0 == to.0) {
             let description = Description::parse(&outside.description).ok()?;
             let (there, endpoints) = description.elsewhere()?;
             let own = coordinator_of(self.member.config.cluster_id());
-            return Some((endpoints.to_vec(), own, to, To::Keyspace(there)));
+            let token = ReplyToken { participant: to }.sealed(&self.member.seal()?);
+            let header = header(own, to, To::Keyspace(there), token);
+            return Some(Remote {
+                endpoints: endpoints.to_vec(),
+                credentials: description.credentials(),
+                header,
+            });
         }
         let contact = machine.contact(SpaceId(from.0), to).ok()??;
-        Some((contact.endpoints, to, contact.participant, To::Coordinator))
+        let may_see_certificate =
+            machine.store().auth().check_scope(Some(&contact.user), Scope::MemberCertificate, None);
+        let credentials = Credentials {
+            authorization: Some(contact.reply_token).filter(|token| !token.is_empty()),
+            shows_certificate: may_see_certificate.is_ok(),
+        };
+        let header = header(to, contact.participant, To::Coordinator, String::new());
+        Some(Remote { endpoints: contact.endpoints, credentials, header })
     }
 }

@@ -4,7 +4,7 @@ use super::clients::Client;
 use super::host::{Happened, Host};
 use super::{HostedError, Transactions, service};
 use crate::base::spawn_local;
-use crate::outside::{Description, HttpService};
+use crate::outside::{Credentials, Description, HttpService};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::HashSet;
@@ -44,6 +44,8 @@ pub(crate) enum SagaError {
 pub(crate) struct SagaSeen {
     pub(crate) saga: SagaId,
     pub(crate) name: String,
+    /// User who started it. Empty if there was none.
+    pub(crate) user: String,
     pub(crate) state: &'static str,
     pub(crate) why: Option<String>,
     pub(crate) steps: Vec<StepSeen>,
@@ -66,12 +68,12 @@ pub(crate) struct StepSeen {
     pub(crate) attempts: u32,
 }
 
-/// Encodes the action or compensation of a step: the saga's name and the work.
-pub(crate) fn work(saga: &str, work: Bytes) -> Bytes {
-    (saga.to_owned(), work).to_bytes()
+/// Encodes the action or compensation of a step: the saga's name and user, and the work.
+pub(crate) fn work(saga: &str, user: &str, work: Bytes) -> Bytes {
+    ((saga.to_owned(), user.to_owned()), work).to_bytes()
 }
 
-fn unwrapped(action: &Bytes) -> (String, Bytes) {
+fn unwrapped(action: &Bytes) -> ((String, String), Bytes) {
     Wire::from_bytes(action.clone()).unwrap_or_default()
 }
 
@@ -174,7 +176,8 @@ impl Host {
         {
             return Service::Outside(Rc::clone(adapter));
         }
-        let Ok(Description::Http { url }) = Description::parse(&outside.description) else {
+        let Ok(Description::Http { url, member_certificate }) = Description::parse(&outside.description)
+        else {
             return Service::None;
         };
         // Include the cluster's id. A new cluster may have the name of an old one, and also numbers its sagas
@@ -183,7 +186,7 @@ impl Host {
         let Ok(adapter) = HttpService::new(&url, &cluster, SERVICE_TIMEOUT) else {
             return Service::None;
         };
-        let adapter = Rc::new(adapter);
+        let adapter = Rc::new(adapter.with_credentials(Credentials::certificate(member_certificate)));
         self.sagas.services.insert(id, (outside.description.clone(), Rc::clone(&adapter)));
         Service::Outside(adapter)
     }
@@ -237,7 +240,8 @@ impl Host {
                 (false, Some(why), None) => ("compensating", Some(why.to_owned())),
             };
             let called = shown.plan.steps.first().map(|step| unwrapped(&step.action).0);
-            SagaSeen { saga: shown.saga, name: called.unwrap_or_default(), state, why, steps }
+            let (name, user) = called.unwrap_or_default();
+            SagaSeen { saga: shown.saga, name, user, state, why, steps }
         });
         seen.collect()
     }
@@ -257,7 +261,7 @@ fn asked(message: &Message) -> Option<StepCall> {
     }
 }
 
-/// Removes the saga's name from the work, because services expect the work alone.
+/// Removes the saga's name and user from the work, because services expect the work alone.
 fn stripped(mut message: Message) -> Message {
     if let Message::Act { work, .. } | Message::Compensate { work, .. } = &mut message {
         *work = unwrapped(work).1;

@@ -33,6 +33,7 @@ fn envelope(messages: Vec<Message>) -> Envelope {
         participant: PARTICIPANT,
         to: To::Keyspace(there()),
         reply: vec!["http://127.0.0.1:23791".into()],
+        reply_token: String::new(),
         messages,
     }
 }
@@ -93,6 +94,8 @@ fn invalid_envelopes_are_refused_with_a_reason() {
         (with("coordinator", "0".into()), "not the id of a coordinator"),
         (with("participant", "-1".into()), "not the id of a coordinator"),
         (with("reply", serde_json::json!(["ftp://h"])), "neither with http://"),
+        (with("reply", serde_json::json!(["http://h/admin"])), "has a path"),
+        (with("reply-token", "a\r\nb: c".into()), "reply token"),
         (with("reply", serde_json::json!(vec!["http://h"; 17])), "exceeds the limit"),
         (
             with("keyspace", serde_json::json!({"cluster": "1", "id": "1", "name": "x".repeat(300)})),
@@ -141,14 +144,31 @@ fn dead_endpoints_are_skipped_and_redirects_to_the_leader_are_followed() {
                 async { Some((307, Some(location), String::new())) }
             })
         };
-        let endpoints = [nobody(), behind.url(), silent.url(), follower.url()];
+        let endpoints = [nobody(), behind.url(), silent.url(), follower.url(), leader.url()];
         let peer = peer(&endpoints);
         assert_eq!(peer.send(vec![decide()]).await, Ok(vec![ack()]));
         assert_eq!(peer.send(vec![decide()]).await, Ok(vec![ack()]));
         let asked = asked.lock().expect("no panic");
         let places: Vec<&str> = asked.iter().map(|(place, _)| place.as_str()).collect();
-        assert_eq!(places, ["follower", MESSAGES_PATH, "follower", MESSAGES_PATH]);
+        assert_eq!(places, ["follower", MESSAGES_PATH, MESSAGES_PATH]);
         assert!(asked.iter().all(|(_, sent)| *sent == envelope(vec![decide()])), "whole, the reply included");
+    });
+}
+
+#[test]
+fn a_redirect_to_an_unregistered_address_is_not_followed() {
+    run(async {
+        let asked = Arc::new(Mutex::new(0));
+        let counted = Arc::clone(&asked);
+        let internal = Web::start(move |_| {
+            *counted.lock().expect("no panic") += 1;
+            async { answer(vec![ack()]) }
+        });
+        let location = format!("{}/admin", internal.url());
+        let web = Web::start(move |_| std::future::ready(Some((307, Some(location.clone()), String::new()))));
+        let error = peer(&[web.url()]).send(vec![decide()]).await.expect_err("no answer");
+        assert!(matches!(&error, PeerError::Refused(why) if why.contains("not registered")), "{error}");
+        assert_eq!(*asked.lock().expect("no panic"), 0);
     });
 }
 
@@ -159,11 +179,7 @@ fn errors_of_the_other_cluster_are_passed_on() {
             (Some((404, None, "there is no keyspace bank2".into())), true, "there is no keyspace bank2"),
             (Some((503, None, "no leader is known".into())), false, "no leader is known"),
             (Some((200, None, "hello".into())), false, "invalid envelope"),
-            (
-                Some((307, Some("/v1/participant/messages".into()), String::new())),
-                false,
-                "redirected more than",
-            ),
+            (Some((403, None, "this request needs".into())), true, "this request needs"),
             (Some((307, Some("ftp://h/".into()), String::new())), false, "neither with http://"),
             (None, false, "http://127.0.0.1"),
         ];

@@ -4,6 +4,7 @@
 #[macro_use]
 mod common;
 
+mod access;
 mod alarms;
 mod auth;
 mod auto_compaction;

@@ -252,3 +252,24 @@ fn invalid_work_and_urls_are_refused_with_advice() {
     }
     assert_eq!(HttpService::check(&post("/debit", json!({"account": "a"}))), Ok(()));
 }
+
+#[test]
+fn a_path_cannot_leave_the_registered_url() {
+    let check = |path: &str| HttpService::check(&post(path, json!({})));
+    for path in [
+        "/..",
+        "/a/../../b",
+        "/%2e%2E/b",
+        "/..%2fb",
+        "/%252e%252e/b",
+        "/a\\..\\b",
+        "/..;/b",
+        "//host/b",
+        "/..?a",
+    ] {
+        assert!(check(path).is_err_and(|why| why.contains("leave the registered URL")), "{path}");
+    }
+    for path in ["/", "/a/", "/a..b", "/..a", "/a?next=../b", "/100%"] {
+        assert_eq!(check(path), Ok(()), "{path}");
+    }
+}

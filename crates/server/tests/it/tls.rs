@@ -163,6 +163,9 @@ fn a_client_is_the_user_with_the_name_of_its_certificate() {
     assert_eq!((denied.code, denied.message.as_str()), (7, "etcdserver: permission denied"));
     let stranger = secured.good_client("stranger", 33);
     assert_eq!(put(&stranger).expect_err("there is no such user"), denied);
+    let status = |client, path| get_page(&endpoint, client, path).expect("an answer").0.as_u16();
+    assert_eq!([&root, &ann].map(|client| status(client, "/v1/participants")), [200, 403]);
+    assert_eq!([&ann, &stranger].map(|client| status(client, "/status")), [200, 403]);
     // As in etcd, the JSON API ignores the certificate.
     let answer = ask(&endpoint, &root, &Method::POST, "/v3/kv/range", r#"{"key":"YQ=="}"#);
     let (_, answer) = answer.expect("an answer");

@@ -38,7 +38,7 @@ pub struct Settings {
     #[prost(uint64, tag = "3")]
     pub since: u64,
 }
-/// Permission to read or write a range of keys.
+/// Permission to read or write a range of keys, or to use another part of Synod.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
     /// Permitted access.
@@ -50,6 +50,12 @@ pub struct Permission {
     /// End of the range, as in RangeRequest.
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: ::prost::bytes::Bytes,
+    /// Synod only: the subject.
+    #[prost(enumeration = "Scope", tag = "1001")]
+    pub scope: i32,
+    /// Synod only: name of the keyspace or participant. Empty in the other scopes.
+    #[prost(string, tag = "1002")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `Permission`.
 pub mod permission {
@@ -96,4 +102,60 @@ pub struct Role {
     /// Permissions of the role, ordered by their first key.
     #[prost(message, repeated, tag = "2")]
     pub key_permission: ::prost::alloc::vec::Vec<Permission>,
+    /// Synod only: permissions outside the etcd store. etcd would mistake them for ranges of its keys.
+    #[prost(message, repeated, tag = "1001")]
+    pub scoped_permission: ::prost::alloc::vec::Vec<Permission>,
+}
+/// Synod only: the subject of a permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Scope {
+    /// A range of keys in the etcd store.
+    Store = 0,
+    /// A range of keys in the keyspace with the permission's name.
+    Keyspace = 1,
+    /// Transactions. Writing runs them, and reading lists the open ones.
+    Transactions = 2,
+    /// Sagas. Writing starts and controls them, and reading shows those of other users.
+    Sagas = 3,
+    /// Any work at the external participant with the permission's name.
+    Participant = 4,
+    /// The event streams of members.
+    Events = 5,
+    /// Messages of another cluster's coordinator to the keyspace with the permission's name.
+    Coordinator = 6,
+    /// The member's certificate on connections to that coordinator.
+    MemberCertificate = 7,
+}
+impl Scope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Store => "STORE",
+            Self::Keyspace => "KEYSPACE",
+            Self::Transactions => "TRANSACTIONS",
+            Self::Sagas => "SAGAS",
+            Self::Participant => "PARTICIPANT",
+            Self::Events => "EVENTS",
+            Self::Coordinator => "COORDINATOR",
+            Self::MemberCertificate => "MEMBER_CERTIFICATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STORE" => Some(Self::Store),
+            "KEYSPACE" => Some(Self::Keyspace),
+            "TRANSACTIONS" => Some(Self::Transactions),
+            "SAGAS" => Some(Self::Sagas),
+            "PARTICIPANT" => Some(Self::Participant),
+            "EVENTS" => Some(Self::Events),
+            "COORDINATOR" => Some(Self::Coordinator),
+            "MEMBER_CERTIFICATE" => Some(Self::MemberCertificate),
+            _ => None,
+        }
+    }
 }

@@ -1148,6 +1148,9 @@ pub struct AuthRoleGetResponse {
     /// Permissions of the role, ordered by their first key.
     #[prost(message, repeated, tag = "2")]
     pub perm: ::prost::alloc::vec::Vec<super::authpb::Permission>,
+    /// Synod only: permissions outside the etcd store.
+    #[prost(message, repeated, tag = "1001")]
+    pub scoped_perm: ::prost::alloc::vec::Vec<super::authpb::Permission>,
 }
 /// Request of RoleList.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1203,6 +1206,12 @@ pub struct AuthRoleRevokePermissionRequest {
     /// End of the permission's range.
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: ::prost::bytes::Bytes,
+    /// Synod only: the permission's scope.
+    #[prost(enumeration = "super::authpb::Scope", tag = "1001")]
+    pub scope: i32,
+    /// Synod only: name of the permission's keyspace or participant.
+    #[prost(string, tag = "1002")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Response to RoleRevokePermission.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

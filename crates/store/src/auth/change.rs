@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Auth, ROLES, ROOT, USERS, has_role, is_same_range, stored_key};
+use super::{Auth, ROLES, ROOT, USERS, has_role, stored_key};
 use crate::layout::AUTH;
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;
@@ -82,12 +82,8 @@ impl Auth {
             }
             Change::RoleRevokePermission(revoke) => {
                 let role = self.roles.get_mut(&revoke.role).ok_or(Refusal::ROLE_NOT_FOUND)?;
-                let before = role.key_permission.len();
-                role.key_permission.retain(|has| has.key != revoke.key || has.range_end != revoke.range_end);
-                if role.key_permission.len() == before {
-                    return Err(Refusal::PERMISSION_NOT_GRANTED);
-                }
-                role.key_permission.shrink_to_fit();
+                let (key, range_end, scope, name) = (revoke.key, revoke.range_end, revoke.scope, revoke.name);
+                revoke_permission(role, &Permission { key, range_end, scope, name, perm_type: 0 })?;
                 writes.push(stored(ROLES, &revoke.role, role));
                 true
             }
@@ -145,7 +141,7 @@ impl Auth {
                     return Err(Refusal::ROLE_EXISTS);
                 }
                 check_count(self.roles.len(), NAMES_MAX, "roles")?;
-                let role = Role { name: add.name.clone().into(), key_permission: Vec::new() };
+                let role = Role { name: add.name.clone().into(), ..Role::default() };
                 writes.push(stored(ROLES, &add.name, &role));
                 self.roles.insert(add.name, role);
             }
@@ -175,14 +171,25 @@ impl Auth {
 
 /// Adds a permission to a role, or changes the type of the one with the same range.
 fn grant_permission(role: &mut Role, permission: Permission) -> Result<(), Refusal> {
-    let permissions = &mut role.key_permission;
-    if let Some(has) = permissions.iter_mut().find(|has| is_same_range(has, &permission)) {
+    permission.validate()?;
+    let permissions = role.list_of(&permission);
+    if let Some(has) = permissions.iter_mut().find(|has| has.has_same_subject(&permission)) {
         has.perm_type = permission.perm_type;
         return Ok(());
     }
     check_count(permissions.len(), GRANTS_MAX, "permissions of a role")?;
-    let at = permissions.partition_point(|has| has.key <= permission.key);
+    let at = permissions.partition_point(|has| {
+        (has.scope, &has.name, &has.key) <= (permission.scope, &permission.name, &permission.key)
+    });
     permissions.insert(at, permission);
+    Ok(())
+}
+
+fn revoke_permission(role: &mut Role, permission: &Permission) -> Result<(), Refusal> {
+    let permissions = role.list_of(permission);
+    let at = permissions.iter().position(|has| has.has_same_subject(permission));
+    permissions.remove(at.ok_or(Refusal::PERMISSION_NOT_GRANTED)?);
+    permissions.shrink_to_fit();
     Ok(())
 }
 

@@ -5,7 +5,7 @@
 
 use alloc::format;
 
-use super::{Auth, has_role, is_same_range};
+use super::{Auth, has_role};
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::refusal::{Code, Refusal};
@@ -58,8 +58,8 @@ impl Auth {
             }
             Change::RoleGrantPermission(grant) => {
                 let new = grant.perm.as_ref()?;
-                let mut old = self.role(&grant.name).into_iter().flat_map(|role| &role.key_permission);
-                let exists = old.any(|old| is_same_range(old, new));
+                let mut old = self.role(&grant.name).into_iter().flat_map(Role::permissions);
+                let exists = old.any(|old| old.has_same_subject(new));
                 (!exists).then(|| permission_bytes(new))
             }
             _ => None,
@@ -77,9 +77,9 @@ fn user_bytes(user: &User) -> u64 {
 }
 
 fn role_bytes(role: &Role) -> u64 {
-    record_bytes(role.name.len()) + role.key_permission.iter().map(permission_bytes).sum::<u64>()
+    record_bytes(role.name.len()) + role.permissions().map(permission_bytes).sum::<u64>()
 }
 
 fn permission_bytes(permission: &Permission) -> u64 {
-    GRANT_BYTES + (permission.key.len() + permission.range_end.len()) as u64
+    GRANT_BYTES + (permission.name.len() + permission.key.len() + permission.range_end.len()) as u64
 }

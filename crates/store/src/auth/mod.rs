@@ -1,4 +1,5 @@
-//! Users, roles and permissions, with the semantics of etcd.
+//! Users, roles and permissions, with the semantics of etcd. Permissions in further
+//! [scopes](crate::proto::authpb::Scope) cover the other parts of Synod.
 //!
 //! All replicas have them. A member checks a client's request against its own copy before it proposes the
 //! request. The log entry has the revision of that copy, see [`checked_entry`](crate::checked_entry). If
@@ -11,6 +12,7 @@ mod access;
 mod change;
 mod memory;
 mod refusals;
+mod scope;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -23,7 +25,7 @@ use prost::Message;
 
 use crate::layout::AUTH;
 use crate::map::OrderedMap;
-use crate::proto::authpb::{Permission, Role, Settings, User};
+use crate::proto::authpb::{Role, Settings, User};
 use crate::refusal::Error;
 
 /// Name of the user that must exist before permissions can be enabled, and of the role with all permissions.
@@ -141,10 +143,6 @@ impl fmt::Debug for Auth {
 /// Returns the map key of a user or role.
 fn stored_key(kind: u8, name: &str) -> Bytes {
     [&[AUTH, kind][..], name.as_bytes()].concat().into()
-}
-
-fn is_same_range(one: &Permission, other: &Permission) -> bool {
-    one.key == other.key && one.range_end == other.range_end
 }
 
 fn has_role(user: &User, role: &str) -> bool {

@@ -1,15 +1,16 @@
-//! Users, roles and permissions. The expected answers are those of etcd 3.4.
+//! Users, roles and permissions. The expected answers are those of etcd 3.5.30.
 
 use crate::support::{delete_op, put, put_op, range, range_op, txn, txn_op};
 use bytes::Bytes;
 use synod_store::auth::{Auth, ROOT};
-use synod_store::proto::authpb::Permission;
 use synod_store::proto::authpb::permission::Type;
+use synod_store::proto::authpb::{Permission, Scope};
 use synod_store::proto::etcdserverpb::auth_change::Change;
 use synod_store::proto::etcdserverpb::*;
 use synod_store::proto::synodpb::LeaseExpire;
 use synod_store::{
     Command, MemoryMap, Refusal, Store, change_entry, checked_entry, checked_lease_entry, entry_content,
+    prefix_end,
 };
 
 type Memory = Store<MemoryMap>;
@@ -37,7 +38,12 @@ fn add_role(name: &str) -> Change {
 }
 
 fn permit(role: &str, access: Type, key: &'static str, range_end: &'static str) -> Change {
-    let perm = Permission { perm_type: access as i32, key: key.into(), range_end: range_end.into() };
+    let perm = Permission {
+        perm_type: access as i32,
+        key: key.into(),
+        range_end: range_end.into(),
+        ..Default::default()
+    };
     Change::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) })
 }
 
@@ -172,14 +178,23 @@ fn a_command_is_refused_if_users_or_roles_have_changed_since_its_check() {
 #[test]
 fn a_lease_needs_permissions_for_all_its_keys_and_expires_without_a_user() {
     let mut store = enabled(&[(Type::Write, "a", "")]);
-    apply(&mut store, Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 }).encode()).unwrap();
-    let revision = store.auth().revision();
+    let (revision, grant) =
+        (store.auth().revision(), Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 }));
+    assert_eq!(apply(&mut store, grant.encode()), Err(Refusal::USER_EMPTY), "it was never checked");
+    apply(&mut store, checked_entry(revision, &grant.encode())).unwrap();
+    let put_in_txn = RequestOp {
+        request: Some(request_op::Request::RequestPut(PutRequest { lease: 7, ..put("a", "1") })),
+    };
+    let nested =
+        Command::Txn(txn(vec![], vec![], vec![txn_op(txn(vec![], vec![put_in_txn], vec![]))])).encode();
     let put_of = |key| Command::Put(PutRequest { lease: 7, ..put(key, "1") }).encode();
     let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }).encode();
     for (user, command, expected) in [
         (Some("u"), put_of("a"), Ok(())),
         (Some("u"), put_of("a"), Ok(())),
+        (Some("u"), nested.clone(), Ok(())),
         (Some(ROOT), put_of("b"), Ok(())),
+        (Some("u"), nested.clone(), Err(Refusal::PERMISSION_DENIED)),
         (Some("u"), put_of("a"), Err(Refusal::PERMISSION_DENIED)),
         (Some("u"), revoke.clone(), Err(Refusal::PERMISSION_DENIED)),
         (None, revoke.clone(), Err(Refusal::USER_EMPTY)),
@@ -253,4 +268,63 @@ fn a_permission_does_not_keep_the_buffer_of_its_entry() {
     let entry = checked_entry(store.auth().revision(), &change_entry(permit("r", Type::Read, "a", "b")));
     apply(&mut store, entry.clone()).unwrap();
     assert!(entry.is_unique());
+}
+
+#[test]
+fn listing_the_leases_needs_read_access_to_all_their_keys() {
+    let mut store = enabled(&[(Type::Read, "b", "d")]);
+    let revision = store.auth().revision();
+    for (id, key, is_permitted) in [(1, "c", true), (2, "b", true), (3, "d", false)] {
+        let (grant, put) = (LeaseGrantRequest { id, ttl: 9 }, PutRequest { lease: id, ..put(key, "1") });
+        for command in [Command::LeaseGrant(grant), Command::Put(put)] {
+            apply(&mut store, checked_entry(revision, &command.encode())).unwrap();
+        }
+        assert_eq!(store.check_keys_of_all_leases(Some("u")).is_ok(), is_permitted, "{key}");
+    }
+    assert!(store.check_keys_of_all_leases(Some(ROOT)).is_ok());
+}
+
+fn scoped(scope: Scope, name: &str, prefix: Option<&'static str>, access: Type) -> Change {
+    let (key, range_end) =
+        prefix.map(|prefix| (prefix.into(), prefix_end(prefix.as_bytes()))).unwrap_or_default();
+    let perm =
+        Permission { perm_type: access as i32, key, range_end, scope: scope as i32, name: name.into() };
+    Change::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) })
+}
+
+#[test]
+fn a_permission_counts_only_in_its_scope_and_for_its_name() {
+    let mut store = enabled(&[(Type::Readwrite, "s", "")]);
+    change(&mut store, scoped(Scope::Keyspace, "bank", Some("a/"), Type::Read)).unwrap();
+    change(&mut store, scoped(Scope::Keyspace, "bank", Some("a/w"), Type::Write)).unwrap();
+    change(&mut store, scoped(Scope::Participant, "ledger", None, Type::Read)).unwrap();
+    let (auth, u) = (store.auth(), Some("u"));
+    let may = |name, key: &str, access| auth.check_keyspace(u, name, (key.as_bytes(), b""), access).is_ok();
+    assert!(may("bank", "a/1", Type::Read) && may("bank", "a/w", Type::Readwrite));
+    assert!(!may("bank", "a/1", Type::Readwrite) && !may("bank", "a0", Type::Read));
+    assert!(!may("other", "a/1", Type::Read) && !may("bank", "s", Type::Read) && !may("", "s", Type::Read));
+    assert!(auth.check_read(u, b"a/1", b"").is_err());
+    assert!(auth.check_named(u, Scope::Participant, "ledger").is_ok());
+    assert!(auth.check_named(u, Scope::Participant, "bank").is_err());
+    assert!(auth.check_scope(u, Scope::Transactions, None).is_err());
+    assert_eq!(auth.role("r").unwrap().key_permission.len(), 1, "etcd sees only this list");
+}
+
+#[test]
+fn a_permission_whose_restriction_would_be_ignored_is_refused() {
+    let mut store = enabled(&[]);
+    for wrong in [
+        scoped(Scope::Participant, "far", Some("a/"), Type::Read),
+        scoped(Scope::Events, "bank", None, Type::Read),
+        scoped(Scope::Store, "bank", Some("a/"), Type::Read),
+        scoped(Scope::Keyspace, "", Some("a/"), Type::Read),
+    ] {
+        assert!(change(&mut store, wrong.clone()).is_err(), "{wrong:?}");
+    }
+}
+
+#[test]
+fn the_end_of_a_prefix_is_the_next_string_of_its_length_or_shorter() {
+    let ends = [&b"user/"[..], b"a\xFF", b"\xFF\xFF", b""].map(prefix_end);
+    assert_eq!(ends, [&b"user0"[..], b"b", b"\0", b"\0"]);
 }

@@ -12,7 +12,7 @@ use crate::client::http::is_secure;
 use crate::client::tls;
 use crate::del;
 use crate::failure::{Done, Failure};
-use crate::keys::{prefix_end, random_prefix};
+use crate::keys::random_prefix;
 use crate::progress::Progress;
 use crate::runtime::{asked_to_stop, block_on};
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use std::time::Duration;
 use synod_bench::{Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
 use synod_server::parse_duration;
 use synod_server::tls::Protocol;
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::DeleteRangeRequest;
 use tokio::time::timeout;
 

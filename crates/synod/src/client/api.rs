@@ -102,6 +102,8 @@ pub struct Session {
     timeout: Duration,
     /// Session token of the store. It is sent with every call.
     token: Option<String>,
+    /// Name and password of the user, as the header `Authorization`.
+    authorization: Option<String>,
 }
 
 impl Session {
@@ -111,7 +113,14 @@ impl Session {
         let endpoints: Vec<String> = endpoints.iter().map(|address| endpoint(address)).collect();
         let target = endpoints.get(number % endpoints.len().max(1)).map_or("", String::as_str);
         let client = client_of(target);
-        Session { endpoints, turns: number, client, timeout, token: None }
+        Session { endpoints, turns: number, client, timeout, token: None, authorization: None }
+    }
+
+    /// Creates a session with the endpoints, the timeout and the user of a command.
+    pub fn of(cluster: &Cluster) -> Result<Session, CallError> {
+        let invalid = |message| CallError::Refused { status: 400, code: String::new(), message };
+        let authorization = cluster.login.basic().map_err(invalid)?;
+        Ok(Session { authorization, ..Session::new(cluster.endpoints(), 0, cluster.timeout) })
     }
 
     /// Sets the session token for all later calls.
@@ -150,6 +159,9 @@ impl Session {
                 Attempt::Unknown(why) if method != Method::GET => return Err(CallError::Unknown(why)),
                 Attempt::Elsewhere(leader) if leader == self.target() => {
                     "it redirects to itself: its cluster has no leader yet".to_owned()
+                }
+                Attempt::Elsewhere(leader) if is_secure(self.target()) && !is_secure(&leader) => {
+                    format!("it redirects to {leader}, which is not encrypted")
                 }
                 Attempt::Elsewhere(leader) if redirects < REDIRECTS_MAX && Instant::now() < until => {
                     if redirects > 0 {
@@ -199,9 +211,11 @@ impl Session {
             Ok(Err(why)) => return Attempt::NotDone(why),
             Err(_) => return Attempt::NotDone(NO_CONNECTION.into()),
         }
-        let token = self.token.as_deref().map(|token| ("synod-session", token));
+        let headers = [("synod-session", &self.token), ("authorization", &self.authorization)];
+        let headers: Vec<_> =
+            headers.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))).collect();
         let body = body.map(Value::to_string).unwrap_or_default();
-        let asked = self.client.ask(method, path, token.as_slice(), body);
+        let asked = self.client.ask(method, path, &headers, body);
         let answer = match tokio::time::timeout_at(until.into(), asked).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(NoAnswer::NotSent(why))) => return Attempt::NotDone(why),
@@ -237,7 +251,7 @@ pub fn client_of(endpoint: &str) -> HttpClient {
 
 /// Sends one request of a command. `path` is, for example, `/v1/sagas`.
 pub fn call(cluster: &Cluster, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CallError> {
-    block_on(Session::new(cluster.endpoints(), 0, cluster.timeout).call(method, path, body))
+    block_on(Session::of(cluster)?.call(method, path, body))
 }
 
 /// Repeats an idempotent request until it succeeds, is refused with a status from 400 to 499, or the time is

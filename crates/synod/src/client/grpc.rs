@@ -107,10 +107,29 @@ pub async fn call_by<Request: Message, Answer: Message + Default>(
     request: &Request,
 ) -> Result<Answer, CallError> {
     let token = authenticate(login, endpoints, timeout).await?;
-    call_as(token.as_ref(), endpoints, timeout, method, request).await.map_err(|error| match error {
-        CallError::Refused { code, message } => CallError::refused(code, message),
-        other => other,
-    })
+    call_as(token.as_ref(), endpoints, timeout, method, request).await
+}
+
+/// Same as [`call_by`], for a call that must work without a quorum, which a login needs.
+pub async fn call_without_quorum<Request: Message, Answer: Message + Default>(
+    login: &Login,
+    endpoints: &[String],
+    timeout: Duration,
+    method: &str,
+    request: &Request,
+) -> Result<Answer, CallError> {
+    let password = login.basic().map_err(invalid_login)?.and_then(|value| value.try_into().ok());
+    match call_as(password.as_ref(), endpoints, timeout, method, request).await {
+        // etcd accepts only tokens.
+        Err(CallError::Refused { message, .. }) if message == Refusal::INVALID_TOKEN.message => {
+            call_by(login, endpoints, timeout, method, request).await
+        }
+        answer => answer,
+    }
+}
+
+fn invalid_login(message: String) -> CallError {
+    CallError::Refused { code: Code::InvalidArgument.number().into(), message }
 }
 
 /// Returns a token for the user of a command. `None`: it has no user, or permissions are not checked.
@@ -119,12 +138,8 @@ pub async fn authenticate(
     endpoints: &[String],
     timeout: Duration,
 ) -> Result<Option<HeaderValue>, CallError> {
-    let Some(user) = &login.user else { return Ok(None) };
-    let Some(password) = user.password.clone() else {
-        let message = "--user and SYNOD_USER need a name, a colon and the password".to_owned();
-        return Err(CallError::Refused { code: Code::InvalidArgument.number().into(), message });
-    };
-    let request = AuthenticateRequest { name: user.name.clone(), password };
+    let Some((name, password)) = login.name_and_password().map_err(invalid_login)? else { return Ok(None) };
+    let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
     let answer: Result<AuthenticateResponse, CallError> =
         call(endpoints, timeout, AUTHENTICATE, &request).await;
     match answer {
@@ -146,7 +161,7 @@ pub async fn call<Request: Message, Answer: Message + Default>(
 }
 
 /// Same as [`call`], with the token of a user.
-async fn call_as<Request: Message, Answer: Message + Default>(
+pub async fn call_as<Request: Message, Answer: Message + Default>(
     token: Option<&HeaderValue>,
     endpoints: &[String],
     timeout: Duration,
@@ -194,7 +209,7 @@ async fn call_encoded(
                 Err(error) => error.to_string(),
             },
             Ok(Ok(Err((code, message)))) if code != UNAVAILABLE => {
-                return Err(CallError::Refused { code, message });
+                return Err(CallError::refused(code, message));
             }
             Ok(Ok(Err((code, message)))) => {
                 if is_read || !OUTCOME_UNKNOWN.iter().any(|part| message.contains(part)) {

@@ -5,7 +5,6 @@
 use super::Probe;
 use super::log::Log;
 use super::session::{Lost, Session};
-use crate::keys::prefix_end;
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde_json::{Map, Value, json};
@@ -14,6 +13,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_check::history::{Call, Header, History, Operation, Outcome, Reply};
 use synod_protocols::rng::Rng;
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use synod_store::proto::etcdserverpb::request_op::Request;
 use synod_store::proto::etcdserverpb::response_op::Response;
@@ -113,7 +113,7 @@ impl Shared {
     pub async fn clean_up(&self, session: &mut Session, timeout: Duration) {
         let all = DeleteRangeRequest {
             key: self.prefix.clone().into(),
-            range_end: prefix_end(&self.prefix.clone().into()),
+            range_end: prefix_end(self.prefix.as_bytes()),
             ..DeleteRangeRequest::default()
         };
         let _ =

@@ -22,7 +22,7 @@ pub struct LogOptions {
     /// Lowest severity of log messages [default: info]
     #[arg(long, env = "SYNOD_LOG_LEVEL", value_name = "error|warn|info")]
     pub log_level: Option<String>,
-    /// File to which every request to change members, users or roles is added, or `-` for standard output
+    /// File to which administrative and refused requests are added, or `-` for standard output
     #[arg(long, env = "SYNOD_AUDIT_LOG", value_name = "FILE")]
     pub audit_log: Option<String>,
 }

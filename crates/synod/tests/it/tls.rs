@@ -110,7 +110,10 @@ fn members_use_tls_to_databases_and_other_clusters() {
         assert!(code == 0, "{command:?}: {said}{error}");
     };
     run(&there, &["keyspace", "create", "bank", "--model", "linearizable"]);
-    run(&here, &["participant", "add", "bank", "--cluster", &there, "--keyspace", "bank"]);
+    let add = ["participant", "add", "bank", "--cluster", &there, "--keyspace", "bank"];
+    let (code, _, error) = synod(folder, &[&add[..], &["--endpoints", &here], &IDENTITY].concat());
+    assert!(code == 1 && error.contains("certificate"), "it is shown only on request: {error}");
+    run(&here, &[&add[..], &["--member-certificate"]].concat());
 
     let files = tempfile::tempdir().expect("a directory");
     give_to_postgres(files.path());

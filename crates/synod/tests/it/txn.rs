@@ -157,6 +157,7 @@ fn order(demo: &Demo, keyspace: &str, message: Message) {
         participant: NodeId(7),
         to: To::Keyspace(KeyspaceThere { cluster, id: NodeId(id), name: keyspace.into() }),
         reply: vec!["http://127.0.0.1:1".into()],
+        reply_token: String::new(),
         messages: vec![message],
     };
     let body = String::from_utf8(envelope.encode().to_vec()).expect("JSON");

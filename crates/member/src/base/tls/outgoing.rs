@@ -14,27 +14,29 @@ use std::sync::Arc;
 
 thread_local! {
     static OPTIONS: RefCell<Security> = RefCell::default();
-    /// Loaded for the first connection, because most members need none.
-    static LOADED: RefCell<Option<Reloading<Client>>> = const { RefCell::new(None) };
+    /// Clients without and with the member's certificate. Each is loaded for its first connection, because
+    /// most members need none.
+    static LOADED: RefCell<[Option<Reloading<Client>>; 2]> = const { RefCell::new([None, None]) };
 }
 
 /// Sets the options of the member on this thread, which are those of its client port. Servers are verified
-/// with its trusted authorities and those of the operating system. Servers that ask for a certificate get the
-/// member's.
+/// with its trusted authorities and those of the operating system.
 pub(crate) fn configure(security: &Security) {
     OPTIONS.set(security.clone());
-    LOADED.set(None);
+    LOADED.set([None, None]);
 }
 
-/// Returns the TLS client for a new connection.
+/// Returns the TLS client for a new connection. A server that asks for a certificate gets the member's only
+/// if `shows_certificate` is true.
 ///
 /// # Errors
 /// The reason why a file cannot be used.
-pub fn client() -> Result<Arc<Client>, String> {
+pub fn client(shows_certificate: bool) -> Result<Arc<Client>, String> {
     LOADED.with_borrow_mut(|loaded| {
+        let loaded = &mut loaded[usize::from(shows_certificate)];
         if loaded.is_none() {
             let security = OPTIONS.with_borrow(Security::clone);
-            *loaded = Some(Reloading::new(files(&security), move || load(&security))?);
+            *loaded = Some(Reloading::new(files(&security), move || load(&security, shows_certificate))?);
         }
         let reloading = loaded.as_ref().expect("just loaded");
         // The client port reports the same changes.
@@ -42,7 +44,7 @@ pub fn client() -> Result<Arc<Client>, String> {
     })
 }
 
-fn load(security: &Security) -> Result<Client, String> {
+fn load(security: &Security, shows_certificate: bool) -> Result<Client, String> {
     let own = match &security.trusted_ca_file {
         Some(path) => authorities(path)?,
         None => RootCertStore::empty(),
@@ -53,6 +55,6 @@ fn load(security: &Security) -> Result<Client, String> {
         Err(why) => return Err(why),
     };
     roots.roots.extend(own.roots);
-    let identity = security.cert_file.clone().zip(security.key_file.clone());
+    let identity = security.cert_file.clone().zip(security.key_file.clone()).filter(|_| shows_certificate);
     Client::trusting(roots, &ClientFiles { identity, ..ClientFiles::default() })
 }

@@ -3,7 +3,11 @@
 //! [`synod_store::auth`] decides what a user may do. Passwords are hashed here, before a change enters the
 //! log: replicas would compute different hashes, and would be busy for a long time.
 
+mod credentials;
 mod tokens;
+
+pub use credentials::{Credentials, basic_authorization};
+pub use tokens::ReplyToken;
 
 use super::calls::{AskError, failure};
 use super::etcd::{decode, header, refuse, seal};
@@ -12,16 +16,17 @@ use crate::base::clock;
 use crate::base::spawn_local;
 use crate::transport::grpc::Responder;
 use bytes::Bytes;
-use http::HeaderValue;
+use credentials::Verified;
 use prost::Message;
-use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_node::spaces::{Query, Response};
 use synod_node::{Outcome, Request};
 use synod_protocols::Time;
-use synod_protocols::log::{Index, Ticket};
+use synod_protocols::log::Ticket;
+use synod_store::auth::Auth;
 use synod_store::proto::etcdserverpb::auth_change::Change;
 use synod_store::proto::etcdserverpb::{
     AuthEnableResponse, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
@@ -30,7 +35,7 @@ use synod_store::proto::etcdserverpb::{
 };
 use synod_store::{Code, Command, Refusal, change_entry, checked_entry, checked_lease_entry, limited_entry};
 use tokens::{Token, Used};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -40,6 +45,8 @@ const HASH_COST: u32 = 10;
 const HASHES_AT_ONCE: usize = 2;
 /// Maximum number of waiting and computed hashes. Further calls are refused.
 const HASHES_MAX: usize = 1_000;
+/// Maximum time for which a member tries to learn newer permissions, before it refuses by those that it knows.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Hash that no password has, for users that do not exist. Otherwise the time of the response would tell
 /// which users exist.
 const NOBODY: &str = "$2b$10$.....................................................";
@@ -98,27 +105,11 @@ impl AuthCall {
     }
 }
 
-/// Proof of a call's user.
-#[derive(Clone)]
-pub(super) struct Credentials {
-    token: Option<HeaderValue>,
-    /// Common name of the client's certificate.
-    common_name: Option<Rc<str>>,
-    /// Content of the token, once it was accepted. It then does not expire before the call ends, because
-    /// calls may wait for a lock for any time.
-    opened: OnceCell<Token>,
-}
-
-impl Credentials {
-    pub(super) fn new(token: Option<HeaderValue>, common_name: Option<Rc<str>>) -> Credentials {
-        Credentials { token, common_name, opened: OnceCell::new() }
-    }
-}
-
 /// State of authentication at this member.
 pub(super) struct Sessions {
     used: Used,
-    hashes: Rc<Semaphore>,
+    verified: Verified,
+    hashes: Arc<Semaphore>,
     /// Requests in progress, with the revision of users and roles at which they were permitted. Empty unless
     /// permissions are checked.
     permitted: HashMap<Ticket, u64>,
@@ -128,8 +119,14 @@ pub(super) struct Sessions {
 
 impl Default for Sessions {
     fn default() -> Sessions {
-        let hashes = Rc::new(Semaphore::new(HASHES_AT_ONCE));
-        Sessions { used: Used::default(), hashes, permitted: HashMap::new(), pending_bytes: 0 }
+        let hashes = Arc::new(Semaphore::new(HASHES_AT_ONCE));
+        Sessions {
+            used: Used::default(),
+            verified: Verified::default(),
+            hashes,
+            permitted: HashMap::new(),
+            pending_bytes: 0,
+        }
     }
 }
 
@@ -158,12 +155,10 @@ pub(super) fn stamped(
     encoded: Bytes,
 ) -> Result<Bytes, Refusal> {
     let encoded = limited_entry(command, encoded, member.config.delete_buffer);
-    Ok(match (checked(member), command.guarded_lease()) {
-        (None, _) => encoded,
-        (Some(revision), None) => checked_entry(revision, &encoded),
-        (Some(revision), Some(_)) => {
-            checked_lease_entry(revision, user(member, credentials)?.as_deref(), &encoded)
-        }
+    Ok(match checked(member) {
+        None => encoded,
+        Some(revision) if command.guarded_leases().is_empty() => checked_entry(revision, &encoded),
+        Some(revision) => checked_lease_entry(revision, credentials.user(member)?.as_deref(), &encoded),
     })
 }
 
@@ -172,55 +167,17 @@ pub(super) fn checked(member: &Member) -> Option<u64> {
     member.core.borrow().node.machine().store().auth().checked()
 }
 
-/// Returns the log index that this member has to apply before it can verify a call's token.
-pub(super) fn awaited(member: &Member, token: Option<&HeaderValue>) -> Option<Index> {
-    let index = tokens::index(token?.to_str().ok()?)?;
-    (index > member.applied_index()).then_some(index)
-}
-
-/// Returns the user of a call: that of its token or, without a token, that of the client's certificate.
-pub(super) fn user(
-    member: &Member,
-    Credentials { token, common_name, opened }: &Credentials,
-) -> Result<Option<String>, Refusal> {
-    let Some(token) = token else { return Ok(common_name.as_deref().map(str::to_owned)) };
-    let open = || {
-        let (text, seal) = (token.to_str().ok()?, member.seal()?);
-        member.calls.borrow_mut().auth.used.open(&seal, text, clock::now())
-    };
-    let token = opened.get().cloned().or_else(open);
-    let core = member.core.borrow();
-    let auth = core.node.machine().store().auth();
-    match token {
-        Some(token) if auth.accepts_token(&token.user, token.revision) => {
-            Ok(Some(opened.get_or_init(|| token).user.clone()))
-        }
-        _ => Err(Refusal::INVALID_TOKEN),
-    }
-}
-
-/// Checks if a user may call a method of the Auth service.
-pub(super) fn permit(
-    member: &Member,
-    call: AuthCall,
-    message: &Bytes,
-    user: Option<&str>,
-) -> Result<(), Refusal> {
-    let core = member.core.borrow();
-    let auth = core.node.machine().store().auth();
-    let is_own = match call {
-        AuthCall::Authenticate | AuthCall::Status => true,
+/// True if a call reads only the user who makes it, or one of that user's roles.
+pub(super) fn is_own(auth: &Auth, call: AuthCall, message: &Bytes, user: Option<&str>) -> bool {
+    match call {
         AuthCall::UserGet => {
-            let asked: AuthUserGetRequest = decode(message.clone())?;
-            user == Some(asked.name.as_str())
+            decode::<AuthUserGetRequest>(message.clone()).is_ok_and(|asked| user == Some(&asked.name))
         }
-        AuthCall::RoleGet => {
-            let asked: AuthRoleGetRequest = decode(message.clone())?;
+        AuthCall::RoleGet => decode::<AuthRoleGetRequest>(message.clone()).is_ok_and(|asked| {
             user.and_then(|user| auth.user(user)).is_some_and(|user| user.roles.contains(&asked.role))
-        }
-        AuthCall::UserList | AuthCall::RoleList | AuthCall::Change(_) => false,
-    };
-    if is_own { Ok(()) } else { auth.check_admin(user) }
+        }),
+        _ => false,
+    }
 }
 
 /// Executes a call that is permitted now.
@@ -234,7 +191,7 @@ pub(super) fn serve(
     let checked = checked(member);
     let member = Rc::clone(member);
     spawn_local(async move {
-        let (member, waiting) = (&*member, Waiting { responder: &mut responder, deadline });
+        let (member, waiting) = (&*member, Waiting { responder: Some(&mut responder), deadline });
         match call {
             AuthCall::Authenticate => {
                 let result = authenticate(member, message, waiting).await;
@@ -244,17 +201,10 @@ pub(super) fn serve(
                 let result = change(member, call, message, checked, waiting).await;
                 finish(member, responder, result);
             }
-            _ => {
-                let permitted = up_to_date(member).await.and_then(|()| match call {
-                    // Everybody may ask for the status.
-                    AuthCall::Status => Ok(()),
-                    _ => recheck(member, checked),
-                });
-                match permitted {
-                    Ok(()) => look_up(member, call, message, responder),
-                    Err(refusal) => finish::<AuthStatusResponse>(member, responder, Err(refusal)),
-                }
-            }
+            _ => match up_to_date(member).await.and_then(|()| recheck(member, checked)) {
+                Ok(()) => look_up(member, call, message, responder),
+                Err(refusal) => finish::<AuthStatusResponse>(member, responder, Err(refusal)),
+            },
         }
     });
 }
@@ -278,13 +228,25 @@ pub(super) fn is_denial(refusal: &Refusal) -> bool {
     [Refusal::PERMISSION_DENIED, Refusal::USER_EMPTY, Refusal::USER_NOT_FOUND].contains(refusal)
 }
 
+/// True if a call was refused for lack of a permission, or for a wrong token or password.
+pub fn is_access_refusal(refusal: &Refusal) -> bool {
+    is_denial(refusal) || [Refusal::INVALID_TOKEN, Refusal::AUTH_FAILED].contains(refusal)
+}
+
+/// Same as [`up_to_date`], but gives up soon, so that a member without a quorum still responds.
+pub(super) async fn try_to_catch_up(member: &Member) {
+    if member.status().log.leader.is_some() {
+        let _ = timeout(CATCH_UP_TIMEOUT, up_to_date(member)).await;
+    }
+}
+
 /// Waits until this member knows all users and roles that existed when the call arrived.
 pub(super) async fn up_to_date(member: &Member) -> Result<(), Refusal> {
     member.ask(Request::Read(Query::Reached)).await.map(drop).map_err(refused)
 }
 
 /// Refuses a read if users or roles have changed since it was permitted, because this member may have lagged
-/// behind then. `checked` is from that time, see [`synod_store::auth::Auth::checked`].
+/// behind then. `checked` is from that time, see [`Auth::checked`].
 pub(super) fn recheck(member: &Member, checked: Option<u64>) -> Result<(), Refusal> {
     let core = member.core.borrow();
     let is_permitted = core.node.machine().store().auth().still_permits(checked);
@@ -313,7 +275,8 @@ fn look_up(member: &Member, call: AuthCall, message: Bytes, responder: Responder
         AuthCall::RoleGet => {
             let found = decode::<AuthRoleGetRequest>(message).and_then(|asked| {
                 let role = auth.role(&asked.role).ok_or(Refusal::ROLE_NOT_FOUND)?;
-                Ok(AuthRoleGetResponse { header, perm: role.key_permission.clone() })
+                let (perm, scoped_perm) = (role.key_permission.clone(), role.scoped_permission.clone());
+                Ok(AuthRoleGetResponse { header, perm, scoped_perm })
             });
             finish(member, responder, found);
         }
@@ -326,8 +289,6 @@ fn look_up(member: &Member, call: AuthCall, message: Bytes, responder: Responder
 
 /// Changes users or roles. The change is refused if they have changed, or if permissions were enabled, since
 /// it was permitted. `checked` is [`Auth::checked`] at that time.
-///
-/// [`Auth::checked`]: synod_store::auth::Auth::checked
 async fn change(
     member: &Member,
     call: ChangeCall,
@@ -398,66 +359,74 @@ async fn authenticate(
     let AuthenticateRequest { name, password } = decode(message)?;
     // Otherwise a member that lags behind could accept an old password.
     up_to_date(member).await?;
-    let (revision, stored) = {
-        let core = member.core.borrow();
-        let auth = core.node.machine().store().auth();
-        if !auth.is_enabled() {
-            return Err(Refusal::AUTH_NOT_ENABLED);
-        }
-        // A user without a password cannot log in, even if a password was set later.
-        let stored = auth.user(&name).filter(|user| {
-            !user.password.is_empty() && !user.options.as_ref().is_some_and(|options| options.no_password)
-        });
-        (auth.revision(), stored.map(|user| String::from_utf8_lossy(&user.password).into_owned()))
-    };
-    let is_known = stored.is_some();
-    let stored = stored.unwrap_or_else(|| NOBODY.to_owned());
-    // A hash that cannot be read has no password.
-    let is_right = run(member, waiting, move || bcrypt::verify(password, &stored).unwrap_or(false)).await?;
-    if !(is_known && is_right) {
+    let revision = checked(member).ok_or(Refusal::AUTH_NOT_ENABLED)?;
+    let stored = stored_hash(member, &name);
+    let permit = hashing_permit(member, waiting).await?;
+    if !is_password(password, stored).await? {
         return Err(Refusal::AUTH_FAILED);
     }
+    drop(permit);
     let seal = seal(member).await?;
     let token = Token::new(name, revision).sealed(&seal, member.applied_index());
     Ok(AuthenticateResponse { header: Some(header(member)), token })
 }
 
+/// Returns the hash of a user's password. A user who was added without a password has none, even if one was set
+/// later.
+fn stored_hash(member: &Member, name: &str) -> Option<String> {
+    let core = member.core.borrow();
+    let user = core.node.machine().store().auth().user(name)?;
+    let has_password = !user.password.is_empty() && !user.options.is_some_and(|options| options.no_password);
+    has_password.then(|| String::from_utf8_lossy(&user.password).into_owned())
+}
+
+/// Compares a password with a stored hash, on another thread.
+async fn is_password(password: String, stored: Option<String>) -> Result<bool, Refusal> {
+    // A hash that cannot be read has no password.
+    let verify = move || {
+        bcrypt::verify(password, stored.as_deref().unwrap_or(NOBODY)).unwrap_or(false) && stored.is_some()
+    };
+    spawn_blocking(verify).await.map_err(|_| STOPPED)
+}
+
 async fn hash(member: &Member, waiting: Waiting<'_>, password: String) -> Result<String, Refusal> {
-    run(member, waiting, move || bcrypt::non_truncating_hash(password, HASH_COST)).await?.map_err(|error| {
-        match error {
-            bcrypt::BcryptError::Truncation(_) => {
-                Refusal::new(Code::InvalidArgument, "the password is too long: use at most 71 bytes")
-            }
-            error => Refusal::new(Code::Unavailable, format!("the password cannot be hashed: {error}")),
+    let _permit = hashing_permit(member, waiting).await?;
+    let hashed = spawn_blocking(|| bcrypt::non_truncating_hash(password, HASH_COST)).await;
+    hashed.map_err(|_| STOPPED)?.map_err(|error| match error {
+        bcrypt::BcryptError::Truncation(_) => {
+            Refusal::new(Code::InvalidArgument, "the password is too long: use at most 71 bytes")
         }
+        error => Refusal::new(Code::Unavailable, format!("the password cannot be hashed: {error}")),
     })
 }
 
 /// A call that waits for a hash.
 struct Waiting<'a> {
-    responder: &'a mut Responder,
+    responder: Option<&'a mut Responder>,
     deadline: Option<Time>,
 }
 
-/// Runs a computation with a hash on another thread, a few at a time.
+/// Waits until a hash may be computed. Only a few are computed at a time.
 ///
 /// A call waits for at most three quarters of its time. Otherwise, with a long queue of clients that try
 /// again, every hash would be ready just after its client has left.
-async fn run<T: Send + 'static>(
+async fn hashing_permit(
     member: &Member,
     Waiting { responder, deadline }: Waiting<'_>,
-    compute: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Refusal> {
-    let hashes = Rc::clone(&member.calls.borrow().auth.hashes);
+) -> Result<OwnedSemaphorePermit, Refusal> {
+    let hashes = Arc::clone(&member.calls.borrow().auth.hashes);
     let overloaded = || Refusal::new(Code::ResourceExhausted, "etcdserver: too many requests");
     // Each call that waits or computes has a reference, and so has the member.
-    if Rc::strong_count(&hashes) > HASHES_MAX {
+    if Arc::strong_count(&hashes) > HASHES_MAX {
         return Err(overloaded());
     }
     let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(clock::now()) / 4 * 3);
-    let _permit = timeout(wait, hashes.acquire()).await.map_err(|_| overloaded())?.map_err(|_| STOPPED)?;
-    if responder.is_abandoned().await {
+    let permit =
+        timeout(wait, hashes.acquire_owned()).await.map_err(|_| overloaded())?.map_err(|_| STOPPED)?;
+    if let Some(responder) = responder
+        && responder.is_abandoned().await
+    {
         return Err(Refusal::new(Code::Unavailable, "the client has cancelled the call"));
     }
-    spawn_blocking(compute).await.map_err(|_| STOPPED)
+    Ok(permit)
 }

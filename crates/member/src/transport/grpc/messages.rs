@@ -33,6 +33,9 @@ pub(crate) struct Disconnected;
 impl Responder {
     /// Begins a response of several messages.
     pub(crate) fn stream(self) -> Result<Messages, Disconnected> {
+        if let Some(told) = self.told {
+            told(None);
+        }
         Messages::begin(self.respond, self.request, self.counted)
     }
 }

@@ -2,7 +2,7 @@
 //! state must be. Reads wait for prepared writes of other clusters, see [`Visible`].
 
 use super::super::level::{in_session, seen_on_log};
-use super::super::{Call, keyspaces, leader, session_text};
+use super::super::{Call, access, keyspaces, leader, session_text};
 use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
 use crate::base::text;
@@ -156,6 +156,8 @@ pub(super) async fn write(
     let work = work(space, writes)?;
     let seen = seen_on_log(member, call, space)?;
     leader::redirect(member, call)?;
+    access::catch_up(call).await?;
+    access::permit_ops(call, &space.name, &work).await?;
     let branch = Branch { participant: space.name.clone(), work: Work::Keys(work) };
     let timeout = member.config.request_timeout.min(TIMEOUT_MAX);
     let ended = transactions.run(vec![branch], RouteChoice::OneEntry, timeout).await;

@@ -13,6 +13,7 @@ mod write;
 #[cfg(test)]
 pub(super) use document::paths;
 
+use super::access::{self, Keys};
 use super::level::{asked, bad_request};
 use super::{Call, keyspaces, no_such_path, session_text};
 use crate::base::clock;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use synod_node::spaces::{LIST_BYTES_MAX, Space};
 use synod_protocols::weak::Kind;
+use synod_store::proto::authpb::permission::Type;
 use watched::Does;
 
 /// Maximum length of a key, in bytes.
@@ -65,6 +67,10 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         (&Method::POST, ["batch"]) => write::of_batch(member, call)?,
         _ => return Err(no_such_path(call)),
     };
+    for write in &writes {
+        let needed = if write.condition.is_some() { Type::Readwrite } else { Type::Write };
+        access::permit_keys(call, name, Keys::One(&write.key), needed).await?;
+    }
     let watched = watched::begin(member, call, (&space, level), &Does::Write(&writes));
     let answer = match space.model.is_on_log() {
         true => log::write(transactions, call, &space, writes).await,

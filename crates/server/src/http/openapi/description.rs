@@ -2,8 +2,9 @@
 
 use crate::http::codes::CODES;
 use crate::http::{
-    fault, health, keys, keyspaces, level, messages, observe, participants, sagas, transactions,
+    access, fault, health, keys, keyspaces, level, messages, observe, participants, sagas, transactions,
 };
+use crate::store::{Access, Route};
 use serde_json::{Map, Value, json};
 
 /// Assembles the document.
@@ -27,6 +28,13 @@ pub(super) fn document() -> Value {
             let words = path.split(['/', '{', '}', '.']).filter(|word| !word.is_empty() && *word != "v1");
             let id: Vec<&str> = std::iter::once(method.as_str()).chain(words).collect();
             operation["operationId"] = id.join("-").into();
+            let name = format!("{} {path}", method.to_uppercase());
+            let route =
+                Route::find(&name).unwrap_or_else(|| panic!("add `{name}` to the table of permissions"));
+            operation["x-needs"] = access::described(route.access).into();
+            if route.access == Access::Open {
+                operation["security"] = json!([]);
+            }
         }
     }
     let mut schemas = Map::new();
@@ -45,15 +53,23 @@ pub(super) fn document() -> Value {
             "title": "Synod",
             "description": "Keyspaces with different consistency models, transactions and sagas, over HTTP \
                 and JSON. Every member serves this API. A client's session is a token in the header \
-                Synod-Session: send the token of each response with the next request, to any member."
+                Synod-Session: send the token of each response with the next request, to any member. \
+                With authentication enabled, `x-needs` names the permission of each operation."
         },
         "paths": paths,
+        "security": [{"password": []}, {"token": []}, {"certificate": []}, {}],
         "components": {
+            "securitySchemes": {
+                "password": {"type": "http", "scheme": "basic", "description": "Name and password of a user."},
+                "token": {"type": "http", "scheme": "bearer", "description": "From /v3/auth/authenticate."},
+                "certificate": {"type": "mutualTLS", "description": "The common name is the user."}
+            },
             "schemas": schemas,
             "responses": {
                 "Refused": {
                     "description": "The request failed. Nothing was done, unless the code is \
-                        `unknown-outcome`. 400: invalid request; 403: origin or host name not allowed; 404: \
+                        `unknown-outcome`. 400: invalid request; 401: login missing or wrong; 403: \
+                        permission missing, or origin or host name not allowed; 404: \
                         not found; 405: method not supported; 409: conflict with the current state; 413: too \
                         large; 429: too many pending requests; 503: not available now or on this member; \
                         504: outcome unknown; 507: disk or keyspace full.",

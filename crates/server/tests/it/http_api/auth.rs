@@ -1,4 +1,4 @@
-//! Users, roles and tokens, over etcd's JSON API. The expected answers are those of etcd 3.4.
+//! Users, roles and tokens, over etcd's JSON API. The expected answers are those of etcd 3.5.30.
 
 use super::{cluster, surely};
 use crate::client::lines;
@@ -50,7 +50,7 @@ fn users_may_do_what_their_roles_permit_at_every_member() {
     let denied = |text: &str| json!(format!("etcdserver: {text}"));
     assert_eq!(call(first, "", "auth/enable", &json!({})), (412, denied("root user does not exist")));
     enable(first);
-    assert_eq!(call(first, "", "auth/status", &json!({})).1["enabled"], true);
+    assert_eq!(call(first, "", "auth/status", &json!({})), (400, denied("user name is empty")));
 
     let put = json!({"key": A, "value": B});
     for endpoint in &endpoints {
@@ -82,7 +82,11 @@ fn users_may_do_what_their_roles_permit_at_every_member() {
     );
     let permission = json!({"perm": [{"permType": "READWRITE", "key": A}]});
     assert_eq!(call(second, &ann, "auth/role/get", &json!({"role": "writer"})), (200, permission));
-    assert_eq!(call(second, "", "cluster/member/list", &json!({})).0, 200, "everybody may list the members");
+    assert_eq!(
+        call(second, &ann, "cluster/member/list", &json!({})).0,
+        200,
+        "every user may list the members"
+    );
 
     // A member that does not know of a new permission yet asks the others before it refuses.
     let root = token(first, "root", "secret");
@@ -118,12 +122,13 @@ fn leases_watches_and_locks_need_permissions_for_their_keys() {
     enable(first);
     let (root, ann) = (token(first, "root", "secret"), token(first, "ann", "apple"));
     for id in ["7", "8"] {
-        assert_eq!(call(second, "", "lease/grant", &json!({"ID": id, "TTL": 600})).0, 200);
+        assert_eq!(call(second, &ann, "lease/grant", &json!({"ID": id, "TTL": 600})).0, 200);
     }
     assert_eq!(call(second, &ann, "kv/put", &json!({"key": A, "lease": "7"})), (200, json!({})));
     assert_eq!(call(first, &root, "kv/put", &json!({"key": B, "lease": "8"})), (200, json!({})));
     for (path, body) in [
         ("kv/put", json!({"key": A, "lease": "8"})),
+        ("kv/txn", json!({"failure": [{"request_put": {"key": A, "lease": "8"}}]})),
         ("lease/revoke", json!({"ID": "8"})),
         ("lease/timetolive", json!({"ID": "8", "keys": true})),
         ("lock/lock", json!({"name": A})),

@@ -86,6 +86,7 @@ impl Orders {
             participant: *participant,
             to,
             reply,
+            reply_token: String::new(),
             messages: vec![message],
         };
         let answered = post(there, &envelope);
@@ -230,6 +231,7 @@ pub(super) fn order(here: &str, there: &str, message: Message) -> Envelope {
         participant: NodeId(known.expect("a number")),
         to: To::Keyspace(KeyspaceThere { cluster: coordinator(there), id: NodeId(id), name: "bank2".into() }),
         reply: vec![format!("http://{here}")],
+        reply_token: String::new(),
         messages: vec![message],
     }
 }
@@ -336,8 +338,14 @@ fn a_deleted_keyspace_acknowledges_a_repeated_commit() {
     let txn = TxnId { coordinator: NodeId(u64::MAX >> 1), epoch: 1, number: 1 };
     let messages =
         vec![Message::Decide { stamp: Stamp { epoch: 1, floor: txn }, txn, decision: Decision::Commit }];
-    let envelope =
-        Envelope { coordinator: txn.coordinator, participant: NodeId(7), to, reply: Vec::new(), messages };
+    let envelope = Envelope {
+        coordinator: txn.coordinator,
+        participant: NodeId(7),
+        to,
+        reply: Vec::new(),
+        reply_token: String::new(),
+        messages,
+    };
     let answered = post(&there[0], &envelope);
     assert_eq!(answered.status, 200, "{answered:?}");
     assert_eq!(

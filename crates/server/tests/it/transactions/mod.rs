@@ -1,6 +1,6 @@
 //! Transactions and sagas, tested with clusters of three members.
 
-mod between;
+pub(crate) mod between;
 mod clusters;
 mod contention;
 mod database_steps;

@@ -5,13 +5,13 @@
 
 use crate::bench::{call, refused};
 use crate::client::grpc::{Connection, NoAnswer};
-use crate::keys::prefix_end;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use synod_bench::Histogram;
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_store::proto::etcdserverpb::{
     PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse,

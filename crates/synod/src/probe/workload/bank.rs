@@ -1,10 +1,10 @@
 //! Transfers between accounts. Each reads both accounts, then writes both if neither has changed since.
 
 use super::{Client, Is, compare, decoded, key, one, operation, put, responses};
-use crate::keys::prefix_end;
 use crate::probe::session::Lost;
 use serde_json::{Map, Value};
 use synod_check::history::{Call, Header, Reply};
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::request_op::Request;
 use synod_store::proto::etcdserverpb::response_op::Response;
 use synod_store::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
@@ -41,7 +41,7 @@ impl Client {
     pub(super) async fn balances(&mut self) -> bool {
         let prefix = self.shared.prefix.clone();
         let reply = self.record(Call::new("read"), async |session| {
-            let request = RangeRequest { range_end: prefix_end(&prefix.clone().into()), ..one(&prefix) };
+            let request = RangeRequest { range_end: prefix_end(prefix.as_bytes()), ..one(&prefix) };
             let answer: RangeResponse =
                 session.call("/etcdserverpb.KV/Range", &request).await.map_err(Lost::read)?;
             let balances = answer.kvs.iter().map(|kv| {

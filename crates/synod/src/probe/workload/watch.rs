@@ -3,7 +3,6 @@
 
 use super::{Client, KEYS, at_revision, decoded, key, put};
 use crate::client::grpc::Watching;
-use crate::keys::prefix_end;
 use crate::probe::BACKOFF;
 use crate::probe::session::{Lost, Session};
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use synod_check::history::{Call, Reply};
+use synod_store::prefix_end;
 use synod_store::proto::etcdserverpb::request_op::Request;
 use synod_store::proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest, WatchResponse};
 use synod_store::proto::mvccpb::Event;

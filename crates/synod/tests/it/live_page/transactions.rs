@@ -161,6 +161,7 @@ fn leave_in_doubt(demo: &Demo) -> TxnId {
                     name: "bank1".into(),
                 }),
                 reply: vec!["http://127.0.0.1:1".into()],
+                reply_token: String::new(),
                 messages: vec![message],
             };
             let body = String::from_utf8(envelope.encode().into()).expect("text");

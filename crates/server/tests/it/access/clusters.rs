@@ -1,0 +1,163 @@
+//! Transactions between two clusters that both check permissions.
+
+use super::*;
+use crate::transactions::between::Door;
+use Type::Readwrite;
+use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId};
+use synod_protocols::{NodeId, Wire};
+use synod_server::outside::{Envelope, KeyspaceThere, MESSAGES_PATH, To};
+
+/// Two clusters. The keyspace `bank` of `there` is the participant `far` of `here`, which logs in as `hq`.
+struct Pair {
+    _clusters: [Cluster; 2],
+    here: As,
+    there: As,
+}
+
+impl Pair {
+    fn start() -> Pair {
+        let ((one, here), (other, there)) = (single(), single());
+        here.create("bank", "linearizable");
+        there.create("bank", "linearizable");
+        there.add_user("hq");
+        there.set("hq", &[named(Scope::Coordinator, "bank"), keys("bank", "a", Readwrite)]);
+        let pair = Pair { _clusters: [one, other], here, there };
+        assert!(pair.register("wrong").text.contains("refuses the login"));
+        let registered = pair.register("hq");
+        assert!(registered.status == 201 && !registered.text.contains("password"), "{registered:?}");
+        pair
+    }
+
+    fn register(&self, password: &str) -> client::Answer {
+        let endpoints = [format!("http://{}", self.there.endpoint)];
+        let form = json!({"kind": "cluster", "endpoints": endpoints, "keyspace": "bank", "user": "hq", "password": password});
+        until("the other cluster answers in time", || {
+            Some(self.here.http("PUT", "/v1/participants/far", &form))
+                .filter(|said| !said.text.contains("not answer"))
+        })
+    }
+
+    /// Writes a key in both clusters.
+    fn put(&self, key: &str) -> Value {
+        let work = json!([{"put": {"key": key, "value": "1"}}]);
+        let branches = json!([{"participant": "bank", "work": work}, {"participant": "far", "work": work}]);
+        self.here.http("POST", "/v1/transactions", &json!({"branches": branches})).json()
+    }
+
+    /// Returns an envelope without messages, from the coordinator of `here` to the keyspace.
+    fn envelope(&self) -> Envelope {
+        let far = self.here.get("/v1/participants/far").json();
+        let found =
+            |name: &str| NodeId(far["found"][name].as_str().expect("an id").parse().expect("a number"));
+        let own = self.here.get("/status").json();
+        let own = u64::from_str_radix(own["cluster-id"].as_str().expect("an id"), 16).expect("a number");
+        Envelope {
+            coordinator: synod_node::processes::coordinator_of(synod_node::ClusterId(own)),
+            participant: NodeId(far["id"].as_u64().expect("an id")),
+            to: To::Keyspace(KeyspaceThere {
+                cluster: found("cluster"),
+                id: found("id"),
+                name: "bank".into(),
+            }),
+            reply: vec![format!("http://{}", self.here.endpoint)],
+            reply_token: String::new(),
+            messages: Vec::new(),
+        }
+    }
+}
+
+fn post(client: &As, envelope: &Envelope) -> u16 {
+    client.status("POST", MESSAGES_PATH, &serde_json::from_slice(&envelope.encode()).expect("JSON"))
+}
+
+#[test]
+fn another_cluster_works_with_the_permissions_of_its_user() {
+    let pair = Pair::start();
+    assert_eq!(pair.put("a1")["decision"], "commit");
+    let refused = pair.put("b1");
+    assert!(refused["why"].as_str().is_some_and(|why| why.contains("the key `b1`")), "{refused}");
+}
+
+#[test]
+fn nobody_else_speaks_for_a_coordinator_or_a_participant() {
+    let pair = Pair::start();
+    assert_eq!(pair.put("a1")["decision"], "commit");
+    let envelope = pair.envelope();
+    let txn = TxnId { coordinator: envelope.coordinator, epoch: 1, number: 1 };
+    let abort = Message::Decide { stamp: Stamp { epoch: 1, floor: txn }, txn, decision: Decision::Abort };
+    let forged = Envelope { messages: vec![abort], ..envelope.clone() };
+    let rival = pair.there.add_user("rival");
+    pair.there.set("rival", &[named(Scope::Coordinator, "bank"), keys("bank", "", Readwrite)]);
+    assert_eq!([post(&rival, &forged), post(&rival.nobody(), &forged)], [403, 401]);
+    pair.there.set("hq", &[]);
+    assert_eq!(post(&rival, &forged), 200, "another user can take over after a revocation");
+
+    let answer = Envelope { to: To::Coordinator, messages: vec![Message::Ack { txn }], ..envelope };
+    let local = pair.here.add_user("local");
+    pair.here.set("local", &[named(Scope::Coordinator, "bank"), named(Scope::Participant, "far")]);
+    let guess =
+        As { authorization: Some(format!("Synod-Reply {}.AAAA", answer.participant.0)), ..local.clone() };
+    assert_eq!(
+        [post(&local, &answer), post(&local.nobody(), &answer), post(&guess, &answer)],
+        [403, 401, 401]
+    );
+}
+
+#[test]
+fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
+    let pair = Pair::start();
+    // A proxy learns the token, so that the test can send a message that the coordinator has forgotten.
+    let (seen, sent) = std::sync::mpsc::channel();
+    let (hq, behind) = (pair.there.user("hq"), pair.there.user("hq"));
+    let proxy = Door::open(move |request| {
+        let method = if request.body.is_empty() { "GET" } else { "POST" };
+        let answer =
+            behind.http(method, &request.path, &serde_json::from_slice(&request.body).unwrap_or_default());
+        let _ = Envelope::decode(&request.body).map(|envelope| seen.send(envelope));
+        Some((answer.status, None, answer.text))
+    });
+    let form = json!({"kind": "cluster", "endpoints": [proxy.url], "keyspace": "bank"});
+    assert_eq!(pair.here.status("PUT", "/v1/participants/far", &form), 200);
+    assert_eq!(pair.put("a1")["decision"], "commit");
+    let mut envelope: Envelope = sent.recv().expect("an envelope");
+    let (Message::Prepare { stamp, txn, .. } | Message::Work { stamp, txn, .. }) = envelope.messages[0]
+    else {
+        panic!("{envelope:?}")
+    };
+    // The coordinator's next incarnation presumes that this transaction has aborted.
+    let (txn, work) =
+        (TxnId { number: 1_000, ..txn }, vec![KeyOp::Put { key: "a2".into(), value: None }].to_bytes());
+    envelope.messages = vec![Message::Prepare {
+        stamp,
+        txn,
+        addresses: vec![],
+        peers: vec![],
+        incarnation: 0,
+        work: Some(work),
+    }];
+    let Pair { _clusters: [mut one, _other], here, there } = pair;
+    one.down(0);
+    assert_eq!(post(&hq, &envelope), 200);
+    let open = || there.get("/v1/transactions").json()["transactions"].as_array().map_or(0, Vec::len);
+    assert_eq!(open(), 1);
+    one.up(0);
+    until("the doubt has ended", || (open() == 0).then_some(()));
+
+    let participant = NodeId(envelope.participant.0 + 1);
+    let other = Envelope { to: To::Coordinator, participant, messages: Vec::new(), ..envelope.clone() };
+    assert_eq!(
+        post(&As { authorization: Some(envelope.reply_token), ..here }, &other),
+        401,
+        "it is for one participant"
+    );
+}
+
+#[test]
+fn registration_adds_the_endpoints_of_the_other_members() {
+    let (_cluster, here) = single();
+    let (_other, there) = Cluster::steady(3).with_endpoints();
+    here.nobody().at(&there[0]).create("bank", "linearizable");
+    let form = json!({"kind": "cluster", "endpoints": [format!("http://{}", there[0])], "keyspace": "bank"});
+    let all: Vec<String> = there.iter().map(|endpoint| format!("http://{endpoint}")).collect();
+    assert_eq!(here.http("PUT", "/v1/participants/far", &form).json()["endpoints"], json!(all));
+}

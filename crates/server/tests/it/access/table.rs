@@ -1,0 +1,297 @@
+//! Visits every gRPC call and HTTP route: without a user, without roles, and with the least sufficient role.
+
+use super::*;
+use Least::{Grants, Nobody, Root, User};
+use Type::{Read, Readwrite, Write};
+use prost_reflect::DescriptorPool;
+use std::collections::BTreeSet;
+use synod_server::PERMISSIONS;
+use synod_store::proto::{SCHEMA, v3electionpb as election, v3lockpb as lock};
+
+/// The least privileged client that may make a request.
+enum Least {
+    Nobody,
+    User,
+    /// A user with all of these permissions. None can be left out.
+    Grants(Vec<Permission>),
+    Root,
+}
+
+enum Request {
+    Grpc(Bytes),
+    /// Target and body.
+    Http(String, Value),
+}
+
+/// A request to the entry of the table with this name.
+struct Case(String, Request, Least);
+
+/// A lease with the key `leased`.
+const LEASE: i64 = 7;
+
+fn grpc(method: &str, request: &impl Message, least: Least) -> Case {
+    let package = if method.starts_with("v3") { "" } else { "etcdserverpb." };
+    Case(format!("/{package}{method}"), Request::Grpc(framed(request)), least)
+}
+
+fn http(route: &str, body: Value, least: Least) -> Case {
+    let id = if route.contains("sagas") { "s999" } else { "n5.1.7" };
+    let examples =
+        [("{keyspace}", "bank"), ("{key}", "a1"), ("{participant}", "none"), ("{id}", id), ("{step}", "x")];
+    let path = route.split_once(' ').expect("a method").1.to_owned();
+    let target = examples.iter().fold(path, |path, (name, example)| path.replace(name, example));
+    Case(route.to_owned(), Request::Http(target, body), least)
+}
+
+fn store(prefix: &'static str, accesses: &[Type]) -> Least {
+    // One role cannot have two permissions for the same range.
+    let prefix_of = |place: usize| &prefix[..prefix.len() - place];
+    Grants(accesses.iter().enumerate().map(|(place, access)| keys("", prefix_of(place), *access)).collect())
+}
+
+fn calls_about_keys() -> Vec<Case> {
+    let put = pb::PutRequest { key: "key".into(), ..Default::default() };
+    let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put.clone())) };
+    let compare = pb::Compare { key: "key".into(), ..Default::default() };
+    let txn = pb::TxnRequest { compare: vec![compare], failure: vec![op], ..Default::default() };
+    let leader = Some(election::LeaderKey { key: "el/0".into(), rev: 1, ..Default::default() });
+    let named = election::LeaderRequest { name: "el".into() };
+    let both = |prefix| store(prefix, &[Read, Write]);
+    vec![
+        grpc("KV/Put", &put, store("key", &[Write])),
+        grpc(
+            "KV/Range",
+            &pb::RangeRequest { key: "key".into(), ..Default::default() },
+            store("key", &[Read]),
+        ),
+        grpc("KV/Txn", &txn, both("key")),
+        grpc(
+            "KV/DeleteRange",
+            &pb::DeleteRangeRequest { key: "key".into(), ..Default::default() },
+            store("key", &[Write]),
+        ),
+        grpc("Watch/Watch", &(), store("key", &[Read])),
+        grpc("Lease/LeaseGrant", &pb::LeaseGrantRequest { ttl: 600, id: 0 }, User),
+        grpc("Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: LEASE }, store("leased", &[Write])),
+        grpc("Lease/LeaseTimeToLive", &pb::LeaseTimeToLiveRequest { id: LEASE, keys: false }, User),
+        grpc(
+            "Lease/LeaseTimeToLive",
+            &pb::LeaseTimeToLiveRequest { id: LEASE, keys: true },
+            store("leased", &[Read]),
+        ),
+        grpc("Lease/LeaseLeases", &(), store("leased", &[Read])),
+        grpc("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: LEASE }, store("leased", &[Write])),
+        grpc("v3lockpb.Lock/Lock", &lock::LockRequest { name: "lock".into(), lease: 0 }, both("lock/")),
+        grpc("v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: "lock/0".into() }, store("lock/", &[Write])),
+        grpc(
+            "v3electionpb.Election/Campaign",
+            &election::CampaignRequest { name: "el".into(), ..Default::default() },
+            both("el/"),
+        ),
+        grpc(
+            "v3electionpb.Election/Proclaim",
+            &election::ProclaimRequest { leader: leader.clone(), ..Default::default() },
+            both("el/"),
+        ),
+        grpc("v3electionpb.Election/Leader", &named, store("el/", &[Read])),
+        grpc("v3electionpb.Election/Observe", &named, store("el/", &[Read])),
+        grpc("v3electionpb.Election/Resign", &election::ResignRequest { leader }, both("el/")),
+    ]
+}
+
+/// Most of these requests are empty. They pass the check of permissions, and then fail or change nothing.
+fn calls_about_the_cluster() -> Vec<Case> {
+    let login = pb::AuthenticateRequest { name: "plain".into(), password: "plain".into() };
+    let disarm =
+        pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Deactivate.into(), ..Default::default() };
+    let mut cases = vec![
+        grpc("Auth/Authenticate", &login, Nobody),
+        grpc("Auth/UserGet", &pb::AuthUserGetRequest { name: "plain".into() }, User),
+        grpc("Maintenance/Alarm", &disarm, Root),
+        grpc("Auth/UserAdd", &pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }, Root),
+    ];
+    let of_users = "Cluster/MemberList Maintenance/Status Maintenance/Alarm Auth/AuthStatus";
+    let of_root = "KV/Compact Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote Cluster/MemberUpdate \
+        Maintenance/Defragment Maintenance/Hash Maintenance/HashKV Maintenance/Snapshot Maintenance/MoveLeader \
+        Auth/UserGet Auth/UserList Auth/UserDelete Auth/UserChangePassword Auth/UserGrantRole \
+        Auth/UserRevokeRole Auth/RoleAdd Auth/RoleGet Auth/RoleList Auth/RoleDelete Auth/RoleGrantPermission \
+        Auth/RoleRevokePermission Auth/AuthEnable Auth/AuthDisable";
+    cases.extend(of_users.split(' ').map(|method| grpc(method, &(), User)));
+    cases.extend(of_root.split(' ').map(|method| grpc(method, &(), Root)));
+    cases
+}
+
+fn routes() -> Vec<Case> {
+    let mut cases = Vec::new();
+    for path in ["health", "livez", "readyz", "version", "metrics", "openapi.json"] {
+        cases.push(http(&format!("GET /{path}"), Value::Null, Nobody));
+    }
+    let one = |permission| Grants(vec![permission]);
+    let put = json!({"put": {"key": "a1", "value": "1"}});
+    let branches =
+        json!({"branches": [{"participant": "bank", "work": [put]}, {"participant": "shop", "work": []}]});
+    let steps = json!({"name": "t", "steps": [
+        {"name": "a", "service": "bank", "action": {"ops": [put]}}, {"name": "b", "service": "shop", "action": {}},
+    ]});
+    let with_work = |scope| {
+        Grants(vec![scoped(scope, "", Write), keys("bank", "a", Write), named(Scope::Participant, "shop")])
+    };
+    let envelope = json!({
+        "coordinator": "9223372036854775807", "participant": "12", "messages": [],
+        "keyspace": {"cluster": "1", "id": "7", "name": "bank"},
+    });
+    let null = || Value::Null;
+    cases.extend([
+        http("GET /status", null(), User),
+        http("GET /events", null(), one(named(Scope::Events, ""))),
+        http("POST /fault", json!({}), Root),
+        http("GET /v1/keyspaces", null(), User),
+        http("GET /v1/keyspaces/{keyspace}", null(), User),
+        http("PUT /v1/keyspaces/{keyspace}", json!({"model": "linearizable"}), Root),
+        http("GET /v1/keyspaces/{keyspace}/keys", null(), one(keys("bank", "", Read))),
+        http("GET /v1/keyspaces/{keyspace}/keys/{key}", null(), one(keys("bank", "a", Read))),
+        http("PUT /v1/keyspaces/{keyspace}/keys/{key}", json!({"value": "1"}), one(keys("bank", "a", Write))),
+        http("DELETE /v1/keyspaces/{keyspace}/keys/{key}", null(), one(keys("bank", "a", Write))),
+        http(
+            "POST /v1/keyspaces/{keyspace}/batch",
+            json!({"writes": [{"key": "a1", "value": "1"}]}),
+            one(keys("bank", "a", Write)),
+        ),
+        http("DELETE /v1/keyspaces/{keyspace}", null(), Root),
+        http("GET /v1/participants", null(), Root),
+        http("GET /v1/participants/{participant}", null(), Root),
+        http("PUT /v1/participants/{participant}", json!({}), Root),
+        http("DELETE /v1/participants/{participant}", null(), Root),
+        http("POST /v1/participant/messages", envelope, one(named(Scope::Coordinator, "bank"))),
+        http("POST /v1/transactions", branches, with_work(Scope::Transactions)),
+        http("GET /v1/transactions", null(), one(scoped(Scope::Transactions, "", Read))),
+        http("GET /v1/transactions/{id}", null(), one(scoped(Scope::Transactions, "", Read))),
+        http("POST /v1/transactions/{id}/resolve", json!({}), Root),
+        http("POST /v1/sagas", steps, with_work(Scope::Sagas)),
+        http("GET /v1/sagas", null(), one(scoped(Scope::Sagas, "", Write))),
+        http("GET /v1/sagas/{id}", null(), one(scoped(Scope::Sagas, "", Read))),
+        http("POST /v1/sagas/{id}/cancel", null(), one(scoped(Scope::Sagas, "", Readwrite))),
+        http("POST /v1/sagas/{id}/steps/{step}/resume", null(), one(scoped(Scope::Sagas, "", Readwrite))),
+    ]);
+    cases
+}
+
+/// Returns all cases. The last one disables authentication.
+fn cases() -> Vec<Case> {
+    [routes(), calls_about_keys(), calls_about_the_cluster()].into_iter().flatten().collect()
+}
+
+/// Returns the gRPC error or HTTP status of a request, if it was refused for its login or permissions.
+fn refusal(client: &As, Case(name, request, _): &Case, is_expected: bool) -> Option<String> {
+    // A stream that is permitted does not end by itself.
+    let is_endless = !is_expected && (name.ends_with("/Watch") || name.ends_with("/Observe"));
+    let message = match request {
+        Request::Http(target, body) => {
+            let status = client.status(name.split(' ').next().expect("a method"), target, body);
+            assert!(status < 500, "{name}: {status}");
+            return [401, 403].contains(&status).then(|| status.to_string());
+        }
+        // The refusal of a watcher is in its first response.
+        Request::Grpc(_) if name.ends_with("/Watch") => {
+            let create = json!({"create_request": {"key": "a2V5"}}).to_string();
+            let first = client::exchange(&client.endpoint, "POST", "/v3/watch", &client.headers(), &create);
+            first.expect("a response").text
+        }
+        Request::Grpc(request) => {
+            let wait = if is_endless { Duration::from_secs(1) } else { CALL };
+            client.grpc(name, request.clone(), wait).err()?.message
+        }
+    };
+    ["user name is empty", "permission denied"]
+        .into_iter()
+        .find(|text| message.contains(text))
+        .map(str::to_owned)
+}
+
+/// Returns permissions for everything, except for what `needed` grants.
+fn all_others(needed: Option<&Permission>) -> Vec<Permission> {
+    let mut all = vec![keys("", "", Readwrite), keys("bank", "", Readwrite), keys("other", "", Readwrite)];
+    all.extend(
+        [Scope::Transactions, Scope::Sagas, Scope::Events, Scope::MemberCertificate]
+            .map(|scope| named(scope, "")),
+    );
+    all.extend(["shop", "none", "bank"].map(|name| named(Scope::Participant, name)));
+    all.extend(["bank", "other"].map(|name| named(Scope::Coordinator, name)));
+    all.retain(|has| needed.is_none_or(|needed| (has.scope, &has.name) != (needed.scope, &needed.name)));
+    all
+}
+
+#[test]
+fn every_call_and_route_needs_exactly_its_permission() {
+    let (_cluster, root) = single();
+    root.create("bank", "linearizable");
+    assert_eq!(
+        root.status("PUT", "/v1/participants/shop", &json!({"kind": "http", "url": "http://127.0.0.1:1"})),
+        201
+    );
+    assert_eq!(root.status("POST", "/v3/lease/grant", &json!({"ID": LEASE, "TTL": 6_000})), 200);
+    assert_eq!(root.status("POST", "/v3/kv/put", &json!({"key": "bGVhc2Vk", "lease": LEASE})), 200);
+    let (plain, least, mighty) = (root.add_user("plain"), root.add_user("least"), root.add_user("mighty"));
+    root.change("RoleDelete", &pb::AuthRoleDeleteRequest { role: "plain".into() });
+    root.set("mighty", &all_others(None));
+    for case in &cases() {
+        let Case(name, request, needed) = case;
+        let (no_login, denied) = match request {
+            Request::Grpc(_) => ("user name is empty", "permission denied"),
+            Request::Http(..) => ("401", "403"),
+        };
+        let expect = |client: &As, expected: Option<&str>, who: &str| {
+            assert_eq!(refusal(client, case, expected.is_some()).as_deref(), expected, "{name} {who}");
+        };
+        expect(&root.nobody(), (!matches!(needed, Nobody)).then_some(no_login), "without a user");
+        expect(&plain, (!matches!(needed, Nobody | User)).then_some(denied), "without roles");
+        match needed {
+            Nobody | User => {}
+            Root => {
+                expect(&mighty, Some(denied), "with all permissions");
+                expect(&root, None, "as root");
+            }
+            Grants(permissions) => {
+                for missing in permissions {
+                    let rest = permissions.iter().filter(|has| *has != missing).cloned();
+                    root.set("least", &rest.chain(all_others(Some(missing))).collect::<Vec<_>>());
+                    expect(&least, Some(denied), &format!("without {missing:?}"));
+                }
+                root.set("least", permissions);
+                expect(&least, None, "with the least role");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_table_and_its_test_cover_the_schema_and_the_openapi_document() {
+    let schema = DescriptorPool::decode(SCHEMA).expect("a schema");
+    let mut offered = BTreeSet::new();
+    for service in schema.services() {
+        offered.extend(service.methods().map(|method| format!("/{}/{}", service.full_name(), method.name())));
+    }
+    let document: Value = serde_json::from_str(include_str!("../../../schema/openapi.json")).expect("JSON");
+    for (path, item) in document["paths"].as_object().expect("paths") {
+        let methods = item.as_object().expect("operations").keys();
+        offered.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
+    }
+    assert_eq!(PERMISSIONS.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), offered);
+    assert_eq!(PERMISSIONS.len(), offered.len(), "an entry is there twice");
+    assert_eq!(cases().into_iter().map(|Case(name, ..)| name).collect::<BTreeSet<_>>(), offered);
+}
+
+#[test]
+fn open_routes_reveal_no_key() {
+    let (_cluster, root) = single();
+    for (keyspace, model) in [("bank", "linearizable"), ("feed", "causal")] {
+        root.create(keyspace, model);
+        assert_eq!(root.put(keyspace, "hidden", "hidden"), 200);
+    }
+    assert_eq!(root.status("POST", "/v3/kv/put", &json!({"key": "aGlkZGVu"})), 200);
+    for Case(_, request, least) in routes() {
+        if let (Request::Http(target, _), Nobody) = (request, least) {
+            assert!(!root.nobody().get(&format!("{target}?verbose")).text.contains("hidden"), "{target}");
+        }
+    }
+}

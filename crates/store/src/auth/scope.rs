@@ -1,0 +1,81 @@
+//! Subjects of permissions. etcd has only one: a range of keys in its store.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::proto::authpb::{Permission, Role, Scope};
+use crate::refusal::{Code, Refusal};
+
+/// Maximum length of the name of a permission's keyspace or participant, in bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+impl Scope {
+    /// Name on the command line and in messages.
+    pub fn word(self) -> &'static str {
+        match self {
+            Scope::Store => "store",
+            Scope::Keyspace => "keyspace",
+            Scope::Transactions => "transactions",
+            Scope::Sagas => "sagas",
+            Scope::Participant => "participant",
+            Scope::Events => "events",
+            Scope::Coordinator => "coordinator",
+            Scope::MemberCertificate => "member-certificate",
+        }
+    }
+
+    /// True if a permission has a range of keys.
+    pub fn has_keys(self) -> bool {
+        matches!(self, Scope::Store | Scope::Keyspace)
+    }
+
+    /// True if a permission distinguishes reading from writing.
+    pub fn has_types(self) -> bool {
+        self.has_keys() || matches!(self, Scope::Transactions | Scope::Sagas)
+    }
+
+    fn has_name(self) -> bool {
+        matches!(self, Scope::Keyspace | Scope::Participant | Scope::Coordinator)
+    }
+}
+
+impl Role {
+    /// Returns the permissions in all scopes.
+    pub(super) fn permissions(&self) -> impl Iterator<Item = &Permission> {
+        self.key_permission.iter().chain(&self.scoped_permission)
+    }
+
+    /// Returns the list to which a permission belongs.
+    pub(super) fn list_of(&mut self, permission: &Permission) -> &mut Vec<Permission> {
+        match permission.scope == Scope::Store as i32 {
+            true => &mut self.key_permission,
+            false => &mut self.scoped_permission,
+        }
+    }
+}
+
+impl Permission {
+    /// True if both permissions differ at most in their type.
+    pub(super) fn has_same_subject(&self, other: &Permission) -> bool {
+        (self.scope, &self.name, &self.key, &self.range_end)
+            == (other.scope, &other.name, &other.key, &other.range_end)
+    }
+
+    /// Checks that name and keys fit the scope. An ignored restriction would grant more than was meant.
+    pub(super) fn validate(&self) -> Result<(), Refusal> {
+        let why = match Scope::try_from(self.scope) {
+            Err(_) => format!("the scope {} is unknown: upgrade the members", self.scope),
+            Ok(scope) if scope.has_name() && !(1..=NAME_BYTES_MAX).contains(&self.name.len()) => {
+                format!("the permission `{}` needs a name of 1 to {NAME_BYTES_MAX} bytes", scope.word())
+            }
+            Ok(scope) if !scope.has_name() && !self.name.is_empty() => {
+                format!("the permission `{}` has no name: omit it", scope.word())
+            }
+            Ok(scope) if !scope.has_keys() && self.key.len() + self.range_end.len() > 0 => {
+                format!("the permission `{}` cannot be limited to keys: omit them", scope.word())
+            }
+            Ok(_) => return Ok(()),
+        };
+        Err(Refusal::new(Code::InvalidArgument, why))
+    }
+}
