@@ -1,9 +1,9 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    bench, cert, check, crash_test, del, demo, elect, failover, flp, get, keyspace, lab, lease, lock, manual,
-    member, move_leader, participant, probe, put, recover, replay, saga, serve, shrink, sim, snapshot,
-    status, txn, watch,
+    auth, bench, cert, check, crash_test, del, demo, elect, failover, flp, get, keyspace, lab, lease, lock,
+    manual, member, move_leader, participant, probe, put, recover, replay, role, saga, serve, shrink, sim,
+    snapshot, status, txn, user, watch,
 };
 use clap::{Parser, Subcommand};
 
@@ -87,6 +87,15 @@ pub enum Command {
     /// List, add, replace, remove and promote members
     #[command(subcommand, after_help = member::EXAMPLE)]
     Member(member::MemberCommand),
+    /// Add and delete users, and give them roles
+    #[command(subcommand, after_help = user::EXAMPLE)]
+    User(user::UserCommand),
+    /// Add and delete roles, and give them permissions
+    #[command(subcommand, after_help = role::EXAMPLE)]
+    Role(role::RoleCommand),
+    /// Turn logins and permissions on or off
+    #[command(subcommand, after_help = auth::EXAMPLE)]
+    Auth(auth::AuthCommand),
     /// Create a cluster of one member from a survivor, after a majority was lost for good
     #[command(after_help = recover::EXAMPLE)]
     Recover(recover::Recover),

@@ -13,6 +13,7 @@
 mod out;
 
 mod arguments;
+mod auth;
 mod bench;
 mod cert;
 mod check;
@@ -42,6 +43,7 @@ mod progress;
 mod put;
 mod recover;
 mod replay;
+mod role;
 mod running_demos;
 mod runtime;
 mod saga;
@@ -54,6 +56,7 @@ mod state_folder;
 mod status;
 mod supervisor;
 mod txn;
+mod user;
 mod watch;
 
 use clap::error::ErrorKind;
@@ -95,6 +98,9 @@ pub fn run() -> ExitCode {
         Command::Keyspace(command) => keyspace::run(&command),
         Command::Status(options) => status::run(&options),
         Command::Member(command) => member::run(&command),
+        Command::User(command) => user::run(&command),
+        Command::Role(command) => role::run(&command),
+        Command::Auth(command) => auth::run(&command),
         Command::Txn(command) => txn::run(&command),
         Command::Saga(command) => saga::run(&command),
         Command::Participant(command) => participant::run(&command),

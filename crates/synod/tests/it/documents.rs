@@ -38,6 +38,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod member replace", Not("stops a member of the shared cluster; members.rs runs it")),
     ("synod member remove n3", Not("stops a member of the shared cluster; members.rs runs it")),
     ("synod member promote", Not("needs a learner that has caught up; members.rs runs it")),
+    ("synod auth enable", Not("would lock the other commands out; users.rs runs it")),
     ("synod watch", Not("runs until Ctrl-C; waiting.rs runs it")),
     ("synod txn resolve", Not("needs a transaction in doubt; txn.rs runs it")),
     ("synod txn run --at bank1 'add a -100 min 0' --at ledger", Not("needs PostgreSQL; txn.rs runs it")),
@@ -328,7 +329,8 @@ fn shortened(command: &str, beginning: &str, options: &str) -> String {
 }
 
 /// Commands that make the files and keys that a reader already has.
-const PREPARED: [&str; 6] = [
+const PREPARED: [&str; 7] = [
+    "for user in root ann hq; do echo change-me > $user.password; done",
     "mkdir -p ~/.config/fish/completions",
     "synod sim --nodes 3 --for 5s --history history.jsonl",
     "cp history.jsonl file.jsonl",

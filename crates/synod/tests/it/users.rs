@@ -1,27 +1,34 @@
-//! Users of the etcd store on the command line.
+//! Users, roles and logins on the command line.
 
-use crate::support::{Demo, exchange};
-use http::Method;
-use serde_json::json;
+use crate::support::Demo;
+
+/// Runs a command, given as words with spaces between them, and returns its output. It must succeed.
+fn run(demo: &Demo, command: &str) -> String {
+    let (code, said, error) = demo.synod_said(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(code, 0, "{command}: {error}");
+    said
+}
+
+/// Adds a user with the password `secret`.
+fn add_user(demo: &Demo, name: &str, role: &str) {
+    let folder = tempfile::tempdir().expect("a directory");
+    let file = folder.path().join("password");
+    std::fs::write(&file, "secret\n").expect("written");
+    run(demo, &format!("user add {name} --role {role} --password-file {}", file.display()));
+}
 
 #[test]
 fn commands_need_a_user_once_permissions_are_checked() {
     let demo = Demo::steady("users");
     assert_eq!(demo.synod(&["put", "k", "1", "--user", "root:secret"]).0, 0, "nobody needs a user yet");
-    let host = demo.endpoints.split(',').next().expect("an endpoint");
-    for (path, body) in [
-        ("user/add", json!({"name": "root", "password": "secret"})),
-        ("user/grant", json!({"user": "root", "role": "root"})),
-        ("enable", json!({})),
-    ] {
-        let answer = exchange(host, &Method::POST, &format!("/v3/auth/{path}"), &[], &body.to_string());
-        let answer = answer.expect("an answer");
-        assert!(answer.status.is_success(), "{path}: {answer:?}");
-    }
+    add_user(&demo, "root", "root");
+    run(&demo, "auth enable");
     let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("a.snapshot").display().to_string();
     for (arguments, expected) in [
         (&["get", "k"][..], "set --user or SYNOD_USER"),
+        (&["status"], "set --user or SYNOD_USER"),
+        (&["keyspace", "list"], "set --user or SYNOD_USER"),
         (&["snapshot", "save", &file], "set --user or SYNOD_USER"),
         (&["get", "k", "--user", "root:wrong"][..], "authentication failed"),
     ] {
@@ -39,5 +46,33 @@ fn commands_need_a_user_once_permissions_are_checked() {
     assert!(code == 1 && error.contains("set --user or SYNOD_USER"), "{code} {error}");
     let watch = ["watch", "k", "--from", "1", "--count", "1", "--user", "root:secret"];
     assert!(demo.synod(&watch).1.ends_with(" put k 1\n"));
-    assert_eq!(demo.synod(&["status"]).0, 0, "everybody may ask for the status");
+    run(&demo, "status --user root:secret");
+    run(&demo, "member list --user root:secret");
+    // The command outlasts its lease, which is renewed as the user.
+    run(&demo, "lock job --ttl 4s --user root:secret -- sleep 5");
+}
+
+#[test]
+fn a_role_from_the_command_line_decides_about_keyspaces_and_transactions() {
+    let demo = Demo::steady("roles");
+    run(&demo, "keyspace create till --model linearizable");
+    run(&demo, "role add teller");
+    run(&demo, "role grant teller keyspace till --prefix a/ --read --write");
+    run(&demo, "role grant teller transactions --write");
+    run(&demo, "role grant teller store --only k --read");
+    let shown = "store --only 'k' --read\nkeyspace till --prefix 'a/' --read --write\ntransactions --write\n";
+    assert_eq!(run(&demo, "role show teller"), shown);
+    add_user(&demo, "ann", "teller");
+    add_user(&demo, "root", "root");
+    run(&demo, "auth enable");
+    run(&demo, "put a/1 1 --keyspace till --user ann:secret");
+    let transaction = ["txn", "run", "--at", "till", "add a/1 1", "--user", "ann:secret"];
+    assert_eq!(demo.synod(&transaction).0, 0);
+    let (code, _, error) = demo.synod_said(&["get", "b/1", "--keyspace", "till", "--user", "ann:secret"]);
+    assert!(code == 1 && error.contains("`read` for the key `b/1` of the keyspace `till`"), "{error}");
+    run(&demo, "role revoke teller transactions --user root:secret");
+    assert_eq!(demo.synod(&transaction).0, 1);
+    assert_eq!(run(&demo, "auth status --user ann:secret"), "enabled\n");
+    run(&demo, "auth disable --user root:secret");
+    assert_eq!(run(&demo, "get a/1 --keyspace till"), "2\n");
 }

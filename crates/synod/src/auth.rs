@@ -1,0 +1,87 @@
+//! `synod auth`: turns the checking of permissions on and off.
+
+use crate::arguments::Cluster;
+use crate::client::grpc;
+use crate::failure::{Done, Failure};
+use clap::Subcommand;
+use prost::Message;
+use serde_json::json;
+use synod_store::proto::etcdserverpb::{
+    AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthStatusRequest, AuthStatusResponse,
+};
+
+pub const EXAMPLE: &str = "\
+Examples:
+  echo change-me > root.password
+  synod user add root --role root --password-file root.password
+  synod auth enable
+  export SYNOD_USER=root:$(cat root.password)
+  synod auth status
+  synod auth disable
+
+Prefer SYNOD_USER to --user: other users of the machine see the command line.";
+
+/// Subcommands of `synod auth`.
+#[derive(Subcommand, Debug)]
+pub enum AuthCommand {
+    /// Require a login and permissions from now on. The user `root` must exist, with the role `root`
+    Enable(Cluster),
+    /// Let every client do everything. Users and roles are kept
+    Disable(Cluster),
+    /// Print if permissions are checked
+    Status(Cluster),
+}
+
+pub fn run(command: &AuthCommand) -> Done {
+    match command {
+        AuthCommand::Enable(cluster) => {
+            change(cluster, "AuthEnable", &AuthEnableRequest {})?;
+            report(cluster, "Authentication is enabled. Commands now need --user or SYNOD_USER.");
+        }
+        AuthCommand::Disable(cluster) => {
+            change(cluster, "AuthDisable", &AuthDisableRequest {})?;
+            report(cluster, "Authentication is disabled. Every client can read and change everything.");
+        }
+        AuthCommand::Status(cluster) => {
+            let status: AuthStatusResponse = call(cluster, "AuthStatus", &AuthStatusRequest {})?;
+            match (cluster.json, status.enabled) {
+                (true, _) => {
+                    println!("{}", json!({"enabled": status.enabled, "revision": status.auth_revision}))
+                }
+                (false, true) => println!("enabled"),
+                (false, false) => println!("disabled"),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Calls a method of etcd's Auth service.
+pub fn call<Answer: Message + Default>(
+    cluster: &Cluster,
+    method: &str,
+    request: &impl Message,
+) -> Result<Answer, Failure> {
+    Ok(grpc::call_from(cluster, &format!("/etcdserverpb.Auth/{method}"), request)?)
+}
+
+/// Same as [`call`], for a method whose response has only a header.
+pub fn change(cluster: &Cluster, method: &str, request: &impl Message) -> Done {
+    call::<AuthEnableResponse>(cluster, method, request).map(drop)
+}
+
+/// Prints the result of a change.
+pub fn report(cluster: &Cluster, text: &str) {
+    match cluster.json {
+        true => println!("{}", json!({"ok": true})),
+        false => println!("{text}"),
+    }
+}
+
+/// Prints names, one on each line, or as the field `field` of a JSON object.
+pub fn print_names(cluster: &Cluster, field: &str, names: &[String]) {
+    match cluster.json {
+        true => println!("{}", json!({field: names})),
+        false => names.iter().for_each(|name| println!("{name}")),
+    }
+}

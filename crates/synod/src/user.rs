@@ -1,0 +1,161 @@
+//! `synod user`: users, their passwords and their roles.
+
+use crate::arguments::{Cluster, PasswordSource};
+use crate::auth::{call, change, print_names, report};
+use crate::failure::{Done, Failure};
+use clap::{Args, Subcommand};
+use synod_store::auth::ROOT;
+use synod_store::proto::authpb::UserAddOptions;
+use synod_store::proto::etcdserverpb::{
+    AuthRoleGetRequest, AuthRoleGetResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest,
+    AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+};
+
+pub const EXAMPLE: &str = "\
+Examples:
+  echo change-me > ann.password
+  synod user add ann --password-file ann.password
+  # A user for clients whose certificate has the common name `backup`
+  synod user add backup --no-password --role root
+  synod user list
+  synod user show backup
+  synod user delete backup
+  synod user delete ann
+
+The role `root` is that of administrators. `synod role` creates others, and
+`synod auth enable` turns the checks on.";
+
+/// Subcommands of `synod user`.
+#[derive(Subcommand, Debug)]
+pub enum UserCommand {
+    /// Add a user
+    Add(UserAdd),
+    /// List the users
+    List(Cluster),
+    /// List the roles of a user
+    Show(Named),
+    /// Change the password of a user, and end its tokens
+    Passwd(Passwd),
+    /// Give a role to a user
+    GrantRole(UserRole),
+    /// Take a role from a user
+    RevokeRole(UserRole),
+    /// Delete a user
+    Delete(Named),
+}
+
+/// Options of a command about one user or role.
+#[derive(Args, Debug)]
+pub struct Named {
+    /// Its name
+    pub name: String,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// Options of `synod user add`.
+#[derive(Args, Debug)]
+pub struct UserAdd {
+    #[command(flatten)]
+    pub who: Passwd,
+    /// Log in only with a client certificate whose common name is NAME
+    #[arg(long, conflicts_with_all = ["password_env", "password_file"])]
+    pub no_password: bool,
+    /// Role of the user; can be repeated
+    #[arg(long = "role", value_name = "ROLE")]
+    pub roles: Vec<String>,
+}
+
+/// Options of `synod user passwd`.
+#[derive(Args, Debug)]
+pub struct Passwd {
+    /// Name of the user
+    pub name: String,
+    #[command(flatten)]
+    pub password: PasswordSource,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// Options of `synod user grant-role` and `synod user revoke-role`.
+#[derive(Args, Debug)]
+pub struct UserRole {
+    /// Name of the user
+    pub name: String,
+    /// Name of the role
+    pub role: String,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+pub fn run(command: &UserCommand) -> Done {
+    match command {
+        UserCommand::Add(options) => add(options)?,
+        UserCommand::List(cluster) => {
+            let list: AuthUserListResponse = call(cluster, "UserList", &AuthUserListRequest {})?;
+            print_names(cluster, "users", &list.users);
+        }
+        UserCommand::Show(Named { name, cluster }) => {
+            let user: AuthUserGetResponse =
+                call(cluster, "UserGet", &AuthUserGetRequest { name: name.clone() })?;
+            print_names(cluster, "roles", &user.roles);
+        }
+        UserCommand::Passwd(Passwd { name, password, cluster }) => {
+            let (name, password) = (name.clone(), required(password)?);
+            let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+            change(cluster, "UserChangePassword", &request)?;
+            report(cluster, &format!("{} has a new password", request.name));
+        }
+        UserCommand::GrantRole(UserRole { name, role, cluster }) => {
+            grant_role(cluster, name, role)?;
+            report(cluster, &format!("{name} has the role {role}"));
+        }
+        UserCommand::RevokeRole(UserRole { name, role, cluster }) => {
+            change(
+                cluster,
+                "UserRevokeRole",
+                &AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() },
+            )?;
+            report(cluster, &format!("{name} no longer has the role {role}"));
+        }
+        UserCommand::Delete(Named { name, cluster }) => {
+            change(cluster, "UserDelete", &AuthUserDeleteRequest { name: name.clone() })?;
+            report(cluster, &format!("the user {name} is deleted"));
+        }
+    }
+    Ok(())
+}
+
+fn add(UserAdd { who: Passwd { name, password, cluster }, no_password, roles }: &UserAdd) -> Done {
+    if name.contains(':') {
+        return Err(Failure::Usage("A name with `:` cannot be used in a login. Choose another one.".into()));
+    }
+    let password = if *no_password { String::new() } else { required(password)? };
+    // A mistyped role must not leave a user without it behind.
+    for role in roles.iter().filter(|role| *role != ROOT) {
+        call::<AuthRoleGetResponse>(cluster, "RoleGet", &AuthRoleGetRequest { role: role.clone() })?;
+    }
+    let options = Some(UserAddOptions { no_password: *no_password });
+    change(
+        cluster,
+        "UserAdd",
+        &AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() },
+    )?;
+    roles.iter().try_for_each(|role| grant_role(cluster, name, role))?;
+    report(cluster, &format!("the user {name} is added"));
+    Ok(())
+}
+
+fn grant_role(cluster: &Cluster, user: &str, role: &str) -> Done {
+    change(
+        cluster,
+        "UserGrantRole",
+        &AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() },
+    )
+}
+
+fn required(source: &PasswordSource) -> Result<String, Failure> {
+    let missing = || "The password is missing. Set --password-env or --password-file.".to_owned();
+    source.read().and_then(|password| password.ok_or_else(missing)).map_err(Failure::Usage)
+}
