@@ -24,8 +24,8 @@ pub use embed::{
 pub use member::{MemberInfo, Stop};
 pub use server::Server;
 pub use store::{
-    Access, PERMISSIONS, Remains, Restored, RestoredEtcd, RevisionBump, SnapshotInfo, basic_authorization, recover,
-    restore_etcd_snapshot, restore_snapshot, verify_snapshot,
+    Access, PERMISSIONS, Remains, Restored, RestoredEtcd, RevisionBump, SnapshotInfo, basic_authorization,
+    recover, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
 };
 pub use synod_node::disk_space::Reserve;
 pub use synod_protocols::NodeId;

@@ -167,7 +167,7 @@ fn grant(Grant { subject, read, write }: &Grant) -> Done {
     Ok(())
 }
 
-/// Returns the permission for a subject, without its type. The cluster checks that name and keys fit the scope.
+/// Returns the permission for a subject, without its type. The cluster validates it.
 fn permission(Subject { kind, name, prefix, key, .. }: &Subject) -> Result<Permission, Failure> {
     let all = Bytes::from_static(b"\0");
     let (key, range_end) = match (kind, prefix.as_deref(), key) {

@@ -218,10 +218,7 @@ async fn session(member: &Member, shown: &HeaderValue) -> Result<Session, Refusa
 }
 
 /// Returns the seal for tokens. Creates the cluster's secret if there is none yet.
-///
-/// # Errors
-/// The reason why the secret could not be created.
-pub async fn seal(member: &Member) -> Result<Seal, Refusal> {
+pub(super) async fn seal(member: &Member) -> Result<Seal, Refusal> {
     if member.seal().is_none() {
         let secret = draw_secret().map_err(|error| {
             Refusal::new(

@@ -37,7 +37,7 @@ mod watch;
 
 pub use ask::{Client, Permission};
 pub use audit::Audited;
-pub use auth::{Credentials, ReplyToken, basic_authorization, is_access_refusal};
+pub use auth::{Credentials, basic_authorization, is_access_refusal};
 pub use backup::{
     Restored, RestoredEtcd, SnapshotInfo, is_etcd_database, is_snapshot, restore_etcd_snapshot,
     restore_snapshot, verify_snapshot,

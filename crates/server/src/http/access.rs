@@ -10,16 +10,21 @@
 //! - A write to a causal or eventual keyspace needs no quorum, and uses the last known permissions.
 
 use super::{Call, leader};
-use crate::store::{Access, AskError, Permission, ReplyToken, is_access_refusal};
+use crate::outside::Description;
+use crate::store::{Access, AskError, Permission, is_access_refusal};
 use crate::transport::http1::ApiError;
 use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, StatusCode};
 use synod_node::spaces::Query;
 use synod_node::{ClientError, Request};
+use synod_protocols::NodeId;
 use synod_protocols::commit::{KeyOp, one_line};
 use synod_store::proto::authpb::Scope;
 use synod_store::proto::authpb::permission::Type;
 use synod_store::{Code, Refusal, prefix_end};
+
+/// Beginning of a reply token.
+pub(super) const REPLY_SCHEME: &str = "Synod-Reply ";
 
 const UNAUTHENTICATED: &str = "unauthenticated";
 const PERMISSION_DENIED: &str = "permission-denied";
@@ -49,7 +54,9 @@ pub(super) async fn admit(call: &Call) -> Result<(), ApiError> {
 /// Checks the permission of the route, and for a read of a keyspace that of its keys.
 pub(super) async fn permit_route(call: &Call) -> Result<(), ApiError> {
     let access = call.route.access;
-    if access == Access::Open || access == Access::Any(Scope::Coordinator) && reply_token(call).is_some() {
+    if access == Access::Open
+        || access == Access::Any(Scope::Coordinator) && replying_participant(call).is_some()
+    {
         return Ok(());
     }
     permit(call, &|| described(access), &|auth, user| access.check(auth, user)).await?;
@@ -125,9 +132,19 @@ pub(super) async fn permit(
     call.client.permit_locally(permission).await.map_err(|refusal| refused(&refusal, needed))
 }
 
-/// Returns the request's reply token, if it has a valid one.
-pub(super) fn reply_token(call: &Call) -> Option<ReplyToken> {
-    ReplyToken::open(&call.client.member.seal()?, call.header(AUTHORIZATION.as_str())?)
+/// Returns the participant in another cluster whose reply token the request has.
+pub(super) fn replying_participant(call: &Call) -> Option<NodeId> {
+    let shown = call.header(AUTHORIZATION.as_str()).filter(|value| value.starts_with(REPLY_SCHEME))?;
+    // The time of the comparison must not tell how much of a guess is right.
+    let is_shown = |token: &str| {
+        token.len() == shown.len()
+            && token.bytes().zip(shown.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
+    };
+    let core = call.client.member.core.borrow();
+    let found = core.node.machine().registry().outside().find(|outside| {
+        Description::parse(&outside.description).is_ok_and(|known| known.reply_token().is_some_and(is_shown))
+    });
+    found.map(|outside| NodeId(outside.id.0))
 }
 
 /// True if a request was refused for its user or its permissions.

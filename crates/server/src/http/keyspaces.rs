@@ -127,15 +127,9 @@ pub(super) async fn reached(member: &Member) -> Result<(), ApiError> {
 }
 
 async fn make(member: &Member, name: &str, model: Model) -> Result<Space, ApiError> {
-    if !model.is_on_log() {
-        // The founders depend on the connections, so wait until this member is in contact with a leader.
-        reached(member).await?;
-    }
+    // The check of permissions has waited for a leader, so this member has its connections.
     let founders = founders(member);
-    let secret = draw_secret().map_err(|error| {
-        let why = format!("the operating system did not provide random numbers ({error}): try again");
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no-randomness", why)
-    })?;
+    let secret = draw_secret().map_err(no_randomness)?;
     let command = Command::Create { name: name.to_owned(), model, founders, secret };
     match change(member, command).await? {
         Done::Space(space) => Ok(space),
@@ -150,6 +144,11 @@ fn founders(member: &Member) -> Vec<NodeId> {
     let is_connected = |id: &NodeId| core.links.get(id).is_some_and(|link| link.connection.is_some());
     let members = core.node.process().members().into_iter().map(|member| member.id);
     members.filter(|id| *id == member.id || is_connected(id)).collect()
+}
+
+pub(super) fn no_randomness(error: std::io::Error) -> ApiError {
+    let why = format!("the operating system did not provide random numbers ({error}): try again");
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no-randomness", why)
 }
 
 /// Applies a change of the registry on all members.

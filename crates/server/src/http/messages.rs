@@ -7,7 +7,7 @@ use super::level::bad_request;
 use super::openapi::{answer as said, body, elsewhere, operation};
 use super::{Call, access, keys, no_such_path};
 use crate::outside::{Description, Envelope, KeyspaceThere, To, admitted};
-use crate::store::{Member, ReplyToken};
+use crate::store::Member;
 use crate::transactions::{self, Transactions, check_key};
 use crate::transport::http1::{ApiError, Content, respond};
 use http::{Method, Response, StatusCode};
@@ -40,7 +40,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             access::permit_named(call, Scope::Coordinator, &there.name).await?;
             access::permit_ops(call, &there.name, &ops).await?;
         }
-        To::Coordinator if access::reply_token(call) == Some(ReplyToken { participant }) => {}
+        To::Coordinator if access::replying_participant(call) == Some(participant) => {}
         To::Coordinator => {
             let needed = || "the reply token that this cluster has sent to the participant".to_owned();
             access::permit(call, &needed, &|auth, user| auth.check_admin(user)).await?;
@@ -87,8 +87,8 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
     respond_with(transactions.exchange(ends, messages).await)
 }
 
-/// Returns the operations of a message. Checks their keys, as the other cluster should have done. The keyspace
-/// refuses work that cannot be decoded.
+/// Returns the operations of a message. Checks their keys, as the other cluster should have done. The
+/// keyspace refuses work that cannot be decoded.
 fn checked_work(message: &Message) -> Result<Vec<KeyOp>, ApiError> {
     let (Message::Work { work, .. }
     | Message::Prepare { work: Some(work), .. }
@@ -160,8 +160,8 @@ async fn keyspace(
     Ok(space.id)
 }
 
-/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it. Refuses a user who
-/// passes for the coordinator of another user.
+/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it. Refuses a user
+/// who passes for the coordinator of another user.
 async fn know(
     call: &Call,
     (space, name): (SpaceId, &str),

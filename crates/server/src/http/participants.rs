@@ -1,13 +1,14 @@
 //! Registration of external participants.
 
-use super::keyspaces::{change, is_forced, reached};
+use super::access::REPLY_SCHEME;
+use super::keyspaces::{change, is_forced, no_randomness, reached};
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
 use super::{Call, no_such_path};
+use crate::base::keys::new_token;
 use crate::outside::{Description, Found, KeyspaceThere, database, find_keyspace};
 use crate::store::Member;
-use crate::store::etcd::seal;
 use crate::transactions::{Seen, Transactions};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Method, Response, StatusCode};
@@ -56,10 +57,17 @@ async fn register(
     description.check().map_err(|why| bad_request("address", why))?;
     let before = known(member, name);
     look(member, name, &mut description).await?;
+    let same = before.as_ref().and_then(|before| Description::parse(&before.description).ok());
+    let same = same.filter(|old| old.is_same_place(&description));
+    if let Description::Cluster { reply_token, .. } = &mut description {
+        // A keyspace in doubt has the earlier token.
+        let earlier = same.as_ref().and_then(Description::reply_token).map(str::to_owned);
+        *reply_token = earlier.map_or_else(new_reply_token, Ok)?;
+    }
     let written = description.written();
     // Open transactions may need a new password or endpoint to end.
     if let Some(before) = &before
-        && !Description::parse(&before.description).is_ok_and(|old| old.is_same_place(&description))
+        && same.is_none()
     {
         check_is_free(transactions, before, false).await?;
     }
@@ -78,6 +86,10 @@ async fn register(
     }
 }
 
+fn new_reply_token() -> Result<String, ApiError> {
+    new_token().map(|(token, _)| format!("{REPLY_SCHEME}{token}")).map_err(no_randomness)
+}
+
 fn cannot(why: String) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, "cannot-take-part", why)
 }
@@ -87,8 +99,6 @@ async fn look(member: &Member, name: &str, description: &mut Description) -> Res
     let credentials = description.credentials();
     let Description::Cluster { endpoints, keyspace, found, .. } = description else { return Ok(()) };
     let there = find_keyspace(endpoints, keyspace, credentials, LOOK_TIMEOUT).await.map_err(cannot)?;
-    // Reply tokens need the cluster's secret.
-    seal(member).await.map_err(|why| cannot(why.message.into_owned()))?;
     if there.cluster == coordinator_of(member.config.cluster_id()) {
         let why = "the keyspace belongs to this cluster: use its name in transactions, without registration";
         return Err(cannot(why.into()));

@@ -336,8 +336,8 @@ impl ClusterPeer {
         Err(silent.map_or_else(
             || {
                 PeerError::Refused(format!(
-                    "its leader is at {unknown}, which is not registered: register the participant again, with \
-                     the endpoints of all its members"
+                    "its leader is at {unknown}, which is not registered: register the participant again, \
+                     with the endpoints of all its members"
                 ))
             },
             PeerError::NoAnswer,

@@ -42,6 +42,10 @@ pub(crate) enum Description {
         user: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         password: Option<String>,
+        /// Value of the header `Authorization` with which the keyspace reaches this cluster's coordinator. It is
+        /// drawn at registration. It does not expire, because a transaction may be in doubt for any time.
+        #[serde(default)]
+        reply_token: String,
         #[serde(default)]
         member_certificate: bool,
     },
@@ -87,6 +91,12 @@ impl Description {
             (Description::Cluster { found, .. }, Description::Cluster { found: other, .. }) => found == other,
             _ => false,
         }
+    }
+
+    /// Returns the reply token of another cluster's keyspace.
+    pub(crate) fn reply_token(&self) -> Option<&str> {
+        let Description::Cluster { reply_token, .. } = self else { return None };
+        Some(reply_token)
     }
 
     /// Returns the credentials for HTTP requests and for TLS.
@@ -142,7 +152,7 @@ impl Description {
         Some((KeyspaceThere { cluster, id, name: keyspace.clone() }, endpoints))
     }
 
-    /// Returns the description as JSON without passwords.
+    /// Returns the description as JSON without passwords and tokens.
     pub(crate) fn shown(&self) -> Value {
         let mut shown = match self {
             Description::Postgres { url, .. } => {

@@ -4,7 +4,7 @@ use super::connections::Remote;
 use super::host::{Happened, Host};
 use super::{Transactions, connections};
 use crate::outside::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
-use crate::store::{Member, ReplyToken};
+use crate::store::Member;
 use std::time::Duration;
 use synod_node::processes::coordinator_of;
 use synod_node::spaces::SpaceId;
@@ -81,7 +81,7 @@ impl Host {
             let description = Description::parse(&outside.description).ok()?;
             let (there, endpoints) = description.elsewhere()?;
             let own = coordinator_of(self.member.config.cluster_id());
-            let token = ReplyToken { participant: to }.sealed(&self.member.seal()?);
+            let token = description.reply_token()?.to_owned();
             let header = header(own, to, To::Keyspace(there), token);
             return Some(Remote {
                 endpoints: endpoints.to_vec(),

@@ -55,7 +55,7 @@ impl Credentials {
         self.0.address
     }
 
-    /// Returns the user whose proof was accepted, even if it is no longer valid.
+    /// Returns the user whose proof was accepted, even if it has become invalid.
     pub fn name(&self) -> Option<String> {
         match self.0.proof {
             Some(_) => self.0.accepted.borrow().as_ref().map(|token| token.user.clone()),

@@ -7,7 +7,6 @@ mod credentials;
 mod tokens;
 
 pub use credentials::{Credentials, basic_authorization};
-pub use tokens::ReplyToken;
 
 use super::calls::{AskError, failure};
 use super::etcd::{decode, header, refuse, seal};
@@ -45,7 +44,7 @@ const HASH_COST: u32 = 10;
 const HASHES_AT_ONCE: usize = 2;
 /// Maximum number of waiting and computed hashes. Further calls are refused.
 const HASHES_MAX: usize = 1_000;
-/// Maximum time for which a member tries to learn newer permissions, before it refuses by those that it knows.
+/// Maximum time for which a member tries to learn newer permissions. Then the last known ones decide.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Hash that no password has, for users that do not exist. Otherwise the time of the response would tell
 /// which users exist.
@@ -371,8 +370,8 @@ async fn authenticate(
     Ok(AuthenticateResponse { header: Some(header(member)), token })
 }
 
-/// Returns the hash of a user's password. A user who was added without a password has none, even if one was set
-/// later.
+/// Returns the hash of a user's password. A user who was added without a password has none, even if one was
+/// set later.
 fn stored_hash(member: &Member, name: &str) -> Option<String> {
     let core = member.core.borrow();
     let user = core.node.machine().store().auth().user(name)?;

@@ -14,8 +14,8 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use synod_protocols::Time;
 use synod_protocols::log::Index;
-use synod_protocols::{NodeId, Time};
 
 /// Time for which a token is valid after its creation, and after each use at the same member. As in etcd.
 const TTL: Duration = Duration::from_secs(300);
@@ -27,9 +27,6 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 const SEAL_BYTES: usize = 32;
 /// Prefix of all sealed data: the secret also seals other tokens.
 const CONTEXT: &[u8] = b"synod auth token 1\0";
-/// Same as [`CONTEXT`], for a [`ReplyToken`].
-const REPLY_CONTEXT: &[u8] = b"synod reply token 1\0";
-const REPLY_SCHEME: &str = "Synod-Reply ";
 
 /// Content of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,45 +71,18 @@ impl Token {
     }
 }
 
-/// Credential with which a keyspace of another cluster reaches this cluster's coordinator. The coordinator
-/// sends it with its messages. It does not expire, because a transaction may be in doubt for any time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplyToken {
-    /// Id of the keyspace as a participant of this cluster. The token permits only its messages.
-    pub participant: NodeId,
-}
-
-impl ReplyToken {
-    /// Returns the text, for the header `Authorization`.
-    pub fn sealed(self, seal: &Seal) -> String {
-        let tag = URL_SAFE_NO_PAD.encode(self.mac(seal).finalize().into_bytes());
-        format!("{REPLY_SCHEME}{}.{tag}", self.participant.0)
-    }
-
-    /// Opens a token. Returns `None` if it was not sealed by this cluster.
-    pub fn open(seal: &Seal, text: &str) -> Option<ReplyToken> {
-        let (participant, tag) = text.strip_prefix(REPLY_SCHEME)?.split_once('.')?;
-        let token = ReplyToken { participant: NodeId(participant.parse().ok()?) };
-        token.mac(seal).verify_slice(&URL_SAFE_NO_PAD.decode(tag).ok()?).ok().map(|()| token)
-    }
-
-    fn mac(self, seal: &Seal) -> Hmac<Sha256> {
-        keyed(seal).chain_update(REPLY_CONTEXT).chain_update(self.participant.0.to_le_bytes())
-    }
-}
-
 /// Returns the log index at the end of a token's text.
 pub(super) fn index(text: &str) -> Option<Index> {
     text.rsplit_once('.')?.1.parse().ok().map(Index)
 }
 
 fn mac(seal: &Seal, content: &[u8]) -> Hmac<Sha256> {
-    keyed(seal).chain_update(CONTEXT).chain_update(seal.cluster.0.to_le_bytes()).chain_update(content)
-}
-
-fn keyed(seal: &Seal) -> Hmac<Sha256> {
     let secret: Vec<u8> = seal.secret.0.iter().flat_map(|word| word.to_le_bytes()).collect();
-    Hmac::new_from_slice(&secret).expect("a secret may have any length")
+    let mut mac = Hmac::<Sha256>::new_from_slice(&secret).expect("a secret may have any length");
+    mac.update(CONTEXT);
+    mac.update(&seal.cluster.0.to_le_bytes());
+    mac.update(content);
+    mac
 }
 
 fn seconds_now() -> u64 {
@@ -182,16 +152,6 @@ mod tests {
         for text in ["", "bad", "bad.1", &"A".repeat(TEXT_BYTES_MAX + 1)] {
             assert_eq!(Token::open(&SEAL, text), None);
         }
-    }
-
-    #[test]
-    fn a_reply_token_is_valid_for_one_participant_and_is_no_login() {
-        let token = ReplyToken { participant: NodeId(12) };
-        let text = token.sealed(&SEAL);
-        assert_eq!(ReplyToken::open(&SEAL, &text), Some(token));
-        assert_eq!(ReplyToken::open(&SEAL, &text.replace(" 12.", " 13.")), None);
-        assert_eq!(ReplyToken::open(&Seal { secret: Secret([1, 3]), ..SEAL }, &text), None);
-        assert_eq!(Token::open(&SEAL, &text), None);
     }
 
     #[test]

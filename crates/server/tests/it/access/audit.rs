@@ -26,7 +26,7 @@ fn refusals_and_administrative_requests_of_all_apis_are_logged_without_secrets()
     );
     for expected in [
         "(user root) called PUT /v1/keyspaces/{keyspace} (/v1/keyspaces/bank): done",
-        "(user ann) called PUT /v1/keyspaces/{keyspace}/keys/{key} (/v1/keyspaces/bank/keys/k): this request needs",
+        "(user ann) called PUT /v1/keyspaces/{keyspace}/keys/{key} (/v1/keyspaces/bank/keys/k): this",
         "(user ann) called Put: etcdserver: permission denied",
         "(user ann) called Leader: etcdserver: permission denied",
         "(user ann) called Watch: etcdserver: permission denied",

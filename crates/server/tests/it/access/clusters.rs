@@ -24,13 +24,20 @@ impl Pair {
         let pair = Pair { _clusters: [one, other], here, there };
         assert!(pair.register("wrong").text.contains("refuses the login"));
         let registered = pair.register("hq");
-        assert!(registered.status == 201 && !registered.text.contains("password"), "{registered:?}");
+        assert!(
+            registered.status == 201
+                && !registered.text.contains("password")
+                && !registered.text.contains("token"),
+            "{registered:?}"
+        );
         pair
     }
 
     fn register(&self, password: &str) -> client::Answer {
         let endpoints = [format!("http://{}", self.there.endpoint)];
-        let form = json!({"kind": "cluster", "endpoints": endpoints, "keyspace": "bank", "user": "hq", "password": password});
+        let form = json!({
+            "kind": "cluster", "endpoints": endpoints, "keyspace": "bank", "user": "hq", "password": password,
+        });
         until("the other cluster answers in time", || {
             Some(self.here.http("PUT", "/v1/participants/far", &form))
                 .filter(|said| !said.text.contains("not answer"))
@@ -95,8 +102,7 @@ fn nobody_else_speaks_for_a_coordinator_or_a_participant() {
     let answer = Envelope { to: To::Coordinator, messages: vec![Message::Ack { txn }], ..envelope };
     let local = pair.here.add_user("local");
     pair.here.set("local", &[named(Scope::Coordinator, "bank"), named(Scope::Participant, "far")]);
-    let guess =
-        As { authorization: Some(format!("Synod-Reply {}.AAAA", answer.participant.0)), ..local.clone() };
+    let guess = As { authorization: Some(format!("Synod-Reply {}", "0".repeat(64))), ..local.clone() };
     assert_eq!(
         [post(&local, &answer), post(&local.nobody(), &answer), post(&guess, &answer)],
         [403, 401, 401]
@@ -140,6 +146,12 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
     assert_eq!(post(&hq, &envelope), 200);
     let open = || there.get("/v1/transactions").json()["transactions"].as_array().map_or(0, Vec::len);
     assert_eq!(open(), 1);
+    // The token is also valid after a recovery, which replaces the secret of all other tokens.
+    let recovered = one.directory.path().join("recovered");
+    assert!(
+        synod_server::recover(&one.configs[0].data_dir, &recovered, None, |_| true).expect("it is whole")
+    );
+    one.configs[0].data_dir = recovered;
     one.up(0);
     until("the doubt has ended", || (open() == 0).then_some(()));
 

@@ -3,7 +3,7 @@
 use super::*;
 use Type::{Read, Readwrite, Write};
 
-/// Starts one member with the keyspace `bank`. The user `ann` may start sagas on the keys with the prefix `a`.
+/// Starts one member with the keyspace `bank`. The user `ann` may start sagas on its prefix `a`.
 fn with_ann() -> (Cluster, As, As) {
     let (cluster, root) = single();
     root.create("bank", "linearizable");

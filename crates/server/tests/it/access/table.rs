@@ -111,11 +111,11 @@ fn calls_about_the_cluster() -> Vec<Case> {
         grpc("Auth/UserAdd", &pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }, Root),
     ];
     let of_users = "Cluster/MemberList Maintenance/Status Maintenance/Alarm Auth/AuthStatus";
-    let of_root = "KV/Compact Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote Cluster/MemberUpdate \
-        Maintenance/Defragment Maintenance/Hash Maintenance/HashKV Maintenance/Snapshot Maintenance/MoveLeader \
-        Auth/UserGet Auth/UserList Auth/UserDelete Auth/UserChangePassword Auth/UserGrantRole \
-        Auth/UserRevokeRole Auth/RoleAdd Auth/RoleGet Auth/RoleList Auth/RoleDelete Auth/RoleGrantPermission \
-        Auth/RoleRevokePermission Auth/AuthEnable Auth/AuthDisable";
+    let of_root = "KV/Compact Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote \
+        Cluster/MemberUpdate Maintenance/Defragment Maintenance/Hash Maintenance/HashKV Maintenance/Snapshot \
+        Maintenance/MoveLeader Auth/UserGet Auth/UserList Auth/UserDelete Auth/UserChangePassword \
+        Auth/UserGrantRole Auth/UserRevokeRole Auth/RoleAdd Auth/RoleGet Auth/RoleList Auth/RoleDelete \
+        Auth/RoleGrantPermission Auth/RoleRevokePermission Auth/AuthEnable Auth/AuthDisable";
     cases.extend(of_users.split(' ').map(|method| grpc(method, &(), User)));
     cases.extend(of_root.split(' ').map(|method| grpc(method, &(), Root)));
     cases
@@ -131,7 +131,8 @@ fn routes() -> Vec<Case> {
     let branches =
         json!({"branches": [{"participant": "bank", "work": [put]}, {"participant": "shop", "work": []}]});
     let steps = json!({"name": "t", "steps": [
-        {"name": "a", "service": "bank", "action": {"ops": [put]}}, {"name": "b", "service": "shop", "action": {}},
+        {"name": "a", "service": "bank", "action": {"ops": [put]}},
+        {"name": "b", "service": "shop", "action": {}},
     ]});
     let with_work = |scope| {
         Grants(vec![scoped(scope, "", Write), keys("bank", "a", Write), named(Scope::Participant, "shop")])
