@@ -42,8 +42,8 @@ pub(crate) enum Description {
         user: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         password: Option<String>,
-        /// Value of the header `Authorization` with which the keyspace reaches this cluster's coordinator. It is
-        /// drawn at registration. It does not expire, because a transaction may be in doubt for any time.
+        /// Value of the header `Authorization` with which the keyspace reaches this cluster's coordinator.
+        /// It is drawn at registration, and does not expire: a transaction may be in doubt for any time.
         #[serde(default)]
         reply_token: String,
         #[serde(default)]

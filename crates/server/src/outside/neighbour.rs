@@ -25,6 +25,7 @@ pub(crate) async fn find_keyspace(
     credentials: Credentials,
     timeout: Duration,
 ) -> Result<KeyspaceThere, String> {
+    let hides_certificate = !credentials.shows_certificate;
     let client = Client::new(credentials);
     let mut advertised = Vec::new();
     let mut cluster: Option<(NodeId, Base)> = None;
@@ -39,6 +40,9 @@ pub(crate) async fn find_keyspace(
             Ok((_, status)) => status,
             Err(silent) => {
                 why = silent;
+                if base.is_secure && hides_certificate {
+                    why.push_str(". The member shows its own certificate only with --member-certificate");
+                }
                 continue;
             }
         };
