@@ -229,7 +229,8 @@ fn only_one_crate_reports_skipped_tests() {
     let words = [["SKIP", "PED"].concat(), ["SYNOD_REQUIRE", "_TOOLS"].concat()];
     let root = root();
     sources(&root, &mut |path, source| {
-        let is_own = words.iter().any(|word| source.contains(word));
+        let mut names = source.split(|character: char| !character.is_ascii_alphabetic() && character != '_');
+        let is_own = names.any(|name| words.iter().any(|word| word == name));
         assert!(!is_own || path.starts_with(root.join("crates/skip")), "{}: use synod_skip", path.display());
     });
 }
