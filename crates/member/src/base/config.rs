@@ -5,6 +5,7 @@ use super::tls::Security;
 use serde::{Deserialize, Deserializer};
 use std::collections::HashSet;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub struct MemberAddress {
     pub name: String,
     /// Address for peers, `host:port`.
     pub peers: String,
-    /// Address for clients, `host:port`. Clients see it in the member list.
+    /// Address for clients, `host:port`. Clients see it in the member list and in redirects.
     #[serde(default)]
     pub clients: Option<String>,
 }
@@ -318,7 +319,8 @@ impl Config {
                     problems.push(format!("{option}: {} is listed twice", member.name));
                 }
                 for address in [Some(&member.peers), member.clients.as_ref()].into_iter().flatten() {
-                    check_address(&format!("{option}: {}", member.name), address, problems);
+                    let what = format!("{option}: {}", member.name);
+                    problems.extend(check_advertised(address).err().map(|why| invalid(&what, address, &why)));
                     if !addresses.insert(address) {
                         problems.push(format!("{option}: the address {address} is listed twice"));
                     }
@@ -339,7 +341,7 @@ impl Config {
             [("listen-clients", &self.listen_clients), ("listen-peers", &self.listen_peers)]
         {
             if let Some(address) = address {
-                check_address(option, address, problems);
+                problems.extend(check_form(address).err().map(|why| invalid(option, address, &why)));
             }
         }
     }
@@ -433,6 +435,16 @@ impl Config {
         self.listen_clients.as_deref().or_else(|| self.me()?.clients.as_deref()).unwrap_or("127.0.0.1:2379")
     }
 
+    /// Returns the client address that the member tells clients and other clusters: its address in `members`,
+    /// or else its listen address. A wildcard is replaced by the host of its address for peers.
+    pub(crate) fn advertised_client_address(&self) -> Option<String> {
+        let (me, listen) = (self.me()?, self.client_address());
+        if me.clients.is_some() || !is_wildcard(listen) {
+            return Some(me.clients.as_deref().unwrap_or(listen).to_owned());
+        }
+        Some(format!("{}:{}", me.peers.rsplit_once(':')?.0, listen.rsplit_once(':')?.1))
+    }
+
     /// Returns the listen address for peers.
     pub fn peer_address(&self) -> &str {
         self.listen_peers.as_deref().or_else(|| Some(self.me()?.peers.as_str())).unwrap_or("127.0.0.1:2380")
@@ -463,16 +475,32 @@ fn check_name(what: &str, name: &str, problems: &mut Vec<String>) {
     }
 }
 
-/// Checks only the syntax. Host names are resolved later, so that a temporary DNS failure does not prevent a
-/// start.
-fn check_address(what: &str, address: &str, problems: &mut Vec<String>) {
-    if let Err(why) = check_form(address) {
-        problems.push(format!("{what}: {address:?} is not a valid address: {why}"));
-    }
+fn invalid(what: &str, address: &str, why: &str) -> String {
+    format!("{what}: {address:?} is not a valid address: {why}")
 }
 
-/// Checks that an address has the form `host:port`.
-pub fn check_form(address: &str) -> Result<(), String> {
+/// Checks that an address has the form `host:port`, and that others can connect to it.
+pub fn check_advertised(address: &str) -> Result<(), String> {
+    check_form(address)?;
+    if is_wildcard(address) {
+        let why = "nobody can connect to a wildcard: write the name or the address of the member's machine. \
+                   To listen on all interfaces, set --listen-peers and --listen-clients";
+        return Err(why.to_owned());
+    }
+    Ok(())
+}
+
+/// True if the host of an address stands for all interfaces, as `0.0.0.0` and `[::]` do.
+fn is_wildcard(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    // Resolvers also accept short forms, such as `0`.
+    host.chars().all(|c| matches!(c, '0' | '.'))
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
+}
+
+/// Checks that an address has the form `host:port`. Host names are resolved later, so that a temporary DNS
+/// failure does not prevent a start.
+fn check_form(address: &str) -> Result<(), String> {
     let form = || "write host:port, such as 127.0.0.1:2380".to_owned();
     if address.contains("://") {
         let why = "write host:port, without http:// or https://: the TLS options decide about encryption";
@@ -706,6 +734,33 @@ mod tests {
         assert_eq!(member.clients.as_deref(), Some("b:2"));
         for text in ["n3", "n3=", "n3=a:1,b:2,c:3"] {
             assert!(text.parse::<MemberAddress>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_wildcard_is_not_the_address_of_a_member() {
+        for wildcard in ["0.0.0.0:9", "0:9", "[::]:9", "[0:0::0]:9", "[::ffff:0.0.0.0]:9"] {
+            for member in [format!("n1={wildcard}"), format!("n1=a:1,{wildcard}")] {
+                let config = Config { members: vec![member.parse().expect("a member")], ..Config::default() };
+                let problems = config.validate().expect_err("it is refused");
+                assert!(problems[0].contains("wildcard"), "{problems:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_advertised_address_is_never_a_wildcard() {
+        for (member, listen, advertised) in [
+            ("n1=a:1,b:2", Some("0.0.0.0:3"), "b:2"),
+            ("n1=a:1,b:2", Some("10.0.0.1:3"), "b:2"),
+            ("n1=a:1", Some("10.0.0.1:3"), "10.0.0.1:3"),
+            ("n1=a:1", Some("0.0.0.0:3"), "a:3"),
+            ("n1=[::1]:1", Some("[::]:3"), "[::1]:3"),
+            ("n1=a:1", None, "127.0.0.1:2379"),
+        ] {
+            let members = vec![member.parse().expect("a member")];
+            let config = Config { members, listen_clients: listen.map(str::to_owned), ..Config::default() };
+            assert_eq!(config.advertised_client_address().as_deref(), Some(advertised));
         }
     }
 

@@ -18,8 +18,8 @@ mod threads;
 pub mod tls;
 
 pub use config::{
-    Config, MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start, check_form,
-    parse_duration, parse_size,
+    Config, MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start,
+    check_advertised, parse_duration, parse_size,
 };
 pub use error::Error;
 pub(crate) use files::{evict_from_cache, file_limit, raise_file_limit};

@@ -216,7 +216,10 @@ pub(crate) async fn listen(address: &str, what: &'static str) -> Result<(TcpList
                 "the port is in use: stop the program that uses it, or choose another port".to_owned()
             }
             io::ErrorKind::AddrNotAvailable => {
-                "this machine does not have this address: use one that it has, or 0.0.0.0".to_owned()
+                format!(
+                    "this machine does not have this address: use one that it has, or \
+                 --listen-{what} 0.0.0.0:PORT"
+                )
             }
             io::ErrorKind::PermissionDenied => "permission denied: choose a port above 1023".to_owned(),
             _ => error.to_string(),

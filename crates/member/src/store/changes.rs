@@ -1,6 +1,6 @@
 //! Membership changes of the etcd API: validation, conversion and errors.
 
-use crate::base::{Config, check_form};
+use crate::base::{Config, check_advertised};
 use crate::member::MemberInfo;
 use synod_node::Change;
 use synod_node::founding::record_of;
@@ -59,7 +59,7 @@ fn peer_address<'a>(urls: &[String], mut taken: impl Iterator<Item = &'a str>) -
     };
     let peers = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://")).unwrap_or(url);
     let peers = peers.trim_end_matches('/');
-    if let Err(why) = check_form(peers) {
+    if let Err(why) = check_advertised(peers) {
         return Err(bad_urls(&format!("{url:?}: {why}")));
     }
     match taken.any(|taken| taken == peers) {
@@ -119,7 +119,7 @@ pub(crate) fn addition(request: &MemberAddRequest, present: &[MemberInfo]) -> Re
         Err(_) => return Err(invalid("the digest of a token must have 32 bytes".to_owned())),
     };
     let clients = Some(request.client_address.clone()).filter(|address| !address.is_empty());
-    if let Some(Err(why)) = clients.as_deref().map(check_form) {
+    if let Some(Err(why)) = clients.as_deref().map(check_advertised) {
         return Err(invalid(format!("the client address is invalid: {why}")));
     }
     let record = MemberRecord { name: name.clone(), peers, clients, admission };
@@ -208,6 +208,8 @@ mod tests {
             (MemberAddRequest { name: "n1".into(), ..request(&["b:1"]) }, "synod member replace n1"),
             (MemberAddRequest { name: " ".into(), ..request(&["b:1"]) }, "is invalid: use printable text"),
             (MemberAddRequest { client_address: "b".into(), ..request(&["b:1"]) }, "client address"),
+            (MemberAddRequest { client_address: "[::]:2".into(), ..request(&["b:1"]) }, "wildcard"),
+            (request(&["http://0.0.0.0:1"]), "wildcard"),
             (MemberAddRequest { token_digest: vec![1].into(), ..request(&["b:1"]) }, "32 bytes"),
         ] {
             let refusal = addition(&request, &present).expect_err("it is not fine");

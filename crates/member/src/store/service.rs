@@ -44,7 +44,7 @@ impl Service for Calls {
     }
 
     fn clients_at(config: &Config) -> Option<String> {
-        Some(config.client_address().to_owned())
+        config.advertised_client_address()
     }
 
     fn answer(member: &Member, core: &Core, replies: Vec<Reply<Machine>>) {

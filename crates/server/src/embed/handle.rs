@@ -2,7 +2,7 @@
 
 use super::StateMachine;
 use super::service::{Ask, Waiter};
-use crate::base::{Config, check_form};
+use crate::base::{Config, check_advertised};
 use crate::member::MemberInfo;
 use bytes::Bytes;
 use std::fmt;
@@ -127,7 +127,7 @@ impl<M: StateMachine> Handle<M> {
             None => (addresses, None),
         };
         if let Some(why) =
-            [Some(peers), clients].into_iter().flatten().find_map(|address| check_form(address).err())
+            [Some(peers), clients].into_iter().flatten().find_map(|address| check_advertised(address).err())
         {
             return Pending::refused(RequestError::Change(format!(
                 "{addresses:?} is not a valid address: {why}"
