@@ -80,12 +80,15 @@ spec:
           env:
             - name: SYNOD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            # The founding members. Do not change this list when the cluster grows or shrinks.
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            # The founding members. Do not change this list when the cluster grows or shrinks. Clients are
+            # redirected to the second address, which must be valid in other namespaces too.
             - name: SYNOD_MEMBERS
               value: >-
-                synod-0=synod-0.synod-peers:2380,synod-0.synod-peers:2379
-                synod-1=synod-1.synod-peers:2380,synod-1.synod-peers:2379
-                synod-2=synod-2.synod-peers:2380,synod-2.synod-peers:2379
+                synod-0=synod-0.synod-peers:2380,synod-0.synod-peers.$(NAMESPACE).svc:2379
+                synod-1=synod-1.synod-peers:2380,synod-1.synod-peers.$(NAMESPACE).svc:2379
+                synod-2=synod-2.synod-peers:2380,synod-2.synod-peers.$(NAMESPACE).svc:2379
             # Members that joined later, and the token that admits the next one.
             - name: SYNOD_JOIN
               valueFrom: { secretKeyRef: { name: synod-join, key: members, optional: true } }
@@ -103,14 +106,21 @@ spec:
           ports:
             - { name: clients, containerPort: 2379 }
             - { name: peers, containerPort: 2380 }
+          # The probes are commands, because `httpGet` cannot present a client certificate.
+          # A member answers only after it has read its log.
+          startupProbe:
+            exec: { command: ["/synod", "health"] }
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 300
           # A member that waits for others is alive, but not ready.
           livenessProbe:
-            httpGet: { path: /livez, port: clients }
+            exec: { command: ["/synod", "health"] }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: clients }
+            exec: { command: ["/synod", "health", "--ready"] }
             periodSeconds: 5
             timeoutSeconds: 5
           resources:

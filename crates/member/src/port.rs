@@ -72,9 +72,7 @@ impl Door<Calls> for ClientPort {
                     let (port, tls, waits) = (*port, tls.clone(), waits.borrow().clone());
                     let answer = async move {
                         let stream = match tls {
-                            Some(tls) => {
-                                secure::accept(&tls, stream, |_| ()).await.ok().map(|(stream, _)| stream)
-                            }
+                            Some(tls) => secure::begin_before_start(&tls, stream).await,
                             None => Some(Stream::Plain(stream)),
                         };
                         if let Some(stream) = stream {

@@ -1,9 +1,9 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, bench, cert, check, crash_test, del, demo, elect, failover, flp, get, keyspace, lab, lease, lock,
-    manual, member, move_leader, participant, probe, put, recover, replay, role, saga, serve, shrink, sim,
-    snapshot, status, txn, user, watch,
+    auth, bench, cert, check, crash_test, del, demo, elect, failover, flp, get, health, keyspace, lab, lease,
+    lock, manual, member, move_leader, participant, probe, put, recover, replay, role, saga, serve, shrink,
+    sim, snapshot, status, txn, user, watch,
 };
 use clap::{Parser, Subcommand};
 
@@ -84,6 +84,9 @@ pub enum Command {
     /// Show the state of every member
     #[command(after_help = status::EXAMPLE)]
     Status(status::Status),
+    /// Check the member on this machine, as the health check of a container
+    #[command(after_help = health::EXAMPLE)]
+    Health(health::Health),
     /// List, add, replace, remove and promote members
     #[command(subcommand, after_help = member::EXAMPLE)]
     Member(member::MemberCommand),

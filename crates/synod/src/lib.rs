@@ -27,6 +27,7 @@ mod failover;
 mod failure;
 mod flp;
 mod get;
+mod health;
 mod holding;
 mod keys;
 mod keyspace;
@@ -96,6 +97,7 @@ pub fn run() -> ExitCode {
         Command::Lock(options) => lock::run(&options),
         Command::Elect(options) => elect::run(&options),
         Command::Keyspace(command) => keyspace::run(&command),
+        Command::Health(options) => health::run(&options),
         Command::Status(options) => status::run(&options),
         Command::Member(command) => member::run(&command),
         Command::User(command) => user::run(&command),

@@ -26,7 +26,7 @@ const TLS_HANDSHAKE: u8 = 22;
 const USE_TLS: &str = "this member accepts only TLS connections: use https:// in its address";
 
 /// Performs the handshake with a client. Returns the connection, and true if the client speaks HTTP/2.
-pub(super) async fn accept(
+async fn accept(
     tls: &PortTls,
     socket: TcpStream,
     log: impl FnOnce(&LogMessage<'_>),
@@ -46,8 +46,7 @@ pub(super) async fn begin(
 ) -> Option<(Stream, bool)> {
     let address = socket.peer_addr().ok()?;
     let handshake = async {
-        let mut first = [0];
-        if socket.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
+        if is_plain(&socket).await? {
             let explaining = explain(member, socket, client);
             // Ignore a timeout: the client had time enough to read the answer.
             let _ = timeout(EXPLAIN_TIMEOUT, explaining).await;
@@ -68,6 +67,21 @@ pub(super) async fn begin(
     }
 }
 
+/// Begins the connection of a client while the member has not started. Returns `None` as [`begin`] does.
+pub(super) async fn begin_before_start(tls: &PortTls, socket: TcpStream) -> Option<Stream> {
+    if is_plain(&socket).await.ok()? {
+        refuse_http1(socket).await;
+        return None;
+    }
+    accept(tls, socket, |_| ()).await.ok().map(|(stream, _)| stream)
+}
+
+/// True if a client begins without TLS.
+async fn is_plain(socket: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    Ok(socket.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE)
+}
+
 /// Answers the requests of a client without TLS with the advice to use it.
 async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnection>) {
     match speaks_http2(&socket).await {
@@ -78,10 +92,12 @@ async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnectio
             let methods = (refuse, |(): &()| false);
             grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;
         }
-        Some(false) => {
-            let error = ApiError::new(StatusCode::BAD_REQUEST, "tls-required", USE_TLS);
-            http1::refuse(Stream::Plain(socket), &error).await;
-        }
+        Some(false) => refuse_http1(socket).await,
         None => {}
     }
+}
+
+async fn refuse_http1(socket: TcpStream) {
+    let error = ApiError::new(StatusCode::BAD_REQUEST, "tls-required", USE_TLS);
+    http1::refuse(Stream::Plain(socket), &error).await;
 }

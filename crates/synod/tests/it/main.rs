@@ -13,6 +13,7 @@ mod bench_transfers;
 mod check;
 mod crash_test;
 mod demos;
+mod deploy;
 mod documents;
 mod figures;
 mod house;
