@@ -165,11 +165,13 @@ pub(crate) fn write_identity(path: &Path, identity: &Identity) -> io::Result<()>
 }
 
 const REPLACE: &str = "If files of this directory were moved, move them back. Otherwise replace the member: \
-    run `synod member replace NAME`, then the command that it prints";
+    run `synod member replace NAME`, then the command that it prints. If a majority of the members is lost, \
+    see `synod recover --help`";
 
-const REBUILD: &str = "If the cluster was not created by `synod snapshot restore` or `synod recover`, the \
-    state can be rebuilt: move the directory `state` away, and start the member again. Otherwise replace \
-    the member (`synod member replace NAME`), or restore a backup if it is the only one";
+const REBUILD: &str = "If files of this directory were moved, move them back. If the cluster was not created \
+    by `synod snapshot restore` or `synod recover`, the state can be rebuilt: move the directory `state` \
+    away, and start the member again. Otherwise, or if it then keeps abstaining, replace the member \
+    (`synod member replace NAME`), or restore a backup if it is the only one";
 
 /// Syncs a directory, which makes creations, renames and removals in it durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
@@ -227,9 +229,9 @@ pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// True if a directory contains a log or a state.
+/// True if a directory contains a log, a state or weak keyspaces.
 fn has_data(path: &Path) -> io::Result<bool> {
-    if path.join("state").exists() {
+    if ["state", "keyspaces"].iter().any(|name| path.join(name).exists()) {
         return Ok(true);
     }
     for entry in fs::read_dir(path.join("log"))? {

@@ -12,6 +12,7 @@
 //! them. Large values are not in the tables, but in [files of their own](values).
 
 mod error;
+mod inventory;
 mod layer;
 mod merges;
 mod pieces;
@@ -29,6 +30,7 @@ use super::directory::sync_directory;
 use crate::base::{Config, STATE_THREAD};
 use bytes::Bytes;
 use fjall::Database;
+use inventory::Inventory;
 use layer::Layer;
 use merges::Merges;
 use pieces::Pieces;
@@ -140,7 +142,7 @@ fn create(path: &Path) -> Result<(), StateError> {
         fs::remove_dir_all(&unfinished)?;
     }
     let database = Database::builder(&unfinished).open()?;
-    drop(snapshot::open_tree(&database, &unfinished)?);
+    snapshot::create_tree(&database, &unfinished)?;
     drop(database);
     fs::rename(&unfinished, path)?;
     Ok(sync_directory(path.parent().expect("it is in a data directory"))?)
@@ -159,6 +161,7 @@ impl FileMap {
         if fs::remove_dir(path).is_ok() || !path.exists() {
             create(path)?;
         }
+        let inventory = Inventory::take(path)?;
         let recent_bytes = RECENT_BYTES_MAX.min(config.state_cache / RECENT_DIVISOR);
         // All threads keep the member's priority. With a lower one they fall behind on a busy machine, and
         // the member has to wait for them.
@@ -167,7 +170,7 @@ impl FileMap {
             .worker_threads(WORKERS)
             .manual_journal_persist(true)
             .open()?;
-        let tree = snapshot::open_tree(&database, path)?;
+        let tree = snapshot::open_tree(&database, path, inventory)?;
         let tables = Published::new(&tree);
         let progress = Arc::new(Progress::new());
         let pieces = Pieces::start(path, Arc::clone(&progress))?;

@@ -11,6 +11,9 @@ pub enum StateError {
     /// The tree's files contain something that fjall did not write. Its errors do not name the file.
     #[error("a file of its tables is damaged: {0}")]
     Tables(String),
+    /// A file that refers to others is missing or wrong. Its name is relative to the state's directory.
+    #[error("`{name}` {problem}. No data was deleted")]
+    File { name: String, problem: String },
     #[error("another process uses its files")]
     Locked,
     #[error("an earlier write to its files has failed")]
@@ -18,13 +21,17 @@ pub enum StateError {
 }
 
 impl StateError {
+    pub(super) fn missing(name: &str) -> StateError {
+        StateError::File { name: name.to_owned(), problem: "is missing".to_owned() }
+    }
+
     /// True if stored bytes are wrong or missing, so that another attempt would fail too.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             StateError::Io(error) => {
                 matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
             }
-            StateError::Tables(_) => true,
+            StateError::Tables(_) | StateError::File { .. } => true,
             StateError::Locked | StateError::Poisoned => false,
         }
     }
@@ -48,6 +55,7 @@ impl From<lsm_tree::Error> for StateError {
             }
             lsm_tree::Error::Io(error) => StateError::Io(error),
             lsm_tree::Error::ChecksumMismatch { .. } => StateError::Tables("it has a wrong checksum".into()),
+            lsm_tree::Error::Unrecoverable => StateError::Tables("it is missing or unreadable".into()),
             other => StateError::Tables(format!("fjall reports {other:?}")),
         }
     }

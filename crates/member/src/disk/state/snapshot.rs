@@ -4,6 +4,7 @@
 //! file, replaced by a rename, names the current tree. Opening the map removes all others.
 
 use super::StateError;
+use super::inventory::{Inventory, point_at};
 use super::progress::{Progress, Stored, ended};
 use super::read_ahead::ReadAhead;
 use super::storer::Work;
@@ -14,9 +15,7 @@ use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use fjall::{KeyspaceCreateOptions, PersistMode};
-use lsm_tree::AbstractTree;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -26,12 +25,8 @@ use synod_node::kv::StateMap;
 use synod_protocols::log::Ticket;
 use synod_store::{VisitWrite, WriteBatch};
 
-/// Folder of the tree in which fjall lists all others.
-const TREE_LIST: &str = "keyspaces/0";
 /// Name of the initial tree.
 const FIRST_TREE: &str = "pairs";
-/// Name of the pointer file, which contains the current tree's name.
-const POINTER: &str = "synod-tree";
 /// Size of the runs in which staged pairs are stored, in bytes. Each run becomes a table that is not merged
 /// later, and a start reads the end of every table.
 const STAGE_BYTES: usize = 16 << 20;
@@ -122,51 +117,36 @@ fn options() -> KeyspaceCreateOptions {
         .filter_block_partitioning_policy(PartitioningPolicy::all(true))
 }
 
-/// Opens the current tree and removes all others.
-pub(super) fn open_tree(database: &fjall::Database, path: &Path) -> Result<Tree, StateError> {
-    continue_sequence(database, path)?;
-    let name = match fs::read_to_string(path.join(POINTER)) {
-        Ok(name) => name.trim().to_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => FIRST_TREE.to_owned(),
-        Err(error) => return Err(error.into()),
-    };
-    if name != FIRST_TREE && !database.keyspace_exists(&name) {
-        let why = format!("the tree {name:?} with the state is missing");
-        return Err(io::Error::other(why).into());
-    }
+/// Creates the first tree of a new database.
+pub(super) fn create_tree(database: &fjall::Database, path: &Path) -> Result<(), StateError> {
+    database.keyspace(FIRST_TREE, options)?;
+    Ok(point_at(path, FIRST_TREE)?)
+}
+
+/// Opens the current tree. If that succeeds, removes all others.
+pub(super) fn open_tree(
+    database: &fjall::Database,
+    path: &Path,
+    Inventory { current, list_sequence }: Inventory,
+) -> Result<Tree, StateError> {
+    // After a restart, fjall continues from the numbers in the trees themselves, and uses the ids of removed
+    // trees again. The old removal could then hide a new tree in the list, and the next start would delete
+    // it.
+    database.supervisor.seqno.fetch_max(list_sequence);
     // The last process may have been killed before its change of the pointer was durable.
     sync_directory(path)?;
+    let tree = Tree::open(database, database.keyspace(&current, options)?)?;
     for other in database.list_keyspace_names() {
-        if *other != *name {
+        if *other != *current {
             remove_tree(database, &other)?;
         }
     }
-    Tree::open(database, database.keyspace(&name, options)?)
-}
-
-/// Raises fjall's sequence number above those in its list of trees.
-///
-/// After a restart, fjall continues from the numbers in the trees themselves, and uses the ids of removed
-/// trees again. The old removal could then hide a new tree in the list, and the next start would delete it.
-fn continue_sequence(database: &fjall::Database, path: &Path) -> Result<(), StateError> {
-    // fjall holds its lock, and changes the list only on request.
-    let list = lsm_tree::Config::new(path.join(TREE_LIST), Default::default(), Default::default()).open()?;
-    database.supervisor.seqno.fetch_max(list.get_highest_persisted_seqno().map_or(0, |last| last + 1));
-    Ok(())
+    Ok(tree)
 }
 
 fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), StateError> {
     let tree = database.keyspace(name, KeyspaceCreateOptions::default)?;
     Ok(database.delete_keyspace(tree)?)
-}
-
-fn point_at(path: &Path, name: &str) -> io::Result<()> {
-    let temporary = path.join(format!("{POINTER}.new"));
-    let mut file = File::create(&temporary)?;
-    writeln!(file, "{name}")?;
-    file.sync_all()?;
-    fs::rename(&temporary, path.join(POINTER))?;
-    sync_directory(path)
 }
 
 impl StateMap for FileMap {
