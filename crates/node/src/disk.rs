@@ -43,7 +43,8 @@ pub trait Disk {
 
     /// Creates a segment of `bytes` bytes. Its [header](crate::frame::SEGMENT_HEADER_BYTES) is zeros. The
     /// rest is zeros or old frames of removed segments. The space is preallocated, so that later writes
-    /// inside it cannot fail for lack of space.
+    /// inside it cannot fail for lack of space. No crash and no error may leave a shorter segment, because
+    /// recovery takes that for damage.
     ///
     /// The segment is durable after the next [`Disk::sync`] of it. An existing segment with this number is
     /// replaced: its creation was interrupted, or failed on a full disk.
@@ -84,6 +85,8 @@ pub enum DiskCommand {
         bytes: Bytes,
         /// True if the write must be synced. A [`Mark`](crate::frame::FrameKind::Mark) frame needs no sync.
         sync: bool,
+        /// Last write to the previous segment, if this append begins another one. It follows the sync.
+        closing: Option<Box<Closing>>,
     },
     /// Reads from a segment.
     Read {
@@ -103,6 +106,36 @@ pub enum DiskCommand {
         /// Segment to remove.
         segment: SegmentId,
     },
+}
+
+/// Write of a [`Closed`](crate::frame::FrameKind::Closed) frame. Without it, a log that has lost its last
+/// segment would look complete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Closing {
+    /// Segment to close.
+    pub segment: SegmentId,
+    /// End of its frames, in bytes.
+    pub offset: u64,
+    /// The frame.
+    pub frame: Bytes,
+}
+
+impl Closing {
+    /// Writes and syncs the frame. The header of the next segment must be durable.
+    pub fn execute(&self, disk: &mut dyn Disk) -> Result<(), DiskFault> {
+        disk.write(self.segment, self.offset, &self.frame)?;
+        disk.sync(self.segment)
+    }
+}
+
+/// Syncs a segment after the write of a [`DiskCommand::Append`], and then closes the previous one.
+pub fn sync_append(
+    disk: &mut dyn Disk,
+    segment: SegmentId,
+    closing: Option<&Closing>,
+) -> Result<(), DiskFault> {
+    disk.sync(segment)?;
+    closing.map_or(Ok(()), |closing| closing.execute(disk))
 }
 
 /// Result of a [`DiskCommand`].
@@ -132,16 +165,16 @@ pub enum DiskReply {
 }
 
 impl DiskCommand {
-    /// Executes the command. Every host must create, write and sync in this order.
+    /// Executes the command. Every host must create, write, sync and close in this order.
     pub fn execute(self, disk: &mut impl Disk) -> DiskReply {
         match self {
-            DiskCommand::Append { ticket, segment, create, offset, bytes, sync } => {
+            DiskCommand::Append { ticket, segment, create, offset, bytes, sync, closing } => {
                 let result = match create {
                     Some(size) => disk.create(segment, size),
                     None => Ok(()),
                 }
                 .and_then(|()| disk.append(segment, offset, &bytes))
-                .and_then(|()| if sync { disk.sync(segment) } else { Ok(()) });
+                .and_then(|()| if sync { sync_append(disk, segment, closing.as_deref()) } else { Ok(()) });
                 DiskReply::Appended { ticket, result }
             }
             DiskCommand::Read { ticket, segment, offset, len } => {

@@ -21,9 +21,9 @@ pub const FRAME_HEADER_BYTES: usize = 32;
 /// Alignment of frames in a segment, in bytes. It allows the search for the next frame after a corrupt one.
 pub const FRAME_ALIGNMENT: usize = 16;
 /// Version of the format that this code reads and writes.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 /// Maximum length of a protocol's name in a segment header, in bytes.
-pub const PROTOCOL_NAME_BYTES_MAX: usize = 16;
+pub const PROTOCOL_NAME_BYTES_MAX: usize = 12;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"SYNODLOG";
 const NO_FRAME: &str = "no frame starts there";
@@ -45,6 +45,9 @@ pub struct SegmentHeader {
     /// Sequence number of the segment's first frame. All earlier frames were synced before the segment was
     /// created.
     pub first_sequence: u64,
+    /// Length with which the segment was created, in bytes. A shorter file was truncated. Lengths above 4 GiB
+    /// are stored as `u32::MAX`.
+    pub len: u64,
 }
 
 /// Reason why a segment's header was rejected.
@@ -64,7 +67,7 @@ pub fn encode_segment_header(
     out: &mut Vec<u8>,
     identity: &LogIdentity,
     segment: SegmentId,
-    first_sequence: u64,
+    SegmentHeader { first_sequence, len }: SegmentHeader,
 ) {
     let mut header = [0; SEGMENT_HEADER_BYTES];
     header[..8].copy_from_slice(SEGMENT_MAGIC);
@@ -73,7 +76,8 @@ pub fn encode_segment_header(
     header[24..32].copy_from_slice(&identity.node.0.to_le_bytes());
     header[32..40].copy_from_slice(&segment.0.to_le_bytes());
     header[40..48].copy_from_slice(&first_sequence.to_le_bytes());
-    header[48..64].copy_from_slice(&protocol_field(identity.protocol));
+    header[48..60].copy_from_slice(&protocol_field(identity.protocol));
+    header[60..64].copy_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes());
     let checksum = header_checksum(&header);
     header[12..16].copy_from_slice(&checksum.to_le_bytes());
     out.extend_from_slice(&header);
@@ -109,8 +113,8 @@ pub fn decode_segment_header(
     if node != identity.node.0 {
         return foreign(format!("it belongs to member {node}, but this is member {}", identity.node.0));
     }
-    if header[48..64] != protocol_field(identity.protocol) {
-        let found = String::from_utf8_lossy(&header[48..64]);
+    if header[48..60] != protocol_field(identity.protocol) {
+        let found = String::from_utf8_lossy(&header[48..60]);
         return foreign(format!(
             "it was written by the protocol {:?}, but this member uses {:?}",
             found.trim_end_matches('\0'),
@@ -124,7 +128,7 @@ pub fn decode_segment_header(
             segment.0
         ));
     }
-    Ok(SegmentHeader { first_sequence: le64(header, 40) })
+    Ok(SegmentHeader { first_sequence: le64(header, 40), len: le32(header, 60).into() })
 }
 
 fn protocol_field(name: &str) -> [u8; PROTOCOL_NAME_BYTES_MAX] {
@@ -157,6 +161,9 @@ pub enum FrameKind {
     Restated = 4,
     /// Latest starts of one or more peers that this member has met.
     Met = 5,
+    /// No contents. Ends a segment, and proves that the header of the next one was synced. Like a mark, it
+    /// has the sequence number of the next frame, and is not counted.
+    Closed = 6,
 }
 
 impl FrameKind {
@@ -167,6 +174,7 @@ impl FrameKind {
             3 => Some(FrameKind::Mark),
             4 => Some(FrameKind::Restated),
             5 => Some(FrameKind::Met),
+            6 => Some(FrameKind::Closed),
             _ => None,
         }
     }
@@ -263,6 +271,13 @@ pub fn seal_frame(
     frame[12..16].copy_from_slice(&checksum.to_le_bytes());
 }
 
+/// Returns a [`FrameKind::Closed`] frame. `next_sequence` is the first frame of the next segment.
+pub fn closing_frame(place: &Place, next_sequence: u64) -> Bytes {
+    let mut frame = vec![0; FRAME_HEADER_BYTES];
+    seal_frame(&mut frame, place, FrameKind::Closed, 0, next_sequence, next_sequence - 1);
+    frame.into()
+}
+
 /// Parses the frame at the start of `bytes`. `place` is the frame's position. Bytes after the frame are
 /// ignored.
 pub fn parse_frame(bytes: &Bytes, place: &Place) -> Parsed {
@@ -347,6 +362,7 @@ mod tests {
     const IDENTITY: LogIdentity = LogIdentity { cluster: ClusterId(0xC1), node: NodeId(3), protocol: "raft" };
     const PLACE: Place =
         Place { cluster: ClusterId(0xC1), node: NodeId(3), salt: 0x5A17, segment: SegmentId(7), offset: 64 };
+    const HEADER: SegmentHeader = SegmentHeader { first_sequence: 9, len: 16 << 20 };
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -361,7 +377,7 @@ mod tests {
 
     fn header() -> Vec<u8> {
         let mut out = Vec::new();
-        encode_segment_header(&mut out, &IDENTITY, SegmentId(7), 9);
+        encode_segment_header(&mut out, &IDENTITY, SegmentId(7), HEADER);
         out
     }
 
@@ -371,13 +387,14 @@ mod tests {
             hex(&header()),
             concat!(
                 "53594e4f444c4f47",
-                "04000000",
-                "3c171c64",
+                "05000000",
+                "a7dbd77a",
                 "c100000000000000",
                 "0300000000000000",
                 "0700000000000000",
                 "0900000000000000",
-                "72616674000000000000000000000000"
+                "726166740000000000000000",
+                "00000001"
             )
         );
     }
@@ -408,7 +425,7 @@ mod tests {
             Frame { kind: FrameKind::Records, sequence: 9, synced: 8, body: Bytes::from_static(b"hello") };
         assert_eq!(read, Parsed::Frame(expected));
         let header = decode_segment_header(&header(), &IDENTITY, SegmentId(7));
-        assert_eq!(header, Ok(SegmentHeader { first_sequence: 9 }));
+        assert_eq!(header, Ok(HEADER));
     }
 
     #[test]

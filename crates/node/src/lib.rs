@@ -61,7 +61,7 @@ mod writer;
 
 pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtocol};
 pub use changes::Change;
-pub use disk::{Disk, DiskCommand, DiskFault, DiskReply, SegmentId};
+pub use disk::{Closing, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, sync_append};
 pub use kv::KvMachine;
 pub use machine::{Part, StagingStep, StateMachine, Stored};
 pub use node::{

@@ -23,7 +23,7 @@ use crate::frame::LogIdentity;
 pub use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
-use crate::start::{Recovered, recover};
+use crate::start::{Purpose, Recovered, recover};
 use crate::starts::{Start, Starts};
 use crate::tape::Tape;
 use crate::writer::Writer;
@@ -87,8 +87,20 @@ impl<S: StateMachine> Node<S> {
         now: Time,
         out: &mut Outbox<S>,
     ) -> Result<Self, StartError> {
+        Node::start_for(Purpose::Run, protocol, config, disk, machine, now, out)
+    }
+
+    fn start_for(
+        purpose: Purpose,
+        protocol: LogProtocol,
+        config: NodeConfig,
+        disk: &mut dyn Disk,
+        machine: S,
+        now: Time,
+        out: &mut Outbox<S>,
+    ) -> Result<Self, StartError> {
         let (metadata, log_start) = stored_metadata(&machine, config.limits.versions)?;
-        let recovered = recover(protocol, &config, disk, &metadata, &log_start, now)?;
+        let recovered = recover((protocol, purpose), &config, disk, &metadata, &log_start, now)?;
         let Recovered { process, effects, end, index, start, starts, tape, losses } = recovered;
         let damaged = !losses.is_empty();
         out.notices.extend(losses.into_iter().map(Notice::Damaged));

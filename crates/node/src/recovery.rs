@@ -1,15 +1,20 @@
 //! Recovery scan: reads a log from disk, finds its end, and detects damage.
 //!
 //! Frames are read in order. At the first place without a valid frame, the scan searches the rest of the log
-//! for evidence that the expected frame had been synced. There are two kinds of evidence:
+//! for evidence that the expected frame may have been synced. There are four kinds of evidence:
 //!
 //! - a later frame whose `synced` field says so
 //! - a later segment, because a segment is only created when everything before it is synced
+//! - a frame that closes the segment, because it is only written when the next segment is durable
+//! - a file that is shorter than its header says, because a segment has its full length before it is used
 //!
 //! With evidence the log is *damaged*. Reading continues at the next valid frame, and the protocol is told
-//! that something is missing there. Without evidence, the bytes are a write that a crash interrupted and that
-//! nobody was told of. The log ends there, and the garbage behind it is overwritten with zeros so that it can
-//! never be taken for a later frame.
+//! that something is missing there. If no valid frame follows, the log has *lost its end*. It cannot be
+//! continued, because nothing limits the number of lost frames, starts and votes.
+//!
+//! Without evidence, the bytes are a write that a crash interrupted and that nobody was told of. The log ends
+//! there, and the garbage behind it is overwritten with zeros so that it can never be taken for a later
+//! frame.
 //!
 //! One case is ambiguous: the very last synced frames, if neither a later frame nor a mark reached the disk
 //! after them. They look the same whether they were torn or corrupted later. Marks limit that window to some
@@ -22,10 +27,11 @@
 //! So does a failed sync, and Linux then marks the pages as clean. Recovery therefore writes the last batch
 //! again and syncs it, before the member tells anyone of it.
 
-use crate::disk::{Disk, DiskFault, SegmentId};
+use crate::disk::{Closing, Disk, DiskFault, SegmentId};
 use crate::frame::{
     FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, FrameHeader, FrameKind, HeaderError, LogIdentity, Parsed,
-    Place, SEGMENT_HEADER_BYTES, decode_segment_header, parse_frame, peek_frame_header,
+    Place, SEGMENT_HEADER_BYTES, SegmentHeader, closing_frame, decode_segment_header, parse_frame,
+    peek_frame_header,
 };
 use crate::interface::StartError;
 use bytes::Bytes;
@@ -54,7 +60,7 @@ pub struct ScannedFrame {
 pub struct Loss {
     /// Location and evidence, for people.
     pub what: String,
-    /// Maximum number of lost frames.
+    /// Maximum number of lost frames. Zero at the end of the log, where it is unknown.
     pub frames: u64,
 }
 
@@ -102,6 +108,11 @@ pub struct Scanner<'d> {
     mark: Bytes,
     /// Damage that was found but not returned yet.
     loss: Option<Loss>,
+    /// Description of the damage, if the log has lost its end.
+    lost_end: Option<String>,
+    /// End of the previous segment and first frame of this one, until a later batch proves that the previous
+    /// segment is closed durably.
+    unclosed: Option<(SegmentId, u64, u64)>,
     ended: bool,
 }
 
@@ -110,16 +121,10 @@ impl<'d> Scanner<'d> {
     ///
     /// # Errors
     /// - [`StartError::Disk`] if the disk fails
-    /// - [`StartError::Damaged`] if nothing readable is left
     /// - [`StartError::Foreign`] if the log belongs to another cluster or member
     pub fn open(disk: &'d mut dyn Disk, identity: LogIdentity, first: SegmentId) -> Result<Self, StartError> {
         let mut leftovers = disk.segments().map_err(StartError::Disk)?;
         let segments = leftovers.split_off(leftovers.partition_point(|(segment, _)| *segment < first));
-        if segments.is_empty() && !leftovers.is_empty() {
-            return Err(StartError::Damaged {
-                what: format!("segment {} of the log and all later ones are missing", first.0),
-            });
-        }
         let mut scanner = Scanner {
             disk,
             identity,
@@ -134,10 +139,15 @@ impl<'d> Scanner<'d> {
             mark_end: None,
             mark: Bytes::new(),
             loss: None,
+            lost_end: None,
+            unclosed: None,
             ended: false,
         };
         let Some((there, _)) = scanner.segments.first().copied() else {
             scanner.ended = true;
+            if first > SegmentId(1) {
+                scanner.lose_end(format!("segment {} of the log and all later ones are missing", first.0));
+            }
             return Ok(scanner);
         };
         let sequence = scanner.first_sequence_of(0)?;
@@ -184,6 +194,11 @@ impl<'d> Scanner<'d> {
                     // A segment's header is written with its first batch.
                     if begins_batch && self.offset > SEGMENT_HEADER_BYTES as u64 {
                         self.last_batch.clear();
+                        self.unclosed = None;
+                    }
+                    if frame.kind == FrameKind::Closed {
+                        self.leave_closed()?;
+                        continue;
                     }
                     if frame.kind == FrameKind::Mark {
                         // Nothing follows a mark, because the next frame overwrites it.
@@ -220,10 +235,15 @@ impl<'d> Scanner<'d> {
     /// [`Scanner::next_frame`] has returned `None`. A log without frames gets `new_salt`.
     ///
     /// # Errors
-    /// [`StartError::Disk`].
+    /// - [`StartError::Disk`] if the disk fails
+    /// - [`StartError::Damaged`] if the log has lost its end. Nothing is written then.
     pub fn finish(self, new_salt: u64) -> Result<LogEnd, StartError> {
         assert!(self.ended, "a log was cut before it had been read to its end");
+        if let Some(what) = self.lost_end {
+            return Err(StartError::Damaged { what });
+        }
         let Scanner { disk, salt, segments, at, offset, last_batch, next_sequence, mark_end, .. } = self;
+        let salt = salt.unwrap_or(new_salt);
         // The next write creates a segment again whose header was never complete. The segment is cleared
         // before it is removed, because a crash may undo the removal.
         let mut open = None;
@@ -243,19 +263,48 @@ impl<'d> Scanner<'d> {
                 disk.remove(segment).map_err(StartError::Disk)?;
             }
         }
-        Ok(LogEnd { open, next_sequence, salt: salt.unwrap_or(new_salt) })
+        if let Some((segment, offset, first_sequence)) = self.unclosed {
+            let LogIdentity { cluster, node, .. } = self.identity;
+            let frame = closing_frame(&Place { cluster, node, salt, segment, offset }, first_sequence);
+            Closing { segment, offset, frame }.execute(disk).map_err(StartError::Disk)?;
+        }
+        Ok(LogEnd { open, next_sequence, salt })
+    }
+
+    /// Ends the scan without a write, also if the log has lost its end. The log cannot be continued.
+    pub(crate) fn abandon(self) -> LogEnd {
+        LogEnd { open: None, next_sequence: self.next_sequence, salt: self.salt.unwrap_or_default() }
     }
 
     /// Continues with the next segment if it starts with the expected frame. Otherwise ends the log or skips
     /// damage.
     fn leave(&mut self, why: &'static str) -> Result<(), StartError> {
-        if self.at + 1 < self.segments.len()
-            && let Some(first) = self.first_sequence_of(self.at + 1)?
-            && first == self.next_sequence
-        {
-            return self.leave_to(self.at + 1, first, why);
+        if self.maybe_enter_next()? { Ok(()) } else { self.end(why) }
+    }
+
+    /// Continues with the segment after a closed one, or skips damage.
+    fn leave_closed(&mut self) -> Result<(), StartError> {
+        if self.maybe_enter_next()? {
+            return Ok(());
         }
-        self.end(why)
+        self.mark_end = Some(self.offset + FRAME_HEADER_BYTES as u64);
+        let next = self.segments[self.at].0.0 + 1;
+        let why = format!("the log continues in segment {next}, which is missing or has no readable header");
+        self.lose(self.place_of_damage(self.offset, &why))
+    }
+
+    /// Continues with the next segment and returns true, if it starts with the expected frame.
+    fn maybe_enter_next(&mut self) -> Result<bool, StartError> {
+        let is_next = self.at + 1 < self.segments.len()
+            && self.first_sequence_of(self.at + 1)? == Some(self.next_sequence);
+        if is_next {
+            let ((segment, len), end) = (self.segments[self.at], self.offset);
+            self.move_to(self.at + 1, SEGMENT_HEADER_BYTES as u64)?;
+            // The segment may be truncated behind its last frame, which loses nothing.
+            let has_room = end + FRAME_HEADER_BYTES as u64 <= len;
+            self.unclosed = has_room.then_some((segment, end, self.next_sequence));
+        }
+        Ok(is_next)
     }
 
     /// Continues with a segment whose header gives `first` as its first frame.
@@ -270,7 +319,7 @@ impl<'d> Scanner<'d> {
 
     /// Continues with the frame at `offset` of another segment, or behind damage.
     fn move_to(&mut self, at: usize, offset: u64) -> Result<(), StartError> {
-        (self.at, self.offset, self.mark_end) = (at, offset, None);
+        (self.at, self.offset, self.mark_end, self.unclosed) = (at, offset, None, None);
         self.last_batch.clear();
         if offset == SEGMENT_HEADER_BYTES as u64 {
             self.add_to_batch(0, SEGMENT_HEADER_BYTES)?;
@@ -290,12 +339,11 @@ impl<'d> Scanner<'d> {
     fn end(&mut self, why: &'static str) -> Result<(), StartError> {
         for at in self.at..self.segments.len() {
             let number = self.segments[at].0.0;
-            if at > self.at {
-                let first = self.first_sequence_of(at)?.filter(|first| *first > self.next_sequence);
-                if let Some(first) = first {
-                    let witness = format!("{why}, and segment {number} begins with frame {first}");
-                    return self.lose(self.place_of_damage(self.offset, &witness));
-                }
+            if at > self.at
+                && let Some(first) = self.first_sequence_of(at)?
+            {
+                let witness = format!("{why}, and segment {number} begins with frame {first}");
+                return self.lose(self.place_of_damage(self.offset, &witness));
             }
             let expected = self.next_sequence;
             let from = if at == self.at { self.offset } else { 0 };
@@ -309,8 +357,24 @@ impl<'d> Scanner<'d> {
                 return self.lose(self.place_of_damage(self.offset, &witness));
             }
         }
+        if let Some(why) = self.truncation()? {
+            return self.lose(self.place_of_damage(self.offset, &why));
+        }
         self.ended = true;
         Ok(())
+    }
+
+    /// Describes the truncation of the current segment, if it is truncated.
+    fn truncation(&mut self) -> Result<Option<String>, StartError> {
+        let (_, len) = self.segments[self.at];
+        // Every segment has room for its header, and for a mark behind its last frame.
+        let len_min = self.offset.max(SEGMENT_HEADER_BYTES as u64) + FRAME_HEADER_BYTES as u64;
+        Ok(match self.header_of(self.at)? {
+            Some(header) if len < header.len => {
+                Some(format!("the file is truncated to {len} of its {} bytes", header.len))
+            }
+            _ => (len < len_min).then(|| format!("the file is truncated to {len} bytes")),
+        })
     }
 
     /// Reports lost frames, and continues at the next valid frame. The damaged bytes stay unchanged, so that
@@ -336,7 +400,14 @@ impl<'d> Scanner<'d> {
                 return Ok(());
             }
         }
-        Err(StartError::Damaged { what })
+        self.lose_end(what);
+        Ok(())
+    }
+
+    /// Reports lost frames that no valid frame follows.
+    fn lose_end(&mut self, what: String) {
+        self.loss = Some(Loss { what: what.clone(), frames: 0 });
+        (self.lost_end, self.ended) = (Some(what), true);
     }
 
     /// Finds the first valid frame at or after `from` whose header satisfies `accept`.
@@ -405,10 +476,14 @@ impl<'d> Scanner<'d> {
     }
 
     fn first_sequence_of(&mut self, at: usize) -> Result<Option<u64>, StartError> {
+        Ok(self.header_of(at)?.map(|header| header.first_sequence))
+    }
+
+    fn header_of(&mut self, at: usize) -> Result<Option<SegmentHeader>, StartError> {
         let (segment, _) = self.segments[at];
         let bytes = self.bytes_at(at, 0, SEGMENT_HEADER_BYTES)?;
         match decode_segment_header(&bytes, &self.identity, segment) {
-            Ok(header) => Ok(Some(header.first_sequence)),
+            Ok(header) => Ok(Some(header)),
             Err(HeaderError::Unreadable) => Ok(None),
             Err(HeaderError::Foreign { what }) => Err(StartError::Foreign {
                 what: format!("segment {} of the log does not belong to this member: {what}", segment.0),

@@ -31,27 +31,35 @@ pub(crate) struct Recovered {
     pub(crate) losses: Vec<String>,
 }
 
-/// Recovers the protocol from its log, and prepares the log for new frames.
+/// Purpose of a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The member takes part in its cluster, and appends to the log.
+    Run,
+    /// The log is only read, for a new cluster. It may have lost its end.
+    Salvage,
+}
+
+/// Recovers the protocol from its log. With [`Purpose::Run`], prepares the log for new frames.
 pub(crate) fn recover(
-    protocol: LogProtocol,
+    (protocol, purpose): (LogProtocol, Purpose),
     config: &NodeConfig,
     disk: &mut dyn Disk,
     metadata: &Metadata,
     start: &LogStart,
     now: Time,
 ) -> Result<Recovered, StartError> {
-    match try_recover(protocol, config, disk, metadata, start, now, false)? {
+    let mut attempt = |damaged| try_recover((protocol, purpose), config, disk, metadata, start, now, damaged);
+    match attempt(false)? {
         Some(recovered) => Ok(recovered),
         // Damage is rare, and is only discovered during the replay. The log is then read again.
-        None => {
-            Ok(try_recover(protocol, config, disk, metadata, start, now, true)?.expect("damage is expected"))
-        }
+        None => Ok(attempt(true)?.expect("damage is expected")),
     }
 }
 
 /// Like [`recover`]. Returns `None` if the log is damaged and `damaged` is false.
 fn try_recover(
-    protocol: LogProtocol,
+    (protocol, purpose): (LogProtocol, Purpose),
     config: &NodeConfig,
     disk: &mut dyn Disk,
     metadata: &Metadata,
@@ -76,6 +84,7 @@ fn try_recover(
         _ if source.has_more() || (lived && metadata.applied > Index::ZERO) => RecoveryKind::Resume,
         Bootstrap::Existing if lived => RecoveryKind::Resume,
         Bootstrap::Salvaged if metadata.applied > Index::ZERO => RecoveryKind::Resume,
+        _ if purpose == Purpose::Salvage && metadata.applied > Index::ZERO => RecoveryKind::Resume,
         Bootstrap::Existing | Bootstrap::Salvaged => return Err(StartError::Blank),
         Bootstrap::Found => RecoveryKind::First,
         Bootstrap::Join => RecoveryKind::Join,
@@ -123,18 +132,39 @@ fn try_recover(
     if let Some(error) = source.error {
         return Err(error);
     }
+    // The protocol would drop its log, and expect the state from a peer. If there may be none, the log must
+    // stay usable with the original state.
+    if let Some(first) = source.first_position.filter(|first| *first > Index(1))
+        && (metadata.applied, purpose) == (Index::ZERO, Purpose::Run)
+        && config.members == [config.id]
+    {
+        return Err(StartError::Machine(format!(
+            "it is empty, but the log begins with entry {first}. If the original state exists, put it in \
+             place of the empty one"
+        )));
+    }
     if !damaged && !source.losses.is_empty() {
         return Ok(None);
     }
     let last = process.status().last;
     // The protocol itself handles the missing end of a damaged log.
     if metadata.applied > last && !damaged {
-        return Err(not_of_one_piece(metadata.applied, last));
+        return if purpose == Purpose::Run {
+            Err(not_of_one_piece(metadata.applied, last))
+        } else {
+            Ok(None)
+        };
     }
-    let Source { scanner, index, incarnation, mut starts, tape, losses, .. } = source;
+    let Source { scanner, index, incarnation, mut starts, tape, mut losses, .. } = source;
+    if damaged && losses.is_empty() {
+        losses.push(format!("the log ends before entry {}, which the state has applied", metadata.applied));
+    }
     // Ignore errors: a mark in the format of a newer version only means fewer comparisons with peers.
     let _ = starts.replay_met(&mut Reader::new(scanner.mark()));
-    let end = scanner.finish(config.salt)?;
+    let end = match purpose {
+        Purpose::Run => scanner.finish(config.salt)?,
+        Purpose::Salvage => scanner.abandon(),
+    };
     let start = Start { incarnation: Incarnation(incarnation.0 + 1), nonce: config.nonce };
     starts.begin(start, end.next_sequence - 1);
     Ok(Some(Recovered { process, effects, end, index, start, starts, tape, losses }))
@@ -187,6 +217,8 @@ struct Source<'d> {
     /// Frame being read, and the rest of its body.
     frame: Option<(ScannedFrame, Reader)>,
     span: Option<(Index, Index)>,
+    /// First position of the first record that holds any.
+    first_position: Option<Index>,
     index: LogIndex,
     /// Highest incarnation number that may have been used.
     incarnation: Incarnation,
@@ -205,6 +237,7 @@ impl<'d> Source<'d> {
             scanner,
             frame: None,
             span: None,
+            first_position: None,
             index: LogIndex::default(),
             incarnation: Incarnation(0),
             starts: Starts::default(),
@@ -251,7 +284,7 @@ impl<'d> Source<'d> {
                     let rest = Reader::new(found.frame.body.clone());
                     self.frame = Some((found, rest));
                 }
-                FrameKind::Mark => {}
+                FrameKind::Mark | FrameKind::Closed => {}
             }
         }
         Ok(())
@@ -300,6 +333,7 @@ impl<'d> Source<'d> {
         })?;
         if let Some((first, last)) = record.span() {
             self.span = Some(self.span.map_or((first, last), |(low, high)| (low.min(first), high.max(last))));
+            self.first_position.get_or_insert(first);
             self.index.last_position = last;
         }
         if let Some(tape) = &mut self.tape {

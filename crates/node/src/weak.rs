@@ -178,12 +178,7 @@ impl<P: WeakReplica> WeakNode<P> {
             node: replica.id,
             protocol: P::NAME,
         };
-        let mut found = Found::read(disk, identity, salt)?;
-        if found.records.is_empty() && blank == Blank::Lost {
-            found.lose(
-                "the log is empty, although this member has taken part in this keyspace before".to_owned(),
-            );
-        }
+        let found = Found::read(disk, identity, blank, salt)?;
         // Incarnation numbers must be unique, whatever number the host passes.
         replica.incarnation = replica.incarnation.max(Incarnation(found.incarnation.0 + 1));
         let start = Start { incarnation: replica.incarnation, nonce: 0 };
@@ -255,7 +250,12 @@ struct Found {
 }
 
 impl Found {
-    fn read(disk: &mut impl Disk, identity: LogIdentity, new_salt: u64) -> Result<Found, StartError> {
+    fn read(
+        disk: &mut impl Disk,
+        identity: LogIdentity,
+        blank: Blank,
+        new_salt: u64,
+    ) -> Result<Found, StartError> {
         let mut found = Found {
             records: Vec::new(),
             incarnation: Incarnation(0),
@@ -264,22 +264,20 @@ impl Found {
             end: None,
         };
         let first = disk.segments().map_err(StartError::Disk)?.first().map_or(SegmentId(1), |(id, _)| *id);
-        match found.scan(disk, identity, first, new_salt) {
-            // Nothing readable is left.
-            Err(StartError::Damaged { what }) => found.lose(what),
-            other => other?,
+        let mut scanner = Scanner::open(disk, identity, first)?;
+        found.scan(&mut scanner, first)?;
+        if found.records.is_empty() && blank == Blank::Lost {
+            found.lose(
+                "the log is empty, although this member has taken part in this keyspace before".to_owned(),
+            );
+        }
+        if found.damage.is_none() {
+            found.end = Some(scanner.finish(new_salt)?);
         }
         Ok(found)
     }
 
-    fn scan(
-        &mut self,
-        disk: &mut impl Disk,
-        identity: LogIdentity,
-        first: SegmentId,
-        new_salt: u64,
-    ) -> Result<(), StartError> {
-        let mut scanner = Scanner::open(disk, identity, first)?;
+    fn scan(&mut self, scanner: &mut Scanner<'_>, first: SegmentId) -> Result<(), StartError> {
         let mut is_first = true;
         while let Some(scanned) = scanner.next_frame()? {
             let is_cut = std::mem::take(&mut is_first) && first > SegmentId(1);
@@ -297,16 +295,12 @@ impl Found {
                 }
             }
         }
-        if self.damage.is_none() {
-            self.end = Some(scanner.finish(new_salt)?);
-        }
         Ok(())
     }
 
     fn lose(&mut self, what: String) {
         self.records.push(None);
         self.damage.get_or_insert(what);
-        self.end = None;
     }
 
     fn take(&mut self, found: &ScannedFrame) -> Result<(), StartError> {

@@ -5,10 +5,10 @@
 //! ```
 
 use crate::any_log::AnyRecord;
-use crate::disk::{DiskCommand, SegmentId};
+use crate::disk::{Closing, DiskCommand, SegmentId};
 use crate::frame::{
-    FRAME_ALIGNMENT, FRAME_HEADER_BYTES, FrameKind, LogIdentity, Place, SEGMENT_HEADER_BYTES,
-    encode_segment_header, frame_len, seal_frame,
+    FRAME_ALIGNMENT, FRAME_HEADER_BYTES, FrameKind, LogIdentity, Place, SEGMENT_HEADER_BYTES, SegmentHeader,
+    closing_frame, encode_segment_header, frame_len, seal_frame,
 };
 use crate::positions::{FrameAt, Positions};
 use crate::recovery::LogEnd;
@@ -314,11 +314,17 @@ impl Writer {
                 let segment = SegmentId(open.map_or(1, |(segment, ..)| segment.0 + 1));
                 let len = self.segment_bytes.max(needed + SEGMENT_HEADER_BYTES as u64);
                 let mut header = Vec::with_capacity(SEGMENT_HEADER_BYTES);
-                encode_segment_header(&mut header, &self.identity, segment, first_sequence);
+                encode_segment_header(
+                    &mut header,
+                    &self.identity,
+                    segment,
+                    SegmentHeader { first_sequence, len },
+                );
                 bytes[..SEGMENT_HEADER_BYTES].copy_from_slice(&header);
                 (segment, SEGMENT_HEADER_BYTES as u64, len, Some(len))
             }
         };
+        let closing = create.and_then(|_| self.closing(first_sequence));
         for (i, frame) in frames.iter().enumerate() {
             let end = frames.get(i + 1).map_or(bytes.len(), |next| next.start);
             let place = self.place(segment, offset + (frame.start - SEGMENT_HEADER_BYTES) as u64);
@@ -352,9 +358,16 @@ impl Writer {
         bytes.advance(unused);
         self.syncs += 1;
         self.bytes_written += bytes.len() as u64;
-        let command = DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true };
+        let command = DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true, closing };
         self.in_flight = Some(InFlight { command: command.clone(), ticket, last_sequence });
         Some(command)
+    }
+
+    /// Returns the write that closes the current segment, if there is one. [`needed_bytes`] has left room.
+    fn closing(&self, next_sequence: u64) -> Option<Box<Closing>> {
+        let (segment, offset, _) = self.open?;
+        let frame = closing_frame(&self.place(segment, offset), next_sequence);
+        Some(Box::new(Closing { segment, offset, frame }))
     }
 
     /// Returns a write of a mark, if nothing is in flight or waiting. The mark records how far the logs of
@@ -379,7 +392,8 @@ impl Writer {
         seal_frame(&mut bytes, &place, FrameKind::Mark, body_len, self.next_sequence, self.durable);
         self.bytes_written += bytes.len() as u64;
         let bytes = Bytes::from(bytes);
-        let command = DiskCommand::Append { ticket, segment, create: None, offset, bytes, sync: false };
+        let command =
+            DiskCommand::Append { ticket, segment, create: None, offset, bytes, sync: false, closing: None };
         self.in_flight = Some(InFlight { command: command.clone(), ticket, last_sequence: self.durable });
         Some(command)
     }
@@ -489,7 +503,7 @@ impl Writer {
 }
 
 /// Space that a batch needs in the current segment. Otherwise it goes into a new one. Includes the space for
-/// a mark, so that a mark can cover the last frame of a segment.
+/// a frame without a body: a mark that covers the last frame, or the frame that closes the segment.
 fn needed_bytes(batch_bytes: usize) -> u64 {
     (batch_bytes.next_multiple_of(FRAME_ALIGNMENT) - SEGMENT_HEADER_BYTES + FRAME_HEADER_BYTES) as u64
 }

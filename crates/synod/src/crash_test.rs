@@ -40,9 +40,10 @@ Examples:
 
 The command starts a cluster of processes, and injects these faults under load:
 kill a member; kill all members; delete a data directory; restore an older copy
-of one; overwrite the end of a log; start a second process on a copy. A member
-that lost data must be refused, and is then replaced. Before such a fault and at
-the end, the keys and values of the acknowledged writes are read back.
+of one; overwrite, truncate or delete the end of a log; start a second process
+on a copy. A member that lost data must be refused, and is then replaced. Before
+such a fault and at the end, the keys and values of the acknowledged writes are
+read back.
 
 With --workload, the clients of `synod probe` run as well, and their history is
 checked. Then members are also paused, and their links are cut.
@@ -325,9 +326,10 @@ impl Test {
             }
             Fault::LogCut => {
                 self.kill(victim).await?;
-                cut_log(&self.data(victim).join("log"), rng).map_err(|e| e.to_string())?;
+                let cut = Cut::ALL[rng.below(Cut::ALL.len() as u64) as usize];
+                cut_log(&self.data(victim).join("log"), cut, rng).map_err(|e| e.to_string())?;
                 self.start(victim)?;
-                // If the overwritten records were never acknowledged, the member may start.
+                // If the lost records were never acknowledged, the member may start.
                 match self.outcome(victim).await? {
                     true => false,
                     false => self.replace(victim).await?,
@@ -543,8 +545,22 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Overwrites up to 4,096 bytes with zeros at the end of the log.
-fn cut_log(log: &Path, rng: &mut Rng) -> io::Result<()> {
+/// A way in which a log loses its end.
+#[derive(Clone, Copy, Debug)]
+enum Cut {
+    /// Up to 4,096 bytes become zeros. Only peers can detect that.
+    Overwrite,
+    /// The file loses up to 4,096 bytes of its frames.
+    Truncate,
+    /// The last segment is deleted.
+    Delete,
+}
+
+impl Cut {
+    const ALL: [Cut; 3] = [Cut::Overwrite, Cut::Truncate, Cut::Delete];
+}
+
+fn cut_log(log: &Path, cut: Cut, rng: &mut Rng) -> io::Result<()> {
     let mut segments: Vec<PathBuf> =
         fs::read_dir(log)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
     segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
@@ -554,7 +570,12 @@ fn cut_log(log: &Path, rng: &mut Rng) -> io::Result<()> {
         // The next segment is prepared in advance, and has no header yet.
         if bytes.first().is_some_and(|byte| *byte != 0) {
             let end = end_of_frames(&bytes);
-            bytes[end.saturating_sub(rng.between(1, 4096) as usize)..end].fill(0);
+            let from = end.saturating_sub(rng.between(1, 4096) as usize);
+            match cut {
+                Cut::Overwrite => bytes[from..end].fill(0),
+                Cut::Truncate => bytes.truncate(from),
+                Cut::Delete => return fs::remove_file(segment),
+            }
             return fs::write(segment, bytes);
         }
     }
@@ -594,7 +615,7 @@ mod tests {
         let log = tempfile::tempdir().expect("a directory");
         fs::write(log.path().join("00000001.log"), &segment).expect("written");
         fs::write(log.path().join("00000002.log"), [0; 4096]).expect("written");
-        cut_log(log.path(), &mut Rng::new(1)).expect("cut");
+        cut_log(log.path(), Cut::Overwrite, &mut Rng::new(1)).expect("cut");
         let cut = fs::read(log.path().join("00000001.log")).expect("read");
         let last_change = cut.iter().zip(&segment).rposition(|(new, old)| new != old);
         assert_eq!(last_change, Some(SEGMENT_HEADER_BYTES + 2 * FRAME_BYTES - 1));

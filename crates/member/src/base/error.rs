@@ -89,8 +89,9 @@ pub enum Error {
     },
     /// The log has unreadable records that may have been acknowledged.
     #[error("the log in {} is damaged, and the member cannot start without the unreadable records: {what}. \
-        Nothing was changed. Replace the member: run `synod member replace NAME`, then the command that it \
-        prints. If a majority of the members is lost, see `synod recover --help`", path.display())]
+        Nothing was changed. If files of this directory were moved, move them back. Otherwise replace the \
+        member: run `synod member replace NAME`, then the command that it prints. If a majority of the \
+        members is lost, see `synod recover --help`", path.display())]
     Damaged {
         /// The data directory.
         path: PathBuf,

@@ -385,7 +385,7 @@ mod tests {
         disk.write(segment, 0, &[7; 3 * 4096]).expect("written");
         let bytes = vec![1; 100].into();
         let ticket = Ticket(1);
-        DiskCommand::Append { ticket, segment, create: None, offset: 4000, bytes, sync: true }
+        DiskCommand::Append { ticket, segment, create: None, offset: 4000, bytes, sync: true, closing: None }
             .execute(&mut disk);
         let expected = [&[7; 4000][..], &[1; 100], &[0; 4092], &[7; 4096]].concat();
         assert!(disk.read(segment, 0, usize::MAX).expect("read") == expected);
@@ -537,6 +537,7 @@ mod tests {
             offset: 0,
             bytes: Bytes::from_static(b"abc"),
             sync: true,
+            closing: None,
         });
         thread.submit(DiskCommand::Read { ticket: Ticket(2), segment, offset: 1, len: 2 });
         let mut next = || replies.blocking_recv().map(|(reply, _)| reply);

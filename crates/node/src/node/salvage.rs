@@ -8,7 +8,7 @@ use crate::interface::{NodeConfig, Notice, Outbox};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::sessions::Sessions;
-use crate::start::{IntactRun, intact_runs};
+use crate::start::{IntactRun, Purpose, intact_runs};
 use bytes::Bytes;
 use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, Ticket};
 use synod_protocols::{NodeId, Recovery, Time};
@@ -36,7 +36,7 @@ impl Salvaged<()> {
 ///
 /// All entries of its log are applied, even those that may never have been committed: their clients were not
 /// told that they failed. Entries that only other members had acknowledged are lost. A damaged log is
-/// applied up to the first entry that is neither readable nor in the state.
+/// applied up to the first entry that is neither readable nor in the state. The log is not changed.
 ///
 /// The host then does the following:
 ///
@@ -48,7 +48,8 @@ impl Salvaged<()> {
 /// they are stored, for example to skip ids that the lost entries may have used.
 ///
 /// # Errors
-/// As [`Node::start`], and if the state machine cannot apply or store an entry, or if `adapt` fails.
+/// As [`Node::start`], except for a log that has lost its end. Also if the state machine cannot apply or
+/// store an entry, or if `adapt` fails.
 pub fn salvage<S: StateMachine>(
     protocol: LogProtocol,
     mut config: NodeConfig,
@@ -61,7 +62,7 @@ pub fn salvage<S: StateMachine>(
     config.log.tail_bytes_max = usize::MAX;
     let (id, founders) = (config.id, config.members.clone());
     let (now, mut out) = (Time(1), Outbox::default());
-    let mut node = Node::start(protocol, config, disk, machine, now, &mut out)?;
+    let mut node = Node::start_for(Purpose::Salvage, protocol, config, disk, machine, now, &mut out)?;
     let committed = node.log_status.committed.max(node.state.metadata.applied);
     if node.log.damaged {
         let runs = intact_runs(protocol, &node.config, disk, &node.state.log_start)?;

@@ -163,7 +163,7 @@ fn a_log_that_was_cut_is_not_taken_for_whole_without_its_state() {
     let Err(error) = Host::start(MemoryDisk::default(), host.node.machine().crash(0)) else {
         panic!("the log is gone")
     };
-    assert!(matches!(error, StartError::Machine(_)), "{error}");
+    assert!(matches!(error, StartError::Damaged { .. }), "{error}");
 }
 
 #[test]

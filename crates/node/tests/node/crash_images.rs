@@ -82,7 +82,7 @@ fn every_tear_of_every_write_of_a_small_log_recovers_what_was_acknowledged() {
             }
         }
     }
-    assert!(images > 500, "only {images} images were looked at");
+    assert!(images > 400, "only {images} images were looked at");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn random_tears_of_large_batches_recover_what_was_acknowledged() {
 }
 
 /// Creates a log of two segments whose last frame is covered by a mark. Returns it with its number of notes.
-fn covered_log() -> (MemoryDisk, u64) {
+pub(crate) fn covered_log() -> (MemoryDisk, u64) {
     let mut host = Host::running();
     for bytes in [10, 600, 1500, 1200, 900, 30] {
         host.say([Op::Note(bytes)]);
@@ -139,7 +139,7 @@ fn place(segment: SegmentId, offset: usize) -> Place {
     Place { cluster: config().cluster, node: ME, salt: config().salt, segment, offset: offset as u64 }
 }
 
-fn frames(disk: &MemoryDisk, segment: SegmentId) -> Vec<(usize, Frame)> {
+pub(crate) fn frames(disk: &MemoryDisk, segment: SegmentId) -> Vec<(usize, Frame)> {
     let bytes = Bytes::copy_from_slice(disk.bytes(segment));
     let mut offset = SEGMENT_HEADER_BYTES;
     let mut frames = Vec::new();
@@ -171,7 +171,7 @@ fn every_flipped_bit_in_acknowledged_bytes_is_reported_as_damage() {
     for segment in [SegmentId(1), SegmentId(2)] {
         let mut covered: Vec<_> = (0..SEGMENT_HEADER_BYTES).collect();
         for (offset, frame) in frames(&disk, segment) {
-            if frame.kind != FrameKind::Mark {
+            if !matches!(frame.kind, FrameKind::Mark | FrameKind::Closed) {
                 covered.extend(offset..offset + FRAME_HEADER_BYTES + frame.body.len());
             }
         }
@@ -203,7 +203,7 @@ fn a_damaged_log_goes_on_behind_the_damage_and_is_found_damaged_again() {
     let before = Host::start(disk.clone(), List::default()).expect("it is whole").node.status().incarnation;
     for segment in [SegmentId(1), SegmentId(2)] {
         for (offset, frame) in frames(&disk, segment) {
-            if frame.kind == FrameKind::Mark {
+            if matches!(frame.kind, FrameKind::Mark | FrameKind::Closed) {
                 continue;
             }
             let mut bad = disk.clone();
@@ -227,10 +227,10 @@ fn a_damaged_log_goes_on_behind_the_damage_and_is_found_damaged_again() {
     }
 }
 
-/// A mark has the number of the next frame. It must not be taken for the frame after the damage, or the scan
-/// would not end.
+/// A closing frame has the number of the next frame. It must not be taken for the frame after the damage, or
+/// the scan would not end.
 #[test]
-fn a_damaged_header_behind_a_segment_that_ends_with_a_mark_is_reported_once() {
+fn a_damaged_header_behind_a_closed_segment_is_reported_once() {
     let mut host = Host::running();
     for bytes in [10, 600, 1500, 1200, 900, 30] {
         host.say([Op::Note(bytes)]);
@@ -238,7 +238,7 @@ fn a_damaged_header_behind_a_segment_that_ends_with_a_mark_is_reported_once() {
         host.wait(std::time::Duration::from_millis(20));
         host.settle();
     }
-    assert_eq!(frames(&host.disk, SegmentId(1)).last().map(|(_, frame)| frame.kind), Some(FrameKind::Mark));
+    assert_eq!(frames(&host.disk, SegmentId(1)).last().map(|(_, frame)| frame.kind), Some(FrameKind::Closed));
     for bit in 0..SEGMENT_HEADER_BYTES * 8 {
         let mut bad = host.disk.clone();
         bad.flip(SegmentId(2), bit);

@@ -14,8 +14,6 @@ use synod_protocols::{NodeId, Time};
 
 /// Number of starts for each protocol.
 const STARTS: u64 = 500;
-/// Space after the written part of the log, in bytes.
-const ROOM: usize = 4096;
 
 fn starts_or_refuses(protocol: LogProtocol) {
     let (disk, machine) = left_behind(protocol, 20, false);
@@ -25,7 +23,7 @@ fn starts_or_refuses(protocol: LogProtocol) {
     let mut started = 0;
     damage::decode_damaged(protocol.name(), &[bytes[..end].to_vec()], STARTS, |input| {
         let mut disk = MemoryDisk::default();
-        disk.create(segment, (end.max(input.len()) + ROOM) as u64).expect("there is room");
+        disk.create(segment, bytes.len().max(input.len()) as u64).expect("there is room");
         disk.write(segment, 0, input).expect("there is room");
         disk.sync(segment).expect("the disk works");
         let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };

@@ -106,6 +106,11 @@ impl MemoryDisk {
         self.files.keys().map(|segment| segment.0).collect()
     }
 
+    pub(crate) fn truncate(&mut self, segment: SegmentId, len: usize) {
+        let file = self.files.get_mut(&segment).expect("the segment exists");
+        *file = File { created: true, bytes: file.bytes[..len].to_vec(), ..File::default() };
+    }
+
     pub(crate) fn lose(&mut self, segment: SegmentId) {
         self.files.remove(&segment);
     }

@@ -10,6 +10,7 @@ mod founder;
 mod host;
 mod list;
 mod long_steps;
+mod lost_ends;
 mod network;
 mod new_leader;
 mod readiness;

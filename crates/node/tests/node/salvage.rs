@@ -14,7 +14,9 @@ fn command(number: u64) -> Request<()> {
 /// Returns the first member's log with all commands, and its state at the last commit, which can be much
 /// older.
 pub(crate) fn left_behind(protocol: LogProtocol, commands: u64, state_is_lost: bool) -> (MemoryDisk, List) {
-    let (mut network, id) = (Network::new(protocol, NodeLimits::default()), NodeId(1));
+    // Each start reads the whole segment.
+    let limits = NodeLimits { segment_bytes: 16 << 10, ..NodeLimits::default() };
+    let (mut network, id) = (Network::new(protocol, limits), NodeId(1));
     network.leader();
     for number in 0..commands {
         network.ask(id, number, command(number));
@@ -102,12 +104,8 @@ fn salvaged_after_damage(protocol: LogProtocol, stored: usize) -> Vec<usize> {
         machine = machine.crash(1);
     }
     let end = disk.bytes(SegmentId(1)).iter().rposition(|byte| *byte != 0).expect("something is written");
-    // Each start reads the whole segment.
-    let mut small = MemoryDisk::default();
-    small.create(SegmentId(1), 16 << 10).expect("there is room");
-    small.write(SegmentId(1), 0, &disk.bytes(SegmentId(1))[..=end]).expect("there is room");
     let salvaged = |place: usize| {
-        let mut disk = small.clone();
+        let mut disk = disk.clone();
         disk.flip(SegmentId(1), 8 * place);
         let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
         // Usually a start discovers the damage, and records that it does not trust the log.
@@ -142,5 +140,44 @@ fn the_entries_before_a_damaged_one_are_kept() {
         counts.retain(|count| *count < 20);
         counts.dedup();
         assert_eq!(counts, Vec::from_iter(0..20), "{protocol:?}");
+    }
+}
+
+#[test]
+fn the_entries_of_a_truncated_log_are_kept_and_the_loss_is_reported() {
+    for protocol in protocols() {
+        let (disk, _) = left_behind(protocol, 20, true);
+        let end = disk.bytes(SegmentId(1)).iter().rposition(|byte| *byte != 0).expect("something is written");
+        let salvaged = |len: usize| {
+            let mut disk = disk.clone();
+            disk.truncate(SegmentId(1), len);
+            let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
+            let salvaged =
+                salvage(protocol, existing, &mut disk, List::default(), "alone".into(), |_, _| Ok(()))
+                    .ok()?;
+            assert!(salvaged.losses.concat().contains("truncated"), "{:?}", salvaged.losses);
+            Some(salvaged.machine.commands.len())
+        };
+        let mut counts: Vec<usize> = (0..end).step_by(16).filter_map(salvaged).filter(|n| *n > 0).collect();
+        counts.dedup();
+        assert_eq!(counts, Vec::from_iter(1..=20), "{protocol:?}");
+    }
+}
+
+#[test]
+fn a_state_without_its_log_is_kept_and_the_loss_is_reported() {
+    for protocol in protocols() {
+        let (_, machine) = left_behind(protocol, 20, false);
+        let existing = NodeConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
+        let salvaged = salvage(
+            protocol,
+            existing,
+            &mut MemoryDisk::default(),
+            machine.clone(),
+            "alone".into(),
+            |_, _| Ok(()),
+        );
+        let salvaged = salvaged.expect("the state is left");
+        assert_eq!((salvaged.machine.commands, salvaged.losses.len()), (machine.commands, 1), "{protocol:?}");
     }
 }

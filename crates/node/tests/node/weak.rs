@@ -224,6 +224,26 @@ fn a_replica_with_a_corrupt_synced_byte_abstains_permanently() {
 }
 
 #[test]
+fn a_replica_with_a_truncated_or_missing_last_segment_abstains_and_keeps_its_files() {
+    let mut host = Host::<Causal>::running(MemoryDisk::default(), config(1));
+    while host.disk.ids().len() < 2 {
+        host.put("k", &"v".repeat(500));
+        host.settle();
+    }
+    let last = SegmentId(2);
+    for len in (0..SEGMENT_BYTES as usize).step_by(8).map(Some).chain([None]) {
+        let mut disk = host.disk.clone();
+        match len {
+            Some(len) => disk.truncate(last, len),
+            None => disk.lose(last),
+        }
+        let mut again = Host::<Causal>::running(disk.clone(), config(1));
+        assert_eq!(again.get("k"), Err(Refusal::Damaged), "{len:?}");
+        assert_eq!((again.disk.ids(), again.disk.syncs), (disk.ids(), disk.syncs), "{len:?}");
+    }
+}
+
+#[test]
 fn a_member_that_lost_its_log_abstains() {
     let lost = || WeakNodeConfig { blank: Blank::Lost, ..config(3) };
     let mut host = Host::<Eventual>::running(MemoryDisk::default(), lost());

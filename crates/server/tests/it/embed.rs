@@ -223,6 +223,39 @@ fn a_replica_far_behind_installs_a_snapshot_and_keeps_it(protocol: &str) {
 }
 
 #[test]
+fn a_replica_with_a_truncated_segment_is_refused() {
+    let mut cluster = Cluster::start("raft", 1);
+    assert_eq!(say(&cluster.handle(0), "word"), 1);
+    cluster.down(0);
+    let segment = cluster.directory.path().join("n1/log/00000001.log");
+    let bytes = std::fs::read(&segment).expect("a segment");
+    let cut = bytes.windows(4).position(|bytes| bytes == b"word").expect("it is in the log");
+    std::fs::write(&segment, &bytes[..cut]).expect("written");
+    let error = once_ports_are_free(|| cluster.builder(0).start(Words::default())).err();
+    let error = error.expect("it is refused").to_string();
+    assert!(error.contains("truncated"), "{error}");
+}
+
+#[test]
+fn a_replica_without_its_snapshot_is_refused_until_the_snapshot_is_back() {
+    let mut cluster = Cluster::start("raft", 1);
+    let (data, long) = (cluster.directory.path().join("n1"), "o".repeat(100_000));
+    let mut said = 0;
+    while said == 0 || data.join("log/00000001.log").exists() {
+        said = say(&cluster.handle(0), &long);
+    }
+    cluster.down(0);
+    let (snapshot, aside) = (data.join("state/snapshot"), cluster.directory.path().join("aside"));
+    std::fs::rename(&snapshot, &aside).expect("moved");
+    let error = once_ports_are_free(|| cluster.builder(0).start(Words::default())).err();
+    let error = error.expect("it is refused").to_string();
+    assert!(error.contains("it is empty, but the log begins"), "{error}");
+    std::fs::rename(&aside, &snapshot).expect("moved back");
+    cluster.up(0);
+    assert_eq!(count(&cluster.handle(0), &long), said);
+}
+
+#[test]
 fn concurrent_commands_are_applied_exactly_once() {
     let cluster = Cluster::start("raft", 3);
     cluster.leader();

@@ -26,6 +26,7 @@ mod identity;
 mod leases;
 mod limits;
 mod migration;
+mod missing_files;
 mod monitoring;
 mod outside;
 mod postgres;

@@ -22,12 +22,12 @@ use synod_store::proto::etcdserverpb as pb;
 const COMPACTED: i64 = 10;
 const EARLIER: i64 = 21;
 
-fn stored() -> PathBuf {
+pub(crate) fn stored() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/stored")
 }
 
 /// Name of this release: its version without the last number, which never changes a format.
-fn release() -> &'static str {
+pub(crate) fn release() -> &'static str {
     env!("CARGO_PKG_VERSION").rsplit_once('.').expect("three numbers").0
 }
 
@@ -56,7 +56,7 @@ fn contents(endpoint: &str) -> String {
     text
 }
 
-fn member(protocol: &str) -> Cluster {
+pub(crate) fn member(protocol: &str) -> Cluster {
     let mut cluster = Cluster::stopped(1);
     let config = &mut cluster.configs[0];
     (config.protocol, config.segment_size) = (protocol.to_owned(), 64 << 10);
@@ -102,6 +102,11 @@ fn read(protocol: &str, source: &Path) {
     let mut cluster = member(protocol);
     copy(&source.join("data"), &cluster.configs[0].data_dir);
     cluster.up(0);
+    assert_contents(&mut cluster, source);
+}
+
+/// Compares the contents of a running member with a stored directory, writes to it, and restarts it.
+pub(crate) fn assert_contents(cluster: &mut Cluster, source: &Path) {
     let endpoint = cluster.endpoint(0);
     let expected = fs::read_to_string(source.join("contents.txt")).expect("the summary");
     assert_eq!(contents(&endpoint), expected, "{}", source.display());

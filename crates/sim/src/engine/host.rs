@@ -212,10 +212,13 @@ impl<P: Process<Base = ()>> Machine for Host<'_, P> {
             DiskAction::Restore => {
                 return self.copy.as_ref().map(|copy| self.inner.disk.clone_from(copy)).is_some();
             }
-            // Loses up to a quarter of the records, from the end.
-            DiskAction::Cut => {
+            // Loses up to a quarter of the records, from the end. Recovery notices only a truncation.
+            DiskAction::Cut | DiskAction::Truncate => {
                 let gone = rng.below(self.inner.disk.len() as u64 / 4 + 1) as usize;
                 self.inner.disk.truncate(self.inner.disk.len() - gone);
+                if fault == DiskAction::Truncate && gone > 0 {
+                    self.inner.disk.push(None);
+                }
             }
         }
         true

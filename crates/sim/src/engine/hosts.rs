@@ -412,7 +412,7 @@ impl<'a, W: World<'a>> Machines<'a> for W {
     }
 
     fn inject_disk_fault(&mut self, at: u8, fault: DiskAction) -> bool {
-        if matches!(fault, DiskAction::Wipe | DiskAction::Restore | DiskAction::Cut) {
+        if matches!(fault, DiskAction::Wipe | DiskAction::Restore | DiskAction::Cut | DiskAction::Truncate) {
             self.as_machines().crash_if_up(at);
         }
         let Hosts { run, nodes, .. } = self.hosts_mut();

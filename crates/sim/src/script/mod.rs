@@ -372,8 +372,12 @@ pub enum DiskAction {
     Copy,
     /// Replaces the files by the copy, like a restore from a backup. Stops the member first if it is running.
     Restore,
-    /// Truncates the log by up to a quarter. Stops the member first if it is running.
+    /// Overwrites up to a quarter of the log with zeros, at its end. Only peers can detect that. Stops the
+    /// member first if it is running.
     Cut,
+    /// Shortens or deletes the last file of the log. The member detects that itself. Stops the member first
+    /// if it is running.
+    Truncate,
 }
 
 /// A change of the network for all members.
@@ -530,6 +534,7 @@ impl fmt::Display for DiskAction {
                 DiskAction::Copy => "copy",
                 DiskAction::Restore => "restore",
                 DiskAction::Cut => "cut",
+                DiskAction::Truncate => "truncate",
                 DiskAction::Wipe | DiskAction::Stall(_) => "wipe",
             }),
         }

@@ -445,7 +445,9 @@ impl Draft {
                 self.push(later + self.election / 4, Action::Restart(victim));
             }
             _ => {
-                self.push(at, Action::Disk(victim, DiskAction::Cut));
+                // The time is random.
+                let action = if at.is_multiple_of(2) { DiskAction::Cut } else { DiskAction::Truncate };
+                self.push(at, Action::Disk(victim, action));
                 self.push(later, Action::Restart(victim));
             }
         }

@@ -82,9 +82,9 @@ pub trait System {
 /// A run of a [`System`] under the faults of a script.
 ///
 /// The caller advances virtual time, and acts as the clients in between. The script's workload is ignored.
-/// The system has the synced data, so no fault changes it: `wipe`, `restore` and `cut` of a disk only crash
-/// its machine. Syncs and storage faults also reach a paused machine. A machine that starts on a full disk is
-/// not told so.
+/// The system has the synced data, so no fault changes it: `wipe`, `restore`, `cut` and `truncate` of a disk
+/// only crash its machine. Syncs and storage faults also reach a paused machine. A machine that starts on a
+/// full disk is not told so.
 ///
 /// ```
 /// use synod_protocols::{NodeId, Time};
@@ -359,8 +359,8 @@ impl Machine for Proxy<'_> {
         _: &mut Rng,
         out: &mut OutboxOf<Self>,
     ) -> bool {
-        use DiskAction::{Copy, Cut, Lie, Restore, Rot, Wipe};
-        if matches!(fault, Copy | Cut | Lie | Restore | Rot | Wipe) {
+        use DiskAction::{Copy, Cut, Lie, Restore, Rot, Truncate, Wipe};
+        if matches!(fault, Copy | Cut | Lie | Restore | Rot | Truncate | Wipe) {
             return false;
         }
         if let Some(told) = self.faults.inject(fault) {

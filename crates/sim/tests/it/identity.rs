@@ -97,6 +97,17 @@ fn without_identity_checks_each_of_these_faults_loses_data() {
     }
 }
 
+/// No reachable peer knows what n3 had synced.
+#[test]
+fn a_member_detects_a_truncated_or_missing_segment_itself() {
+    for protocol in PROTOCOLS {
+        for seed in 0..8 {
+            let outcome = forgotten(protocol, seed, "on", ("disk", "disk n3 truncate"));
+            assert!(outcome.verdict.safe && outcome.counts.refused > 0, "{protocol}, seed {seed}: {outcome}");
+        }
+    }
+}
+
 /// `synod sim matrix`, in `.ci/nightly`, runs the same with more seeds.
 #[test]
 fn a_campaign_of_each_of_these_faults_loses_nothing() {

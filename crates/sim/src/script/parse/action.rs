@@ -161,7 +161,7 @@ impl Line<'_> {
     fn disk_action(&mut self) -> Parsed<DiskAction> {
         let example = "at 5s disk n2 stall 500ms";
         let what = "stall, full, clear, lose-unsynced, keep-unsynced, tear, rot, fail, lie, wipe, copy, \
-                    restore or cut";
+                    restore, cut or truncate";
         Ok(match self.word(what, example)? {
             "stall" => DiskAction::Stall(self.span("a stall", Span(1), DELAY_MAX, example)?),
             "full" => DiskAction::Full,
@@ -176,6 +176,7 @@ impl Line<'_> {
             "copy" => DiskAction::Copy,
             "restore" => DiskAction::Restore,
             "cut" => DiskAction::Cut,
+            "truncate" => DiskAction::Truncate,
             other => return Err(unknown(other, what, example)),
         })
     }

@@ -9,7 +9,7 @@ use super::{BALANCE, BankOp, account};
 use crate::engine::machine::Write;
 use crate::engine::{Machine, MachineInput, OutboxOf};
 use crate::script::DiskAction;
-use crate::worlds::cluster::disk::SimDisk;
+use crate::worlds::cluster::disk::{SimDisk, UnsyncedAppend};
 use crate::worlds::cluster::machine::SimMap;
 use crate::worlds::cluster::member::records_in;
 use bytes::Bytes;
@@ -21,8 +21,8 @@ use synod_node::processes::{
 };
 use synod_node::spaces::{Command, Model, Response, Secret, SpacesMachine};
 use synod_node::{
-    Bootstrap, ClusterId, Disk, DiskCommand, DiskFault, DiskReply, Input, Introduction, LogProtocol, Node,
-    NodeConfig, NodeLimits, Outbox, PeerMessage, Reply, Request, SegmentId,
+    Bootstrap, ClusterId, Disk, DiskCommand, DiskReply, Input, Introduction, LogProtocol, Node, NodeConfig,
+    NodeLimits, Outbox, PeerMessage, Reply, Request,
 };
 use synod_protocols::commit::{self, ByParticipant, Decision, KeyOp, ParticipantEvent};
 use synod_protocols::log::{LogLimits, Role, Ticket, Timing};
@@ -69,7 +69,7 @@ struct Running {
     node: Node<SpacesMachine>,
     processes: ProcessHost,
     /// The append that waits for its sync, and the result of its write.
-    append: Option<(Ticket, SegmentId, Result<(), DiskFault>)>,
+    append: Option<UnsyncedAppend>,
     /// Number of synced writes in this incarnation.
     writes: u32,
     /// Connections that were opened before this start was synced.
@@ -188,10 +188,10 @@ impl LogMember {
         let Some(running) = &mut self.running else { return };
         for command in outbox.disk {
             match command {
-                DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true } => {
+                DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true, closing } => {
                     let made = create.map_or(Ok(()), |size| self.disk.create(segment, size));
                     let written = made.and_then(|()| self.disk.write(segment, offset, &bytes));
-                    running.append = Some((ticket, segment, written));
+                    running.append = Some(UnsyncedAppend { ticket, segment, closing, written });
                     running.writes += 1;
                     let records = match out.is_watched {
                         true => records_in(self.protocol, &bytes, offset == 0).map(described).collect(),
@@ -506,9 +506,9 @@ impl Machine for LogMember {
     /// stops.
     fn synced(&mut self, _: u32, now: Time, out: &mut OutboxOf<Self>) -> bool {
         let append = self.running.as_mut().and_then(|running| running.append.take());
-        let Some((ticket, segment, written)) = append else { return true };
+        let Some(append) = append else { return true };
         let is_failing = self.disk.faults_mut().fail;
-        let result = written.and_then(|()| self.disk.sync(segment));
+        let (ticket, result) = append.sync(&mut self.disk);
         self.has_lived |= result.is_ok();
         let has_failed = is_failing && result.is_err();
         let mut waiting = Waiting::default();

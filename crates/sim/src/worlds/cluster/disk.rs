@@ -10,8 +10,9 @@
 use crate::script::DiskAction;
 use bytes::Bytes;
 use litemap::LiteMap;
-use synod_node::{Disk, DiskFault, SegmentId};
+use synod_node::{Closing, Disk, DiskFault, SegmentId, sync_append};
 use synod_protocols::Rng;
+use synod_protocols::log::Ticket;
 
 /// Size of a sector in bytes. A disk writes a sector completely or not at all, unless a script injects a torn
 /// write.
@@ -35,6 +36,23 @@ pub struct SimDisk {
     /// Boxes for reuse when the next sectors are saved.
     #[expect(clippy::vec_box, reason = "whole boxes move between here and the segments")]
     spare: Vec<Box<[u8; SECTOR_BYTES]>>,
+}
+
+/// An append that waits for its sync.
+#[derive(Debug)]
+pub(crate) struct UnsyncedAppend {
+    pub(crate) ticket: Ticket,
+    pub(crate) segment: SegmentId,
+    pub(crate) closing: Option<Box<Closing>>,
+    /// Result of the write.
+    pub(crate) written: Result<(), DiskFault>,
+}
+
+impl UnsyncedAppend {
+    /// Completes the append. Returns its ticket and its result.
+    pub(crate) fn sync(self, disk: &mut SimDisk) -> (Ticket, Result<(), DiskFault>) {
+        (self.ticket, self.written.and_then(|()| sync_append(disk, self.segment, self.closing.as_deref())))
+    }
 }
 
 /// Active faults of a disk.
@@ -66,7 +84,12 @@ impl Faults {
             DiskAction::Tear => self.tear = true,
             DiskAction::Fail => self.fail = true,
             DiskAction::Lie => self.lie = true,
-            DiskAction::Rot | DiskAction::Wipe | DiskAction::Copy | DiskAction::Restore | DiskAction::Cut => {
+            DiskAction::Rot
+            | DiskAction::Wipe
+            | DiskAction::Copy
+            | DiskAction::Restore
+            | DiskAction::Cut
+            | DiskAction::Truncate => {
                 return false;
             }
         }
@@ -217,6 +240,23 @@ impl SimDisk {
         let from = segment.written - rng.between(1, most.max(1)) as usize;
         segment.data[from..segment.written].fill(0);
         segment.written = from;
+    }
+
+    /// Shortens the file of the last written segment, mostly by little of what was written. Or empties the
+    /// file, or deletes it.
+    pub(crate) fn truncate(&mut self, rng: &mut Rng) {
+        let Some((&id, segment)) = self.segments.iter_mut().rfind(|(_, segment)| segment.written > 0) else {
+            return;
+        };
+        let most = segment.written as u64 >> rng.below(8);
+        let len = match rng.below(4) {
+            0 => return drop(self.segments.remove(&id)),
+            1 => 0,
+            _ => segment.written - rng.between(1, most.max(1)) as usize,
+        };
+        segment.data.truncate(len);
+        segment.unsynced.retain(|saved| saved.sector * SECTOR_BYTES < len);
+        segment.written = len;
     }
 
     /// Deletes all files.

@@ -128,6 +128,12 @@ impl<'a> Machines<'a> for World<'a> {
                 self.members[usize::from(index)].disk.cut(&mut rng);
                 self.checkers.on_wipe(index);
             }
+            // The member must detect this itself, so the checkers excuse no lost record.
+            DiskAction::Truncate => {
+                self.as_machines().crash_if_up(index);
+                let mut rng = dice(self.run.script.seed, Purpose::Rot, index.into(), 1, self.run.now);
+                self.members[usize::from(index)].disk.truncate(&mut rng);
+            }
             flag => return at.disk.faults_mut().set(flag),
         }
         true

@@ -16,7 +16,7 @@ use synod_node::identity::{Admission, Digits, Identity, MemberRecord};
 use synod_node::kv::AnyMap;
 use synod_node::{
     AnyRecord, Disk, DiskCommand, DiskFault, DiskReply, Input, LogProtocol, Node, NodeConfig, NodeLimits,
-    Outbox, SegmentId, StartError,
+    Outbox, SegmentId, StartError, sync_append,
 };
 use synod_protocols::log::{Lease, LogLimits, Timing};
 use synod_protocols::{DecodeError, Reader, Time};
@@ -327,8 +327,10 @@ impl Member {
     pub(crate) fn complete(&mut self, slot: u32) -> IoDone {
         let io = self.io[slot as usize].take().expect("a command of the disk is done once");
         match io.command {
-            DiskCommand::Append { ticket, segment, bytes, sync, .. } => {
-                let result = io.written.and_then(|()| if sync { self.disk.sync(segment) } else { Ok(()) });
+            DiskCommand::Append { ticket, segment, bytes, sync, closing, .. } => {
+                let result = io.written.and_then(|()| {
+                    if sync { sync_append(&mut self.disk, segment, closing.as_deref()) } else { Ok(()) }
+                });
                 let synced = (sync && result.is_ok()).then_some(bytes.len() as u64);
                 let last = io.last.filter(|_| synced.is_some());
                 IoDone { reply: DiskReply::Appended { ticket, result }, synced, last }
@@ -431,6 +433,7 @@ mod tests {
             offset: 64,
             bytes: bytes.clone(),
             sync: true,
+            closing: None,
         };
         let (written, _) = member.issue(append, |_| {});
         member.complete(written);

@@ -7,14 +7,11 @@ use super::member::{Home, Start, config};
 use crate::engine::machine::{InputOf, Write};
 use crate::engine::{Machine, MachineInput, OutboxOf};
 use crate::script::DiskAction;
-use crate::worlds::cluster::disk::SimDisk;
+use crate::worlds::cluster::disk::{SimDisk, UnsyncedAppend};
 use crate::worlds::cluster::member::{decoded, frames_in};
 use bytes::Bytes;
 use synod_node::frame::{FrameKind, restated_record};
-use synod_node::{
-    Blank, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, WeakNode, WeakNodeConfig, WeakOutbox,
-};
-use synod_protocols::log::Ticket;
+use synod_node::{Blank, Disk, DiskCommand, DiskReply, WeakNode, WeakNodeConfig, WeakOutbox};
 use synod_protocols::weak::{Event, Message, Record, Request, WeakReplica};
 use synod_protocols::{Describe, Input, Rng, Time, Wire};
 
@@ -31,7 +28,7 @@ pub(super) struct Hosted<P: WeakReplica> {
     node: Option<WeakNode<P>>,
     disk: SimDisk,
     /// The append that waits for its sync, and the result of its write.
-    pending: Option<(Ticket, SegmentId, Result<(), DiskFault>)>,
+    pending: Option<UnsyncedAppend>,
     /// True after the first sync. An empty disk then means lost data.
     has_lived: bool,
     is_cut: bool,
@@ -118,10 +115,10 @@ impl<P: WeakReplica> Hosted<P> {
         out.events.extend(outbox.events);
         for command in outbox.disk {
             match command {
-                DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true } => {
+                DiskCommand::Append { ticket, segment, create, offset, bytes, sync: true, closing } => {
                     let made = create.map_or(Ok(()), |size| self.disk.create(segment, size));
                     let written = made.and_then(|()| self.disk.write(segment, offset, &bytes));
-                    self.pending = Some((ticket, segment, written));
+                    self.pending = Some(UnsyncedAppend { ticket, segment, closing, written });
                     self.writes += 1;
                     let records = if out.is_watched { described(&bytes, offset == 0) } else { Vec::new() };
                     out.writes.push(Write { number: self.writes, bytes: bytes.len() as u64, records });
@@ -189,9 +186,9 @@ impl<P: WeakReplica> Machine for Hosted<P> {
     /// Reports the result of the append to the node. Returns false if the sync failed, so that the member
     /// stops.
     fn synced(&mut self, _: u32, now: Time, out: &mut OutboxOf<Self>) -> bool {
-        let Some((ticket, segment, written)) = self.pending.take() else { return true };
+        let Some(append) = self.pending.take() else { return true };
         let is_failing = self.disk.faults_mut().fail;
-        let result = written.and_then(|()| self.disk.sync(segment));
+        let (ticket, result) = append.sync(&mut self.disk);
         self.has_lived |= result.is_ok();
         let has_failed = is_failing && result.is_err();
         let reply = DiskReply::Appended { ticket, result };
@@ -229,6 +226,11 @@ impl<P: WeakReplica> Machine for Hosted<P> {
             }
             DiskAction::Cut => {
                 self.disk.cut(rng);
+                self.is_cut = true;
+                true
+            }
+            DiskAction::Truncate => {
+                self.disk.truncate(rng);
                 self.is_cut = true;
                 true
             }

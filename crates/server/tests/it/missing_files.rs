@@ -1,0 +1,139 @@
+//! Starts on a data directory that lacks one file or folder, as after an incomplete copy.
+
+use crate::common::*;
+use crate::identity::copy;
+use crate::stored::{assert_contents, member, release, stored};
+use std::fs;
+use std::path::{Path, PathBuf};
+use synod_server::Error;
+
+/// Returns the files and folders below `folder`, relative to `root`.
+fn entries(root: &Path, folder: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root.join(folder)).expect("a folder") {
+        let path = folder.join(entry.expect("readable").file_name());
+        if root.join(&path).is_dir() {
+            found.extend(entries(root, &path));
+        }
+        found.push(path);
+    }
+    found
+}
+
+/// True if a file holds pairs, values or frames.
+fn holds_data(path: &Path) -> bool {
+    let is_in = |folder: &str| path.parent().is_some_and(|parent| parent.ends_with(folder));
+    is_in("tables")
+        || is_in("large-values")
+        || fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"SYNODLOG"))
+}
+
+/// A start has one of three results. It has all data. Or it reports damage, and keeps the other files. Or it
+/// is refused, and has all data when the file is back.
+#[test]
+fn a_start_without_any_one_file_deletes_no_data() {
+    let source = stored().join(release()).join("raft");
+    let original = source.join("data");
+    let all = entries(&original, Path::new(""));
+    let mut refused = Vec::new();
+    for missing in &all {
+        eprintln!("without {}", missing.display());
+        let mut cluster = member("raft");
+        let (data, aside) = (cluster.configs[0].data_dir.clone(), cluster.directory.path().join("aside"));
+        copy(&original, &data);
+        fs::rename(data.join(missing), &aside).expect("moved");
+        if cluster.try_up(0).is_err() {
+            refused.push(missing.to_str().expect("text"));
+            if missing == Path::new("state") {
+                fs::remove_dir_all(data.join(missing)).expect("the start has created an empty one");
+            }
+            fs::rename(&aside, data.join(missing)).expect("moved back");
+            cluster.up(0);
+        } else if until("it serves or reports damage", || is_damaged(&cluster)) {
+            cluster.down(0);
+            let kept =
+                all.iter().filter(|path| !path.starts_with(missing) && holds_data(&original.join(path)));
+            kept.for_each(|path| assert!(data.join(path).exists(), "{} is deleted", path.display()));
+            continue;
+        }
+        assert_contents(&mut cluster, &source);
+    }
+    assert!(refused.contains(&"state"), "{refused:?}");
+    for name in ["synod-tree", "version", "0.jnl", "keyspaces/0/current", "keyspaces/1/current"] {
+        assert!(refused.contains(&format!("state/{name}").as_str()), "{name}: {refused:?}");
+    }
+}
+
+/// Returns true if the member has reported damage, false if it serves its weak keyspace, and else `None`.
+fn is_damaged(cluster: &Cluster) -> Option<bool> {
+    if cluster.said("is missing, but segment") || cluster.said("damaged") || cluster.said("no longer serves")
+    {
+        return Some(true);
+    }
+    let is_ready = crate::client::page(&cluster.endpoint(0), "/readyz")?.0 == 200;
+    (is_ready && keyspaces::Api::to(&cluster.endpoint(0)).figures("feed")["status"] == "member")
+        .then_some(false)
+}
+
+#[test]
+fn weak_keyspaces_without_an_identity_are_not_taken_for_a_blank_directory() {
+    let mut cluster = member("raft");
+    let keyspaces = stored().join(release()).join("raft/data/keyspaces");
+    copy(&keyspaces, &cluster.configs[0].data_dir.join("keyspaces"));
+    let error = cluster.try_up(0).expect_err("it is refused");
+    assert!(matches!(&error, Error::Directory { why, .. } if why.contains("no file IDENTITY")), "{error}");
+}
+
+#[test]
+fn a_truncated_segment_is_refused_and_its_entries_can_be_recovered() {
+    for protocol in synod_server::PROTOCOLS {
+        let mut cluster = member(protocol);
+        cluster.up(0);
+        put_surely(&cluster.endpoint(0), "kept", "1");
+        put_surely(&cluster.endpoint(0), "precious", "2");
+        cluster.down(0);
+        let data = cluster.configs[0].data_dir.clone();
+        // As after a crash, only the log has the writes.
+        fs::remove_dir_all(data.join("state")).expect("removed");
+        let segment = data.join("log/00000001.log");
+        let bytes = fs::read(&segment).expect("a segment");
+        let cut = bytes.windows(8).position(|bytes| bytes == b"precious").expect("it is in the log");
+        fs::write(&segment, &bytes[..cut]).expect("written");
+        let error = cluster.try_up(0).expect_err("it is refused");
+        assert!(matches!(&error, Error::Damaged { what, .. } if what.contains("truncated")), "{error}");
+
+        let to = cluster.directory.path().join("recovered");
+        let reports_loss = |remains: &synod_server::Remains| remains.losses.concat().contains("truncated");
+        assert!(synod_server::recover(&data, &to, None, reports_loss).expect("it is recovered"));
+        cluster.configs[0].data_dir = to;
+        cluster.up(0);
+        assert_eq!(get_surely(&cluster.endpoint(0), "kept"), Some("1".into()), "{protocol}");
+    }
+}
+
+/// Its log begins in the first segment, but not with the first entry.
+#[test]
+fn a_recovered_member_without_its_state_is_refused_until_the_state_is_back() {
+    for protocol in synod_server::PROTOCOLS {
+        let mut cluster = member(protocol);
+        cluster.up(0);
+        put_surely(&cluster.endpoint(0), "old", "1");
+        cluster.down(0);
+        let (to, aside) = (cluster.directory.path().join("new"), cluster.directory.path().join("aside"));
+        assert!(
+            synod_server::recover(&cluster.configs[0].data_dir, &to, None, |_| true)
+                .expect("it is recovered")
+        );
+        let state = to.join("state");
+        cluster.configs[0].data_dir = to;
+        cluster.up(0);
+        put_surely(&cluster.endpoint(0), "new", "2");
+        cluster.down(0);
+        fs::rename(&state, &aside).expect("moved");
+        let error = cluster.try_up(0).expect_err("it is refused").to_string();
+        assert!(error.contains("it is empty, but the log begins"), "{protocol}: {error}");
+        fs::remove_dir_all(&state).and_then(|()| fs::rename(&aside, &state)).expect("moved back");
+        cluster.up(0);
+        assert_eq!(get_surely(&cluster.endpoint(0), "old"), Some("1".into()), "{protocol}");
+    }
+}
