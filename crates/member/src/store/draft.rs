@@ -35,6 +35,11 @@ impl Draft {
             return Err(refused("already exists: choose a new directory".to_owned()));
         }
         let work = PathBuf::from(format!("{}.unfinished", to.display()));
+        // A draft is never locked. This may even be the directory that is being recovered.
+        if work.join("LOCK").exists() {
+            let why = format!("{} is a member's data directory: choose another name", work.display());
+            return Err(refused(why));
+        }
         if work.exists() {
             fs::remove_dir_all(&work).map_err(|error| {
                 refused(format!("the rest of an earlier attempt cannot be removed: {error}"))

@@ -137,3 +137,12 @@ fn a_recovered_member_without_its_state_is_refused_until_the_state_is_back() {
         assert_eq!(get_surely(&cluster.endpoint(0), "old"), Some("1".into()), "{protocol}");
     }
 }
+
+#[test]
+fn a_recovery_does_not_take_its_source_for_an_earlier_attempt() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let from = folder.path().join("n1.unfinished");
+    copy(&stored().join(release()).join("raft/data"), &from);
+    synod_server::recover(&from, &folder.path().join("n1"), None, |_| true).expect_err("it is refused");
+    assert!(from.join("state/synod-tree").exists());
+}
