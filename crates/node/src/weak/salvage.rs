@@ -3,7 +3,7 @@
 //! Objects keep their dots and timestamps. The new cluster must therefore not use an origin of the old one:
 //! its first member skips incarnations, and the host reserves the member ids up to [`Contents::highest`].
 
-use super::{Found, log_number};
+use super::{Blank, Found, log_number};
 use crate::disk::{Disk, DiskReply};
 use crate::frame::LogIdentity;
 use crate::interface::{ClusterId, StartError};
@@ -51,7 +51,7 @@ impl WeakLog {
     /// # Errors
     /// As [`WeakNode::start`](super::WeakNode::start).
     pub fn salvage(&self, disk: &mut impl Disk) -> Result<(Contents, Option<String>), StartError> {
-        let Found { records, incarnation, damage, .. } = Found::read(disk, self.identity, 0)?;
+        let Found { records, incarnation, damage, .. } = Found::read(disk, self.identity, Blank::Founds, 0)?;
         let is_empty = records.is_empty();
         let config = weak::Config { incarnation, ..weak::Config::new(self.identity.node, Vec::new()) };
         let from = Recovery::Damaged { records: &mut records.into_iter() };
@@ -82,7 +82,7 @@ impl WeakLog {
         if incarnation.0 > INCARNATION_MAX {
             return Err(foreign("the contents have an impossible incarnation"));
         }
-        let found = Found::read(disk, self.identity, salt)?;
+        let found = Found::read(disk, self.identity, Blank::Founds, salt)?;
         let end = found.end.filter(|_| found.records.is_empty());
         let end = end.ok_or_else(|| foreign("the log exists already"))?;
         let mut starts = Starts::default();

@@ -146,3 +146,18 @@ fn a_recovery_does_not_take_its_source_for_an_earlier_attempt() {
     synod_server::recover(&from, &folder.path().join("n1"), None, |_| true).expect_err("it is refused");
     assert!(from.join("state/synod-tree").exists());
 }
+
+#[test]
+fn a_recovery_reports_a_truncated_log_of_a_weak_keyspace() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let from = folder.path().join("old");
+    copy(&stored().join(release()).join("raft/data"), &from);
+    let files = entries(&from, Path::new("keyspaces"));
+    let segment = files.iter().find(|path| path.ends_with("00000001.log")).expect("a segment");
+    let file = fs::File::options().write(true).open(from.join(segment)).expect("it opens");
+    file.set_len(200).expect("truncated");
+    let reports = |remains: &synod_server::Remains| remains.incomplete.concat().contains("truncated");
+    assert!(
+        synod_server::recover(&from, &folder.path().join("new"), None, reports).expect("it is recovered")
+    );
+}
