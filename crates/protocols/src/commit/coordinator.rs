@@ -356,7 +356,8 @@ impl Coordinator {
         out: &mut Effects<Self>,
     ) {
         let branch = self.open_mut(txn).ok().and_then(|state| state.branches.get_mut(&from));
-        let due = |branch: &&mut Branch| branch.pieces == sequence + 1 && branch.pending.is_some();
+        let due =
+            |branch: &&mut Branch| branch.pieces.checked_sub(1) == Some(sequence) && branch.pending.is_some();
         let Some(branch) = branch.filter(due) else {
             self.ignored += 1;
             return;

@@ -389,7 +389,7 @@ impl<R: Resource> Participant<R> {
     ) {
         let done = self.branches.get(&txn).map_or(0, |branch| branch.work.len() as u64);
         let is_promised = self.branches.get(&txn).is_some_and(|branch| branch.is_prepared);
-        if is_promised || self.heuristics.contains_key(&txn) || sequence + 1 < done {
+        if is_promised || self.heuristics.contains_key(&txn) || sequence < done.saturating_sub(1) {
             self.ignored += 1;
             return;
         }
