@@ -7,6 +7,8 @@ use crate::user::Named;
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
+use synod_node::ClusterId;
+use synod_node::processes::coordinator_of;
 use synod_store::auth::ROOT;
 use synod_store::prefix_end;
 use synod_store::proto::authpb::permission::Type;
@@ -77,6 +79,9 @@ pub struct Subject {
     /// Only this key
     #[arg(long = "only", value_name = "KEY")]
     pub key: Option<String>,
+    /// For `coordinator`: id of the other cluster, the field `cluster` of its `synod status --json`
+    #[arg(long, value_name = "ID", value_parser = parse_cluster, conflicts_with_all = ["prefix", "key"])]
+    pub for_cluster: Option<ClusterId>,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -96,7 +101,7 @@ pub enum Kind {
     Participant,
     /// The event streams of members, with the keys and values of all users
     Events,
-    /// For another cluster: coordinate transactions at the keyspace NAME
+    /// For another cluster: coordinate transactions at the keyspace NAME; needs --for-cluster
     Coordinator,
     /// For another cluster: get the member's certificate on connections to it
     MemberCertificate,
@@ -168,9 +173,13 @@ fn grant(Grant { subject, read, write }: &Grant) -> Done {
 }
 
 /// Returns the permission for a subject, without its type. The cluster validates it.
-fn permission(Subject { kind, name, prefix, key, .. }: &Subject) -> Result<Permission, Failure> {
+fn permission(Subject { kind, name, prefix, key, for_cluster, .. }: &Subject) -> Result<Permission, Failure> {
     let all = Bytes::from_static(b"\0");
-    let (key, range_end) = match (kind, prefix.as_deref(), key) {
+    if matches!(kind, Kind::Coordinator) != for_cluster.is_some() {
+        return Err(Failure::Usage("Use --for-cluster with `coordinator`, and with no other scope.".into()));
+    }
+    let coordinator = for_cluster.map(|cluster| format!("{:x}", coordinator_of(cluster).0));
+    let (key, range_end) = match (kind, prefix.as_deref(), coordinator.as_ref().or(key.as_ref())) {
         (_, _, Some(key)) => (key.clone().into(), Bytes::new()),
         (Kind::Store, None, None) => {
             return Err(Failure::Usage(
@@ -185,6 +194,10 @@ fn permission(Subject { kind, name, prefix, key, .. }: &Subject) -> Result<Permi
     };
     let (scope, name) = (kind.scope().into(), name.clone().unwrap_or_default());
     Ok(Permission { key, range_end, scope, name, ..Permission::default() })
+}
+
+fn parse_cluster(text: &str) -> Result<ClusterId, String> {
+    u64::from_str_radix(text, 16).map(ClusterId).map_err(|_| "use up to 16 hexadecimal digits".to_owned())
 }
 
 fn show(cluster: &Cluster, name: &str) -> Done {
@@ -212,6 +225,7 @@ fn described(permission: &Permission) -> String {
     let Permission { key, range_end, name, .. } = permission;
     let scope = permission.scope();
     let keys = match &range_end[..] {
+        _ if scope == Scope::Coordinator => format!("--for-cluster {}", key.escape_ascii()),
         _ if !scope.has_keys() => String::new(),
         [] => format!("--only '{}'", key.escape_ascii()),
         [0] if matches!(key[..], [] | [0]) => "--prefix ''".to_owned(),

@@ -50,7 +50,8 @@ impl Audited {
 
     /// Ends a request whose access was refused.
     pub fn refuse(mut self, error: &str) {
-        self.report(AuditKind::Refused, Some(error));
+        let attempt = self.credentials.attempted_name().map(|name| format!("{error} (login as {name})"));
+        self.report(AuditKind::Refused, Some(attempt.as_deref().unwrap_or(error)));
     }
 
     /// Ends a request that was redirected. The member that executes it reports it.

@@ -117,9 +117,9 @@ pub(super) async fn permit_keys(
     permit(call, &needed, &|auth, user| auth.check_keyspace(user, name, (key, &end), access)).await
 }
 
-/// Checks the permission for a participant, or that of a coordinator for a keyspace.
+/// Checks for any permission for the participant or keyspace with this name.
 pub(super) async fn permit_named(call: &Call, scope: Scope, name: &str) -> Result<(), ApiError> {
-    let needed = || format!("the permission `{}` for `{}`", scope.word(), one_line(name));
+    let needed = || format!("a permission `{}` for `{}`", scope.word(), one_line(name));
     permit(call, &needed, &|auth, user| auth.check_named(user, scope, name)).await
 }
 

@@ -15,10 +15,8 @@ use http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use synod_node::processes::{COORDINATOR_MIN, coordinator_of};
 use synod_node::spaces::{Command, Contact, SpaceId};
-use synod_protocols::commit::{Decision, KeyOp, Message};
+use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
 use synod_protocols::{NodeId, Wire};
-use synod_store::auth::Auth;
-use synod_store::proto::authpb::Scope;
 
 pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
@@ -37,7 +35,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
     let ops = messages.iter().map(checked_work).collect::<Result<Vec<_>, _>>()?.concat();
     match &to {
         To::Keyspace(there) => {
-            access::permit_named(call, Scope::Coordinator, &there.name).await?;
+            permit_coordinator(call, &there.name, coordinator).await?;
             access::permit_ops(call, &there.name, &ops).await?;
         }
         To::Coordinator if access::replying_participant(call) == Some(participant) => {}
@@ -73,7 +71,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             keys::tell_changed_otherwise(member, &there.name);
             let user = call.client.credentials.name().unwrap_or_default();
             let contact = Contact { participant, endpoints: reply, reply_token, user };
-            know(call, (space, &there.name), coordinator, contact, &messages).await?;
+            know(member, space, coordinator, contact, &messages).await?;
             (coordinator, NodeId(space.0))
         }
         To::Coordinator => {
@@ -85,6 +83,13 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
         }
     };
     respond_with(transactions.exchange(ends, messages).await)
+}
+
+/// Checks that the user may speak for this coordinator. Another user could fence it, or forge its decisions.
+async fn permit_coordinator(call: &Call, keyspace: &str, coordinator: NodeId) -> Result<(), ApiError> {
+    let cluster = format!("{:x}", coordinator.0);
+    let needed = || format!("the permission `coordinator {} --for-cluster {cluster}`", one_line(keyspace));
+    access::permit(call, &needed, &|auth, user| auth.check_coordinator(user, keyspace, &cluster)).await
 }
 
 /// Returns the operations of a message. Checks their keys, as the other cluster should have done. The
@@ -160,16 +165,17 @@ async fn keyspace(
     Ok(space.id)
 }
 
-/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it. Refuses a user
-/// who passes for the coordinator of another user.
+/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it.
 async fn know(
-    call: &Call,
-    (space, name): (SpaceId, &str),
+    member: &Member,
+    space: SpaceId,
     coordinator: NodeId,
     contact: Contact,
     messages: &[Message],
 ) -> Result<(), ApiError> {
-    let member = &call.client.member;
+    if messages.iter().all(|message| matches!(message, Message::Decide { .. })) {
+        return Ok(());
+    }
     let known = member.core.borrow().node.machine().contact(space, coordinator);
     let known = known.map_err(|error| {
         ApiError::new(
@@ -178,17 +184,7 @@ async fn know(
             format!("the state cannot be read: {error}"),
         )
     })?;
-    if let Some(Contact { user: owner, .. }) = known.as_ref().filter(|known| known.user != contact.user) {
-        let needed =
-            || "the user that this coordinator had before, or that user's permission revoked".to_owned();
-        let is_free = |auth: &Auth| auth.check_named(Some(owner), Scope::Coordinator, name).is_err();
-        access::permit(call, &needed, &|auth, user| {
-            if is_free(auth) { Ok(()) } else { auth.check_admin(user) }
-        })
-        .await?;
-    }
-    let are_decisions = messages.iter().all(|message| matches!(message, Message::Decide { .. }));
-    if !are_decisions && known.as_ref() != Some(&contact) {
+    if known.as_ref() != Some(&contact) {
         change(member, Command::Contact { space, coordinator, contact }).await?;
     }
     Ok(())

@@ -108,9 +108,7 @@ async fn permit_step(call: &Call, step: &StepForm) -> Result<(), ApiError> {
         return access::permit_named(call, Scope::Participant, &step.service).await;
     }
     // A step without operations still takes a log entry.
-    let needed = || format!("a permission for the keyspace `{}`", step.service);
-    access::permit(call, &needed, &|auth, user| auth.check_named(user, Scope::Keyspace, &step.service))
-        .await?;
+    access::permit_named(call, Scope::Keyspace, &step.service).await?;
     // The plan is refused later if its work is malformed.
     let works = step.compensation.iter().chain([&step.action]).filter_map(|work| work["ops"].as_array());
     for op in works.filter_map(|ops| read_ops(&outputs::stand_in(ops)).ok()).flatten() {

@@ -144,6 +144,8 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
         match &work {
             Work::Keys(ops) if known(member, &participant).is_ok() => {
                 access::permit_ops(call, &participant, ops).await?;
+                // A branch without operations takes part too.
+                access::permit_named(call, Scope::Keyspace, &participant).await?;
             }
             _ => access::permit_named(call, Scope::Participant, &participant).await?,
         }

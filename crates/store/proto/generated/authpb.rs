@@ -122,7 +122,8 @@ pub enum Scope {
     Participant = 4,
     /// The event streams of members.
     Events = 5,
-    /// Messages of another cluster's coordinator to the keyspace with the permission's name.
+    /// Messages of another cluster's coordinator to the keyspace with the permission's name. The key is the
+    /// coordinator's id, in hexadecimal.
     Coordinator = 6,
     /// The member's certificate on connections to that coordinator.
     MemberCertificate = 7,

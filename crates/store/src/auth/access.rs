@@ -44,6 +44,20 @@ impl Auth {
         self.check_with(user, |user| self.permissions(user).any(|has| is_about(has, (scope, name))))
     }
 
+    /// Checks if a user may coordinate transactions at a keyspace for the cluster with this id.
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub fn check_coordinator(
+        &self,
+        user: Option<&str>,
+        keyspace: &str,
+        cluster: &str,
+    ) -> Result<(), Refusal> {
+        let fits = |has: &Permission| is_about(has, (Scope::Coordinator, keyspace)) && has.key == cluster;
+        self.check_with(user, |user| self.permissions(user).any(fits))
+    }
+
     /// Checks if a user may access a range of keys in a keyspace. The range is given as in etcd's requests.
     ///
     /// # Errors

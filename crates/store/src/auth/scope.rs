@@ -71,6 +71,10 @@ impl Permission {
             Ok(scope) if !scope.has_name() && !self.name.is_empty() => {
                 format!("the permission `{}` has no name: omit it", scope.word())
             }
+            Ok(Scope::Coordinator) if self.key.is_empty() || !self.range_end.is_empty() => {
+                "the permission `coordinator` needs the id of the other cluster, and no keys".into()
+            }
+            Ok(Scope::Coordinator) => return Ok(()),
             Ok(scope) if !scope.has_keys() && self.key.len() + self.range_end.len() > 0 => {
                 format!("the permission `{}` cannot be limited to keys: omit them", scope.word())
             }

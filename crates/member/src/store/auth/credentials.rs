@@ -63,6 +63,12 @@ impl Credentials {
         }
     }
 
+    /// Returns the name that came with a password that was not accepted.
+    pub(in crate::store) fn attempted_name(&self) -> Option<&str> {
+        let Some(Proof::Password { user, .. }) = &self.0.proof else { return None };
+        self.0.accepted.borrow().is_none().then_some(user)
+    }
+
     /// Returns the user: that of the token or password or, without them, that of the client's certificate.
     /// A password must have been [verified](Credentials::verify).
     pub(in crate::store) fn user(&self, member: &Member) -> Result<Option<String>, Refusal> {

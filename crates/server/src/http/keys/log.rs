@@ -99,10 +99,7 @@ pub(super) async fn read(
     level: Model,
     key: Bytes,
 ) -> Result<Response<Content>, ApiError> {
-    if key.first() == Some(&0) {
-        let why = "keys that begin with a zero byte are reserved: choose another key";
-        return Err(bad_request("key", why.into()));
-    }
+    refuse_reserved(&key)?;
     let read = |state: &SpacesMachine, own| state.visible_value(own, space.id, &key);
     let (value, seen) = read_at(member, call, (space, level), Extent::Key, read).await?;
     let value = value.map_or(Value::Null, |value| text::shown(&value));
@@ -117,6 +114,7 @@ pub(super) async fn list(
     level: Model,
     list: &List,
 ) -> Result<Response<Content>, ApiError> {
+    refuse_reserved(&list.prefix)?;
     let range = (&list.prefix[..], list.after.as_deref().unwrap_or_default());
     let read = |state: &SpacesMachine, own| state.visible_values(own, space.id, range, list.limit + 1);
     let (found, seen) = read_at(member, call, (space, level), Extent::Page, read).await?;
@@ -136,6 +134,12 @@ pub(super) async fn list(
         answer["next"] = session_text::to_text(&last).into();
     }
     Ok(answered(member, space, answer, seen))
+}
+
+/// Refuses the keys in which sagas keep their marks. These contain values from other keyspaces.
+fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
+    let why = || "keys that begin with a zero byte are reserved: choose another key".to_owned();
+    if key.first() == Some(&0) { Err(bad_request("key", why())) } else { Ok(()) }
 }
 
 /// Writes keys on the leader, in a transaction with a single participant. It takes one log entry.

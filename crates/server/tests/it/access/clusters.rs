@@ -20,7 +20,7 @@ impl Pair {
         here.create("bank", "linearizable");
         there.create("bank", "linearizable");
         there.add_user("hq");
-        there.set("hq", &[named(Scope::Coordinator, "bank"), keys("bank", "a", Readwrite)]);
+        there.set("hq", &[coordinator("bank", coordinator_id(&here).0), keys("bank", "a", Readwrite)]);
         let pair = Pair { _clusters: [one, other], here, there };
         assert!(pair.register("wrong").text.contains("refuses the login"));
         let registered = pair.register("hq");
@@ -56,10 +56,8 @@ impl Pair {
         let far = self.here.get("/v1/participants/far").json();
         let found =
             |name: &str| NodeId(far["found"][name].as_str().expect("an id").parse().expect("a number"));
-        let own = self.here.get("/status").json();
-        let own = u64::from_str_radix(own["cluster-id"].as_str().expect("an id"), 16).expect("a number");
         Envelope {
-            coordinator: synod_node::processes::coordinator_of(synod_node::ClusterId(own)),
+            coordinator: coordinator_id(&self.here),
             participant: NodeId(far["id"].as_u64().expect("an id")),
             to: To::Keyspace(KeyspaceThere {
                 cluster: found("cluster"),
@@ -71,6 +69,12 @@ impl Pair {
             messages: Vec::new(),
         }
     }
+}
+
+fn coordinator_id(cluster: &As) -> NodeId {
+    let status = cluster.get("/status").json();
+    let id = u64::from_str_radix(status["cluster-id"].as_str().expect("an id"), 16).expect("a number");
+    synod_node::processes::coordinator_of(synod_node::ClusterId(id))
 }
 
 fn post(client: &As, envelope: &Envelope) -> u16 {
@@ -88,20 +92,19 @@ fn another_cluster_works_with_the_permissions_of_its_user() {
 #[test]
 fn nobody_else_speaks_for_a_coordinator_or_a_participant() {
     let pair = Pair::start();
-    assert_eq!(pair.put("a1")["decision"], "commit");
     let envelope = pair.envelope();
     let txn = TxnId { coordinator: envelope.coordinator, epoch: 1, number: 1 };
-    let abort = Message::Decide { stamp: Stamp { epoch: 1, floor: txn }, txn, decision: Decision::Abort };
+    let abort =
+        Message::Decide { stamp: Stamp { epoch: 1 << 60, floor: txn }, txn, decision: Decision::Abort };
     let forged = Envelope { messages: vec![abort], ..envelope.clone() };
     let rival = pair.there.add_user("rival");
-    pair.there.set("rival", &[named(Scope::Coordinator, "bank"), keys("bank", "", Readwrite)]);
+    pair.there.set("rival", &[coordinator("bank", u64::MAX >> 1), keys("bank", "", Readwrite)]);
     assert_eq!([post(&rival, &forged), post(&rival.nobody(), &forged)], [403, 401]);
-    pair.there.set("hq", &[]);
-    assert_eq!(post(&rival, &forged), 200, "another user can take over after a revocation");
+    assert_eq!(pair.put("a1")["decision"], "commit", "the coordinator was not fenced");
 
     let answer = Envelope { to: To::Coordinator, messages: vec![Message::Ack { txn }], ..envelope };
     let local = pair.here.add_user("local");
-    pair.here.set("local", &[named(Scope::Coordinator, "bank"), named(Scope::Participant, "far")]);
+    pair.here.set("local", &[coordinator("bank", answer.coordinator.0), named(Scope::Participant, "far")]);
     let guess = As { authorization: Some(format!("Synod-Reply {}", "0".repeat(64))), ..local.clone() };
     assert_eq!(
         [post(&local, &answer), post(&local.nobody(), &answer), post(&guess, &answer)],
@@ -119,7 +122,7 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
         let method = if request.body.is_empty() { "GET" } else { "POST" };
         let answer =
             behind.http(method, &request.path, &serde_json::from_slice(&request.body).unwrap_or_default());
-        let _ = Envelope::decode(&request.body).map(|envelope| seen.send(envelope));
+        let _ = Envelope::decode(&request.body).map(|envelope| seen.send(envelope).is_ok());
         Some((answer.status, None, answer.text))
     });
     let form = json!({"kind": "cluster", "endpoints": [proxy.url], "keyspace": "bank"});

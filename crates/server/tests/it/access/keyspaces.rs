@@ -59,6 +59,10 @@ fn every_operation_of_a_transaction_needs_its_permission() {
         );
         assert_eq!(run(json!({"add": {"key": key, "by": 1}})), 403);
     }
+    root.create("other", "linearizable");
+    let read = json!({"participant": "bank", "work": [{"get": {"key": "r"}}]});
+    let with_empty = json!({"branches": [read, {"participant": "other", "work": []}]});
+    assert_eq!(ann.status("POST", "/v1/transactions", &with_empty), 403);
 }
 
 #[test]

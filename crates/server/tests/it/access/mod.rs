@@ -130,6 +130,11 @@ fn named(scope: Scope, name: &str) -> Permission {
     scoped(scope, name, Type::Readwrite)
 }
 
+/// Returns the permission to speak for a coordinator at a keyspace.
+fn coordinator(keyspace: &str, id: u64) -> Permission {
+    Permission { key: format!("{id:x}").into(), ..named(Scope::Coordinator, keyspace) }
+}
+
 /// Returns a permission for a prefix of a keyspace, or of the etcd store if `keyspace` is empty.
 fn keys(keyspace: &str, prefix: &'static str, access: Type) -> Permission {
     let scope = if keyspace.is_empty() { Scope::Store } else { Scope::Keyspace };

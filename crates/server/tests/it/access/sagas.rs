@@ -49,3 +49,18 @@ fn only_its_user_and_readers_of_all_sagas_see_and_control_a_saga() {
     }
     assert_eq!(post(&ann, "cancel"), 200);
 }
+
+#[test]
+fn the_marks_of_sagas_cannot_be_listed() {
+    let (_cluster, root, ann) = with_ann();
+    let step =
+        json!({"name": "s", "service": "bank", "action": {"ops": [{"get": {"key": "a"}}]}, "pivot": true});
+    let started = ann.http("POST", "/v1/sagas", &json!({"name": "t", "steps": [step]})).json();
+    let path = format!("/v1/sagas/{}", started["saga"].as_str().expect("an id"));
+    until("the saga is done", || (ann.get(&path).json()["state"] == "done").then_some(()));
+    assert_eq!(root.get("/v1/keyspaces/bank/keys?prefix=%00").status, 400);
+    // The cursor is a zero byte.
+    for query in ["", "?after=AA"] {
+        assert_eq!(root.get(&format!("/v1/keyspaces/bank/keys{query}")).json()["keys"], json!([]), "{query}");
+    }
+}

@@ -163,7 +163,7 @@ fn routes() -> Vec<Case> {
         http("GET /v1/participants/{participant}", null(), Root),
         http("PUT /v1/participants/{participant}", json!({}), Root),
         http("DELETE /v1/participants/{participant}", null(), Root),
-        http("POST /v1/participant/messages", envelope, one(named(Scope::Coordinator, "bank"))),
+        http("POST /v1/participant/messages", envelope, one(coordinator("bank", u64::MAX >> 1))),
         http("POST /v1/transactions", branches, with_work(Scope::Transactions)),
         http("GET /v1/transactions", null(), one(scoped(Scope::Transactions, "", Read))),
         http("GET /v1/transactions/{id}", null(), one(scoped(Scope::Transactions, "", Read))),
@@ -217,7 +217,7 @@ fn all_others(needed: Option<&Permission>) -> Vec<Permission> {
             .map(|scope| named(scope, "")),
     );
     all.extend(["shop", "none", "bank"].map(|name| named(Scope::Participant, name)));
-    all.extend(["bank", "other"].map(|name| named(Scope::Coordinator, name)));
+    all.extend(["bank", "other"].map(|name| coordinator(name, u64::MAX >> 1)));
     all.retain(|has| needed.is_none_or(|needed| (has.scope, &has.name) != (needed.scope, &needed.name)));
     all
 }
