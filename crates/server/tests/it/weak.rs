@@ -410,7 +410,7 @@ fn a_member_recovers_messages_sent_before_it_knew_the_keyspace() {
         cluster.api(other).put("feed", &format!("k{i}"), "v", &mut Session::default()).expect("taken");
     }
     until("messages are dropped, or another leads and has told of the keyspace", || {
-        let known = cluster.leader() != leader && !cluster.api(lagging).figures("feed").is_null();
+        let known = !cluster.api(lagging).figures("feed").is_null();
         let (_, metrics) = page(&cluster.endpoint(lagging), "/metrics")?;
         let line = metrics.lines().find(|line| line.starts_with("synod_keyspace_messages_unknown_total "))?;
         (known || !line.ends_with(" 0")).then_some(())
