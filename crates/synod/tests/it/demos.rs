@@ -108,6 +108,9 @@ fn a_demo_runs_on_without_a_member_that_lost_its_data() {
     };
     let (line, said) = run();
     assert!(line.contains("endpoints"), "{said}");
+    // The members get new ports, and still dial the old ones. The port before them keeps other demos away.
+    let port = line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(',').next()?.parse::<u16>().ok());
+    let _reserved = std::net::TcpListener::bind(("127.0.0.1", port.expect("the first endpoint") - 1));
     std::fs::remove_dir_all(folder.path().join("data/n1")).expect("the data of a member");
     let (line, said) = run();
     assert!(line.contains("endpoints"), "{said}");
