@@ -216,7 +216,7 @@ fn samples(decoder: &str) -> Vec<Vec<u8>> {
             commands.iter().map(|command| sessions::seal(sender, &command.to_log()).to_vec()).collect()
         }
         "data directories" => data_directories(),
-        // `synod snapshot save` wrote this file, from a cluster with two keys.
+        // `synod snapshot save` wrote this file, from a cluster with two keys and a causal keyspace.
         "snapshot files" => vec![database(include_bytes!("../../tests/it/etcd/synod.snapshot"))],
         "databases of etcd" => vec![database(include_bytes!("../../tests/it/etcd/sample.snapshot"))],
         "recordings" => vec![recording()],
