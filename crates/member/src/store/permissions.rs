@@ -2,7 +2,7 @@
 //!
 //! Both APIs look a request up in [`PERMISSIONS`] before they dispatch it, and refuse it if it has no entry.
 //! etcd's JSON API makes gRPC calls, so it needs no entries of its own. For etcd's calls, the permissions are
-//! those of its release 3.5.30 and later. `docs/security.md` explains them to users.
+//! those of its newest patch releases. `docs/security.md` explains them to users.
 
 use Access::{Admin, AdminOrOwn, Any, Keys, Open, Read, User, Write};
 use Scope::{Coordinator, Events, Keyspace, Sagas, Transactions};
@@ -65,7 +65,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("/etcdserverpb.Maintenance/Snapshot", Admin),
     ("/etcdserverpb.Maintenance/MoveLeader", Admin),
     ("/etcdserverpb.Auth/Authenticate", Open),
-    ("/etcdserverpb.Auth/AuthStatus", User),
+    ("/etcdserverpb.Auth/AuthStatus", Admin),
     ("/etcdserverpb.Auth/AuthEnable", Admin),
     ("/etcdserverpb.Auth/AuthDisable", Admin),
     ("/etcdserverpb.Auth/UserAdd", Admin),

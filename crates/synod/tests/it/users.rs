@@ -72,7 +72,7 @@ fn a_role_from_the_command_line_decides_about_keyspaces_and_transactions() {
     assert!(code == 1 && error.contains("`read` for the key `b/1` of the keyspace `till`"), "{error}");
     run(&demo, "role revoke teller transactions --user root:secret");
     assert_eq!(demo.synod(&transaction).0, 1);
-    assert_eq!(run(&demo, "auth status --user ann:secret"), "enabled\n");
+    assert_eq!(run(&demo, "auth status --user root:secret"), "enabled\n");
     run(&demo, "auth disable --user root:secret");
     assert_eq!(run(&demo, "get a/1 --keyspace till"), "2\n");
 }

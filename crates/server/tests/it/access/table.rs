@@ -110,12 +110,13 @@ fn calls_about_the_cluster() -> Vec<Case> {
         grpc("Maintenance/Alarm", &disarm, Root),
         grpc("Auth/UserAdd", &pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }, Root),
     ];
-    let of_users = "Cluster/MemberList Maintenance/Status Maintenance/Alarm Auth/AuthStatus";
+    let of_users = "Cluster/MemberList Maintenance/Status Maintenance/Alarm";
     let of_root = "KV/Compact Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote \
         Cluster/MemberUpdate Maintenance/Defragment Maintenance/Hash Maintenance/HashKV Maintenance/Snapshot \
         Maintenance/MoveLeader Auth/UserGet Auth/UserList Auth/UserDelete Auth/UserChangePassword \
         Auth/UserGrantRole Auth/UserRevokeRole Auth/RoleAdd Auth/RoleGet Auth/RoleList Auth/RoleDelete \
-        Auth/RoleGrantPermission Auth/RoleRevokePermission Auth/AuthEnable Auth/AuthDisable";
+        Auth/RoleGrantPermission Auth/RoleRevokePermission Auth/AuthStatus Auth/AuthEnable \
+        Auth/AuthDisable";
     cases.extend(of_users.split(' ').map(|method| grpc(method, &(), User)));
     cases.extend(of_root.split(' ').map(|method| grpc(method, &(), Root)));
     cases
