@@ -26,16 +26,16 @@ unset "${!SYNOD_@}"
 
 build() { # option of the compiler
   CARGO_PROFILE_DIST_LTO=thin RUSTFLAGS=$1 \
-    cargo build --profile dist --locked --target "$target" --target-dir "$out"
+    cargo build --release --locked --target "$target" --target-dir "$out"
 }
 
 synod() {
   echo "training: synod $*" >&2
-  "$out/$target/dist/synod" "$@" > /dev/null
+  "$out/$target/release/synod" "$@" > /dev/null
 }
 
 serve() { # number of the member, options
-  "$out/$target/dist/synod" serve --name "n$1" --data-dir "n$1.data" --auto-compaction-retention 5s \
+  "$out/$target/release/synod" serve --name "n$1" --data-dir "n$1.data" --auto-compaction-retention 5s \
     --member "n1=127.0.0.1:$p1,127.0.0.1:$c1" --member "n2=127.0.0.1:$p2,127.0.0.1:$c2" \
     --member "n3=127.0.0.1:$p3,127.0.0.1:$c3" "${@:2}" >> "n$1.log" 2>&1 &
   pids+=($!)
@@ -101,5 +101,5 @@ rm -f "$out"/*.profdata
 mv merged "$counts"
 cd "$root"
 build "-Cprofile-use=$counts"
-cp "$out/$target/dist/synod" "$out/synod"
+cp "$out/$target/release/synod" "$out/synod"
 echo "built $out/synod"

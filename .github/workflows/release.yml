@@ -35,7 +35,7 @@ jobs:
         run: rustup component add llvm-tools && bash deploy/build-pgo.sh "$TARGET" && cp target/pgo/synod .
       - name: Build
         if: runner.os != 'Linux'
-        run: cargo build --profile dist --locked --target "$TARGET" && cp "target/$TARGET/dist/synod" .
+        run: cargo build --release --locked --target "$TARGET" && cp "target/$TARGET/release/synod" .
       - name: Simulate a short run, except for Intel's program on Apple's processor
         if: matrix.target != 'x86_64-apple-darwin'
         run: ./synod sim --protocol raft --nodes 5 --seed 7 --for 10s

@@ -2,7 +2,7 @@
 //! that slows down the writes:
 //!
 //! ```text
-//! cargo bench --profile dist -p synod-server --bench catchup -- [MEGABYTES] [WRITES-A-SECOND]
+//! cargo bench -p synod-server --bench catchup -- [MEGABYTES] [WRITES-A-SECOND]
 //! ```
 //!
 //! Two of three founding members store the given number of megabytes (default 1000) in values of 64 KiB. Each

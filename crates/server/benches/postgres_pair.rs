@@ -1,6 +1,6 @@
 //! Measures the cost of two-phase commit between two PostgreSQL servers, compared with the same two updates
 //! without a protocol:
-//! `cargo bench --profile dist -p synod-server --bench postgres_pair -- [SECONDS]`
+//! `cargo bench -p synod-server --bench postgres_pair -- [SECONDS]`
 //!
 //! Starts two servers on this machine. The coordinator runs in this process, and syncs its log before it
 //! sends a message. Every transfer moves one unit from a random account on one server to one on the other. At
