@@ -20,8 +20,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+use synod_etcd::proto::etcdserverpb::PutRequest;
 use synod_server::{Config, MemberAddress, Server, local_addresses};
-use synod_store::proto::etcdserverpb::PutRequest;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, sleep_until, timeout};
 

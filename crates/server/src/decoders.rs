@@ -2,27 +2,27 @@
 //!
 //! Decoders of HTTP are not in it: a test sends damaged requests to a running member.
 
+use crate::etcd::session::{ETCD_STORE, Seal};
+use crate::etcd::{is_etcd_database, is_snapshot};
 use crate::outputs::{Planned, check};
 use crate::outside::{Description, Envelope};
-use crate::store::session::{ETCD_STORE, Seal};
-use crate::store::{is_etcd_database, is_snapshot};
 use crate::transactions::read_ops;
-use crate::transport::{FrameBuffer, Hello, Verdict};
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
-use synod_node::founding::{Answer, Applicant};
-use synod_node::frame::{Parsed, Place, parse_frame, restated_record};
-use synod_node::identity::{Charter, Identity};
-use synod_node::metadata::{LogStart, Metadata};
-use synod_node::peer::Manifest;
-use synod_node::tape::Reader;
-use synod_node::{ClusterId, LogProtocol, PeerMessage, SegmentId, sessions, spaces};
+use synod_etcd::proto::etcdserverpb::{RangeRequest, WatchRequest};
+use synod_etcd::{Command, Limits, validate, validate_range};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::weak::{self, Secret};
 use synod_protocols::{NodeId, Wire};
-use synod_store::proto::etcdserverpb::{RangeRequest, WatchRequest};
-use synod_store::{Command, Limits, validate, validate_range};
+use synod_replica::founding::{Answer, Applicant};
+use synod_replica::frame::{Parsed, Place, parse_frame, restated_record};
+use synod_replica::identity::{Charter, Identity};
+use synod_replica::metadata::{LogStart, Metadata};
+use synod_replica::peer::Manifest;
+use synod_replica::tape::Reader;
+use synod_replica::{ClusterId, LogProtocol, PeerMessage, SegmentId, sessions, spaces};
+use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
 
 /// A decoder with its name. It returns true if the input is valid, and must not panic for any input.
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);

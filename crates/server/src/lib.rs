@@ -3,13 +3,16 @@
 #[doc(hidden)]
 pub mod decoders;
 mod embed;
+mod etcd;
 mod http;
+mod listener;
 pub mod outputs;
 pub mod outside;
 mod server;
 mod transactions;
+mod transport;
 
-use synod_member::{base, disk, member, port, store, transport};
+use synod_runtime::{base, runtime};
 
 pub use base::clock;
 pub use base::keys::new_token;
@@ -21,12 +24,12 @@ pub use base::{
 pub use embed::{
     Builder, Handle, Pending, Replica, RequestError, SNAPSHOT_BYTES_MAX, StateMachine, Status, Watch,
 };
-pub use member::{MemberInfo, Stop};
-pub use server::Server;
-pub use store::{
+pub use etcd::{
     Access, PERMISSIONS, Remains, Restored, RestoredEtcd, RevisionBump, SnapshotInfo, basic_authorization,
     recover, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
 };
-pub use synod_node::disk_space::Reserve;
+pub use runtime::{MemberInfo, Stop};
+pub use server::Server;
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
+pub use synod_replica::disk_space::Reserve;

@@ -1,16 +1,16 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
-use crate::base::tls::Stream;
-use crate::base::{Config, Error, LogMessage};
 use crate::http;
-use crate::member::{Log, Running, Stop};
-use crate::port::{ClientPort, HttpApi};
+use crate::listener::{ClientPort, HttpApi};
 use crate::transactions::Transactions;
 use crate::transport::ClientConnection;
 use futures_util::future::LocalBoxFuture;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use synod_runtime::base::tls::Stream;
+use synod_runtime::base::{Config, Error, LogMessage};
+use synod_runtime::runtime::{Log, Running, Stop};
 
 /// A running member that serves the etcd v3 API. Dropping it stops the member like [`Server::stop`].
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Server {
 
     fn begin(config: Config, log: Log) -> Result<Server, Error> {
         let port = ClientPort {
-            turn_away: |stream, waits| Box::pin(http::turn_away(stream, waits)),
+            reject: |stream, waits| Box::pin(http::reject(stream, waits)),
             start_http: |member| Rc::new(Transactions::start(member)),
         };
         let running = port.start(config, log)?;

@@ -6,7 +6,7 @@ use crate::failure::{Done, Failure};
 use clap::Subcommand;
 use prost::Message;
 use serde_json::json;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthStatusRequest, AuthStatusResponse,
 };
 

@@ -21,10 +21,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
+use synod_etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use synod_lab::LiveVerb;
-use synod_node::frame::{SEGMENT_HEADER_BYTES, peek_frame_header};
 use synod_protocols::rng::Rng;
-use synod_store::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
+use synod_replica::frame::{SEGMENT_HEADER_BYTES, peek_frame_header};
 use tokio::process::Child;
 use tokio::task::LocalSet;
 use writes::{CALL_TIMEOUT, Writers};
@@ -596,9 +596,9 @@ fn end_of_frames(segment: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_node::frame::{FRAME_HEADER_BYTES, FrameKind, Place, seal_frame};
-    use synod_node::{ClusterId, SegmentId};
     use synod_protocols::NodeId;
+    use synod_replica::frame::{FRAME_HEADER_BYTES, FrameKind, Place, seal_frame};
+    use synod_replica::{ClusterId, SegmentId};
 
     #[test]
     fn a_cut_changes_the_newest_frames_and_not_a_prepared_segment() {

@@ -13,10 +13,8 @@ use http::Method;
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::time::Duration;
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse,
-};
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
 
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 

@@ -5,7 +5,7 @@ use crate::failure::Done;
 use crate::holding::{Holding, Place, Waited, hold};
 use crate::runtime::block_on;
 use clap::Args;
-use synod_store::proto::v3electionpb::{CampaignRequest, CampaignResponse};
+use synod_etcd::proto::v3electionpb::{CampaignRequest, CampaignResponse};
 
 pub const EXAMPLE: &str = "\
 Example:

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -13,11 +13,11 @@ use std::cell::{Cell, RefCell};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
-use synod_server::parse_duration;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     LeaseRevokeResponse,
 };
+use synod_server::parse_duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 

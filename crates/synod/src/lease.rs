@@ -6,11 +6,11 @@ use crate::failure::{Done, Failure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::time::Duration;
-use synod_server::parse_duration;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use synod_server::parse_duration;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -5,8 +5,8 @@ use crate::failure::{Done, Failure};
 use crate::holding::{Holding, Place, Waited, hold};
 use crate::runtime::block_on;
 use clap::Args;
-use synod_store::proto::etcdserverpb::{RangeRequest, RangeResponse};
-use synod_store::proto::v3lockpb::{LockRequest, LockResponse};
+use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use synod_etcd::proto::v3lockpb::{LockRequest, LockResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:

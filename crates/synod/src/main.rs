@@ -1,6 +1,9 @@
 //! The program `synod`.
 
-use synod_allocator as _;
+/// With 64 clients, a cluster does about 15 % more puts than with the allocator of glibc. The one of musl,
+/// which static programs would use, is slower still.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
     synod::run()

@@ -8,11 +8,11 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_node::identity::shell_word;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,
 };
+use synod_replica::identity::shell_word;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -5,7 +5,7 @@ use crate::failure::Done;
 use crate::member::{change, find};
 use clap::Args;
 use serde_json::json;
-use synod_store::proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
+use synod_etcd::proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:

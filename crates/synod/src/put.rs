@@ -14,7 +14,7 @@ use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use std::io::Read;
-use synod_store::proto::etcdserverpb::{PutRequest, PutResponse};
+use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:

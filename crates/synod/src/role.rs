@@ -7,17 +7,17 @@ use crate::user::Named;
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
-use synod_node::ClusterId;
-use synod_node::processes::coordinator_of;
-use synod_store::auth::ROOT;
-use synod_store::prefix_end;
-use synod_store::proto::authpb::permission::Type;
-use synod_store::proto::authpb::{Permission, Scope};
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::auth::ROOT;
+use synod_etcd::prefix_end;
+use synod_etcd::proto::authpb::permission::Type;
+use synod_etcd::proto::authpb::{Permission, Scope};
+use synod_etcd::proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
     AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleListResponse,
     AuthRoleRevokePermissionRequest,
 };
+use synod_replica::ClusterId;
+use synod_replica::processes::coordinator_of;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -13,8 +13,8 @@ use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use synod_server::{Error, MemberAddress, SnapshotInfo};
-use synod_store::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tokio::time::timeout;
 
 pub const EXAMPLE: &str = "\

@@ -9,10 +9,8 @@ use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_node::Readiness;
-use synod_store::proto::etcdserverpb::{
-    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
-};
+use synod_etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse};
+use synod_replica::Readiness;
 
 pub const EXAMPLE: &str = "\
 Examples:

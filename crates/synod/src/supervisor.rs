@@ -18,11 +18,11 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use synod_etcd::proto::etcdserverpb::{StatusRequest, StatusResponse};
 use synod_lab::{
     HISTORY_BYTES_MAX, LiveAction, LiveCluster, LiveDescription, LiveHistory, LiveNode, LiveVerb,
 };
 use synod_server::clock;
-use synod_store::proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tokio::process::{Child, Command};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;

@@ -4,9 +4,9 @@ use crate::arguments::{Cluster, PasswordSource};
 use crate::auth::{call, change, print_names, report};
 use crate::failure::{Done, Failure};
 use clap::{Args, Subcommand};
-use synod_store::auth::ROOT;
-use synod_store::proto::authpb::UserAddOptions;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::auth::ROOT;
+use synod_etcd::proto::authpb::UserAddOptions;
+use synod_etcd::proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
     AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest,
     AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use synod_store::proto::mvccpb::Event;
-use synod_store::proto::mvccpb::event::EventType;
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use synod_etcd::proto::mvccpb::Event;
+use synod_etcd::proto::mvccpb::event::EventType;
 use tokio::time::{sleep, timeout};
 
 pub const EXAMPLE: &str = "\

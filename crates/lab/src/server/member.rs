@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_http_client::{Answer, Connection, NoAnswer, Request};
+use synod_http::client::{Answer, Connection, NoAnswer, Request};
 use tokio::net::TcpStream;
 
 /// Maximum time for a request to a given member. It is longer than a member's own timeout.

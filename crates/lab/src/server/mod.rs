@@ -36,11 +36,10 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
-use synod_origin::Policy;
+use synod_http::origin::Policy;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Semaphore, broadcast};
 
 /// Maximum size of a script in bytes.
 pub const SCRIPT_BYTES_MAX: usize = 64 << 10;

@@ -2,25 +2,25 @@
 mod damage;
 
 use super::*;
-use crate::transport::{CHALLENGE_BYTES, Kind, put_frame};
 use std::time::Duration;
-use synod_node::identity::{Admission, Digits, LogState, MemberRecord};
-use synod_node::sessions::Sender;
-use synod_node::tape::{Header, RecoveryKind, Tape};
-use synod_node::{
-    AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
+use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use synod_etcd::proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, request_op,
 };
+use synod_etcd::proto::synodpb::LeaseExpire;
 use synod_protocols::log::{Entry, Index, LogBase, LogConfig, Payload};
 use synod_protocols::raft::{AppendEntries, Message as RaftMessage, Raft, Record, Term};
 use synod_protocols::weak::object::{Delta, Value as Content};
 use synod_protocols::weak::{CausalContext, Dot, Origin, Stamp, Update, WallTime};
 use synod_protocols::{Incarnation, Time};
-use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
-use synod_store::proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, request_op,
+use synod_replica::identity::{Admission, Digits, LogState, MemberRecord};
+use synod_replica::sessions::Sender;
+use synod_replica::tape::{Header, RecoveryKind, Tape};
+use synod_replica::{
+    AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
 };
-use synod_store::proto::synodpb::LeaseExpire;
+use synod_runtime::transport::{CHALLENGE_BYTES, Kind, put_frame};
 
 /// Number of damaged inputs for each decoder.
 const INPUTS: u64 = 20_000;

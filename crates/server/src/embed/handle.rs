@@ -2,8 +2,6 @@
 
 use super::StateMachine;
 use super::service::{Ask, Waiter};
-use crate::base::{Config, check_advertised};
-use crate::member::MemberInfo;
 use bytes::Bytes;
 use std::fmt;
 use std::future::Future;
@@ -12,10 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use synod_node::identity::{Admission, MemberRecord};
-use synod_node::{Change, ClientError, Request};
 use synod_protocols::NodeId;
 use synod_protocols::log::{Epoch, MembershipChange, Role};
+use synod_replica::identity::{Admission, MemberRecord};
+use synod_replica::{Change, ClientError, Request};
+use synod_runtime::base::{Config, check_advertised};
+use synod_runtime::runtime::MemberInfo;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Client of a replica. It can be cloned and sent to any thread. After the replica has stopped, all requests

@@ -6,17 +6,17 @@
 //! is complete. `docs/formats.md` describes the file format.
 
 use super::StateMachine;
-use crate::disk::sync_directory;
 use bytes::Bytes;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
-use synod_node::{Part, Stored};
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::wire::put_bytes;
+use synod_replica::{Part, Stored};
+use synod_runtime::disk::sync_directory;
 
 /// Maximum size of a snapshot, in bytes: 1 GiB. If a state machine creates a larger one, the replica stops
 /// with an error.
@@ -119,7 +119,7 @@ impl<M> Drop for InMemory<M> {
     }
 }
 
-impl<M: StateMachine> synod_node::StateMachine for InMemory<M> {
+impl<M: StateMachine> synod_replica::StateMachine for InMemory<M> {
     type Query = M::Query;
     type Answer = M::Answer;
     type Response = M::Response;
@@ -244,7 +244,7 @@ fn read(path: &PathBuf) -> Result<Option<(Stored, Bytes)>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_node::StateMachine as _;
+    use synod_replica::StateMachine as _;
 
     /// Concatenation of all applied commands.
     #[derive(Debug, Default, PartialEq)]

@@ -35,14 +35,14 @@ pub use machine::SNAPSHOT_BYTES_MAX;
 #[doc(inline)]
 pub use synod_protocols::state_machine::StateMachine;
 
-use crate::base::{Config, Error, LogMessage, MemberAddress};
-use crate::member::{Running, Stop};
 use service::Waiting;
 use std::fmt;
 use std::io::{self, Write};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use synod_runtime::base::{Config, Error, LogMessage, MemberAddress};
+use synod_runtime::runtime::{Running, Stop};
 
 /// Prefix of the cluster names of embedded replicas. It prevents them from mixing with members and data of
 /// etcd servers.

@@ -3,18 +3,17 @@
 use super::StateMachine;
 use super::handle::{Counted, Inlet, RequestError, Status};
 use super::machine::InMemory;
-use crate::base::spawn_local;
-use crate::base::{Config, Error, Settings};
-use crate::disk::Directory;
-use crate::member::{Core, Door, Event, Member, MemberInfo, Persisted, Service};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use synod_node::identity::MemberRecord;
-use synod_node::{Change, Outcome, Reply, Request};
 use synod_protocols::log::{Epoch, Member as LogMember, MembershipChange, Role, Ticket};
 use synod_protocols::{NodeId, Time};
+use synod_replica::identity::MemberRecord;
+use synod_replica::{Change, Outcome, Reply, Request};
+use synod_runtime::base::{Config, Error, Settings, spawn_local};
+use synod_runtime::disk::Directory;
+use synod_runtime::runtime::{Core, Listener, MemberInfo, Persisted, Runtime, Service};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{oneshot, watch};
 
@@ -40,27 +39,26 @@ pub(super) struct Waiting<M: StateMachine> {
     machine: Option<M>,
     status: watch::Sender<Status>,
     waiting: HashMap<Ticket, (Waiter<M>, Counted)>,
-    last: u64,
 }
 
 impl<M: StateMachine> Waiting<M> {
     /// Creates the service and its entry point.
     pub(super) fn new(machine: M, Inlet { asks, status }: Inlet<M>) -> (Self, Asks<M>) {
-        (Waiting { machine: Some(machine), status, waiting: HashMap::new(), last: 0 }, Asks(asks))
+        (Waiting { machine: Some(machine), status, waiting: HashMap::new() }, Asks(asks))
     }
 }
 
 /// Entry point for requests from the program's threads.
 pub(super) struct Asks<M: StateMachine>(UnboundedReceiver<Ask<M>>);
 
-impl<M: StateMachine> Door<Waiting<M>> for Asks<M> {
+impl<M: StateMachine> Listener<Waiting<M>> for Asks<M> {
     type Open = UnboundedReceiver<Ask<M>>;
 
     async fn open(self, _config: &Config) -> Result<(Self::Open, Option<SocketAddr>), Error> {
         Ok((self.0, None))
     }
 
-    fn welcome(member: &Rc<Member<Waiting<M>>>, mut asks: Self::Open) {
+    fn serve(member: &Rc<Runtime<Waiting<M>>>, mut asks: Self::Open) {
         let member = Rc::clone(member);
         spawn_local(async move {
             while let Some(ask) = asks.recv().await {
@@ -92,12 +90,12 @@ impl<M: StateMachine> Service for Waiting<M> {
         config.known().find(|member| member.name == config.name)?.clients.clone()
     }
 
-    fn answer(member: &Member<Self>, core: &Core<Self>, replies: Vec<Reply<InMemory<M>>>) {
+    fn answer(member: &Runtime<Self>, core: &Core<Self>, replies: Vec<Reply<InMemory<M>>>) {
         let bytes_max = usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX);
-        let waiting = &mut member.calls.borrow_mut().waiting;
+        let waiting = &mut member.service_mut().waiting;
         for reply in replies {
             let Some((waiter, _counted)) = waiting.remove(&reply.ticket) else { continue };
-            let infos = |members: &[LogMember]| member.member_infos(core, members);
+            let infos = |members: &[LogMember]| member.describe_members(core, members);
             // Ignore send errors: the caller has stopped waiting.
             match (waiter, reply.outcome) {
                 (Waiter::Response(tell), Outcome::Applied { response, .. }) => drop(tell.send(Ok(response))),
@@ -137,22 +135,18 @@ impl<M: StateMachine> Service for Waiting<M> {
 }
 
 /// Passes a request to the member. Refuses to add a member with an address that is already used.
-fn take<M: StateMachine>(member: &Rc<Member<Waiting<M>>>, ask: Ask<M>) {
+fn take<M: StateMachine>(member: &Rc<Runtime<Waiting<M>>>, ask: Ask<M>) {
     if let Request::Change(Change::Members(MembershipChange::Add { context, .. })) = &ask.request {
-        let core = member.core.borrow();
         let asked = MemberRecord::from_context(context).map(|record| record.peers);
-        let present = member.member_infos(&core, &core.node.process().members());
+        let present = member.member_infos();
         let twin = present.iter().find(|info| info.peers == asked);
         if let Some(twin) = twin {
             let why = format!("{} already uses this address", twin.id);
             return ask.waiter.refuse(RequestError::Change(why));
         }
     }
-    let mut calls = member.calls.borrow_mut();
-    calls.last += 1;
-    let ticket = Ticket(calls.last);
-    calls.waiting.insert(ticket, (ask.waiter, ask._counted));
-    member.tell(Event::Client { ticket, request: ask.request });
+    let ticket = member.submit(ask.request);
+    member.service_mut().waiting.insert(ticket, (ask.waiter, ask._counted));
 }
 
 impl<M: StateMachine> Waiter<M> {

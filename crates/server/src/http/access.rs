@@ -10,18 +10,18 @@
 //! - A write to a causal or eventual keyspace needs no quorum, and uses the last known permissions.
 
 use super::{Call, leader};
+use crate::etcd::{Access, AskError, Permission, is_access_refusal};
 use crate::outside::Description;
-use crate::store::{Access, AskError, Permission, is_access_refusal};
 use crate::transport::http1::ApiError;
 use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, StatusCode};
-use synod_node::spaces::Query;
-use synod_node::{ClientError, Request};
+use synod_etcd::proto::authpb::Scope;
+use synod_etcd::proto::authpb::permission::Type;
+use synod_etcd::{Code, Refusal, prefix_end};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{KeyOp, one_line};
-use synod_store::proto::authpb::Scope;
-use synod_store::proto::authpb::permission::Type;
-use synod_store::{Code, Refusal, prefix_end};
+use synod_replica::spaces::Query;
+use synod_replica::{ClientError, Request};
 
 /// Beginning of a reply token.
 pub(super) const REPLY_SCHEME: &str = "Synod-Reply ";
@@ -70,10 +70,10 @@ pub(super) async fn permit_route(call: &Call) -> Result<(), ApiError> {
 
 /// Waits until this member knows all users and roles that existed when the request arrived.
 pub(super) async fn catch_up(call: &Call) -> Result<(), ApiError> {
-    let reached = call.client.member.ask(Request::Read(Query::Reached)).await;
+    let reached = call.client.member.request(Request::Read(Query::Reached)).await;
     reached.map(drop).map_err(|error| match error {
         // Unlike after other timeouts, the outcome is known.
-        AskError::Node(ClientError::Timeout) | AskError::Stopped => ApiError::new(
+        AskError::Replica(ClientError::Timeout) | AskError::Stopped => ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "behind",
             "this member cannot reach a quorum, so nothing was done: try again, or use another member",
@@ -140,8 +140,8 @@ pub(super) fn replying_participant(call: &Call) -> Option<NodeId> {
         token.len() == shown.len()
             && token.bytes().zip(shown.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
     };
-    let core = call.client.member.core.borrow();
-    let found = core.node.machine().registry().outside().find(|outside| {
+    let state = call.client.member.state();
+    let found = state.registry().outside().find(|outside| {
         Description::parse(&outside.description).is_ok_and(|known| known.reply_token().is_some_and(is_shown))
     });
     found.map(|outside| NodeId(outside.id.0))
@@ -167,7 +167,7 @@ fn refused(refusal: &Refusal, needed: &dyn Fn() -> String) -> ApiError {
         _ if *refusal == Refusal::AUTH_FAILED => "the user name or the password is wrong: correct it",
         _ if *refusal == Refusal::INVALID_TOKEN => "the token is invalid or has expired: log in again",
         _ if is_access_refusal(refusal) => return denied(&needed()),
-        Refusal { code: Code::ResourceExhausted, .. } => return AskError::Node(ClientError::Busy).into(),
+        Refusal { code: Code::ResourceExhausted, .. } => return AskError::Replica(ClientError::Busy).into(),
         _ => {
             let why = "this member is stopping, so nothing was done: use another member";
             return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", why);

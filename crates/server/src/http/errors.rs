@@ -52,7 +52,7 @@ impl From<HostedError> for ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::AskError;
+    use crate::etcd::AskError;
 
     #[test]
     fn a_request_that_a_stopping_member_may_have_executed_has_an_unknown_outcome() {

@@ -2,10 +2,7 @@
 
 #[cfg(test)]
 use super::openapi::{answer, body, operation, page};
-use crate::base::parse_duration;
-use crate::member::Event;
-use crate::store::Member;
-use crate::transport::FaultChange;
+use crate::etcd::Member;
 use crate::transport::http1::{Content, json_response, text};
 use http::{Response, StatusCode};
 use litemap::LiteMap;
@@ -14,6 +11,9 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 use synod_protocols::NodeId;
+use synod_runtime::base::parse_duration;
+use synod_runtime::runtime::Event;
+use synod_runtime::transport::FaultChange;
 
 /// Maximum delay of a link.
 const DELAY_MAX: Duration = Duration::from_secs(60);
@@ -61,8 +61,7 @@ pub(super) fn fault(member: &Member, body: &[u8]) -> Response<Content> {
 fn changes(member: &Member, request: &FaultRequest) -> Result<LiteMap<NodeId, FaultChange>, String> {
     let mut changes: LiteMap<NodeId, FaultChange> = LiteMap::new();
     let mut at = |name: &String, change: &dyn Fn(&mut FaultChange)| {
-        let core = member.core.borrow();
-        let peer = core.members.find(name).filter(|peer| core.links.contains_key(peer));
+        let peer = member.peer_named(name);
         let peer = peer.ok_or_else(|| format!("{name:?} is not a peer of {}", member.config.name))?;
         change(changes.entry(peer).or_default());
         Ok::<(), String>(())

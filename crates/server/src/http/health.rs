@@ -3,11 +3,11 @@
 use super::Call;
 #[cfg(test)]
 use super::openapi::{answer, operation, page, query_parameter};
-use crate::store::Member;
+use crate::etcd::Member;
 use crate::transport::http1::{Content, json_response, text};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::json;
-use synod_node::Readiness;
+use synod_replica::Readiness;
 
 /// Header with the reason of a failure.
 const REASON: HeaderName = HeaderName::from_static("synod-reason");
@@ -40,8 +40,8 @@ pub(super) fn readyz(member: &Member, call: &Call) -> Response<Content> {
     let found = member.readiness();
     let mut checks =
         Vec::from(CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))));
-    checks.push(("state_storage", member.stall()));
-    checks.push(("keyspaces", member.core.borrow().weak.missing_data()));
+    checks.push(("state_storage", crate::etcd::stall::stall(member)));
+    checks.push(("keyspaces", member.weak().missing_data()));
     report(call, &checks)
 }
 
@@ -64,14 +64,16 @@ fn report(call: &Call, checks: &[(&str, Option<String>)]) -> Response<Content> {
 /// `serializable=true`, checks only if the member can read its own state. The body is that of etcd 3.4, so
 /// the reason is in a header.
 pub(super) fn health(member: &Member, call: &Call) -> Response<Content> {
-    let found = member.health();
+    let found = crate::etcd::disk_alarm::health(member);
     let is_local = call.query("serializable") == Some("true");
-    let is_ready = member.problem().is_none();
+    let is_ready = crate::etcd::disk_alarm::problem(member).is_none();
     if is_ready || is_local && reads_locally(found) {
         return json_response(StatusCode::OK, &json!({"health": "true"}));
     }
     let mut response = json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false"}));
-    if let Some(reason) = member.problem().and_then(|reason| HeaderValue::from_str(&reason).ok()) {
+    if let Some(reason) =
+        crate::etcd::disk_alarm::problem(member).and_then(|reason| HeaderValue::from_str(&reason).ok())
+    {
         response.headers_mut().insert(REASON, reason);
     }
     response

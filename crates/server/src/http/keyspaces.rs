@@ -4,16 +4,16 @@ use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
 use super::{Call, no_such_path};
-use crate::store::Member;
-use crate::store::session::draw_secret;
+use crate::etcd::Member;
+use crate::etcd::session::draw_secret;
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Method, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::rc::Rc;
-use synod_node::spaces::{Command, Done, Model, NAME_BYTES_MAX, Query, Refusal, Space};
-use synod_node::{Outcome, Request};
 use synod_protocols::NodeId;
+use synod_replica::spaces::{Command, Done, Model, NAME_BYTES_MAX, Query, Refusal, Space};
+use synod_replica::{Outcome, Request};
 
 /// Body of a request to create a keyspace.
 #[derive(Debug, Deserialize)]
@@ -27,13 +27,13 @@ pub(super) async fn answer(member: &Rc<Member>, call: &Call) -> Result<Response<
     match (&call.method, path.as_slice()) {
         (&Method::GET, []) => {
             reached(member).await?;
-            let core = member.core.borrow();
-            let spaces: Vec<Value> = core.node.machine().registry().spaces().map(shown).collect();
+            let state = member.state();
+            let spaces: Vec<Value> = state.registry().spaces().map(shown).collect();
             Ok(json_response(StatusCode::OK, &json!({"keyspaces": spaces})))
         }
         (&Method::GET, [name]) => {
             let mut answer = shown(&find(member, name).await?);
-            let members = member.core.borrow().node.process().members();
+            let members = member.members();
             let names: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
             answer["members"] = names.into();
             Ok(json_response(StatusCode::OK, &answer))
@@ -101,8 +101,8 @@ pub(super) async fn acquainted<'a>(
     mut names: impl Iterator<Item = &'a str>,
 ) -> Result<(), ApiError> {
     let are_known = {
-        let core = member.core.borrow();
-        let registry = core.node.machine().registry();
+        let state = member.state();
+        let registry = state.registry();
         let is_outside = |name: &str| registry.outside().any(|outside| outside.name == name);
         names.all(|name| registry.space(name).is_some() || is_outside(name))
     };
@@ -111,8 +111,8 @@ pub(super) async fn acquainted<'a>(
 
 /// Returns a keyspace by name, as currently known to this member.
 pub(super) fn known(member: &Member, name: &str) -> Result<Space, ApiError> {
-    let core = member.core.borrow();
-    core.node.machine().registry().space(name).cloned().ok_or_else(|| unknown(name))
+    let state = member.state();
+    state.registry().space(name).cloned().ok_or_else(|| unknown(name))
 }
 
 /// Creates the error for an unknown keyspace.
@@ -122,7 +122,7 @@ pub(super) fn unknown(name: &str) -> ApiError {
 
 /// Waits until this member has applied everything that was acknowledged before the call.
 pub(super) async fn reached(member: &Member) -> Result<(), ApiError> {
-    member.ask(Request::Read(Query::Reached)).await?;
+    member.request(Request::Read(Query::Reached)).await?;
     Ok(())
 }
 
@@ -140,9 +140,8 @@ async fn make(member: &Member, name: &str, model: Model) -> Result<Space, ApiErr
 /// Returns this member and the connected ones. A founder's empty replica counts as complete. So a member that
 /// is down must not be one: it catches up like a new member when it returns.
 fn founders(member: &Member) -> Vec<NodeId> {
-    let core = member.core.borrow();
-    let is_connected = |id: &NodeId| core.links.get(id).is_some_and(|link| link.connection.is_some());
-    let members = core.node.process().members().into_iter().map(|member| member.id);
+    let is_connected = |id: &NodeId| member.links().get(id).is_some_and(|link| link.connection.is_some());
+    let members = member.members().into_iter().map(|member| member.id);
     members.filter(|id| *id == member.id || is_connected(id)).collect()
 }
 
@@ -153,8 +152,8 @@ pub(super) fn no_randomness(error: std::io::Error) -> ApiError {
 
 /// Applies a change of the registry on all members.
 pub(super) async fn change(member: &Member, command: Command) -> Result<Done, ApiError> {
-    match member.ask(Request::Command(command.to_log())).await? {
-        Outcome::Applied { response: synod_node::spaces::Response::Spaces(done), .. } => {
+    match member.request(Request::Command(command.to_log())).await? {
+        Outcome::Applied { response: synod_replica::spaces::Response::Spaces(done), .. } => {
             done.map_err(refusal)
         }
         _ => unreachable!("a command about keyspaces is answered in kind"),

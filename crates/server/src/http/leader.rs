@@ -1,7 +1,7 @@
 //! Redirection of requests to the leader.
 
 use super::Call;
-use crate::store::Member;
+use crate::etcd::Member;
 use crate::transport::http1::ApiError;
 use http::StatusCode;
 use http::header::{HeaderValue, LOCATION};
@@ -13,8 +13,7 @@ use synod_protocols::log::Role;
 /// # Errors
 /// The redirect, or an error if no leader or no address of it is known.
 pub(super) fn redirect(member: &Member, call: &Call) -> Result<(), ApiError> {
-    let core = member.core.borrow();
-    let status = core.node.log_status();
+    let status = member.log_status();
     if status.role == Role::Leader {
         return Ok(());
     }
@@ -25,7 +24,7 @@ pub(super) fn redirect(member: &Member, call: &Call) -> Result<(), ApiError> {
             "no leader is known, so nothing was done: try again, or use another member".into(),
         );
     };
-    let members = member.member_infos(&core, &core.node.process().members());
+    let members = member.member_infos();
     let address = members.into_iter().find(|info| info.id == leader).and_then(|info| info.clients);
     let location = address.and_then(|at| {
         HeaderValue::from_str(&format!("{}://{at}{}", member.config.client_scheme(), call.target)).ok()

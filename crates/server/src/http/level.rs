@@ -1,13 +1,13 @@
 //! Consistency level and session of a request.
 
 use super::Call;
-use crate::store::Member;
-use crate::store::session::{NEW, SessionError};
+use crate::etcd::Member;
+use crate::etcd::session::{NEW, SessionError};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::Value;
-use synod_node::spaces::{Model, Space};
 use synod_protocols::log::Index;
+use synod_replica::spaces::{Model, Space};
 
 /// Header with the session token, in requests and responses.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("synod-session");
@@ -55,7 +55,7 @@ pub(super) fn shown(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 /// Returns the log index that a request's session has seen, or zero for a new session.
 pub(super) fn seen_on_log(member: &Member, call: &Call, space: &Space) -> Result<Index, ApiError> {
     let Some(text) = shown(&call.headers)? else { return Ok(Index::ZERO) };
-    Ok(member.seal_of_shown()?.open_log_token(space.id, text)?)
+    Ok(crate::etcd::session::seal_of_shown(member)?.open_log_token(space.id, text)?)
 }
 
 /// Creates a response with the session's next token, both in the header and in the body.

@@ -6,17 +6,17 @@ use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, elsewhere, operation};
 use super::{Call, access, keys, no_such_path};
+use crate::etcd::Member;
 use crate::outside::{Description, Envelope, KeyspaceThere, To, admitted};
-use crate::store::Member;
 use crate::transactions::{self, Transactions, check_key};
 use crate::transport::http1::{ApiError, Content, respond};
 use http::{Method, Response, StatusCode};
 #[cfg(test)]
 use serde_json::{Value, json};
-use synod_node::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_node::spaces::{Command, Contact, SpaceId};
 use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
 use synod_protocols::{NodeId, Wire};
+use synod_replica::processes::{COORDINATOR_MIN, coordinator_of};
+use synod_replica::spaces::{Command, Contact, SpaceId};
 
 pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
@@ -117,7 +117,7 @@ fn are_commits(messages: &[Message]) -> bool {
 /// True if a keyspace that took part in a transaction no longer exists. Ids are never used again.
 async fn is_deleted(member: &Member, there: &KeyspaceThere) -> Result<bool, ApiError> {
     let id = SpaceId(there.id.0);
-    let exists = || member.core.borrow().node.machine().registry().spaces().any(|space| space.id == id);
+    let exists = || member.state().registry().spaces().any(|space| space.id == id);
     if !exists() {
         // This member may be behind.
         reached(member).await?;
@@ -176,7 +176,7 @@ async fn know(
     if messages.iter().all(|message| matches!(message, Message::Decide { .. })) {
         return Ok(());
     }
-    let known = member.core.borrow().node.machine().contact(space, coordinator);
+    let known = member.state().contact(space, coordinator);
     let known = known.map_err(|error| {
         ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -192,8 +192,8 @@ async fn know(
 
 /// Checks that the sender of a message to the coordinator is not a local participant.
 fn check_is_elsewhere(member: &Member, participant: NodeId) -> Result<(), ApiError> {
-    let core = member.core.borrow();
-    let registry = core.node.machine().registry();
+    let state = member.state();
+    let registry = state.registry();
     let is_cluster = |description: &[u8]| {
         Description::parse(description).is_ok_and(|description| description.elsewhere().is_some())
     };

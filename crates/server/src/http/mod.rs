@@ -24,11 +24,8 @@ mod participants;
 mod sagas;
 mod transactions;
 
-use crate::base::Config;
-use crate::base::tls::Stream;
-use crate::store::etcd::VERSION;
-use crate::store::session as session_text;
-use crate::store::{Access, AskError, Audited, Client, Credentials, Member, Route};
+use crate::etcd::api::VERSION;
+use crate::etcd::{Access, AskError, Audited, Client, Credentials, Member, Route, session as session_text};
 use crate::transactions::Transactions;
 use crate::transport::http1::{self, ApiError, Content, body, json_response, respond};
 use crate::transport::{Caller, ClientConnection, policy};
@@ -42,7 +39,9 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::convert::Infallible;
 use std::rc::Rc;
-use synod_node::{ClientError, Readiness};
+use synod_replica::{ClientError, Readiness};
+use synod_runtime::base::Config;
+use synod_runtime::base::tls::Stream;
 
 /// Maximum body size of a fault injection request, in bytes.
 const FAULT_BYTES_MAX: usize = 64 << 10;
@@ -74,7 +73,7 @@ fn body_bytes_max(config: &Config) -> usize {
 
 /// Responds to a client before the member has started, with the reason `waits`. A gRPC client sees a closed
 /// connection, and tries another member.
-pub(crate) async fn turn_away(stream: Stream, waits: String) {
+pub(crate) async fn reject(stream: Stream, waits: String) {
     let service = service_fn(|request: Request<Incoming>| {
         let answer = match request.uri().path() {
             "/livez" => http1::text(StatusCode::OK, "ok"),
@@ -106,7 +105,7 @@ async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Content> {
-    if synod_gateway::has(request.uri().path()) {
+    if gateway::routes::has(request.uri().path()) {
         return gateway::answer(&transactions.member, caller, request).await;
     }
     let call = match taken_apart(&transactions.member, caller, request).await {
@@ -206,7 +205,7 @@ async fn taken_apart(
     if segments.first().is_some_and(|first| first == "v1") {
         // The API depends on the replicated state, which a damaged member no longer receives.
         if member.readiness() == Readiness::Abstaining {
-            return Err(AskError::Node(ClientError::Damaged).into());
+            return Err(AskError::Replica(ClientError::Damaged).into());
         }
         segments.remove(0);
     }
@@ -236,8 +235,8 @@ async fn routed(transactions: &Transactions, call: &Call) -> Result<Response<Con
         (&Method::PUT, ["keyspaces" | "participants", ..])
             | (&Method::POST, ["keyspaces", _, "batch"] | ["transactions"] | ["sagas"])
     );
-    if grows && member.is_out_of_space() {
-        return Err(AskError::Node(ClientError::DiskFull).into());
+    if grows && crate::etcd::disk_alarm::is_out_of_space(member) {
+        return Err(AskError::Replica(ClientError::DiskFull).into());
     }
     Ok(match path.as_slice() {
         ["keyspaces", _, "keys" | "batch", ..] => keys::answer(transactions, call).await?,

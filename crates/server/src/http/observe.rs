@@ -3,24 +3,24 @@
 use super::Call;
 #[cfg(test)]
 use super::openapi::{answer, operation, page};
-use crate::base::{clock, spawn_local};
-use crate::member::{WATCHERS_MAX, role_name};
-use crate::store::Member;
+use crate::etcd::Member;
 use crate::transactions::endpoints;
 use crate::transport::http1::{Content, text};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use serde_json::json;
-use synod_node::Readiness;
+use synod_replica::Readiness;
+use synod_runtime::base::{clock, spawn_local};
+use synod_runtime::runtime::{WATCHERS_MAX, role_name};
 use tokio::sync::mpsc;
 
 pub(super) fn status(member: &Member) -> serde_json::Value {
-    let core = member.core.borrow();
-    let status = core.node.status();
-    let problem = member.problem();
-    let store = core.node.machine().store();
-    let peers: serde_json::Map<_, _> = core
-        .links
+    let state = member.state();
+    let status = member.status();
+    let problem = crate::etcd::disk_alarm::problem(member);
+    let store = state.store();
+    let peers: serde_json::Map<_, _> = member
+        .links()
         .iter()
         .map(|(peer, link)| {
             let fault = link.fault();
@@ -35,7 +35,7 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
                 "block-out": fault.block_out,
                 "delay-ms": fault.delay.as_millis() as u64,
             });
-            (core.members.name(*peer), value)
+            (member.name_of(*peer), value)
         })
         .collect();
     json!({
@@ -51,7 +51,7 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
         "ready": problem.is_none(),
         "readiness": problem.unwrap_or_else(|| Readiness::Ready.to_string()),
         "term": status.log.epoch.0,
-        "leader": status.log.leader.map(|leader| core.members.name(leader)),
+        "leader": status.log.leader.map(|leader| member.name_of(leader)),
         "last": status.log.last.0,
         "durable": status.log.durable.0,
         "committed": status.log.committed.0,
@@ -59,7 +59,7 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
         "revision": store.revision().0,
         "compacted-revision": store.compacted_revision().0,
         "keys": store.key_count(),
-        "requests-waiting": member.calls.borrow().waiting(),
+        "requests-waiting": member.service().waiting(),
         "log-syncs": status.syncs,
         "log-bytes-written": status.bytes_written,
         "steps": status.steps,
@@ -70,17 +70,17 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
         "disk-us-max": member.counters.disk_micros_max.get(),
         "elections-started": member.counters.elections.get(),
         "leader-changes": member.counters.leader_changes.get(),
-        "client-connections": member.calls.borrow().clients.connections(),
+        "client-connections": member.service().clients.connections(),
         "fault-injection": member.config.fault_injection,
         "peers": peers,
-        "keyspaces": core.weak.status(),
+        "keyspaces": member.weak().status(),
     })
 }
 
 /// Streams the events, for as long as the user may read them.
 pub(super) fn events(call: &Call) -> Response<Content> {
     let member = &call.client.member;
-    let watcher = member.core.borrow_mut().events.watch(clock::now(), member.protocol);
+    let watcher = member.events().watch(clock::now(), member.protocol);
     let Some(mut events) = watcher else {
         return text(
             StatusCode::SERVICE_UNAVAILABLE,

@@ -12,7 +12,7 @@
 #[cfg(test)]
 mod description;
 
-use crate::store::Route;
+use crate::etcd::Route;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
 #[cfg(test)]

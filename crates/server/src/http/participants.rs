@@ -6,17 +6,17 @@ use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
 use super::{Call, no_such_path};
-use crate::base::keys::new_token;
+use crate::etcd::Member;
 use crate::outside::{Description, Found, KeyspaceThere, database, find_keyspace};
-use crate::store::Member;
 use crate::transactions::{Seen, Transactions};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_node::processes::coordinator_of;
-use synod_node::spaces::{Command, Done, NAME_BYTES_MAX, Outside};
 use synod_protocols::NodeId;
+use synod_replica::processes::coordinator_of;
+use synod_replica::spaces::{Command, Done, NAME_BYTES_MAX, Outside};
+use synod_runtime::base::keys::new_token;
 
 /// Timeout of a request for another cluster's identity.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,8 +27,8 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
     match (&call.method, path.as_slice()) {
         (&Method::GET, []) => {
             reached(member).await?;
-            let core = member.core.borrow();
-            let all: Vec<Value> = core.node.machine().registry().outside().map(shown).collect();
+            let state = member.state();
+            let all: Vec<Value> = state.registry().outside().map(shown).collect();
             Ok(json_response(StatusCode::OK, &json!({"participants": all})))
         }
         (&Method::GET, [name]) => {
@@ -111,8 +111,8 @@ async fn look(member: &Member, name: &str, description: &mut Description) -> Res
         )));
     }
     // One participant with two names would have to prepare the same transaction twice.
-    let core = member.core.borrow();
-    let mut others = core.node.machine().registry().outside().filter(|other| other.name != name);
+    let state = member.state();
+    let mut others = state.registry().outside().filter(|other| other.name != name);
     let is_same = |other: &Outside| {
         let other = Description::parse(&other.description);
         other.is_ok_and(|other| other.elsewhere().is_some_and(|(known, _)| is_one(&known, &there)))
@@ -174,8 +174,8 @@ async fn check_is_free(transactions: &Transactions, outside: &Outside, force: bo
 }
 
 fn known(member: &Member, name: &str) -> Option<Outside> {
-    let core = member.core.borrow();
-    core.node.machine().registry().outside().find(|outside| outside.name == name).cloned()
+    let state = member.state();
+    state.registry().outside().find(|outside| outside.name == name).cloned()
 }
 
 fn unknown(name: &str) -> ApiError {

@@ -5,9 +5,9 @@ use super::keyspaces::{acquainted, known};
 #[cfg(test)]
 use super::openapi::{answer as answered, body, elsewhere, finds_nothing, operation, path_parameter};
 use super::{Call, keys, leader, no_such_path};
+use crate::etcd::Member;
 use crate::outputs::{self, Misuse, Planned};
 use crate::outside::{Description, HttpService};
-use crate::store::Member;
 use crate::transactions::sagas::{self, SagaAsk, SagaError, SagaSeen};
 use crate::transactions::{Transactions, check_key, read_ops};
 use crate::transport::http1::{ApiError, Content, json_response};
@@ -15,10 +15,10 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use synod_etcd::proto::authpb::Scope;
+use synod_etcd::proto::authpb::permission::Type;
 use synod_protocols::NodeId;
 use synod_protocols::saga::{Plan, Refusal, SagaId, Step};
-use synod_store::proto::authpb::Scope;
-use synod_store::proto::authpb::permission::Type;
 
 /// Maximum length of the name of a saga or step, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -300,8 +300,8 @@ impl Service {
 }
 
 fn service(member: &Member, name: &str) -> Result<Service, ApiError> {
-    let core = member.core.borrow();
-    let registry = core.node.machine().registry();
+    let state = member.state();
+    let registry = state.registry();
     if let Some(space) = registry.space(name) {
         return match space.model.is_on_log() {
             true => Ok(Service::Keyspace(NodeId(space.id.0))),

@@ -18,8 +18,8 @@ use http::{Method, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_etcd::proto::authpb::Scope;
 use synod_protocols::commit::{Decision, TxnId};
-use synod_store::proto::authpb::Scope;
 
 /// Default timeout of a transaction.
 const TIMEOUT: Duration = Duration::from_secs(5);

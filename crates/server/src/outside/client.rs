@@ -1,6 +1,5 @@
 //! HTTP client for other clusters and services, with limits on size and time. Reuses connections.
 
-use crate::base::tls::{Protocol, dial, outgoing};
 use bytes::Bytes;
 use http::Method;
 use http::uri::{Scheme, Uri};
@@ -8,8 +7,9 @@ use litemap::LiteMap;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use synod_http_client::{Answer, Connection, Request};
+use synod_http::client::{Answer, Connection, Request};
 use synod_protocols::commit::one_line;
+use synod_runtime::base::tls::{Protocol, dial, outgoing};
 
 /// Maximum number of idle connections kept per address.
 const IDLE_MAX: usize = 8;

@@ -3,11 +3,11 @@
 use super::client::{Base, Credentials};
 use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
 use super::database;
-use crate::store::basic_authorization;
+use crate::etcd::basic_authorization;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use synod_node::spaces::NAME_BYTES_MAX;
 use synod_protocols::NodeId;
+use synod_replica::spaces::NAME_BYTES_MAX;
 
 /// Description of an external participant. Contains passwords: use [`Description::shown`] for output.
 #[derive(Clone, Deserialize, Serialize)]

@@ -48,7 +48,7 @@ pub(crate) fn database(
     participant: synod_protocols::NodeId,
     shows_certificate: bool,
 ) -> Result<Postgres, CannotUrl> {
-    use crate::base::tls::outgoing::client;
+    use synod_runtime::base::tls::outgoing::client;
     let adapter = Postgres::new(url, participant, Timing::default())?;
     Ok(match shows_certificate {
         true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),

@@ -32,7 +32,7 @@ use serde_json::{Map, Value};
 use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use synod_http_client::Answer;
+use synod_http::client::Answer;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 

@@ -2,16 +2,16 @@
 //! ones from the registry.
 
 use super::host::{Happened, Mailbox};
-use crate::base::spawn_local;
 use crate::outside::{Description, InDoubt, Postgres, database};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_node::processes::ProcessMessage;
-use synod_node::spaces::Registry;
 use synod_protocols::commit::{HeuristicDecision, Message, Outcome, Refusal, TxnId, Vote};
 use synod_protocols::{NodeId, Time};
+use synod_replica::processes::ProcessMessage;
+use synod_replica::spaces::Registry;
+use synod_runtime::base::spawn_local;
 use tokio::task::JoinSet;
 
 /// Interval at which databases are checked for transactions in doubt. The first check is when this member

@@ -5,15 +5,15 @@
 //! new request. Lost messages are repeated by the process that needs an answer.
 
 use super::host::{Happened, Mailbox};
-use crate::base::spawn_local;
 use crate::outside::{ClusterPeer, Credentials, Envelope, PeerError, To, admitted};
 use litemap::LiteMap;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_node::processes::ProcessMessage;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
+use synod_replica::processes::ProcessMessage;
+use synod_runtime::base::spawn_local;
 use tokio::sync::mpsc::UnboundedSender;
 
 /// Timeout of a request. It is longer than the time that a member waits for the addressed process.

@@ -3,14 +3,14 @@
 use super::connections::Remote;
 use super::host::{Happened, Host};
 use super::{Transactions, connections};
+use crate::etcd::Member;
 use crate::outside::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
-use crate::store::Member;
 use std::time::Duration;
-use synod_node::processes::coordinator_of;
-use synod_node::spaces::SpaceId;
+use synod_etcd::proto::authpb::Scope;
 use synod_protocols::NodeId;
 use synod_protocols::commit::Message;
-use synod_store::proto::authpb::Scope;
+use synod_replica::processes::coordinator_of;
+use synod_replica::spaces::SpaceId;
 use tokio::sync::mpsc::unbounded_channel;
 
 /// Maximum time for which an incoming request waits for answers. Later answers are sent as separate requests.
@@ -43,8 +43,7 @@ impl Transactions {
 
 /// Returns the client URLs of this cluster's members, to which other clusters send their answers.
 pub(crate) fn endpoints(member: &Member) -> Vec<String> {
-    let core = member.core.borrow();
-    let members = member.member_infos(&core, &core.node.process().members());
+    let members = member.member_infos();
     let addresses = members.into_iter().filter_map(|info| info.clients);
     let scheme = member.config.client_scheme();
     addresses.map(|address| format!("{scheme}://{address}")).take(ENDPOINTS_MAX).collect()
@@ -67,8 +66,7 @@ impl Host {
 
     /// Finds a process of another cluster: a registered keyspace, or a coordinator that has contacted `from`.
     fn remote(&self, from: NodeId, to: NodeId) -> Option<Remote> {
-        let core = self.member.core.borrow();
-        let machine = core.node.machine();
+        let machine = self.member.state();
         let header = |coordinator, participant, to, reply_token| Envelope {
             coordinator,
             participant,

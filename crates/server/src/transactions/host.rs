@@ -7,22 +7,20 @@ use super::inspector::ListingSender;
 use super::plan::Planned;
 use super::resolution::{ManualResolution, ManualResolutions};
 use super::sagas::{self, SagaAsk, SagaError, SagaSeen, Sagas};
-use crate::base::spawn_local;
-use crate::base::{Settings, clock};
-use crate::member::Event;
+use crate::etcd::{Member, ProcessEvent};
 use crate::outside::Damage;
-use crate::store::{Member, ProcessEvent};
 use litemap::LiteMap;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_node::Request as Ask;
-use synod_node::processes::{
-    HostConfig, Input, Notice, Outbox, ProcessHost, ProcessMessage, Proposal, coordinator_of,
-};
-use synod_node::spaces::Command;
 use synod_protocols::commit::{self, Message, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{NodeId, Time};
+use synod_replica::Request as Ask;
+use synod_replica::processes::{
+    HostConfig, Input, Notice, Outbox, ProcessHost, ProcessMessage, Proposal, coordinator_of,
+};
+use synod_replica::spaces::Command;
+use synod_runtime::base::{Settings, clock, spawn_local};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -73,7 +71,7 @@ pub(super) fn spawn(member: &Rc<Member>) -> Mailbox {
     let (tell, mut happened) = unbounded_channel();
     let mailbox = Mailbox(tell);
     let events = mailbox.clone();
-    member.calls.borrow_mut().begin_to_host(move |event| events.tell(Happened::Member(event)));
+    member.service_mut().begin_to_host(move |event| events.tell(Happened::Member(event)));
     let mut host = Host::new(Rc::clone(member), mailbox.clone());
     spawn_local(async move {
         loop {
@@ -150,7 +148,7 @@ impl Host {
         if !self.processes.leads() {
             return None;
         }
-        let outside = self.adapters.deadline(self.member.core.borrow().node.machine().registry());
+        let outside = self.adapters.deadline(self.member.state().registry());
         self.processes.deadline().into_iter().chain(outside).min()
     }
 
@@ -197,9 +195,9 @@ impl Host {
         let now = clock::now();
         self.step(now, Input::Timeout);
         {
-            let core = self.member.core.borrow();
+            let state = self.member.state();
             let coordinator = self.processes.coordinator_id();
-            self.adapters.sweep(now, core.node.machine().registry(), &self.mailbox, coordinator);
+            self.adapters.sweep(now, state.registry(), &self.mailbox, coordinator);
         }
         self.answer_lookers();
         if !self.deferred.is_empty() && self.knows_what_is_open() {
@@ -228,7 +226,7 @@ impl Host {
     /// True if all processes that must run are running. Before that, the list of open transactions is
     /// incomplete.
     fn knows_what_is_open(&self) -> bool {
-        self.processes.is_complete(self.member.core.borrow().node.machine().must_run())
+        self.processes.is_complete(self.member.state().must_run())
     }
 }
 
@@ -237,7 +235,7 @@ impl Host {
     /// Passes an input to the processes, and carries out the effects.
     pub(super) fn step(&mut self, now: Time, input: Input) {
         let mut out = Outbox::default();
-        self.processes.step(now, input, self.member.core.borrow().node.machine(), &mut out);
+        self.processes.step(now, input, &self.member.state(), &mut out);
         out.proposals.into_iter().for_each(|proposal| self.propose(proposal));
         out.messages.into_iter().for_each(|message| self.send(message));
         out.services.into_iter().for_each(|(to, message)| self.serve(to, message));
@@ -258,16 +256,15 @@ impl Host {
     }
 
     fn propose(&self, Proposal { id, step }: Proposal) {
-        let ticket = self.member.calls.borrow_mut().wait_for_process(id);
-        let command = Command::Process { step }.to_log();
-        self.member.tell(Event::Client { ticket, request: Ask::Command(command) });
+        let ticket = self.member.submit(Ask::Command(Command::Process { step }.to_log()));
+        self.member.service_mut().wait_for_process(ticket, id);
     }
 
     /// Sends a message to an external participant or another cluster.
     fn send(&mut self, ProcessMessage { from, to, message }: ProcessMessage) {
         if !self.send_elsewhere(from, to, &message) {
-            let core = self.member.core.borrow();
-            self.adapters.send(core.node.machine().registry(), &self.mailbox, (from, to), message);
+            let state = self.member.state();
+            self.adapters.send(state.registry(), &self.mailbox, (from, to), message);
         }
     }
 }
@@ -276,8 +273,8 @@ impl Host {
 impl Host {
     /// Returns the names of all participants.
     pub(super) fn names(&self) -> LiteMap<NodeId, String> {
-        let core = self.member.core.borrow();
-        let registry = core.node.machine().registry();
+        let state = self.member.state();
+        let registry = state.registry();
         let spaces = registry.spaces().map(|space| (NodeId(space.id.0), space.name.clone()));
         let outside = registry.outside().map(|outside| (NodeId(outside.id.0), outside.name.clone()));
         spaces.chain(outside).collect()

@@ -6,14 +6,14 @@
 
 use super::adapters::DatabaseState;
 use super::host::Host;
-use crate::base::spawn_local;
 use crate::outside::InDoubt;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_node::spaces::SpaceId;
 use synod_protocols::commit::{Coordinator, Decision, HeuristicDecision, OpenTxn, Phase, TxnId};
 use synod_protocols::{NodeId, Time};
+use synod_replica::spaces::SpaceId;
+use synod_runtime::base::spawn_local;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -107,8 +107,8 @@ impl Host {
     pub(super) fn look(&mut self, now: Time, answer: ListingSender) {
         let sketch = self.sketch(now);
         let mut asked = {
-            let core = self.member.core.borrow();
-            self.adapters.ask_all(core.node.machine().registry())
+            let state = self.member.state();
+            self.adapters.ask_all(state.registry())
         };
         let begun = Instant::now();
         spawn_local(async move {
@@ -158,8 +158,8 @@ impl Host {
 
     /// Returns the endpoints through which a keyspace reaches a coordinator in another cluster.
     fn coordinator_at(&self, space: SpaceId, coordinator: NodeId) -> Vec<String> {
-        let core = self.member.core.borrow();
-        let contact = core.node.machine().contact(space, coordinator).ok().flatten();
+        let state = self.member.state();
+        let contact = state.contact(space, coordinator).ok().flatten();
         contact.map(|contact| contact.endpoints).unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
 //! Transactions and sagas: processes that run on the cluster's log, hosted by the leader.
 //!
 //! There are three kinds of processes: the coordinator of two-phase commit, a participant for each keyspace
-//! on the log, and the orchestrator of sagas. [`synod_node::processes`] runs them, without I/O, and describes
+//! on the log, and the orchestrator of sagas. [`synod_replica::processes`] runs them, without I/O, and describes
 //! how they use the log. This module connects that code to clients, external systems and other clusters.
 //!
 //! # Costs
@@ -43,17 +43,17 @@ pub(crate) use inspector::{BranchState, Listing, Seen, SeenBranch};
 pub(crate) use ops::{read as read_ops, shown as shown_values};
 pub(crate) use plan::{Branch, Route, RouteChoice, Work, check_key, takes_keys};
 
-use crate::store::{AskError, Member};
+use crate::etcd::{AskError, Member};
 use bytes::Bytes;
 use host::{Happened, Mailbox};
 use plan::Planned;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_node::spaces::Query;
-use synod_node::{ClientError, Request};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, Refusal, TxnId};
 use synod_protocols::log::{Index, Role};
+use synod_replica::spaces::Query;
+use synod_replica::{ClientError, Request};
 use tokio::sync::oneshot;
 
 /// Maximum timeout of a transaction. It is aborted if it is not decided by then.
@@ -165,8 +165,8 @@ impl Transactions {
     ) -> Result<(), HostedError> {
         catch_up(&self.member).await?;
         let id = {
-            let core = self.member.core.borrow();
-            let registry = core.node.machine().registry();
+            let state = self.member.state();
+            let registry = state.registry();
             let space = registry.space(participant).filter(|space| space.model.is_on_log());
             let outside = || registry.outside().find(|outside| outside.name == participant);
             space.map(|space| space.id.0).or_else(|| outside().map(|outside| outside.id.0))
@@ -192,11 +192,11 @@ impl Transactions {
 
 /// Waits until this member has applied everything acknowledged so far. A new leader may be behind.
 async fn catch_up(member: &Member) -> Result<(), HostedError> {
-    let read = member.ask(Request::Read(Query::Reached)).await;
+    let read = member.request(Request::Read(Query::Reached)).await;
     read.map(drop).map_err(|error| match error {
         // Nothing was done yet.
-        AskError::Node(ClientError::NoLeader) | AskError::Stopped => HostedError::NotLeader,
-        AskError::Node(ClientError::Busy) => HostedError::Busy,
-        AskError::Node(_) => HostedError::Unavailable,
+        AskError::Replica(ClientError::NoLeader) | AskError::Stopped => HostedError::NotLeader,
+        AskError::Replica(ClientError::Busy) => HostedError::Busy,
+        AskError::Replica(_) => HostedError::Unavailable,
     })
 }

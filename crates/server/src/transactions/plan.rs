@@ -1,14 +1,14 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
 use super::{BadRequest, HostedError, OPS_MAX, PARTICIPANTS_MAX};
+use crate::etcd::Member;
 use crate::outside::Description;
-use crate::store::Member;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::fmt;
-use synod_node::spaces::SpaceId;
 use synod_protocols::commit::{ByParticipant, KeyOp};
 use synod_protocols::{NodeId, Wire};
+use synod_replica::spaces::SpaceId;
 
 /// Maximum length of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 4 << 10;
@@ -178,8 +178,8 @@ enum Found {
 }
 
 fn find(member: &Member, name: &str) -> Result<Found, HostedError> {
-    let core = member.core.borrow();
-    let registry = core.node.machine().registry();
+    let state = member.state();
+    let registry = state.registry();
     if let Some(space) = registry.space(name) {
         if !space.model.is_on_log() {
             let why = format!(

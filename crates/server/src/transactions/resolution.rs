@@ -2,16 +2,16 @@
 
 use super::HostedError;
 use super::{host::Host, inspector};
-use crate::base::spawn_local;
-use crate::member::add;
 use crate::outside::Damage;
 use litemap::LiteMap;
 use std::rc::Rc;
-use synod_node::processes::Input;
-use synod_node::spaces::SpaceId;
 use synod_protocols::commit::{Coordinator, Decision, ParticipantEvent, ParticipantRequest, TxnId};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
+use synod_replica::processes::Input;
+use synod_replica::spaces::SpaceId;
+use synod_runtime::base::spawn_local;
+use synod_runtime::runtime::add;
 use tokio::sync::oneshot;
 
 /// A request for a manual resolution.
@@ -73,8 +73,8 @@ impl Host {
         }
         let space = SpaceId(participant.0);
         let is_keyspace = {
-            let core = self.member.core.borrow();
-            core.node.machine().registry().space_on_log(space).is_some()
+            let state = self.member.state();
+            state.registry().space_on_log(space).is_some()
         };
         if is_keyspace {
             let ticket = self.resolutions.take(answer);
@@ -83,8 +83,8 @@ impl Host {
         }
         let member = Rc::clone(&self.member);
         let database = {
-            let core = member.core.borrow();
-            self.adapters.database(core.node.machine().registry(), participant)
+            let state = member.state();
+            self.adapters.database(state.registry(), participant)
         };
         let Some(database) = database else {
             let _ = answer.send(Err(refused("this participant takes part in sagas only".into())));

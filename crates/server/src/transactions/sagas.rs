@@ -3,20 +3,20 @@
 use super::clients::Client;
 use super::host::{Happened, Host};
 use super::{HostedError, Transactions, service};
-use crate::base::spawn_local;
 use crate::outside::{Credentials, Description, HttpService};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_node::processes::Input;
-use synod_node::spaces::{ProcessId, Space, SpaceId};
 use synod_protocols::log::{Index, Role};
 use synod_protocols::saga::{
     Failure, Message, Orchestrator, PauseReason, Plan, Refusal, Request, SagaId, StepState,
 };
 use synod_protocols::{NodeId, Time, Wire};
+use synod_replica::processes::Input;
+use synod_replica::spaces::{ProcessId, Space, SpaceId};
+use synod_runtime::base::spawn_local;
 use tokio::sync::oneshot;
 
 /// Maximum time to wait until a saga has begun durably.
@@ -163,8 +163,8 @@ impl Host {
     }
 
     fn service(&mut self, id: NodeId) -> Service {
-        let core = self.member.core.borrow();
-        let registry = core.node.machine().registry();
+        let state = self.member.state();
+        let registry = state.registry();
         if let Some(space) = registry.space_on_log(SpaceId(id.0)) {
             return Service::Keyspace(space.clone());
         }
@@ -211,8 +211,8 @@ impl Host {
     }
 
     fn was_used(&self, process: ProcessId) -> bool {
-        let core = self.member.core.borrow();
-        core.node.machine().journal(process).map_or(true, |journal| journal.incarnation > Index::ZERO)
+        let state = self.member.state();
+        state.journal(process).map_or(true, |journal| journal.incarnation > Index::ZERO)
     }
 
     fn seen_sagas(&self) -> Vec<SagaSeen> {

@@ -16,17 +16,17 @@
 
 use super::plan::{Planned, Route, check_key};
 use super::{HostedError, Transactions, ops};
-use crate::base::text;
 use crate::outputs;
 use bytes::Bytes;
 use serde_json::Value;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_node::spaces::{Space, SpaceId};
 use synod_protocols::commit::{Decision, KeyOp, READ_BYTES_MAX, Refusal};
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 use synod_protocols::{NodeId, Wire};
+use synod_replica::spaces::{Space, SpaceId};
+use synod_runtime::base::text;
 
 /// Key of the stored floor.
 const FLOOR: &str = "\0saga-floor";
@@ -176,8 +176,8 @@ impl Service<'_> {
 
     /// Reads the marks from the applied state, because only durable results may be reported.
     fn marks(&self) -> Option<Marks> {
-        let core = self.transactions.member.core.borrow();
-        let value = |key: &str| core.node.machine().value(self.space.id, key.as_bytes()).ok();
+        let state = self.transactions.member.state();
+        let value = |key: &str| state.value(self.space.id, key.as_bytes()).ok();
         Some(Marks {
             floor: value(FLOOR)?,
             acted: value(&self.mark("acted"))?,
@@ -209,9 +209,9 @@ impl Service<'_> {
 
     /// Returns the first marks of sagas below the floor.
     fn marks_below(&self, floor: u64, stored_floor: u64) -> Option<Vec<String>> {
-        let (core, mut cursors) = (self.transactions.member.core.borrow(), self.cursors.borrow_mut());
+        let (state, mut cursors) = (self.transactions.member.state(), self.cursors.borrow_mut());
         let cursor = cursors.entry(self.space.id).or_default();
-        let old = core.node.machine().values(self.space.id, MARKS.as_bytes(), cursor.as_bytes(), REMOVED_MAX);
+        let old = state.values(self.space.id, MARKS.as_bytes(), cursor.as_bytes(), REMOVED_MAX);
         let below = format!("{MARKS}{floor:020}/");
         let old = old.ok()?.into_iter().filter_map(|(key, _)| String::from_utf8(key.into()).ok());
         let old: Vec<String> = old.take_while(|key| *key < below).collect();

@@ -3,8 +3,8 @@
 use crate::client::page;
 use crate::common::*;
 use crate::limits::figure;
-use synod_store::proto::etcdserverpb as pb;
-use synod_store::proto::etcdserverpb::alarm_request::AlarmAction;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb::alarm_request::AlarmAction;
 
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
 

@@ -3,8 +3,8 @@
 use crate::common::streams::Watch;
 use crate::common::*;
 use std::time::Duration;
-use synod_store::proto::authpb::UserAddOptions;
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::authpb::UserAddOptions;
+use synod_etcd::proto::etcdserverpb as pb;
 
 /// Calls a method of the Auth service whose response has only a header.
 fn change(endpoint: &str, method: &str, request: &impl prost::Message) {

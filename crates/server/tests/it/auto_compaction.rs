@@ -1,7 +1,7 @@
 //! Automatic compaction of the etcd store.
 
 use crate::common::*;
-use synod_store::proto::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
+use synod_etcd::proto::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
 
 #[test]
 fn old_history_is_compacted_and_current_values_remain() {

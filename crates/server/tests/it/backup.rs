@@ -7,8 +7,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Config, Error, Server, restore_snapshot, verify_snapshot};
-use synod_store::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     a_restored_snapshot_has_every_key_with_its_revisions;
@@ -42,7 +42,7 @@ pub(crate) fn restored(protocol: &str, file: &Path) -> (Cluster, Vec<String>) {
 }
 
 /// Returns the hash of a store up to a revision, and all keys at that revision.
-fn contents(endpoint: &str, revision: i64) -> (u32, Vec<synod_store::proto::mvccpb::KeyValue>) {
+fn contents(endpoint: &str, revision: i64) -> (u32, Vec<synod_etcd::proto::mvccpb::KeyValue>) {
     let all =
         pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..Default::default() };
     let range = until("all keys are read", || range(endpoint, &all).ok());

@@ -3,7 +3,7 @@
 use crate::client::{events, exchange, page};
 use crate::common::*;
 use std::time::{Duration, Instant};
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     keys_can_be_put_read_deleted_compared_and_compacted_through_any_member;

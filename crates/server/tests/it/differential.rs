@@ -7,7 +7,7 @@ use crate::etcd_process::Etcd;
 use crate::requests::{Random, crashes_etcd, each_seed};
 use prost::Message;
 use std::fmt::Debug;
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 /// Id that no member has.
 const UNKNOWN: u64 = 77;

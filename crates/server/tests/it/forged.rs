@@ -5,12 +5,12 @@ use crate::common::*;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-use synod_node::sessions::{Sender, seal};
-use synod_node::{Introduction, PeerMessage, Start};
+use synod_etcd::Command;
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_protocols::wire::{put_bytes, put_varint};
 use synod_protocols::{Incarnation, NodeId};
-use synod_store::Command;
-use synod_store::proto::etcdserverpb as pb;
+use synod_replica::sessions::{Sender, seal};
+use synod_replica::{Introduction, PeerMessage, Start};
 
 /// Kinds of frames, as in docs/formats.md.
 const HELLO: u8 = 0;

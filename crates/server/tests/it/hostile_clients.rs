@@ -11,7 +11,7 @@ use std::net::{Shutdown, TcpStream};
 use std::panic;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 /// Number of connections of each kind.
 const CONNECTIONS: u64 = 400;

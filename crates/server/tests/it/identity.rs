@@ -4,8 +4,8 @@ use crate::client::page;
 use crate::common::*;
 use std::fs;
 use std::path::Path;
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Config, Error, PROTOCOLS, Start, new_token};
-use synod_store::proto::etcdserverpb as pb;
 
 /// Copies a directory with everything in it.
 pub(crate) fn copy(from: &Path, to: &Path) {

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use std::time::{Duration, Instant};
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     a_lease_lives_as_long_as_any_member_is_asked_to_keep_it_alive;

@@ -7,9 +7,9 @@ use prost::Message;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
-use synod_store::proto::authpb::Permission;
-use synod_store::proto::etcdserverpb as pb;
-use synod_store::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::authpb::Permission;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb::request_op::Request;
 
 fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }

@@ -33,7 +33,7 @@ mod postgres;
 mod processes;
 mod recipes;
 mod refusals;
-#[path = "../../../store/tests/it/support/mod.rs"]
+#[path = "../../../etcd/tests/it/support/mod.rs"]
 mod requests;
 mod saga_services;
 mod services;

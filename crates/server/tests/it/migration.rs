@@ -8,8 +8,8 @@ use prost::Message;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Error, RestoredEtcd, restore_etcd_snapshot};
-use synod_store::proto::etcdserverpb as pb;
 
 const SAMPLE: &[u8] = include_bytes!("etcd/sample.snapshot");
 /// All keys of the sample at two revisions, as etcd returned them. The first is that of its last compaction.

@@ -6,7 +6,7 @@ use crate::limits::figure;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 fn file(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(name);

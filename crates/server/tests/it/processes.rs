@@ -7,8 +7,8 @@ use rustix::process::Signal;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::Server;
-use synod_store::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     acknowledged_writes_survive_a_crash_of_all_members;

@@ -5,8 +5,8 @@ use crate::common::*;
 use crate::leases::grant;
 use std::thread;
 use std::time::Duration;
-use synod_store::proto::etcdserverpb as pb;
-use synod_store::proto::{v3electionpb as election, v3lockpb as lock};
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::{v3electionpb as election, v3lockpb as lock};
 
 on_every_protocol! {
     a_lock_passes_on_when_it_is_released_and_when_its_lease_ends;

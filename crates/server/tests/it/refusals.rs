@@ -4,8 +4,8 @@ use crate::common::*;
 use bytes::Bytes;
 use std::io::{Seek, SeekFrom, Write};
 use std::net::{TcpListener, TcpStream};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Config, Error, PROTOCOLS, Server, Start};
-use synod_store::proto::etcdserverpb as pb;
 
 fn alone() -> Cluster {
     let cluster = Cluster::start(1);

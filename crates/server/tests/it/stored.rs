@@ -15,8 +15,8 @@ use serde_json::json;
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::PROTOCOLS;
-use synod_store::proto::etcdserverpb as pb;
 
 /// Revision of the last compaction, and an earlier state that is still readable.
 const COMPACTED: i64 = 10;

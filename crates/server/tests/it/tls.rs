@@ -8,11 +8,11 @@ use prost::Message;
 use rcgen::date_time_ymd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use synod_http_client::{Connection, Request};
+use synod_etcd::proto::authpb::UserAddOptions;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_http::client::{Connection, Request};
 use synod_server::tls::{Client, ClientFiles, Protocol, Security, dial};
 use synod_server::{Config, Error, Server};
-use synod_store::proto::authpb::UserAddOptions;
-use synod_store::proto::etcdserverpb as pb;
 
 /// Returns a TLS client, or panics if its files are unusable.
 fn client(authority: &Authority, identity: Option<Identity>) -> Client {

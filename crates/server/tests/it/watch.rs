@@ -3,9 +3,9 @@
 use crate::common::streams::{Stream, Watch};
 use crate::common::*;
 use std::time::Duration;
-use synod_store::proto::etcdserverpb as pb;
-use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
-use synod_store::proto::mvccpb::event::EventType;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use synod_etcd::proto::mvccpb::event::EventType;
 
 on_every_protocol! {
     a_watcher_misses_and_repeats_nothing_when_the_leader_changes_and_after_it_reconnects;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 impl Cluster {
     fn api(&self, i: usize) -> Api {

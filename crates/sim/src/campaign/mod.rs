@@ -14,8 +14,8 @@ use serde::Serialize;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use synod_node::LogProtocol;
 use synod_protocols::log::ReplicatedLog;
+use synod_replica::LogProtocol;
 
 /// Maximum number of failures in a report. Further ones are only counted.
 pub const FAILURES_MAX: usize = 100;

@@ -6,8 +6,8 @@ use std::hash::Hasher;
 use synod_check::history::{History, Operation, Outcome as Answered};
 use synod_check::linearizable::{self, Limits};
 use synod_check::model::KeyValue;
-use synod_store::proto::mvccpb::Event;
-use synod_store::proto::mvccpb::event::EventType;
+use synod_etcd::proto::mvccpb::Event;
+use synod_etcd::proto::mvccpb::event::EventType;
 
 /// Limits of the linearizability check.
 const JUDGE: Limits = Limits {
@@ -104,7 +104,7 @@ pub(crate) fn outcome(
 mod tests {
     use super::*;
     use synod_check::history::{Call, Header, Nanos, Recorder, Reply};
-    use synod_store::proto::mvccpb;
+    use synod_etcd::proto::mvccpb;
 
     #[test]
     fn an_acknowledged_put_is_applied_once_and_a_failed_one_never() {

@@ -25,9 +25,9 @@
 use crate::report::outcome::Violation;
 use litemap::LiteMap;
 use std::hash::{Hash, Hasher};
-use synod_node::{AnyLog, LogProtocol};
 use synod_protocols::Fingerprint;
 use synod_protocols::log::{Committed, Index, LogStatus, Member, MemberPart, Payload, Role};
+use synod_replica::{AnyLog, LogProtocol};
 
 /// Maximum number of violations that a run reports. Most of those after the first are its consequences.
 pub const VIOLATIONS_MAX: usize = 16;

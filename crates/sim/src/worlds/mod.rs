@@ -12,9 +12,9 @@ use crate::report::event::Sink;
 use crate::report::outcome::Outcome;
 use crate::script::Script;
 use std::fmt;
-use synod_node::LogProtocol;
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::ReplicatedLog;
+use synod_replica::LogProtocol;
 
 /// Names of the replicated-log protocols that [`run`] supports.
 pub const PROTOCOLS: &[&str] = REPLICATED_LOGS;

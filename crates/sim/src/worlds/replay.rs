@@ -9,11 +9,11 @@ use crate::worlds::cluster::show;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::hash::Hasher;
-use synod_node::tape::{self, TapeError};
-use synod_node::{AnyLog, AnyMessage, LogEffects, LogInput, LogProtocol};
 use synod_protocols::contract::Describe;
 use synod_protocols::log::{LogEvent, Role};
 use synod_protocols::{Fingerprint, NodeId, Release, Time};
+use synod_replica::tape::{self, TapeError};
+use synod_replica::{AnyLog, AnyMessage, LogEffects, LogInput, LogProtocol};
 
 /// Error of [`replay`].
 #[derive(Debug)]

@@ -18,12 +18,12 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_bench::{Histogram, Latency};
-use synod_server::parse_duration;
-use synod_store::Code;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::Code;
+use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
+use synod_server::parse_duration;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, interval, sleep};
 

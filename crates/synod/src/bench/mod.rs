@@ -21,10 +21,10 @@ use prost::Message;
 use std::num::NonZeroU32;
 use std::time::Duration;
 use synod_bench::{Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::DeleteRangeRequest;
 use synod_server::parse_duration;
 use synod_server::tls::Protocol;
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::DeleteRangeRequest;
 use tokio::time::timeout;
 
 pub const EXAMPLE: &str = "\

@@ -15,9 +15,9 @@ use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use percent_encoding::percent_decode;
 use prost::{DecodeError, Message};
 use std::time::Duration;
+use synod_etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use synod_etcd::{Code, Refusal};
 use synod_server::tls::{Protocol, refusal};
-use synod_store::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use synod_store::{Code, Refusal};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum size of an answer in bytes.
@@ -383,7 +383,7 @@ mod tests {
     use super::*;
     use std::io::Read;
     use std::net::TcpListener;
-    use synod_store::proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+    use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 
     /// Returns an endpoint that accepts calls, and never answers them.
     fn silent() -> String {

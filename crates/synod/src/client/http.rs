@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use http::header::LOCATION;
 use http::{Method, StatusCode};
-use synod_http_client::{Connection, Lines, Request};
+use synod_http::client::{Connection, Lines, Request};
 use synod_server::tls::{Client, Protocol, dial};
 
-pub use synod_http_client::{Answer, NoAnswer};
+pub use synod_http::client::{Answer, NoAnswer};
 
 /// Maximum size in bytes of an answer, or of one line of a streaming answer.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -11,11 +11,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use synod_store::LARGE_VALUE_BYTES_MIN;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::LARGE_VALUE_BYTES_MIN;
+use synod_etcd::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
-use synod_store::proto::mvccpb::KeyValue;
+use synod_etcd::proto::mvccpb::KeyValue;
 use tokio::task::{JoinHandle, spawn_local};
 
 /// Number of clients that write at the same time.

@@ -3,8 +3,8 @@
 use crate::client::grpc::{Connection, UNAVAILABLE, Watching};
 use prost::Message;
 use std::time::Duration;
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::{RequestOp, TxnRequest, TxnResponse, WatchCreateRequest};
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::{RequestOp, TxnRequest, TxnResponse, WatchCreateRequest};
 
 /// gRPC codes of requests that were refused and had no effect. Other codes, such as `Unavailable` and
 /// `DeadlineExceeded`, may also mean that a member lost track of a request in progress.

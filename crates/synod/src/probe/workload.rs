@@ -12,14 +12,14 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_check::history::{Call, Header, History, Operation, Outcome, Reply};
-use synod_protocols::rng::Rng;
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::response_op::Response;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::response_op::Response;
+use synod_etcd::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
+use synod_protocols::rng::Rng;
 
 mod append;
 mod bank;
@@ -506,7 +506,7 @@ fn at_revision(mut reply: Reply, answer: &TxnResponse, exclusive: bool) -> Reply
     reply
 }
 
-fn versions(kv: &synod_store::proto::mvccpb::KeyValue) -> Map<String, Value> {
+fn versions(kv: &synod_etcd::proto::mvccpb::KeyValue) -> Map<String, Value> {
     let versions = json!({"create": kv.create_revision, "mod": kv.mod_revision, "version": kv.version});
     versions.as_object().cloned().unwrap_or_default()
 }

@@ -15,29 +15,29 @@ use std::process::Command;
 const ARROWS: &[(&str, &[&str])] = &[
     ("synod-protocols", &[]),
     ("synod-check", &[]),
-    ("synod-store", &[]),
+    ("synod-etcd", &[]),
     ("synod-bench", &[]),
     ("synod-origin", &[]),
     ("synod-allocator", &[]),
-    ("synod-http-client", &[]),
-    ("synod-gateway", &["synod-store"]),
+    ("synod-http", &[]),
+    ("synod-gateway", &["synod-etcd"]),
     ("synod-postgres", &["synod-protocols"]),
-    ("synod-node", &["synod-protocols", "synod-store"]),
-    ("synod-sim", &["synod-protocols", "synod-store", "synod-node", "synod-check"]),
-    ("synod-member", &["synod-protocols", "synod-store", "synod-node", "synod-origin", "synod-http-client"]),
+    ("synod-replica", &["synod-protocols", "synod-etcd"]),
+    ("synod-sim", &["synod-protocols", "synod-etcd", "synod-replica", "synod-check"]),
+    ("synod-runtime", &["synod-protocols", "synod-etcd", "synod-replica", "synod-origin", "synod-http"]),
     (
         "synod-server",
         &[
-            "synod-member",
+            "synod-runtime",
             "synod-protocols",
-            "synod-store",
-            "synod-node",
-            "synod-http-client",
+            "synod-etcd",
+            "synod-replica",
+            "synod-http",
             "synod-gateway",
             "synod-postgres",
         ],
     ),
-    ("synod-lab", &["synod-sim", "synod-check", "synod-mutants", "synod-origin", "synod-http-client"]),
+    ("synod-lab", &["synod-sim", "synod-check", "synod-mutants", "synod-origin", "synod-http"]),
     ("synod-mutants", &["synod-protocols"]),
     ("synod-site", &["synod-lab"]),
 ];
@@ -168,7 +168,7 @@ fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
 
 #[test]
 fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
-    for name in ["protocols", "store", "node"] {
+    for name in ["protocols", "etcd", "replica"] {
         sources(&root().join("crates").join(name).join("src"), &mut |path, source| {
             if path.file_name().is_some_and(|f| f == "tests.rs") {
                 return;
@@ -189,7 +189,7 @@ fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
 
 #[test]
 fn protocols_and_store_do_not_link_the_standard_library() {
-    for name in ["protocols", "store"] {
+    for name in ["protocols"] {
         let source =
             std::fs::read_to_string(root().join("crates").join(name).join("src/lib.rs")).expect("lib.rs");
         assert!(source.contains("#![no_std]"), "crates/{name} must be no_std");

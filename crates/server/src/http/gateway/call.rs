@@ -1,20 +1,20 @@
 //! gRPC client of this member, over a connection in memory.
 
-use crate::base::spawn_local;
+use crate::etcd::{Member, STOPPED, api};
 use crate::http::decoded;
-use crate::store::{Member, STOPPED, etcd};
 use crate::transport::Caller;
 use crate::transport::grpc::{PREFIX_BYTES, frame};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
+use prost_reflect::MethodDescriptor;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::LocalKey;
-use synod_gateway::Method;
-use synod_store::{Code, Refusal};
+use synod_etcd::{Code, Refusal};
+use synod_runtime::base::spawn_local;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Capacity of the connection in each direction, in bytes.
@@ -64,7 +64,7 @@ impl Responses {
     pub(super) async fn to(
         member: &Rc<Member>,
         caller: &Caller,
-        method: &Method,
+        method: &MethodDescriptor,
         headers: &HeaderMap,
         requests: Vec<Bytes>,
     ) -> Result<Responses, Refusal> {
@@ -76,7 +76,7 @@ impl Responses {
         let room = enter(&ROOM, calls_max).await?;
         let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
         // As in etcd, calls of the JSON API need a token, also with a certificate.
-        etcd::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
+        api::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(if method.is_server_streaming() {
@@ -165,7 +165,7 @@ async fn enter(
 
 /// True for streams, and for calls that wait for a lock or an election. They must not keep others from being
 /// served.
-fn is_long(method: &Method) -> bool {
+fn is_long(method: &MethodDescriptor) -> bool {
     method.is_server_streaming() || !method.parent_service().full_name().starts_with("etcdserverpb.")
 }
 

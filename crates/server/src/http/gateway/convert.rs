@@ -1,8 +1,8 @@
 //! Scheduling of conversions between JSON and protobuf.
 
-use crate::store::STOPPED;
+use crate::etcd::STOPPED;
 use std::sync::Arc;
-use synod_store::Refusal;
+use synod_etcd::Refusal;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 

@@ -1,14 +1,15 @@
 //! etcd's JSON API: gRPC calls as HTTP requests, below `/v3`.
 //!
 //! As in etcd, the gateway is a gRPC client of its own member, here over a connection in memory. Permissions,
-//! limits and errors are therefore those of gRPC. `synod-gateway` has the paths, and converts the messages.
+//! limits and errors are therefore those of gRPC. A new gRPC call needs only a line in `routes.rs`.
 
 mod call;
 mod convert;
+pub(super) mod routes;
+mod schema;
 
 use super::body_bytes_max;
-use crate::base::spawn_local;
-use crate::store::Member;
+use crate::etcd::Member;
 use crate::transport::Caller;
 use crate::transport::http1::{Content, body, respond, text};
 use call::Responses;
@@ -17,7 +18,8 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use serde_json::json;
 use std::rc::Rc;
-use synod_store::{Code, Refusal};
+use synod_etcd::{Code, Refusal};
+use synod_runtime::base::spawn_local;
 use tokio::sync::mpsc;
 
 /// Maximum number of lines of a streamed response that wait for the client. The gRPC call waits when it is
@@ -30,7 +32,7 @@ pub(super) async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Content> {
-    let Some(method) = synod_gateway::method(request.uri().path()) else {
+    let Some(method) = routes::method(request.uri().path()) else {
         return text(StatusCode::NOT_FOUND, "Not Found");
     };
     if request.method() != Method::POST {
@@ -45,7 +47,7 @@ pub(super) async fn answer(
 async fn forward(
     member: &Rc<Member>,
     caller: &Caller,
-    method: &'static synod_gateway::Method,
+    method: &'static prost_reflect::MethodDescriptor,
     request: Request<Incoming>,
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
@@ -55,13 +57,13 @@ async fn forward(
             _ => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time"),
         },
     )?;
-    let requests = convert::run(body.len(), move || synod_gateway::requests(&body, method)).await?;
+    let requests = convert::run(body.len(), move || schema::requests(&body, method)).await?;
     let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
         return Ok(stream(responses, method).await);
     }
     let message = responses.next().await?.unwrap_or_default();
-    let json = convert::run(message.len(), move || synod_gateway::response(message, method)).await?;
+    let json = convert::run(message.len(), move || schema::response(message, method)).await?;
     Ok(respond(StatusCode::OK, "application/json", json))
 }
 
@@ -74,7 +76,10 @@ fn refused(refusal: &Refusal) -> Response<Content> {
 }
 
 /// Responds with one line for each message of a call.
-async fn stream(mut responses: Responses, method: &'static synod_gateway::Method) -> Response<Content> {
+async fn stream(
+    mut responses: Responses,
+    method: &'static prost_reflect::MethodDescriptor,
+) -> Response<Content> {
     // As in etcd, the call's first message determines the status.
     let first = next_line(&mut responses, method).await;
     let status = first.as_ref().err().map_or(StatusCode::OK, |refusal| http_status(refusal.code));
@@ -107,11 +112,11 @@ async fn stream(mut responses: Responses, method: &'static synod_gateway::Method
 
 async fn next_line(
     responses: &mut Responses,
-    method: &'static synod_gateway::Method,
+    method: &'static prost_reflect::MethodDescriptor,
 ) -> Result<Option<String>, Refusal> {
     let Some(message) = responses.next().await? else { return Ok(None) };
     convert::run(message.len(), move || {
-        let result = synod_gateway::response(message, method)?;
+        let result = schema::response(message, method)?;
         Ok(Some(format!("{{\"result\":{result}}}\n")))
     })
     .await

@@ -5,10 +5,8 @@ use super::super::level::{in_session, seen_on_log};
 use super::super::{Call, access, keyspaces, leader, session_text};
 use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
-use crate::base::text;
-use crate::store::AskError;
-use crate::store::Member;
-use crate::store::session::{SessionError, WAIT};
+use crate::etcd::session::{SessionError, WAIT};
+use crate::etcd::{AskError, Member};
 use crate::transactions::{Branch, HostedError, RouteChoice, TIMEOUT_MAX, Transactions, Work};
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
@@ -16,13 +14,14 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::rc::Rc;
-use synod_node::ClientError;
-use synod_node::kv::KvError;
-use synod_node::processes::coordinator_of;
-use synod_node::spaces::{Model, Space, SpacesMachine, Visible};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, KeyOp, Refusal, TxnId};
 use synod_protocols::log::Index;
+use synod_replica::ClientError;
+use synod_replica::kv::KvError;
+use synod_replica::processes::coordinator_of;
+use synod_replica::spaces::{Model, Space, SpacesMachine, Visible};
+use synod_runtime::base::text;
 use tokio::time::Instant;
 
 /// The keys that a read covers.
@@ -50,7 +49,7 @@ async fn read_at<T>(
     match level {
         Model::Linearizable => keyspaces::reached(member).await?,
         // Sequential reads never go back in the common order, which makes them causal too.
-        Model::Sequential | Model::Causal => member.catch_up(seen, WAIT).await?,
+        Model::Sequential | Model::Causal => crate::etcd::session::catch_up(member, seen, WAIT).await?,
         Model::Eventual => {}
     }
     let mut must_wait = level != Model::Eventual;
@@ -60,7 +59,7 @@ async fn read_at<T>(
             return Err(keyspaces::unknown(&space.name));
         }
         let own = coordinator_of(member.config.cluster_id());
-        let visible = read(member.core.borrow().node.machine(), own).map_err(|error| disk(&error))?;
+        let visible = read(&member.state(), own).map_err(|error| disk(&error))?;
         let Some(txn) = visible.in_doubt.filter(|_| must_wait) else {
             return Ok((visible.found, member.applied_index().max(seen)));
         };
@@ -72,9 +71,9 @@ async fn read_at<T>(
 
 /// Waits until this member has applied the outcome of a prepared transaction.
 async fn wait_for_end(member: &Member, space: &Space, txn: TxnId, deadline: Instant) -> Result<(), ApiError> {
-    while member.core.borrow().node.machine().is_prepared(space.id, txn) {
+    while member.state().is_prepared(space.id, txn) {
         let left = deadline.saturating_duration_since(Instant::now());
-        match member.catch_up(member.applied_index().next(), left).await {
+        match crate::etcd::session::catch_up(member, member.applied_index().next(), left).await {
             Ok(()) if !left.is_zero() => {}
             Ok(()) | Err(SessionError::Behind { .. }) => return Err(in_doubt(txn)),
             Err(error) => return Err(error.into()),
@@ -169,7 +168,7 @@ pub(super) async fn write(
         // The leader has changed since the check above.
         Err(HostedError::NotLeader) => {
             leader::redirect(member, call)?;
-            return Err(AskError::Node(ClientError::NoLeader).into());
+            return Err(AskError::Replica(ClientError::NoLeader).into());
         }
         Err(HostedError::Unknown(name)) => return Err(keyspaces::unknown(&name)),
         ended => ended?,
@@ -215,7 +214,7 @@ fn aborted(refusal: Option<Refusal>, why: Option<String>) -> ApiError {
                 format!("`{key}` is locked by the transaction {holder}, so nothing was written: try again");
             ApiError::new(conflict, "locked", why)
         }
-        Some(Refusal::Busy) => AskError::Node(ClientError::Busy).into(),
+        Some(Refusal::Busy) => AskError::Replica(ClientError::Busy).into(),
         _ => {
             let why = why.unwrap_or_else(|| "the transaction was aborted".to_owned());
             ApiError::new(conflict, "refused", format!("nothing was written: {why}"))
@@ -224,7 +223,7 @@ fn aborted(refusal: Option<Refusal>, why: Option<String>) -> ApiError {
 }
 
 fn answered(member: &Member, space: &Space, answer: Value, index: Index) -> Response<Content> {
-    in_session(answer, member.seal().map(|seal| seal.log_token(space.id, index)))
+    in_session(answer, crate::etcd::session::seal(member).map(|seal| seal.log_token(space.id, index)))
 }
 
 fn disk(error: &dyn std::fmt::Display) -> ApiError {

@@ -16,15 +16,15 @@ pub(super) use document::paths;
 use super::access::{self, Keys};
 use super::level::{asked, bad_request};
 use super::{Call, keyspaces, no_such_path, session_text};
-use crate::base::clock;
-use crate::store::Member;
+use crate::etcd::Member;
 use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-use synod_node::spaces::{LIST_BYTES_MAX, Space};
+use synod_etcd::proto::authpb::permission::Type;
 use synod_protocols::weak::Kind;
-use synod_store::proto::authpb::permission::Type;
+use synod_replica::spaces::{LIST_BYTES_MAX, Space};
+use synod_runtime::base::clock;
 use watched::Does;
 
 /// Maximum length of a key, in bytes.
@@ -82,10 +82,9 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
 
 /// Tells watchers that a transaction or saga changes a keyspace, so its history of operations is incomplete.
 pub(super) fn tell_changed_otherwise(member: &Member, name: &str) {
-    let core = &mut *member.core.borrow_mut();
-    let space = core.node.machine().registry().space(name).map(|space| space.id.0);
+    let space = member.state().registry().space(name).map(|space| space.id.0);
     if let Some(id) = space {
-        core.events.hole(clock::now(), Some(id), "transactions");
+        member.events().hole(clock::now(), Some(id), "transactions");
     }
 }
 

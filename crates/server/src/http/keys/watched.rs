@@ -1,19 +1,17 @@
 //! Events for watchers about requests for keys: start and result of each operation, in the format of the
 //! simulator's clients.
 
-use super::super::level;
-use super::super::{Call, leader};
+use super::super::{Call, leader, level};
 use super::write::{Change, KeyWrite};
-use crate::base::clock;
-use crate::base::text;
-use crate::store::Member;
+use crate::etcd::Member;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
-use synod_node::spaces::{Model, Space};
 use synod_protocols::weak::Kind;
+use synod_replica::spaces::{Model, Space};
+use synod_runtime::base::{clock, text};
 
 /// Maximum length of a key or value in an event, in bytes. Longer ones are shown as their beginning and a
 /// hash.
@@ -48,7 +46,7 @@ pub(super) fn begin(
     let reads = matches!(does, Does::Read(..));
     let mut watched = Watched { numbers: Vec::new(), reads };
     let is_elsewhere = || !reads && space.model.is_on_log() && leader::redirect(member, call).is_err();
-    if !member.core.borrow().events.watched() || is_elsewhere() {
+    if !member.events().watched() || is_elsewhere() {
         return watched;
     }
     // Evaluated only for operations that are shown.
@@ -61,7 +59,7 @@ pub(super) fn begin(
         operation["session"] = session.into();
         operation
     };
-    let (now, events) = (clock::now(), &mut member.core.borrow_mut().events);
+    let (now, events) = (clock::now(), &mut member.events());
     let mut begins = |describe: &dyn Fn() -> Value| events.operation_begins(now, || with_common(describe()));
     match does {
         Does::Read(kind, key) => {
@@ -91,7 +89,7 @@ impl Watched {
                 (if nobody_knows && !self.reads { "unknown" } else { "fail" }, json!({"error": code}))
             }
         };
-        let (now, events) = (clock::now(), &mut member.core.borrow_mut().events);
+        let (now, events) = (clock::now(), &mut member.events());
         for number in self.numbers {
             events.operation_ends(now, number, phase, said.clone());
         }

@@ -4,19 +4,19 @@ use super::super::level::{self, bad_request, in_session};
 use super::super::{Call, session_text};
 use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List};
-use crate::base::text;
-use crate::member::weak::{self, WeakError};
-use crate::store::Member;
-use crate::store::session::{Seal, SessionError};
+use crate::etcd::Member;
+use crate::etcd::session::{Seal, SessionError};
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 use std::rc::Rc;
-use synod_node::spaces::{Model, Space};
 use synod_protocols::Wire;
 use synod_protocols::weak::token::open;
 use synod_protocols::weak::{Content as Held, KeyspaceId, Kind, Name, Refusal, Write};
+use synod_replica::spaces::{Model, Space};
+use synod_runtime::base::text;
+use synod_runtime::runtime::weak::{self, WeakError};
 
 /// A request's session, if its keyspace has sessions.
 ///
@@ -36,7 +36,7 @@ impl Session {
         let waits = level == Model::Causal;
         if let Some(token) = shown.as_ref().filter(|_| !waits) {
             // Verify the token before returning it.
-            let Seal { secret, cluster } = member.seal_of_shown()?;
+            let Seal { secret, cluster } = crate::etcd::session::seal_of_shown(member)?;
             open(token, secret, cluster, KeyspaceId(space.id.0)).map_err(SessionError::Token)?;
         }
         Ok(Session { shown, waits })

@@ -1,16 +1,16 @@
 //! Metrics under etcd's names, for dashboards and alerts that were made for etcd. Contains only those with
 //! the same meaning.
 
-use crate::base::{MetricType, Metrics, resident_bytes};
-use crate::store::Member;
-use crate::store::etcd::{VERSION, is_learning};
+use crate::etcd::Member;
+use crate::etcd::api::{VERSION, is_learning};
 use crate::transport::Clients;
+use synod_runtime::base::{MetricType, Metrics, resident_bytes};
 
 /// Adds the metrics. `disk_bytes` are the size of the state's files, and the part of it that holds data.
 pub(super) fn write(member: &Member, disk_bytes: (u64, u64), out: &mut Metrics) {
     write_server(member, out);
     write_store(member, disk_bytes, out);
-    write_calls(&member.calls.borrow().clients, out);
+    write_calls(&member.service().clients, out);
     if let Some(bytes) = resident_bytes() {
         out.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
     }
@@ -49,14 +49,14 @@ fn write_server(member: &Member, out: &mut Metrics) {
         "Index of the last log entry applied to the state.",
         status.applied.0,
     );
-    out.gauge("etcd_server_proposals_pending", "Requests in progress.", member.calls.borrow().waiting());
+    out.gauge("etcd_server_proposals_pending", "Requests in progress.", member.service().waiting());
     out.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", status.bytes_written);
 }
 
 fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
-    let (watchers, behind) = member.calls.borrow().watchers();
-    let core = member.core.borrow();
-    let store = core.node.machine().store();
+    let (watchers, behind) = member.service().watchers();
+    let state = member.state();
+    let store = state.store();
     let (puts, deletions) = store.written();
     let number = |value: i64| u64::try_from(value).unwrap_or_default();
     out.gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the state on disk.", size);

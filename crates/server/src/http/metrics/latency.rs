@@ -1,8 +1,8 @@
 //! Metrics that show where writes lose time. docs/operations.md explains how to read them.
 
-use crate::base::{MetricType, Metrics, ThreadTimes, thread_times};
-use crate::store::Member;
+use crate::etcd::Member;
 use std::time::Duration;
+use synod_runtime::base::{MetricType, Metrics, ThreadTimes, thread_times};
 
 pub(super) fn write(member: &Member, out: &mut Metrics) {
     let counters = &member.counters;

@@ -3,13 +3,13 @@
 mod etcd;
 mod latency;
 
-use crate::base::{MetricType, Metrics};
-use crate::disk::InFiles;
-use crate::store::Member;
-use crate::store::etcd::disk_bytes;
-use crate::transport::Link;
+use crate::etcd::Member;
+use crate::etcd::api::disk_bytes;
+use synod_etcd::RECENT_BYTES_MAX;
 use synod_protocols::log::LogLimits;
-use synod_store::RECENT_BYTES_MAX;
+use synod_runtime::base::{MetricType, Metrics};
+use synod_runtime::disk::InFiles;
+use synod_runtime::transport::Link;
 
 /// Returns all metrics in Prometheus' text format.
 pub(super) fn text(member: &Member) -> String {
@@ -22,7 +22,7 @@ pub(super) fn text(member: &Member) -> String {
     write_state(member, size, &mut out);
     write_memory(member, &mut out);
     write_peers(member, &mut out);
-    member.core.borrow().weak.metrics(&mut out);
+    member.weak().metrics(&mut out);
     latency::write(member, &mut out);
     etcd::write(member, (size, in_use), &mut out);
     out.finish()
@@ -30,7 +30,7 @@ pub(super) fn text(member: &Member) -> String {
 
 fn write_consensus(member: &Member, out: &mut Metrics) {
     let (status, counters) = (member.status(), &member.counters);
-    let is_ready = member.problem().is_none();
+    let is_ready = crate::etcd::disk_alarm::problem(member).is_none();
     out.flag("synod_ready", "1 if this member can serve clients.", is_ready);
     out.flag("synod_has_leader", "1 if a leader is known.", status.log.leader.is_some());
     out.flag("synod_is_leader", "1 if this member is the leader.", status.log.leader == Some(member.id));
@@ -72,7 +72,7 @@ fn write_consensus(member: &Member, out: &mut Metrics) {
 }
 
 fn write_clients(member: &Member, out: &mut Metrics) {
-    let calls = member.calls.borrow();
+    let calls = member.service();
     let (clients, config) = (&calls.clients, &member.config);
     out.counter("synod_commands_total", "Answered write requests.", calls.figures.commands);
     out.counter("synod_reads_total", "Answered read requests.", calls.figures.reads);
@@ -116,7 +116,7 @@ fn write_clients(member: &Member, out: &mut Metrics) {
 }
 
 fn write_disk_space(member: &Member, out: &mut Metrics) {
-    let disk = member.calls.borrow().disk_alarm();
+    let disk = member.service().disk_alarm();
     out.gauge(
         "synod_disk_free_bytes",
         "Free space on the file system of the data directory.",
@@ -131,12 +131,12 @@ fn write_disk_space(member: &Member, out: &mut Metrics) {
 }
 
 fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
-    let core = member.core.borrow();
-    let store = core.node.machine().store();
+    let state = member.state();
+    let store = state.store();
     out.gauge("synod_keys", "Number of keys.", store.key_count());
     out.gauge("synod_leases", "Number of leases.", store.leases().len());
     // Ignore the error: a state that cannot be read also fails requests.
-    let (entries, bytes) = core.node.machine().journals_size().unwrap_or_default();
+    let (entries, bytes) = state.journals_size().unwrap_or_default();
     out.gauge("synod_journal_entries", "Records of transactions and sagas in the state.", entries);
     out.gauge("synod_journal_bytes", "Size of the records of transactions and sagas.", bytes);
     out.gauge("synod_state_disk_bytes", "Size of the state on disk.", disk_bytes);
@@ -163,8 +163,8 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
 /// Adds everything that can use much memory, with its limit. docs/configuration.md has the same list.
 fn write_memory(member: &Member, out: &mut Metrics) {
     let (status, config) = (member.status(), &member.config);
-    let (core, calls) = (member.core.borrow(), member.calls.borrow());
-    let store = core.node.machine().store();
+    let (state, calls) = (member.state(), member.service());
+    let store = state.store();
     let log = LogLimits::default();
     for (name, help, (used, limit)) in [
         (
@@ -213,7 +213,7 @@ fn write_peers(member: &Member, out: &mut Metrics) {
 
     let mut write = |name: &str, kind: MetricType, help: &str, value: fn(&Link) -> u64| {
         out.describe(name, kind, help);
-        for (peer, link) in &member.core.borrow().links {
+        for (peer, link) in member.links().iter() {
             out.sample(name, &[("peer", &peer.to_string())], value(link));
         }
     };

@@ -1,10 +1,10 @@
 //! Assembles the OpenAPI document, and describes what all operations have in common.
 
+use crate::etcd::{Access, Route};
 use crate::http::codes::CODES;
 use crate::http::{
     access, fault, health, keys, keyspaces, level, messages, observe, participants, sagas, transactions,
 };
-use crate::store::{Access, Route};
 use serde_json::{Map, Value, json};
 
 /// Assembles the document.
@@ -86,7 +86,7 @@ fn merge(into: &mut Map<String, Value>, more: Value) {
     }
 }
 
-/// Schema for bytes in JSON, as written by [`text`](crate::base::text).
+/// Schema for bytes in JSON, as written by [`text`](synod_runtime::base::text).
 fn text_schema() -> Value {
     json!({
         "description": "A string, or an object with base64 if the bytes are not UTF-8.",
@@ -197,7 +197,7 @@ pub(in crate::http) fn query_parameter(
 
 /// Describes the parameters for consistency level and session.
 pub(in crate::http) fn level_parameters() -> [Value; 3] {
-    let levels = synod_node::spaces::Model::ALL.map(|level| level.to_string());
+    let levels = synod_replica::spaces::Model::ALL.map(|level| level.to_string());
     let description = "Consistency level of the request, at most as strong as the keyspace's model, which is \
         the default.";
     let schema = json!({"type": "string", "enum": levels});

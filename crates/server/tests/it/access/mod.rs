@@ -12,11 +12,11 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_etcd::prefix_end;
+use synod_etcd::proto::authpb::permission::Type;
+use synod_etcd::proto::authpb::{Permission, Scope};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::basic_authorization;
-use synod_store::prefix_end;
-use synod_store::proto::authpb::permission::Type;
-use synod_store::proto::authpb::{Permission, Scope};
-use synod_store::proto::etcdserverpb as pb;
 
 /// A client of one member. The password of each user is its name.
 #[derive(Clone)]

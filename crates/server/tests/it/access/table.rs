@@ -5,8 +5,8 @@ use Least::{Grants, Nobody, Root, User};
 use Type::{Read, Readwrite, Write};
 use prost_reflect::DescriptorPool;
 use std::collections::BTreeSet;
+use synod_etcd::proto::{SCHEMA, v3electionpb as election, v3lockpb as lock};
 use synod_server::PERMISSIONS;
-use synod_store::proto::{SCHEMA, v3electionpb as election, v3lockpb as lock};
 
 /// The least privileged client that may make a request.
 enum Least {

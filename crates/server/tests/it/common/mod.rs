@@ -13,8 +13,8 @@ use prost::Message;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Config, Error, MemberAddress, Server, local_addresses};
-use synod_store::proto::etcdserverpb as pb;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Generates a test of each function for every protocol. The function receives the protocol's name.

@@ -4,8 +4,8 @@ use super::{TIMEOUT, connected, framed};
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use std::time::Duration;
-use synod_store::proto::etcdserverpb as pb;
-use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::runtime::{Builder, Runtime};
 
 /// A streamed call on a connection of its own. The connection is served only while a test waits for a

@@ -5,7 +5,7 @@ use crate::client::lines;
 use crate::common::*;
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_store::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 /// Keys in base64.
 const A: &str = "YQ==";

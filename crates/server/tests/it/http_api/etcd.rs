@@ -4,7 +4,7 @@ use super::{cluster, create, surely};
 use crate::common::*;
 use prost::Message;
 use std::time::{Duration, Instant};
-use synod_store::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb as pb;
 
 /// Makes a call with `synod-session` in its metadata. Returns the response and the session's next token, or
 /// the status.

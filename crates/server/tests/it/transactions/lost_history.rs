@@ -7,8 +7,8 @@ use super::*;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{RevisionBump, new_token, recover, restore_snapshot};
-use synod_store::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token;

@@ -8,8 +8,8 @@ use crate::common::*;
 use serde_json::{Value, json};
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::Config;
-use synod_store::proto::etcdserverpb as pb;
 
 on_every_protocol! {
     a_new_member_catches_up_although_the_leader_has_no_replica;

@@ -5,12 +5,12 @@ use crate::engine::{Host, Machine, MachineInput, Outbox, OutboxOf};
 use crate::script::DiskAction;
 use bytes::Bytes;
 use litemap::LiteMap;
-use synod_node::spaces::SpaceId;
 use synod_protocols::commit::{ByParticipant, Decision};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaId;
 use synod_protocols::wire::{DecodeError, Reader};
 use synod_protocols::{Describe, NodeId, Process, Rng, Time, Wire};
+use synod_replica::spaces::SpaceId;
 
 /// Operations of a transaction, by bank.
 pub(super) type Branches = LiteMap<NodeId, Vec<BankOp>>;

@@ -15,19 +15,19 @@ use crate::worlds::cluster::member::records_in;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::time::Duration;
-use synod_node::kv::AnyMap;
-use synod_node::processes::{
-    self, Failure, HostConfig, Notice, Outcome, ProcessHost, ProcessMessage, ProposalId,
-};
-use synod_node::spaces::{Command, Model, Response, Secret, SpacesMachine};
-use synod_node::{
-    Bootstrap, ClusterId, Disk, DiskCommand, DiskReply, Input, Introduction, LogProtocol, Node, NodeConfig,
-    NodeLimits, Outbox, PeerMessage, Reply, Request,
-};
 use synod_protocols::commit::{self, ByParticipant, Decision, KeyOp, ParticipantEvent};
 use synod_protocols::log::{LogLimits, Role, Ticket, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{DecodeError, Describe, LinkSession, NodeId, Reader, Rng, Time, Wire};
+use synod_replica::kv::AnyMap;
+use synod_replica::processes::{
+    self, Failure, HostConfig, Notice, Outcome, ProcessHost, ProcessMessage, ProposalId,
+};
+use synod_replica::spaces::{Command, Model, Response, Secret, SpacesMachine};
+use synod_replica::{
+    Bootstrap, ClusterId, Disk, DiskCommand, DiskReply, Input, Introduction, LogProtocol, Outbox,
+    PeerMessage, Replica, ReplicaConfig, ReplicaLimits, Reply, Request,
+};
 
 /// Id of the coordinator in messages. It is above the ids of all keyspaces, which are log indexes.
 const COORDINATOR: NodeId = NodeId(1_000_000);
@@ -66,7 +66,7 @@ pub(super) struct LogMember {
 
 /// State that a crash loses.
 struct Running {
-    node: Node<SpacesMachine>,
+    node: Replica<SpacesMachine>,
     processes: ProcessHost,
     /// The append that waits for its sync, and the result of its write.
     append: Option<UnsyncedAppend>,
@@ -115,10 +115,10 @@ impl LogMember {
         LogMember { protocol, id, members, seed, work, disk, map, has_lived: false, steps: 0, running: None }
     }
 
-    fn node_config(&self, incarnation: u32) -> NodeConfig {
+    fn node_config(&self, incarnation: u32) -> ReplicaConfig {
         let mut rng =
             Rng::new(self.seed.wrapping_mul(1_000_003) ^ (self.id.0 << 32) ^ u64::from(incarnation));
-        NodeConfig {
+        ReplicaConfig {
             cluster: ClusterId(1),
             id: self.id,
             members: self.members.clone(),
@@ -127,7 +127,7 @@ impl LogMember {
             log: LogLimits::default(),
             priority: 1,
             lease: None,
-            limits: NodeLimits { segment_bytes: SEGMENT_BYTES, ..NodeLimits::default() },
+            limits: ReplicaLimits { segment_bytes: SEGMENT_BYTES, ..ReplicaLimits::default() },
             seed: rng.next(),
             nonce: rng.next(),
             salt: rng.next(),
@@ -211,7 +211,7 @@ impl LogMember {
             }
         }
         for notice in outbox.notices {
-            if let synod_node::Notice::Role { role, .. } = notice {
+            if let synod_replica::Notice::Role { role, .. } = notice {
                 waiting.processes.push(processes::Input::Role { leads: role == Role::Leader });
             }
         }
@@ -221,10 +221,10 @@ impl LogMember {
                 continue;
             };
             let outcome = match outcome {
-                synod_node::Outcome::Applied { index, response: Response::Process(verdict) } => {
+                synod_replica::Outcome::Applied { index, response: Response::Process(verdict) } => {
                     Ok((index, verdict))
                 }
-                synod_node::Outcome::Failed(error) => Err(error),
+                synod_replica::Outcome::Failed(error) => Err(error),
                 other => unreachable!("a proposal is answered in kind: {other:?}"),
             };
             waiting.processes.push(processes::Input::Proposed { proposal, outcome });
@@ -429,7 +429,7 @@ impl Machine for LogMember {
         let Ok(state) = SpacesMachine::open(AnyMap::new(self.map.clone())) else { return };
         let (config, mut outbox) = (self.node_config(incarnation), Outbox::default());
         // A member whose log cannot be recovered stays down. The others replace it.
-        let Ok(node) = Node::start(self.protocol, config, &mut self.disk, state, now, &mut outbox) else {
+        let Ok(node) = Replica::start(self.protocol, config, &mut self.disk, state, now, &mut outbox) else {
             return;
         };
         self.running = Some(Running {

@@ -6,7 +6,6 @@ use super::naive::Naive;
 use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
 use crate::engine::Host;
-use synod_node::LogProtocol;
 use synod_protocols::Wire;
 use synod_protocols::commit::three_phase::{self, Site};
 use synod_protocols::commit::{
@@ -16,6 +15,7 @@ use synod_protocols::commit::{
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::{self, Orchestrator, Plan, Step};
 use synod_protocols::types::NodeId;
+use synod_replica::LogProtocol;
 
 /// Maximum number of requests for a saga step before the saga is compensated. It is low enough that faults of
 /// a few seconds cause compensation.

@@ -6,7 +6,7 @@ use super::{World, identity, leases, operator};
 use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
-use synod_node::Input;
+use synod_replica::Input;
 
 /// Timeout of a client operation, in election timeouts.
 const CLIENT_ELECTIONS: u64 = 15;
@@ -88,7 +88,7 @@ impl World<'_> {
         self.feed(index, Input::Client { ticket, request });
     }
 
-    pub(super) fn on_reply(&mut self, index: u8, reply: synod_node::Reply<Machine>) {
+    pub(super) fn on_reply(&mut self, index: u8, reply: synod_replica::Reply<Machine>) {
         if reply.ticket == identity::UNAWAITED {
             return;
         }
@@ -99,7 +99,7 @@ impl World<'_> {
             return self.on_operator_reply(attempt, reply.outcome);
         }
         let number = reply.ticket.0 as u32;
-        if let synod_node::Outcome::Applied { index: entry, .. } = &reply.outcome {
+        if let synod_replica::Outcome::Applied { index: entry, .. } = &reply.outcome {
             self.checkers.on_acknowledged(self.run.now, index, entry.0);
         }
         if self.clients.count_reply(number) > 1 {

@@ -5,18 +5,18 @@ use crate::script::{HandOperation, Script, Workload};
 use bytes::Bytes;
 use std::sync::Arc;
 use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome as Answered, Recorder, Reply};
-use synod_node::spaces::{self, Answer, Query, SpacesMachine};
-use synod_node::{ClientError, Outcome, Request, kv};
-use synod_protocols::log::Ticket;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
-use synod_store::{Command, Response};
+use synod_etcd::{Command, Response};
+use synod_protocols::log::Ticket;
+use synod_replica::spaces::{self, Answer, Query, SpacesMachine};
+use synod_replica::{ClientError, Outcome, Request, kv};
 
 /// State machine of a simulated member: the one of the server.
 pub(crate) type Machine = SpacesMachine;
 /// Request of a client to a member.
-pub(crate) type Ask = Request<<Machine as synod_node::StateMachine>::Query>;
+pub(crate) type Ask = Request<<Machine as synod_replica::StateMachine>::Query>;
 
 /// Origin of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,13 +11,13 @@ use synod_check::answer::Answer;
 use synod_check::history::{Call, Header, History, Nanos, Outcome as Answered, Recorder, Reply};
 use synod_check::judge::{Consistency, Object, judge};
 use synod_check::linearizable::Limits;
-use synod_node::{ClientError, Outcome, Request, spaces};
-use synod_store::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use synod_store::proto::etcdserverpb::request_op::Request as Operation;
-use synod_store::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use synod_store::proto::mvccpb::Event;
-use synod_store::proto::mvccpb::event::EventType;
-use synod_store::{Command, Response};
+use synod_etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use synod_etcd::proto::etcdserverpb::request_op::Request as Operation;
+use synod_etcd::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use synod_etcd::proto::mvccpb::Event;
+use synod_etcd::proto::mvccpb::event::EventType;
+use synod_etcd::{Command, Response};
+use synod_replica::{ClientError, Outcome, Request, spaces};
 
 /// Creates the recorder. The header tells the checker how wrong the clocks of this script may be.
 pub(super) fn recorder(script: &Script) -> Recorder {

@@ -10,9 +10,9 @@
 use crate::script::DiskAction;
 use bytes::Bytes;
 use litemap::LiteMap;
-use synod_node::{Closing, Disk, DiskFault, SegmentId, sync_append};
 use synod_protocols::Rng;
 use synod_protocols::log::Ticket;
+use synod_replica::{Closing, Disk, DiskFault, SegmentId, sync_append};
 
 /// Size of a sector in bytes. A disk writes a sector completely or not at all, unless a script injects a torn
 /// write.

@@ -6,9 +6,9 @@ use crate::engine::{MachineState, Machines, Run, member};
 use crate::report::event::Event;
 use crate::script::dice::{Purpose, dice};
 use crate::script::{DiskAction, HandOperation, Member, OperatorChange};
-use synod_node::Input;
 use synod_protocols::Time;
 use synod_protocols::log::Role;
+use synod_replica::Input;
 
 impl<'a> Machines<'a> for World<'a> {
     fn as_machines(&mut self) -> &mut (dyn Machines<'a> + '_) {

@@ -1,7 +1,7 @@
 //! Identity of data directories: admission of blank ones, and verification of members that restart.
 //!
-//! The decisions are made by the server's code: [`synod_node::founding`] and
-//! [`Node::judge`](synod_node::Node::judge). Here, queries about a blank directory and their answers take no
+//! The decisions are made by the server's code: [`synod_replica::founding`] and
+//! [`Replica::judge`](synod_replica::Replica::judge). Here, queries about a blank directory and their answers take no
 //! time. The tests of `founding` deliver them in every order.
 
 use super::World;
@@ -9,11 +9,11 @@ use crate::engine::queue::Due;
 use crate::engine::{Machines, NEVER, member};
 use crate::report::event::Event;
 use crate::script::dice::{Purpose, dice};
-use synod_node::founding::{AdmissionDecision, Answer, Decision, answer_blank, decide, decide_admission};
-use synod_node::identity::{Charter, Identity, LogState};
-use synod_node::{Change, ClusterId, Input, Introduction, Request, Start};
 use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::{Incarnation, NodeId};
+use synod_replica::founding::{AdmissionDecision, Answer, Decision, answer_blank, decide, decide_admission};
+use synod_replica::identity::{Charter, Identity, LogState};
+use synod_replica::{Change, ClusterId, Input, Introduction, Request, Start};
 
 /// Ticket of requests whose reply is ignored. It is above those of clients and the operator.
 pub(super) const UNAWAITED: Ticket = Ticket(1 << 63);

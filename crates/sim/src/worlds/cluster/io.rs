@@ -5,9 +5,9 @@ use crate::engine::member;
 use crate::engine::queue::Due;
 use crate::report::event::Event;
 use crate::script::dice::{Purpose, dice, draw};
-use synod_node::{DiskCommand, Input, PeerSend};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Describe, NodeId};
+use synod_replica::{DiskCommand, Input, PeerSend};
 
 /// Duration of a write without a sync, in nanoseconds.
 const WRITE_NANOS: u64 = 50_000;

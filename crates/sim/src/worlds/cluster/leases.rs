@@ -10,11 +10,11 @@ use crate::script::dice::{Purpose, dice};
 use crate::script::units::{SECOND, Span};
 use crate::script::{Action, ClockFault, Script};
 use synod_check::history::{Call, Handle, Nanos};
-use synod_node::expiry::DRIFT_PPM;
-use synod_node::{Input, Outcome, Request, spaces};
+use synod_etcd::proto::etcdserverpb::LeaseGrantRequest;
+use synod_etcd::{Command, Response};
 use synod_protocols::log::Ticket;
-use synod_store::proto::etcdserverpb::LeaseGrantRequest;
-use synod_store::{Command, Response};
+use synod_replica::expiry::DRIFT_PPM;
+use synod_replica::{Input, Outcome, Request, spaces};
 
 /// First ticket of these clients, above those of the operator.
 const TICKETS_FROM: u64 = 1 << 40;

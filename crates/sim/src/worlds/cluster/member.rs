@@ -10,16 +10,16 @@ use crate::script::dice::{Purpose, dice};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_node::founding::Applicant;
-use synod_node::frame::{FRAME_HEADER_BYTES, FrameKind, SEGMENT_HEADER_BYTES, peek_frame_header};
-use synod_node::identity::{Admission, Digits, Identity, MemberRecord};
-use synod_node::kv::AnyMap;
-use synod_node::{
-    AnyRecord, Disk, DiskCommand, DiskFault, DiskReply, Input, LogProtocol, Node, NodeConfig, NodeLimits,
-    Outbox, SegmentId, StartError, sync_append,
-};
 use synod_protocols::log::{Lease, LogLimits, Timing};
 use synod_protocols::{DecodeError, Reader, Time};
+use synod_replica::founding::Applicant;
+use synod_replica::frame::{FRAME_HEADER_BYTES, FrameKind, SEGMENT_HEADER_BYTES, peek_frame_header};
+use synod_replica::identity::{Admission, Digits, Identity, MemberRecord};
+use synod_replica::kv::AnyMap;
+use synod_replica::{
+    AnyRecord, Disk, DiskCommand, DiskFault, DiskReply, Input, LogProtocol, Outbox, Replica, ReplicaConfig,
+    ReplicaLimits, SegmentId, StartError, sync_append,
+};
 
 /// Maximum time that a client's request waits inside a member, in election timeouts.
 pub(super) const REQUEST_ELECTIONS: u32 = 10;
@@ -41,7 +41,7 @@ pub(crate) enum Membership {
 pub(crate) struct Member {
     protocol: LogProtocol,
     /// `None` while the member is down.
-    pub(crate) node: Option<Node<Machine>>,
+    pub(crate) node: Option<Replica<Machine>>,
     pub(crate) membership: Membership,
     /// Storage of the state machine.
     pub(crate) map: SimMap,
@@ -228,7 +228,7 @@ impl Member {
         let identity = self.identity.as_ref().expect("a machine starts when it knows whose its files are");
         let millis = |span: crate::script::units::Span| Duration::from_nanos(span.0);
         let election = millis(script.election);
-        let config = NodeConfig {
+        let config = ReplicaConfig {
             cluster: identity.charter.cluster,
             id: identity.member,
             members: identity.charter.founders(),
@@ -243,13 +243,13 @@ impl Member {
             },
             priority: 1,
             lease: script.lease.map(|drift| Lease { drift_ppm: drift.0 }),
-            limits: NodeLimits {
+            limits: ReplicaLimits {
                 request_timeout: election * REQUEST_ELECTIONS,
                 segment_bytes: script.segment,
                 batch_bytes_max: script.limits.part_bytes as usize,
                 commit_bytes_max: script.limits.part_bytes as usize,
                 snapshot_part_bytes: script.limits.part_bytes as usize,
-                ..NodeLimits::default()
+                ..ReplicaLimits::default()
             },
             seed: dice(script.seed, Purpose::Incarnation, index.into(), 0, self.state.incarnation.into())
                 .next(),
@@ -260,8 +260,14 @@ impl Member {
         };
         let machine = Machine::open(AnyMap::new(self.map.clone()))
             .map_err(|error| StartError::Machine(error.to_string()))?;
-        self.node =
-            Some(Node::start(self.protocol, config, &mut self.disk, machine, self.state.clock.at(now), out)?);
+        self.node = Some(Replica::start(
+            self.protocol,
+            config,
+            &mut self.disk,
+            machine,
+            self.state.clock.at(now),
+            out,
+        )?);
         Ok(())
     }
 

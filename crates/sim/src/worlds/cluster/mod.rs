@@ -33,9 +33,9 @@ use leases::Leases;
 use member::Member;
 use operator::Operator;
 use synod_check::history::Recorder;
-use synod_node::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage};
 use synod_protocols::log::{LogStatus, Role, Ticket};
 use synod_protocols::{LinkSession, NodeId};
+use synod_replica::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage};
 use watching::Watching;
 
 /// The complete state of a simulated cluster.

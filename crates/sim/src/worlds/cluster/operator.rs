@@ -11,10 +11,10 @@ use crate::engine::queue::Due;
 use crate::report::event::Event;
 use crate::script::{Member, OperatorChange};
 use std::collections::VecDeque;
-use synod_node::identity::Admission;
-use synod_node::{Change, ClientError, Input, Outcome, Request};
 use synod_protocols::NodeId;
 use synod_protocols::log::{ChangeRefusal, MembershipChange, Ticket};
+use synod_replica::identity::Admission;
+use synod_replica::{Change, ClientError, Input, Outcome, Request};
 
 /// Time that the operator waits for an answer, in election timeouts. It is slightly longer than a member
 /// keeps a request.

@@ -3,11 +3,11 @@
 use super::World;
 use crate::engine::member;
 use crate::report::event::{Event, LOG_SHOWN, NodeState};
-use synod_node::{AnyLog, sessions};
+use synod_etcd::Command;
 use synod_protocols::ballot::ID_BOUND;
 use synod_protocols::log::{Index, LogStatus, Payload, Role};
 use synod_protocols::viewstamped::ViewNumber;
-use synod_store::Command;
+use synod_replica::{AnyLog, sessions};
 
 impl World<'_> {
     /// Writes a member's state to the trace if it has changed.
@@ -128,7 +128,7 @@ fn label(payload: &Payload) -> String {
     };
     let Ok((_, command)) = sessions::open(bytes.clone()) else { return format!("{} bytes", bytes.len()) };
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(16)]).into_owned();
-    match Command::decode(synod_store::entry_content(command)) {
+    match Command::decode(synod_etcd::entry_content(command)) {
         Ok(Command::Put(put)) => format!("{}={}", text(&put.key), text(&put.value)),
         Ok(Command::DeleteRange(delete)) => format!("delete {}", text(&delete.key)),
         Ok(Command::Txn(txn)) => match txn.compare.first() {

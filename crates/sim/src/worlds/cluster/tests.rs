@@ -4,8 +4,8 @@ use super::World;
 use crate::script::{Action, Member, Target, Timed};
 use crate::{NoTrace, Span, Swarm, swarm};
 use std::hash::Hasher;
-use synod_node::{AnyLog, LogProtocol, tape};
 use synod_protocols::{Fingerprint, Rng, Time};
+use synod_replica::{AnyLog, LogProtocol, tape};
 
 /// Members pause often, so that they handle many batches of several inputs, as under load.
 #[test]

@@ -4,10 +4,10 @@
 
 use super::{World, coordination};
 use bytes::Bytes;
-use synod_node::kv::AnyMap;
-use synod_store::proto::etcdserverpb::WatchCreateRequest;
-use synod_store::proto::mvccpb::Event;
-use synod_store::{Revision, Store, Watched, WatcherId, Watchers};
+use synod_etcd::proto::etcdserverpb::WatchCreateRequest;
+use synod_etcd::proto::mvccpb::Event;
+use synod_etcd::{Revision, Store, Watched, WatcherId, Watchers};
+use synod_replica::kv::AnyMap;
 
 /// Number of responses after which a client reconnects.
 const RESPONSES_MAX: u32 = 20;

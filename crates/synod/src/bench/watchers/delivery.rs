@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use synod_bench::Histogram;
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use synod_etcd::proto::etcdserverpb::{
     PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::Notify;
@@ -211,7 +211,7 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_store::proto::mvccpb::{Event, KeyValue};
+    use synod_etcd::proto::mvccpb::{Event, KeyValue};
 
     fn delivery(watchers: u64) -> Delivery {
         Delivery::new(Plan {

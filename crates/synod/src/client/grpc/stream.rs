@@ -4,8 +4,8 @@ use super::{ANSWER_BYTES_MAX, Connection, NoAnswer, Status, frame, status};
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderValue;
 use prost::Message;
-use synod_store::proto::etcdserverpb::watch_request::RequestUnion;
-use synod_store::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 /// Length of the prefix of a gRPC message, in bytes: compression flag and message length.
 const PREFIX_BYTES: usize = 5;

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use synod_check::history::{Call, Reply};
-use synod_store::proto::etcdserverpb::TxnRequest;
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::response_op::Response;
+use synod_etcd::proto::etcdserverpb::TxnRequest;
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::response_op::Response;
 
 /// Number of lists in use at the same time.
 const LISTS: u64 = 3;

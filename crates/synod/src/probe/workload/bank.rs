@@ -4,10 +4,10 @@ use super::{Client, Is, compare, decoded, key, one, operation, put, responses};
 use crate::probe::session::Lost;
 use serde_json::{Map, Value};
 use synod_check::history::{Call, Header, Reply};
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::response_op::Response;
-use synod_store::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::response_op::Response;
+use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
 
 const ACCOUNTS: u64 = 6;
 const BALANCE: i64 = 100;

@@ -5,8 +5,8 @@ use super::{Client, Is, compare, operation, revision};
 use crate::probe::session::{Lost, Session};
 use serde_json::Value;
 use synod_check::history::{Call, Reply};
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::{
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     PutRequest, StatusRequest, StatusResponse, TxnRequest,
 };

@@ -4,9 +4,9 @@
 use super::{Client, Is, compare, decoded, key, one, operation, put, responses, revision};
 use serde_json::Value;
 use synod_check::history::{Call, Header, Reply};
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::response_op::Response;
-use synod_store::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::response_op::Response;
+use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 
 const LOCK: &str = "lock";
 const RESOURCE: &str = "resource";

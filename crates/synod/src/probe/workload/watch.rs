@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use synod_check::history::{Call, Reply};
-use synod_store::prefix_end;
-use synod_store::proto::etcdserverpb::request_op::Request;
-use synod_store::proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest, WatchResponse};
-use synod_store::proto::mvccpb::Event;
-use synod_store::proto::mvccpb::event::EventType;
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest, WatchResponse};
+use synod_etcd::proto::mvccpb::Event;
+use synod_etcd::proto::mvccpb::event::EventType;
 use tokio::time::timeout;
 
 /// Maximum time that a client waits for changes before its next operation.

@@ -1,0 +1,132 @@
+//! Work of reads in parts, among many old versions, removed entries and large values.
+
+use crate::engine::Engine;
+use crate::support::{Random, compact, delete, each_seed, range};
+use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
+use synod_etcd::{Command, Revision, Store, WatcherId, Watchers};
+
+const PART: usize = 100;
+
+fn put(store: &mut Store<Engine>, key: String, value_bytes: usize) {
+    let put = PutRequest { key: key.into(), value: vec![7; value_bytes].into(), ..Default::default() };
+    store.apply(&Command::Put(put)).unwrap();
+}
+
+/// Returns a store after 5,000 puts to a number of keys, their deletion, and two other puts.
+fn with_deleted(keys: usize, is_swept: bool) -> Store<Engine> {
+    let mut store = Store::open(Engine::default()).unwrap();
+    (0..5_000).for_each(|i| put(&mut store, format!("k{}", i % keys), 1));
+    store.apply(&Command::DeleteRange(delete("k", "l"))).unwrap();
+    (0..2).for_each(|_| put(&mut store, "x".into(), 1));
+    if is_swept {
+        store.apply(&compact(store.revision().0 - 1)).unwrap();
+        store.sweep(usize::MAX).unwrap();
+    }
+    store.commit().unwrap();
+    store.map().passed.set(0);
+    store
+}
+
+fn stores() -> impl Iterator<Item = Store<Engine>> {
+    [1, 5_000].into_iter().flat_map(|keys| [false, true].map(|is_swept| with_deleted(keys, is_swept)))
+}
+
+/// Calls `part` until it returns true, and checks the work of each call. Returns the number of calls.
+fn short_parts(store: &Store<Engine>, mut part: impl FnMut() -> bool) -> usize {
+    let mut is_last = || {
+        let (is_last, passed) = (part(), store.map().passed.take());
+        assert!(passed <= 3 * PART, "a part has passed {passed} entries");
+        is_last
+    };
+    1 + std::iter::from_fn(|| (!is_last()).then_some(())).count()
+}
+
+#[test]
+fn each_part_of_a_range_passes_few_entries() {
+    for store in stores() {
+        for revision in [0, store.revision().0 - 1] {
+            for (request, count) in [(range("a", "z"), 1), (range("k0", ""), 0)] {
+                let request = RangeRequest { revision, ..request };
+                let mut reader = store.begin_range(&request).unwrap();
+                short_parts(&store, || store.read_part(&mut reader, PART).unwrap());
+                assert_eq!(reader.finish().count, count);
+            }
+        }
+    }
+}
+
+#[test]
+fn each_part_of_a_hash_passes_few_entries() {
+    for store in stores() {
+        let mut reader = store.begin_hash(Revision(0)).unwrap();
+        short_parts(&store, || store.hash_part(&mut reader, PART).unwrap());
+        assert_eq!(Ok(reader.finish()), store.fingerprint());
+    }
+}
+
+#[test]
+fn each_part_of_the_history_passes_few_entries() {
+    for mut store in stores() {
+        let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 1, watch: 0 });
+        let (key, range_end, start_revision) = ("a".into(), "z".into(), store.revision().0);
+        let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        watchers.add(id, &request, &mut store).unwrap();
+        let mut reading = None;
+        short_parts(&store, || watchers.next_part(id, &store, &mut reading, PART).unwrap().is_some());
+    }
+}
+
+#[test]
+fn a_range_at_an_earlier_revision_skips_most_versions_of_a_key() {
+    let store = with_deleted(2, false);
+    let found = store.range(&RangeRequest { revision: 2_500, ..range("k", "l") }).unwrap();
+    assert_eq!(found.kvs.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), [2_500, 2_499]);
+    assert!(store.map().passed.get() < 200);
+}
+
+#[test]
+fn a_part_reads_few_large_values() {
+    let mut store = Store::open(Engine::default()).unwrap();
+    (0..11).for_each(|i| put(&mut store, format!("k{i}"), 1 << 20));
+    for revision in [0, 11] {
+        let request = RangeRequest { revision, ..range("k", "l") };
+        let mut reader = store.begin_range(&request).unwrap();
+        assert!(short_parts(&store, || store.read_part(&mut reader, PART).unwrap()) >= 10);
+    }
+    let mut reader = store.begin_hash(Revision(0)).unwrap();
+    assert!(short_parts(&store, || store.hash_part(&mut reader, PART).unwrap()) >= 10);
+}
+
+/// Applies a random write, at times very often, and a step of the sweep.
+fn change(store: &mut Store<Engine>, random: &mut Random) {
+    let command = random.command(store.revision().0);
+    if !matches!(command, Command::Compact(_)) {
+        (0..random.pick(&[1, 1, 1, 2, 31, 70])).for_each(|_| drop(store.apply(&command)));
+    }
+    store.sweep(random.below(8) as usize).unwrap();
+    if random.one_in(4) {
+        store.commit().unwrap();
+    }
+}
+
+#[test]
+fn writes_and_the_sweep_between_parts_do_not_change_a_range_or_a_hash() {
+    each_seed(100, |seed| {
+        let random = &mut Random(seed);
+        let engine = Engine { merges: random.one_in(2), ..Engine::default() };
+        let mut store = Store::open(engine).unwrap();
+        (0..40).for_each(|_| change(&mut store, random));
+        let Revision(revision) = store.revision();
+        store.apply(&compact(1 + random.below(revision as u64) as i64)).unwrap();
+        let request = RangeRequest { revision, ..range("\0", "\0") };
+        let expected = (store.range(&request).unwrap().kvs, store.fingerprint().unwrap());
+        let mut range = store.begin_range(&request).unwrap();
+        let mut hash = store.begin_hash(Revision(0)).unwrap();
+        while !(store.read_part(&mut range, random.pick(&[1, 2, 50])).unwrap()
+            & store.hash_part(&mut hash, random.pick(&[1, 2, 50])).unwrap())
+        {
+            change(&mut store, random);
+        }
+        assert_eq!((range.finish().kvs, hash.finish()), expected);
+    });
+}

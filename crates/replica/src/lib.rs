@@ -1,0 +1,79 @@
+//! A cluster member without I/O: log frames, group commit, release of effects, apply, forwarding, sessions.
+//!
+//! A [`Replica`] combines a replicated log (any [`LogProtocol`]) and a [`StateMachine`] into a member of a
+//! cluster. It performs no I/O. Its host passes events in as [`Input`] and carries out the effects in
+//! [`Outbox`]. The simulator and the server are two such hosts; the code is the same in both.
+//!
+//! ```text
+//!   client, peer, disk reply, timeout            Outbox: sends, replies, disk commands, notices
+//!              │                                                  ▲
+//!              ▼                                                  │
+//!   ┌─ step ──────────────┐   records   ┌─ frames ─┐  one write, one sync   ┌─ durable ─┐
+//!   │ process (the        │ ──────────► │ group    │ ─────────────────────► │ release   │
+//!   │ protocol), sessions │   effects   │ commit   │                        │ in order  │
+//!   └─────────────────────┘ ──────────► held until their records are durable └───────────┘
+//!              │ committed
+//!              ▼
+//!        state machine: apply, then answer the client that waits on this member
+//! ```
+//!
+//! A host's loop has three steps:
+//!
+//! 1. Pass every input that is ready to [`Replica::step`].
+//! 2. Call [`Replica::flush`] once. It proposes the waiting client commands as one batch, and starts a disk
+//!    write if none is in flight.
+//! 3. Carry out the effects in the outbox.
+//!
+//! Group commit needs nothing else.
+
+mod any_log;
+mod asks;
+mod changes;
+pub mod disk;
+pub mod disk_space;
+pub mod expiry;
+mod forward;
+pub mod founding;
+pub mod frame;
+pub mod identity;
+mod interface;
+pub mod kv;
+mod lagging;
+pub mod long_steps;
+pub mod machine;
+pub mod metadata;
+pub mod peer;
+mod positions;
+pub mod processes;
+mod reads;
+pub mod recovery;
+pub mod replica;
+mod segments;
+pub mod sessions;
+pub mod spaces;
+mod start;
+mod starts;
+pub mod tape;
+mod types;
+pub mod versions;
+mod weak;
+mod writer;
+
+pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtocol};
+pub use changes::Change;
+pub use disk::{Closing, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, sync_append};
+pub use kv::KvMachine;
+pub use machine::{Part, StagingStep, StateMachine, Stored};
+pub use peer::{PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
+pub use replica::{
+    Bootstrap, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
+    ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone, salvage,
+    skip_member_ids,
+};
+pub use starts::{Distrust, Introduction, Start};
+pub use types::{LeaseAsk, LeaseTime};
+pub use versions::Versions;
+pub use weak::{
+    Blank, Loss, Report, WeakFigures, WeakLog, WeakNode, WeakNodeConfig, WeakNotice, WeakOutbox, keepers,
+    roster_changes,
+};

@@ -1,0 +1,137 @@
+//! The state machine on top of the log.
+
+use bytes::Bytes;
+use synod_etcd::Leases;
+use synod_protocols::log::{Index, Ticket};
+
+/// Metadata that a state machine stores for the node, beside its own data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stored {
+    /// Metadata that is equal on all members with the same applied index.
+    pub replicated: Bytes,
+    /// Metadata of this member alone.
+    pub own: Bytes,
+}
+
+/// A part of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// Contents, in the state machine's encoding.
+    pub bytes: Bytes,
+    /// Start of the next part, in the state machine's encoding; `None` if this part is the last.
+    pub next: Option<Bytes>,
+}
+
+/// A deterministic state machine driven by a replicated log. The same commands in the same order give the
+/// same state and responses on every member.
+///
+/// [`StateMachine::commit`] need not sync. A crash may lose commits if two conditions hold: commands and
+/// metadata are lost together, and later commits are lost before earlier ones. The log then replays them.
+/// Before the node truncates the log it calls [`StateMachine::persist`].
+pub trait StateMachine {
+    /// A read-only request.
+    type Query: std::fmt::Debug + Clone;
+    /// Answer to a query.
+    type Answer: std::fmt::Debug;
+    /// Response to a command.
+    type Response: std::fmt::Debug;
+    /// Failure of the underlying storage. It stops the member.
+    type Error: std::fmt::Display;
+    /// The state as of one commit, kept for sending it to a peer.
+    type View;
+
+    /// Applies a committed command. An invalid command is answered in the response, never by an error.
+    fn apply(&mut self, index: Index, command: Bytes) -> Result<Self::Response, Self::Error>;
+
+    /// Answers a query from the applied state, committed or not.
+    fn query(&mut self, query: Self::Query) -> Result<Self::Answer, Self::Error>;
+
+    /// Returns the leases, whose time the leader counts. `None` if the state machine has no leases.
+    ///
+    /// A state machine with leases must accept the store's commands about them.
+    fn leases(&mut self) -> Option<&mut Leases> {
+        None
+    }
+
+    /// Returns the approximate size of an answer in bytes, see [`ReplicaLimits`](crate::ReplicaLimits).
+    fn answer_bytes(_answer: &Self::Answer) -> usize {
+        0
+    }
+
+    /// Returns the approximate size of a response in bytes, see [`ReplicaLimits`](crate::ReplicaLimits).
+    fn response_bytes(_response: &Self::Response) -> usize {
+        0
+    }
+
+    /// Returns the size of the changes that commits can still take without waiting for the disk, in bytes.
+    ///
+    /// A leader proposes less when this gets small, because a member that waits cannot answer its peers.
+    fn room_bytes(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Returns the approximate memory of the changes since the last commit, in bytes. The node commits early
+    /// if it exceeds [`ReplicaLimits::commit_bytes_max`](crate::ReplicaLimits::commit_bytes_max).
+    fn uncommitted_bytes(&self) -> usize {
+        0
+    }
+
+    /// Returns the metadata of the last successful commit or installed snapshot.
+    fn metadata(&self) -> Result<Option<Stored>, Self::Error>;
+
+    /// Stores all changes since the last commit together with the node's metadata, atomically.
+    fn commit(&mut self, stored: Stored) -> Result<(), Self::Error>;
+
+    /// Begins to make all commits so far durable, and returns at once.
+    ///
+    /// On completion the host passes [`Input::Persisted`](crate::Input::Persisted) with this ticket to the
+    /// node. How the host learns of the completion is up to host and state machine. At most one persist is in
+    /// flight.
+    fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error>;
+
+    /// Called when the persist with this ticket is complete.
+    fn persisted(&mut self, _ticket: Ticket) {}
+
+    /// Returns the state as of the last commit. Later commits do not change the view. Only a few views exist
+    /// at a time. For a peer's snapshot, the node first commits everything that is applied.
+    fn view(&mut self) -> Result<Self::View, Self::Error>;
+
+    /// Reads the part of a view that begins at `from`; empty means the beginning.
+    ///
+    /// The part has about `bytes_max` bytes, and at least one item. The same arguments always give the same
+    /// part.
+    fn read(&self, view: &Self::View, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error>;
+
+    /// Continues to store the staged parts, without waiting. Returns true if `next` would not wait for them.
+    ///
+    /// The node repeats the call until then, because a member that waits cannot answer its peers.
+    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
+        Ok(true)
+    }
+
+    /// Stages a part of another member's view, while the current state remains in use.
+    ///
+    /// Parts arrive in order. `first` discards what was staged before. The inner error gives the reason why
+    /// `part` is not valid output of [`StateMachine::read`].
+    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), String>, Self::Error>;
+
+    /// Discards the staged parts.
+    fn unstage(&mut self);
+
+    /// Replaces the state by the staged one, together with the node's metadata.
+    ///
+    /// The result is durable on return. A crash leaves either the old state or the new one. This ends a
+    /// [`StateMachine::persist`] in flight; the host need not answer it.
+    fn install(&mut self, stored: Stored) -> Result<(), Self::Error>;
+}
+
+/// The call that follows [`StateMachine::poll_staging`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StagingStep {
+    /// [`StateMachine::stage`].
+    Stage,
+    /// [`StateMachine::unstage`].
+    Unstage,
+    /// [`StateMachine::install`].
+    Install,
+}

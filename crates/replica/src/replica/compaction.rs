@@ -1,0 +1,116 @@
+//! Log compaction: truncates the log and removes old segments.
+//!
+//! ```text
+//! state covers a segment ──► commit stores the log's new start ──► the state machine persists that commit
+//! ──► the protocol is told ──► older segments are removed
+//! ```
+//!
+//! With this order, a crash at any time leaves one of two states. Either the log still reaches back to what
+//! the stored state has applied, or the stored state says where the log begins.
+
+use super::{LogInput, Replica};
+use crate::disk::{DiskCommand, DiskFault, SegmentId};
+use crate::interface::*;
+use crate::machine::StateMachine;
+use synod_protocols::Time;
+use synod_protocols::log::{Index, LogRequest, SnapshotPoint, Ticket};
+
+/// A compaction that waits for the state machine to persist.
+#[derive(Debug)]
+pub(super) struct Compaction {
+    ticket: Ticket,
+    point: SnapshotPoint,
+    /// First segment to keep.
+    first: SegmentId,
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Tells the node if its disk has little free space. The log then keeps no entries for peers that lag.
+    pub fn set_short_of_space(&mut self, is_short: bool) {
+        self.log.lagging.is_short_of_space = is_short;
+    }
+
+    /// Commits the entries applied since the last commit, and starts a compaction if possible.
+    pub(super) fn store(&mut self, now: Time, out: &mut Outbox<S>) {
+        let index = self.state.metadata.applied;
+        if index == self.state.stored || self.stopped {
+            return;
+        }
+        self.log.writer.segments().cover(&self.state.metadata.point());
+        let cut = self.choose_cut(now);
+        if let Some(Compaction { point, first, .. }) = &cut {
+            self.state.log_start.base = Some(point.clone());
+            self.state.log_start.first = *first;
+            self.state.log_start_encoded = self.state.log_start.encode();
+        }
+        let persist = |cut: &Compaction, machine: &mut S| machine.persist(cut.ticket);
+        let result = self
+            .state
+            .commit()
+            .and_then(|()| cut.as_ref().map_or(Ok(()), |cut| persist(cut, &mut self.state.machine)));
+        if let Err(error) = result {
+            return self.stop(format!("the state machine cannot store the applied entries: {error}"), out);
+        }
+        if let Some(cut) = cut {
+            out.persists.push(cut.ticket);
+            self.snapshots.compaction = Some(cut);
+        }
+        self.state.stored = index;
+        self.drive(now, LogInput::Request(LogRequest::Applied { index }), out);
+    }
+
+    /// Decides whether to compact the log with the next commit, and up to which point.
+    fn choose_cut(&mut self, now: Time) -> Option<Compaction> {
+        if self.snapshots.compaction.is_some() {
+            return None;
+        }
+        // The log must keep the entries after a snapshot that is being sent, and those that a peer reads.
+        let limits =
+            [self.snapshots.serving.oldest(), self.log.lagging.limit(now, self.log.writer.segments())];
+        let limit = limits.into_iter().flatten().min().unwrap_or(Index(u64::MAX));
+        let (first, point) = self.log.writer.droppable(limit)?;
+        let base = self.state.log_start.base.as_ref().map_or(Index::ZERO, |base| base.index);
+        // An installed snapshot moved the start of the log beyond the point of these segments.
+        let point = if point.index < base {
+            self.state.log_start.base.clone().expect("it has an index")
+        } else {
+            point
+        };
+        Some(Compaction { ticket: self.ticket(), point, first })
+    }
+
+    pub(super) fn on_persisted(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        result: Result<(), String>,
+        out: &mut Outbox<S>,
+    ) {
+        let Some(Compaction { ticket, point, first }) =
+            self.snapshots.compaction.take_if(|cut| cut.ticket == ticket)
+        else {
+            return;
+        };
+        if let Err(why) = result {
+            return self.stop(format!("the state machine cannot write its state to disk: {why}"), out);
+        }
+        self.state.machine.persisted(ticket);
+        // An installed snapshot may cover more by now.
+        if self.state.log_start.base.as_ref() == Some(&point) {
+            self.drive(now, LogInput::Request(LogRequest::Compact { point }), out);
+        }
+        for segment in self.log.writer.drop_before(first) {
+            let ticket = self.ticket();
+            out.disk.push(DiskCommand::Remove { ticket, segment });
+        }
+    }
+
+    pub(super) fn on_removed(&mut self, result: Result<(), DiskFault>, out: &mut Outbox<S>) {
+        if let Err(fault) = result {
+            self.stop(
+                format!("a segment of the log that is no longer needed cannot be removed: {fault}"),
+                out,
+            );
+        }
+    }
+}

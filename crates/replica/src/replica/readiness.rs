@@ -1,0 +1,67 @@
+//! Readiness: whether a member can serve clients, and if not, the reason.
+
+use super::Replica;
+use crate::machine::StateMachine;
+use std::fmt;
+use synod_protocols::log::Index;
+
+/// Ability of a member to serve clients. `Display` gives the reason and the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// The member can serve clients.
+    Ready,
+    /// No leader is known. Requests wait for one until they time out.
+    NoLeader,
+    /// The member lacks entries that were committed when it first heard from its leader. Requests are
+    /// forwarded to the leader, and answered once the entries have arrived.
+    CatchingUp {
+        /// Last applied entry.
+        applied: Index,
+        /// Entry that must be applied first.
+        target: Index,
+    },
+    /// The disk may have lost a vote or a promise. The member receives no entries and must be replaced.
+    /// Commands and reads are refused with [`ClientError::Damaged`](crate::ClientError::Damaged).
+    Abstaining,
+    /// The disk is full. Commands are refused with [`ClientError::DiskFull`](crate::ClientError::DiskFull).
+    DiskFull,
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns the ability of the member to serve clients now.
+    ///
+    /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.
+    pub fn readiness(&self) -> Readiness {
+        let (status, applied) = (self.log_status, self.state.metadata.applied);
+        if status.promise_lost {
+            Readiness::Abstaining
+        } else if self.log.is_full {
+            Readiness::DiskFull
+        } else if status.leader.is_none() {
+            Readiness::NoLeader
+        } else if applied < self.clients.catch_up_to {
+            Readiness::CatchingUp { applied, target: self.clients.catch_up_to }
+        } else {
+            Readiness::Ready
+        }
+    }
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Readiness::Ready => f.write_str("ready"),
+            Readiness::NoLeader => f.write_str(
+                "no leader is known: check that a majority of the members run and can reach each other",
+            ),
+            Readiness::CatchingUp { applied, target } => {
+                write!(f, "catching up: {applied} of {target} log entries are applied")
+            }
+            Readiness::Abstaining => f.write_str(
+                "abstaining: the log on this member's disk is damaged. Replace this member: run `synod \
+                 member replace NAME`, then the command that it prints",
+            ),
+            Readiness::DiskFull => f.write_str("the disk is full: free some space on its file system"),
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Disaster recovery: founds a new cluster from one member after the majority was lost.
+
+use super::apply::AppliedState;
+use super::{Replica, StartError};
+use crate::any_log::{AnyLog, LogEffects, LogProtocol};
+use crate::disk::{Disk, SegmentId};
+use crate::interface::{Notice, Outbox, ReplicaConfig};
+use crate::machine::{StateMachine, Stored};
+use crate::metadata::{LogStart, Metadata};
+use crate::sessions::Sessions;
+use crate::start::{IntactRun, Purpose, intact_runs};
+use bytes::Bytes;
+use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, Ticket};
+use synod_protocols::{NodeId, Recovery, Time};
+
+/// State that can found another cluster.
+#[derive(Debug)]
+pub struct Salvaged<S> {
+    /// The state machine. It was told to [`persist`](StateMachine::persist) with [`Salvaged::TICKET`]. The
+    /// log may be removed only when that is complete.
+    pub machine: S,
+    /// Last applied entry and its epoch.
+    pub last: (Index, Epoch),
+    /// Last entry that this member knew to be committed. Later entries may never have been acknowledged.
+    pub committed: Index,
+    /// Descriptions of lost log records, for people.
+    pub losses: Vec<String>,
+}
+
+impl Salvaged<()> {
+    /// Ticket of the persist that the state machine was told to make.
+    pub const TICKET: Ticket = Ticket(1);
+}
+
+/// Turns the state of a stopped member into the start of a new cluster with this member alone.
+///
+/// All entries of its log are applied, even those that may never have been committed: their clients were not
+/// told that they failed. Entries that only other members had acknowledged are lost. A damaged log is
+/// applied up to the first entry that is neither readable nor in the state. The log is not changed.
+///
+/// The host then does the following:
+///
+/// 1. It makes the state durable and removes the log.
+/// 2. It gives the directory a new key, so that it and the members of the old cluster refuse each other.
+/// 3. It starts the member with [`Bootstrap::Salvaged`](crate::Bootstrap::Salvaged).
+///
+/// `context` is the member's context in the new membership. `adapt` changes the state and its metadata before
+/// they are stored, for example to skip ids that the lost entries may have used.
+///
+/// # Errors
+/// As [`Replica::start`], except for a log that has lost its end. Also if the state machine cannot apply or
+/// store an entry, or if `adapt` fails.
+pub fn salvage<S: StateMachine>(
+    protocol: LogProtocol,
+    mut config: ReplicaConfig,
+    disk: &mut dyn Disk,
+    machine: S,
+    context: Bytes,
+    adapt: impl FnOnce(&mut S, &mut Metadata) -> Result<(), String>,
+) -> Result<Salvaged<S>, StartError> {
+    // All entries must be in memory.
+    config.log.tail_bytes_max = usize::MAX;
+    let (id, founders) = (config.id, config.members.clone());
+    let (now, mut out) = (Time(1), Outbox::default());
+    let mut node = Replica::start_for(Purpose::Salvage, protocol, config, disk, machine, now, &mut out)?;
+    let committed = node.log_status.committed.max(node.state.metadata.applied);
+    if node.log.damaged {
+        let runs = intact_runs(protocol, &node.config, disk, &node.state.log_start)?;
+        node.apply_runs(now, &runs, &mut out);
+    } else {
+        node.on_committed(now, entries(node.process(), node.applied().next(), Index(u64::MAX)), &mut out);
+    }
+    let (mut losses, mut failure) = (Vec::new(), None);
+    for notice in out.notices {
+        match notice {
+            Notice::Damaged(what) => losses.push(what),
+            Notice::Fatal(why) => failure = Some(why),
+            _ => {}
+        }
+    }
+    if let Some(why) = failure {
+        return Err(StartError::Machine(why));
+    }
+    let AppliedState { mut metadata, mut machine, .. } = node.state;
+    if metadata.applied == Index::ZERO {
+        return Err(StartError::Blank);
+    }
+    let last = (metadata.applied, metadata.epoch);
+    adapt(&mut machine, &mut metadata).map_err(StartError::Machine)?;
+    found_alone(protocol, &mut machine, metadata, &founders, (id, context)).map_err(|error| {
+        StartError::Machine(format!("the state machine cannot store the applied entries: {error}"))
+    })?;
+    Ok(Salvaged { machine, last, committed, losses })
+}
+
+/// Marks all member ids up to `highest` as used, in metadata that are passed to [`found_alone`] next.
+pub fn skip_member_ids(protocol: LogProtocol, metadata: &mut Metadata, founders: &[NodeId], highest: NodeId) {
+    // A membership remembers the highest id that it ever had.
+    metadata.membership = protocol.alone(&metadata.point(), founders, highest, Bytes::new());
+}
+
+/// Stores a state as the beginning of a new cluster, and begins to make it durable.
+///
+/// `metadata` gives the log position of the state, and `founders` the founding members of its old cluster.
+/// `member` is the only member of the new one, with its context. The completion has the ticket
+/// [`Salvaged::TICKET`].
+///
+/// # Errors
+/// Errors of the state machine.
+pub fn found_alone<S: StateMachine>(
+    protocol: LogProtocol,
+    machine: &mut S,
+    mut metadata: Metadata,
+    founders: &[NodeId],
+    member: (NodeId, Bytes),
+) -> Result<(), S::Error> {
+    let (id, context) = member;
+    // The sessions belong to lost members, and to starts that this member will number again.
+    metadata.sessions = Sessions::default();
+    metadata.membership = protocol.alone(&metadata.point(), founders, id, context);
+    if let Some(leases) = machine.leases() {
+        leases.forget_term();
+    }
+    let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, first: SegmentId(1) };
+    machine.commit(Stored { replicated: metadata.encode(), own: start.encode() })?;
+    machine.persist(Salvaged::TICKET)
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Applies the intact runs of a damaged log, as far as they continue the state.
+    ///
+    /// A protocol drops a damaged log, because it expects to fetch the entries from its peers. So each run is
+    /// recovered as a log of its own, whose earlier segments were compacted.
+    ///
+    /// The runs lack the records by which an earlier start has dropped the log. The protocol itself drops a
+    /// run that contradicts the state.
+    fn apply_runs(&mut self, now: Time, runs: &[IntactRun], out: &mut Outbox<S>) {
+        loop {
+            let applied = self.applied();
+            let continues = |run: &IntactRun| run.first <= applied.next() && applied < run.last;
+            let Some(latest) = runs.iter().rposition(continues) else { return };
+            let mut records = runs[latest].records.iter().cloned();
+            let snapshot = (applied > Index::ZERO).then(|| self.state.metadata.point());
+            let base = LogBase { applied, snapshot, installed: self.state.log_start.installed };
+            let ReplicaConfig { id, members, seed, log, .. } = &self.config;
+            let config = LogConfig { limits: *log, ..LogConfig::new(*id, members.clone(), *seed) };
+            let from = Recovery::Resume { records: &mut records };
+            let log = self.protocol.recover(config, from, base, now, &mut LogEffects::default());
+            // A later record replaces all entries from its first one on.
+            let later = runs[latest + 1..].iter().map(|run| run.first);
+            let replaced = later.filter(|first| *first > applied).min().unwrap_or(Index(u64::MAX));
+            self.on_committed(now, entries(&*log, applied.next(), replaced), out);
+            if self.stopped || self.applied() == applied {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns the entries `first..end`, as far as the log has them.
+fn entries(log: &dyn AnyLog, first: Index, end: Index) -> Committed {
+    let entries = (first.0..end.0).map_while(|index| log.entry(Index(index)));
+    let entries = entries.map(|(epoch, payload)| Entry { epoch, payload: payload.clone() }).collect();
+    Committed { first, entries }
+}

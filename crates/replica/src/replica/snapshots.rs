@@ -1,0 +1,379 @@
+//! Snapshots for other members, sent in parts.
+//!
+//! The receiver requests a part when it has staged the previous one, and has room for more. So a slow disk
+//! delays the snapshot and not the member, and a broken connection costs one part.
+//!
+//! The sender keeps no state about a receiver's progress. A request names the snapshot, the start of the
+//! part, and the checksum of everything before it. From that the sender computes the checksum of the new
+//! part. A receiver that computes another value has received damaged bytes.
+
+use super::compaction::Compaction;
+use super::{LogInput, Replica, fail};
+use crate::interface::*;
+use crate::machine::{Part, StagingStep, StateMachine, Stored};
+use crate::metadata::Metadata;
+use crate::peer::{Manifest, PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
+use bytes::Bytes;
+use std::time::Duration;
+use synod_protocols::log::{Index, LogAnswer};
+use synod_protocols::{NodeId, Time};
+
+/// Maximum number of views kept for peers. Further requests are told to try again later.
+const VIEWS_MAX: usize = 4;
+/// Time without requests after which a view is closed.
+const VIEW_IDLE: Duration = Duration::from_secs(10);
+/// Time for which a new view is shared with other peers. An older view would need more log entries after it,
+/// and the log cannot be compacted meanwhile.
+const VIEW_SHARED: Duration = Duration::from_secs(2);
+/// Number of consecutive damaged parts after which the member begins the snapshot again.
+const DAMAGED_MAX: u32 = 3;
+/// Interval between two calls of [`StateMachine::poll_staging`] while the disk is behind.
+const STAGING_POLL: Duration = Duration::from_millis(5);
+
+/// A view of the state machine that is being sent to peers.
+struct Served<V> {
+    id: SnapshotId,
+    index: Index,
+    manifest: Bytes,
+    view: V,
+    opened: Time,
+    used: Time,
+}
+
+pub(super) struct Serving<V> {
+    views: Vec<Served<V>>,
+    opened: u64,
+}
+
+impl<V> Serving<V> {
+    /// Index that the oldest view covers.
+    pub(super) fn oldest(&self) -> Option<Index> {
+        self.views.iter().map(|view| view.index).min()
+    }
+
+    pub(super) fn expire(&mut self, now: Time) {
+        self.views.retain(|view| view.used + VIEW_IDLE > now);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.views.iter().map(|view| view.used + VIEW_IDLE).min()
+    }
+}
+
+/// State of compaction, and of snapshots that are sent or received.
+pub(super) struct SnapshotState<V> {
+    pub(super) compaction: Option<Compaction>,
+    pub(super) serving: Serving<V>,
+    pub(super) fetch: Option<Fetch>,
+}
+
+impl<V> SnapshotState<V> {
+    pub(super) fn new() -> SnapshotState<V> {
+        SnapshotState { compaction: None, serving: Serving { views: Vec::new(), opened: 0 }, fetch: None }
+    }
+}
+
+/// A snapshot that is being received.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    from: NodeId,
+    /// Minimum index that the snapshot must cover.
+    index: Index,
+    /// Id and metadata, known after the first part.
+    begun: Option<(SnapshotId, Metadata)>,
+    /// Start of the next part.
+    cursor: Bytes,
+    /// Checksum of all previous parts.
+    checksum: u32,
+    damaged: u32,
+    /// Step that waits for the state machine's disk. `None` while a part is requested.
+    pending: Option<StagingStep>,
+    /// Time at which that step is tried again, or the part is requested again.
+    pub(super) retry_at: Time,
+}
+
+impl Fetch {
+    fn new(from: NodeId, index: Index, retry_at: Time) -> Fetch {
+        let pending = Some(StagingStep::Unstage);
+        Fetch { from, index, begun: None, cursor: Bytes::new(), checksum: 0, damaged: 0, pending, retry_at }
+    }
+
+    /// True if a request to `peer` is not answered yet.
+    fn awaits(&self, peer: NodeId) -> bool {
+        self.from == peer && self.pending.is_none()
+    }
+}
+
+/// Sending snapshots.
+impl<S: StateMachine> Replica<S> {
+    pub(super) fn on_snapshot_request(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        request: SnapshotRequest,
+        out: &mut Outbox<S>,
+    ) {
+        let SnapshotRequest { id, index, from, checksum } = request;
+        let found = match id {
+            Some(id) => self.snapshots.serving.views.iter().position(|view| view.id == id),
+            None => self.view_of(now, index, out),
+        };
+        let Some(at) = found else {
+            out.send(to, PeerMessage::SnapshotGone { id });
+            return;
+        };
+        let served = &mut self.snapshots.serving.views[at];
+        served.used = now;
+        let manifest = if id.is_none() { served.manifest.clone() } else { Bytes::new() };
+        let from = if id.is_none() { Bytes::new() } else { from };
+        let before = if id.is_none() { 0 } else { checksum };
+        match self.state.machine.read(&served.view, &from, self.config.limits.snapshot_part_bytes) {
+            Ok(Part { bytes, next }) => {
+                let mut part = SnapshotPart { id: served.id, manifest, from, bytes, next, checksum: 0 };
+                part.checksum = part.checksum_after(before);
+                out.send(to, PeerMessage::SnapshotPart(Box::new(part)));
+            }
+            Err(error) => self.stop(format!("the state machine cannot be read for a snapshot: {error}"), out),
+        }
+    }
+
+    /// Returns a view that covers `index`: an open one or a new one.
+    fn view_of(&mut self, now: Time, index: Index, out: &mut Outbox<S>) -> Option<usize> {
+        let shared = |view: &Served<S::View>| view.index >= index && view.opened + VIEW_SHARED > now;
+        if let Some(at) = self.snapshots.serving.views.iter().position(shared) {
+            return Some(at);
+        }
+        // A state machine in memory cannot leave out what it has applied since its last commit.
+        self.store(now, out);
+        if self.stopped
+            || self.state.committed.applied < index
+            || self.snapshots.serving.views.len() == VIEWS_MAX
+        {
+            return None;
+        }
+        let view = match self.state.machine.view() {
+            Ok(view) => view,
+            Err(error) => {
+                self.stop(format!("the state machine cannot be read for a snapshot: {error}"), out);
+                return None;
+            }
+        };
+        self.snapshots.serving.opened += 1;
+        let manifest = Manifest {
+            cluster: self.config.cluster,
+            protocol: self.protocol.name().to_owned(),
+            metadata: self.state.committed.encode(),
+        };
+        self.snapshots.serving.views.push(Served {
+            id: SnapshotId { incarnation: self.start.incarnation, number: self.snapshots.serving.opened },
+            index: self.state.committed.applied,
+            manifest: manifest.encode(),
+            view,
+            opened: now,
+            used: now,
+        });
+        Some(self.snapshots.serving.views.len() - 1)
+    }
+}
+
+/// Backups.
+impl<S: StateMachine> Replica<S> {
+    /// Returns the state as of the last commit, with its metadata. [`StateMachine::read`] reads it in parts.
+    /// Between two calls of [`Replica::flush`], the last commit covers every entry that was applied.
+    ///
+    /// # Errors
+    /// Errors of the state machine. The node continues.
+    pub fn view(&mut self) -> Result<(Metadata, S::View), S::Error> {
+        Ok((self.state.committed.clone(), self.state.machine.view()?))
+    }
+}
+
+/// Receiving snapshots.
+impl<S: StateMachine> Replica<S> {
+    /// Starts to fetch a snapshot from a peer, at the protocol's request.
+    pub(super) fn begin_fetch(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
+        if from == self.config.id || self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
+            return;
+        }
+        self.snapshots.fetch = Some(Fetch::new(from, index, now));
+        self.continue_fetch(now, out);
+    }
+
+    /// Takes the pending step if the state machine is ready for it. Without one, repeats the request.
+    pub(super) fn continue_fetch(&mut self, now: Time, out: &mut Outbox<S>) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        let Some(step) = fetch.pending else { return self.ask_for_part(now, out) };
+        match (self.state.machine.poll_staging(step), step) {
+            (Ok(false), _) => fetch.retry_at = now + STAGING_POLL,
+            (Ok(true), StagingStep::Unstage) => {
+                self.state.machine.unstage();
+                self.ask_for_part(now, out);
+            }
+            (Ok(true), StagingStep::Stage) => self.ask_for_part(now, out),
+            (Ok(true), StagingStep::Install) => self.install(now, out),
+            (Err(error), _) => self.stop(format!("a snapshot cannot be stored: {error}"), out),
+        }
+    }
+
+    /// Requests the next part, for the first time or again.
+    fn ask_for_part(&mut self, now: Time, out: &mut Outbox<S>) {
+        let retry_at = now + self.clients.resend_after;
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        (fetch.pending, fetch.retry_at) = (None, retry_at);
+        let request = SnapshotRequest {
+            id: fetch.begun.as_ref().map(|(id, _)| *id),
+            index: fetch.index,
+            from: fetch.cursor.clone(),
+            checksum: fetch.checksum,
+        };
+        out.send(fetch.from, PeerMessage::SnapshotRequest(request));
+    }
+
+    /// Repeats the request to a peer on a new connection. The old connection may have lost it.
+    pub(super) fn ask_again_on(&mut self, now: Time, peer: NodeId, out: &mut Outbox<S>) {
+        if self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.awaits(peer)) {
+            self.ask_for_part(now, out);
+        }
+    }
+
+    pub(super) fn on_snapshot_gone(&mut self, now: Time, from: NodeId, id: Option<SnapshotId>) {
+        let asked = |fetch: &&mut Fetch| fetch.awaits(from) && fetch.begun.as_ref().map(|(id, _)| *id) == id;
+        if self.snapshots.fetch.as_mut().filter(asked).is_some() {
+            self.fetch_anew(now);
+        }
+    }
+
+    /// Requests the snapshot again from its beginning, after a short delay.
+    fn fetch_anew(&mut self, now: Time) {
+        let retry_at = now + self.config.timing.heartbeat;
+        self.snapshots.fetch =
+            self.snapshots.fetch.take().map(|fetch| Fetch::new(fetch.from, fetch.index, retry_at));
+    }
+
+    pub(super) fn on_snapshot_part(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        part: SnapshotPart,
+        out: &mut Outbox<S>,
+    ) {
+        let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.awaits(from)) else { return };
+        let first = fetch.begun.is_none();
+        // Ignore duplicates and answers to earlier requests.
+        if fetch.begun.as_ref().is_some_and(|(id, _)| *id != part.id)
+            || part.from != fetch.cursor
+            || first == part.manifest.is_empty()
+        {
+            return;
+        }
+        let checksum = part.checksum_after(fetch.checksum);
+        if checksum != part.checksum {
+            fetch.damaged += 1;
+            let why = "a part was damaged on its way".to_owned();
+            let anew = fetch.damaged >= DAMAGED_MAX;
+            out.notices.push(Notice::SnapshotRefused { from, why });
+            if anew {
+                self.fetch_anew(now);
+            } else {
+                self.ask_for_part(now, out);
+            }
+            return;
+        }
+        if first {
+            match self.read_manifest(&part.manifest) {
+                Ok(metadata) => {
+                    let fetch = self.snapshots.fetch.as_mut().expect("it was just there");
+                    fetch.begun = Some((part.id, metadata));
+                }
+                Err(why) => {
+                    out.notices.push(Notice::SnapshotRefused { from, why });
+                    return self.fetch_anew(now);
+                }
+            }
+        }
+        match self.state.machine.stage(first, part.bytes) {
+            Ok(Ok(())) => {}
+            Ok(Err(why)) => {
+                out.notices.push(Notice::SnapshotRefused { from, why });
+                return self.fetch_anew(now);
+            }
+            Err(error) => return self.stop(format!("a snapshot cannot be stored: {error}"), out),
+        }
+        let fetch = self.snapshots.fetch.as_mut().expect("it was just there");
+        fetch.checksum = checksum;
+        fetch.damaged = 0;
+        fetch.pending = Some(if part.next.is_some() { StagingStep::Stage } else { StagingStep::Install });
+        fetch.cursor = part.next.unwrap_or_default();
+        self.continue_fetch(now, out);
+    }
+
+    /// Decodes and checks the manifest of a snapshot.
+    fn read_manifest(&self, manifest: &Bytes) -> Result<Metadata, String> {
+        let malformed = |why| format!("its manifest cannot be decoded: {why}");
+        let Manifest { cluster, protocol, metadata } =
+            Manifest::decode(manifest.clone()).map_err(malformed)?;
+        if cluster != self.config.cluster {
+            return Err(format!(
+                "it belongs to cluster {:x}, but this member belongs to cluster {:x}",
+                cluster.0, self.config.cluster.0
+            ));
+        }
+        if protocol != self.protocol.name() {
+            return Err(format!(
+                "it belongs to the protocol {protocol:?}, but this member uses {:?}",
+                self.protocol.name()
+            ));
+        }
+        self.config.limits.versions.check(&metadata)?;
+        let metadata = Metadata::decode(metadata).map_err(malformed)?;
+        let wanted = self.snapshots.fetch.as_ref().map_or(Index::ZERO, |fetch| fetch.index);
+        if metadata.applied < wanted {
+            return Err(format!("it covers the log up to {}, but {wanted} is needed", metadata.applied));
+        }
+        Ok(metadata)
+    }
+
+    /// Replaces the state by the complete snapshot.
+    fn install(&mut self, now: Time, out: &mut Outbox<S>) {
+        if self.log.writer.durable() < self.started {
+            // The log must first record that this member has started.
+            return self.fetch_anew(now);
+        }
+        let fetch = self.snapshots.fetch.take().expect("a fetch ends with its last part");
+        let (_, metadata) = fetch.begun.expect("it has begun");
+        let point = metadata.point();
+        // A log under repair needs the snapshot even if the state is the same.
+        if point.index < self.state.delivered
+            || point.index <= self.state.delivered.min(self.log_status.committed)
+        {
+            // The log itself has reached that point in the meantime.
+            self.state.machine.unstage();
+            return;
+        }
+        self.state.log_start.base = Some(point.clone());
+        self.state.log_start.installed = point.index;
+        self.state.log_start_encoded = self.state.log_start.encode();
+        let stored = Stored { replicated: metadata.encode(), own: self.state.log_start_encoded.clone() };
+        if let Err(error) = self.state.machine.install(stored) {
+            return self.stop(format!("a snapshot cannot be installed: {error}"), out);
+        }
+        // This ended the state machine's persist. The next compaction removes the segments.
+        self.snapshots.compaction = None;
+        self.state.metadata = metadata.clone();
+        self.state.committed = metadata;
+        self.state.stored = point.index;
+        self.state.delivered = point.index;
+        self.log.writer.segments().cover(&point);
+        // Commands of this member's clients that the snapshot includes were applied elsewhere. Their
+        // responses are unknown.
+        let next = self.state.metadata.sessions.next(self.config.id, self.start);
+        while let Some(first) = self.clients.outgoing.first_outstanding().filter(|first| *first < next) {
+            if let Some(ticket) = self.clients.outgoing.on_applied(first) {
+                fail(ticket, ClientError::Timeout, out);
+            }
+        }
+        out.notices.push(Notice::Installed { from: fetch.from, point: point.clone() });
+        self.drive(now, LogInput::Answer(LogAnswer::Snapshot { point }), out);
+        self.serve_reads(out);
+    }
+}

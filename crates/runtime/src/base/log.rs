@@ -1,0 +1,135 @@
+//! Log messages of a member.
+
+use std::cell::Cell;
+use std::fmt;
+use std::time::Duration;
+
+/// Period of the limits on audit messages.
+pub const AUDIT_PERIOD: Duration = Duration::from_secs(10);
+/// Maximum number of audit messages in a period, for each [`AuditKind`]. Further ones are only counted.
+const AUDITS_MAX: [(u64, &str); 3] = [(5_000, "successful"), (100, "failed"), (100, "refused")];
+/// Action of the message that counts omitted ones.
+const OMITTED: &str = "Omitted";
+
+/// Severity of a log message. The most severe is the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Level {
+    /// The member stops.
+    Error,
+    /// A problem that the member survives.
+    Warn,
+    /// Normal operation.
+    Info,
+}
+
+/// A log message of a member. `Display` writes its text.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct LogMessage<'a> {
+    /// Severity.
+    pub level: Level,
+    /// Text in one line, without the member's name.
+    pub text: &'a str,
+    /// The administrative or refused request that the message is about, for audit logs.
+    pub audit: Option<&'a Audit>,
+}
+
+impl<'a> LogMessage<'a> {
+    pub fn new(level: Level, text: &'a str) -> LogMessage<'a> {
+        LogMessage { level, text, audit: None }
+    }
+}
+
+impl fmt::Display for LogMessage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text)
+    }
+}
+
+/// A request that has ended, and that was administrative or lacked a permission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audit {
+    /// Address of the client.
+    pub client: String,
+    /// User of the request, or the common name of the client's certificate. `None` without a valid token,
+    /// password or certificate.
+    pub user: Option<String>,
+    /// Name of the call, such as `MemberRemove` or `PUT /v1/keyspaces/{keyspace}`. `Omitted` for the number
+    /// of messages that exceeded the limit.
+    pub action: &'static str,
+    /// Subject of the request, such as a member, a user or a path. May be empty.
+    pub target: String,
+    /// Error that the client received. `None` if the change is complete.
+    pub error: Option<String>,
+}
+
+impl fmt::Display for Audit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Audit { client, user, action, target, error } = self;
+        if *action == OMITTED {
+            return write!(f, "the audit log omits {target}");
+        }
+        write!(f, "the client {client}")?;
+        if let Some(user) = user {
+            write!(f, " (user {user})")?;
+        }
+        write!(f, " called {action}")?;
+        if !target.is_empty() {
+            write!(f, " ({target})")?;
+        }
+        write!(f, ": {}", error.as_deref().unwrap_or("done"))
+    }
+}
+
+/// Result of an audited request. Each has its own limit, so that refused clients cannot hide a change.
+#[derive(Clone, Copy, Debug)]
+pub enum AuditKind {
+    Done,
+    Failed,
+    Refused,
+}
+
+/// Number of audit messages of each kind in the current period.
+#[derive(Debug, Default)]
+pub struct AuditBudget([Cell<u64>; 3]);
+
+impl AuditBudget {
+    /// Counts a message. Returns true if it may be written.
+    pub fn take(&self, kind: AuditKind) -> bool {
+        let count = &self.0[kind as usize];
+        count.set(count.get() + 1);
+        count.get() <= AUDITS_MAX[kind as usize].0
+    }
+
+    /// Begins a new period. Returns a summary for each kind that has exceeded its limit.
+    pub fn renew(&self) -> impl Iterator<Item = Audit> {
+        self.0
+            .each_ref()
+            .map(Cell::take)
+            .into_iter()
+            .zip(AUDITS_MAX)
+            .filter(|(count, (max, _))| count > max)
+            .map(|(count, (max, kind))| Audit {
+                client: "several".to_owned(),
+                user: None,
+                action: OMITTED,
+                target: format!("{} {kind} requests", count - max),
+                error: Some(format!("more than {max} in {AUDIT_PERIOD:?}")),
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_refusals_is_summarised_and_hides_no_change() {
+        let budget = AuditBudget::default();
+        assert_eq!((0..1_000).filter(|_| budget.take(AuditKind::Refused)).count(), 100);
+        assert!(budget.take(AuditKind::Done) && budget.take(AuditKind::Failed));
+        let summaries: Vec<String> = budget.renew().map(|summary| summary.to_string()).collect();
+        assert_eq!(summaries, ["the audit log omits 900 refused requests"]);
+        assert!(budget.take(AuditKind::Refused) && budget.renew().next().is_none());
+    }
+}

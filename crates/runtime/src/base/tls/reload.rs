@@ -1,0 +1,123 @@
+//! Configurations that follow changes of their files, without a restart.
+
+use crate::base::{Level, LogMessage};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fmt, fs};
+
+/// Minimum time between two checks for changed files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Identifies the content of a file: inode, size, and time of the last change in seconds and nanoseconds.
+/// `None` if the file is missing.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+/// A function that creates a configuration from files, or says why it cannot.
+type Load<T> = Box<dyn Fn() -> Result<T, String> + Send + Sync>;
+
+/// A configuration made from files. It is made again when they change.
+pub struct Reloading<T> {
+    files: Vec<PathBuf>,
+    load: Load<T>,
+    state: Mutex<State<T>>,
+}
+
+struct State<T> {
+    current: Arc<T>,
+    /// Stamps of the files at the latest attempt to load them.
+    stamps: Vec<Stamp>,
+    checked: Instant,
+}
+
+impl<T> Reloading<T> {
+    /// Loads the configuration for the first time.
+    ///
+    /// # Errors
+    /// The message of `load`.
+    pub(super) fn new(
+        files: Vec<PathBuf>,
+        load: impl Fn() -> Result<T, String> + Send + Sync + 'static,
+    ) -> Result<Reloading<T>, String> {
+        // Read the stamps first: a change during the load then causes another load.
+        let stamps = files.iter().map(|path| stamp(path)).collect();
+        let current = Arc::new(load()?);
+        let state = Mutex::new(State { current, stamps, checked: Instant::now() });
+        Ok(Reloading { files, load: Box::new(load), state })
+    }
+
+    /// Returns the configuration for a new connection. If its files have changed, loads them first. If that
+    /// fails, the previous configuration stays in use. `log` receives both results.
+    pub fn current(&self, log: impl FnOnce(&LogMessage<'_>)) -> Arc<T> {
+        let mut state = crate::base::lock(&self.state);
+        if state.checked.elapsed() >= CHECK_INTERVAL {
+            state.checked = Instant::now();
+            let stamps: Vec<Stamp> = self.files.iter().map(|path| stamp(path)).collect();
+            if stamps != state.stamps {
+                state.stamps = stamps;
+                match (self.load)() {
+                    Ok(loaded) => {
+                        state.current = Arc::new(loaded);
+                        let text = "uses the changed TLS files for new connections";
+                        log(&LogMessage::new(Level::Info, text));
+                    }
+                    Err(why) => {
+                        let text = format!(
+                            "cannot use the changed TLS files, and continues with the previous ones: {why}"
+                        );
+                        log(&LogMessage::new(Level::Warn, &text));
+                    }
+                }
+            }
+        }
+        Arc::clone(&state.current)
+    }
+}
+
+impl<T> fmt::Debug for Reloading<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reloading").field("files", &self.files).finish_non_exhaustive()
+    }
+}
+
+fn stamp(path: &Path) -> Stamp {
+    let found = fs::metadata(path).ok()?;
+    Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_file_is_loaded_and_a_broken_one_is_reported() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("number");
+        fs::write(&path, "1").expect("written");
+        let file = path.clone();
+        let load = move || {
+            let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
+            text.parse::<u32>().map_err(|_| "it is not a number".to_owned())
+        };
+        let reloading = Reloading::new(vec![path.clone()], load).expect("a number");
+        let look = || {
+            // The next call has to look at the file.
+            let long_ago = Instant::now().checked_sub(CHECK_INTERVAL).expect("the machine runs for a second");
+            reloading.state.lock().expect("no panic").checked = long_ago;
+            let mut said = String::new();
+            let current = *reloading.current(|message| said = message.to_string());
+            (current, said)
+        };
+        assert_eq!(look(), (1, String::new()));
+        fs::write(&path, "22").expect("written");
+        let (current, said) = look();
+        assert!(current == 22 && said.contains("uses the changed"), "{current} {said}");
+        fs::write(&path, "broken").expect("written");
+        let (current, said) = look();
+        assert!(current == 22 && said.contains("it is not a number"), "{current} {said}");
+        assert_eq!(look(), (22, String::new()), "one message for each change");
+        fs::write(&path, "333").expect("written");
+        assert_eq!(look().0, 333);
+    }
+}

@@ -1,0 +1,337 @@
+//! A member's data directory.
+//!
+//! ```text
+//! DIR/LOCK               lock file (flock); holds the process id of the owner
+//! DIR/KEY                private key of this directory; created first, never copied
+//! DIR/IDENTITY           cluster and member, as text; written when the member starts for the first time
+//! DIR/log/00000001.log   segments of the replicated log, preallocated
+//! DIR/log/spare*         removed segments that will be reused
+//! DIR/KEYSPACES          weak keyspaces that the member has taken part in, as text
+//! DIR/keyspaces/ID/      log segments of a weak keyspace
+//! DIR/state/             files of the state engine; can be rebuilt while the log is complete
+//! ```
+
+use crate::base::keys::DirectoryKey;
+use crate::base::{Config, Error, Start};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use synod_replica::identity::{Admission, DATA_FORMAT, Identity, IdentityError, LogState};
+
+/// Maximum number of levels of directories below `DIR/state`.
+const DEPTH_MAX: usize = 3;
+
+/// A data directory, locked by this process until the value is dropped.
+#[derive(Debug)]
+pub struct Directory {
+    path: PathBuf,
+    _lock: Lock,
+    key: DirectoryKey,
+    identity: Option<Identity>,
+}
+
+impl Directory {
+    /// Locks the configured directory, creating it if it does not exist. Checks that it belongs to this
+    /// member.
+    pub fn open(config: &Config) -> Result<Directory, Error> {
+        let path = config.data_dir.clone();
+        let refused = |why: String| Error::Directory { path: path.clone(), why };
+        let unwritable = |error: io::Error| {
+            refused(format!(
+                "cannot be created or written ({error}): correct its permissions, or choose another \
+                 directory with data-dir"
+            ))
+        };
+        create_private(&path.join("log")).map_err(unwritable)?;
+        let lock = lock(&path)?;
+        sync_everything(&path).map_err(|error| {
+            refused(format!("cannot be synced ({error}): check its disk and its permissions"))
+        })?;
+        let identity = match fs::read(path.join("IDENTITY")) {
+            Ok(bytes) => Some(parse(&path, &bytes)?),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(refused(format!("its file IDENTITY cannot be read: {error}"))),
+        };
+        let key = DirectoryKey::read(&path.join("KEY"))
+            .map_err(|error| refused(format!("its file KEY cannot be read: {error}. {REPLACE}")))?;
+        if let Some(identity) = &identity {
+            check(&path, identity, config)?;
+        }
+        let owner = identity.as_ref().and_then(Identity::record).map(|record| record.admission);
+        if key.as_ref().is_some_and(|key| owner.is_some_and(|owner| owner != Admission::Key(key.public()))) {
+            return Err(refused(format!("its file KEY belongs to another data directory. {REPLACE}")));
+        }
+        // Such a directory is also the rest of an interrupted `synod recover` or `synod snapshot restore`.
+        if identity.is_none() && has_data(&path).map_err(unwritable)? {
+            return Err(refused(format!("it contains data, but no file IDENTITY. {REPLACE}")));
+        }
+        let key = match (key, &identity) {
+            (Some(key), _) => key,
+            (None, Some(_)) => return Err(refused(format!("its file KEY is missing. {REPLACE}"))),
+            (None, None) if config.start == Start::Existing => return Err(Error::Blank { path }),
+            (None, None) => DirectoryKey::create(&path.join("KEY"))
+                .and_then(|key| sync_directory(&path).map(|()| key))
+                .map_err(unwritable)?,
+        };
+        Ok(Directory { path, _lock: lock, key, identity })
+    }
+
+    /// Returns the identity of the owning member, or `None` while the directory is blank.
+    pub fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    pub(crate) fn key(&self) -> &DirectoryKey {
+        &self.key
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn log(&self) -> PathBuf {
+        self.path.join("log")
+    }
+
+    pub fn state(&self) -> PathBuf {
+        self.path.join("state")
+    }
+
+    /// Creates an error for a failure of the state engine. It recommends rebuilding the state if the log may
+    /// be complete, and replacing the member otherwise.
+    pub fn state_error(&self, why: String) -> Error {
+        // A member that joined later usually began with a snapshot.
+        let is_founder = self.identity.as_ref().is_none_or(Identity::is_founder);
+        let is_whole = is_founder && self.log().join("00000001.log").exists();
+        let remedy = if is_whole { REBUILD } else { REPLACE };
+        Error::State { path: self.state(), why, remedy }
+    }
+
+    /// Assigns the directory to a member, durably.
+    pub(crate) fn adopt(&mut self, identity: Identity) -> Result<(), Error> {
+        write_identity(&self.path, &identity).map_err(|error| Error::Directory {
+            path: self.path.clone(),
+            why: format!("its file IDENTITY cannot be written: {error}"),
+        })?;
+        self.identity = Some(identity);
+        Ok(())
+    }
+
+    /// Records durably that the member has started and written to its log. From now on an empty log means
+    /// data loss.
+    pub(crate) fn mark_started(&mut self) -> Result<(), Error> {
+        self.mark(LogState::Started)
+    }
+
+    /// Records durably that a peer proved data loss in this directory. The member never starts on it again.
+    pub(crate) fn mark_refused(&mut self) -> Result<(), Error> {
+        self.mark(LogState::Refused)
+    }
+
+    /// Records durably that the member was removed. It never starts on this directory again.
+    pub(crate) fn mark_removed(&mut self) -> Result<(), Error> {
+        self.mark(LogState::Removed)
+    }
+
+    fn mark(&mut self, log: LogState) -> Result<(), Error> {
+        match &self.identity {
+            Some(identity) if identity.log != log => self.adopt(Identity { log, ..identity.clone() }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Locks a member's data directory without checking it against a configuration.
+pub fn hold(path: &Path) -> Result<(Lock, Identity), Error> {
+    let bytes = fs::read(path.join("IDENTITY")).map_err(|error| Error::Directory {
+        path: path.to_owned(),
+        why: format!("is not the data directory of a member: its file IDENTITY cannot be read ({error})"),
+    })?;
+    let lock = lock(path)?;
+    Ok((lock, parse(path, &bytes)?))
+}
+
+/// Writes the IDENTITY file durably.
+pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
+    let temporary = path.join("IDENTITY.new");
+    let mut file = File::create(&temporary)?;
+    file.write_all(identity.to_text().as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path.join("IDENTITY"))?;
+    sync_directory(path)
+}
+
+const REPLACE: &str = "If files of this directory were moved, move them back. Otherwise replace the member: \
+    run `synod member replace NAME`, then the command that it prints. If a majority of the members is lost, \
+    see `synod recover --help`";
+
+const REBUILD: &str = "If files of this directory were moved, move them back. If the cluster was not created \
+    by `synod snapshot restore` or `synod recover`, the state can be rebuilt: move the directory `state` \
+    away, and start the member again. Otherwise, or if it then keeps abstaining, replace the member \
+    (`synod member replace NAME`), or restore a backup if it is the only one";
+
+/// Syncs a directory, which makes creations, renames and removals in it durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Makes a data directory durable, with its own name. A killed process may have left changes that are visible
+/// and not synced, and a start removes the files that they replace. `cp` does not sync a copy either.
+fn sync_everything(path: &Path) -> io::Result<()> {
+    for name in ["log", "keyspaces", "state"] {
+        sync_tree(&path.join(name), DEPTH_MAX)?;
+    }
+    sync_tree(path, 0)?;
+    sync_parents(path)
+}
+
+/// Syncs `path` if it is a directory, its files, and the directories up to `depth` levels below it.
+fn sync_tree(path: &Path, depth: usize) -> io::Result<()> {
+    if !path.is_dir() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            // A file that cannot be opened is either not the member's, or is reported when it is needed.
+            let Ok(file) = File::open(entry.path()) else { continue };
+            // Unlike `sync_all`, this does not empty the disk's cache on macOS. The directory's sync does.
+            rustix::fs::fsync(file)?;
+        } else if depth > 0 && entry.file_name() != "lost+found" {
+            sync_tree(&entry.path(), depth - 1)?;
+        }
+    }
+    sync_directory(path)
+}
+
+/// Syncs the directories above `path`, which may have been created with it. Skips those that this process
+/// may not sync, because it has not created them.
+pub fn sync_parents(path: &Path) -> io::Result<()> {
+    use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    let path = path.canonicalize()?;
+    let device = fs::metadata(&path)?.dev();
+    let is_on_device = |parent: &&Path| fs::metadata(parent).is_ok_and(|found| found.dev() == device);
+    for parent in path.ancestors().skip(1).take_while(is_on_device) {
+        sync_directory(parent).or_else(|error| match error.kind() {
+            InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported => Ok(()),
+            _ => Err(error),
+        })?;
+    }
+    Ok(())
+}
+
+/// Creates a directory and its parents. Only their owner can read them, because the state contains passwords
+/// of databases.
+pub fn create_private(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// True if a directory contains a log, a state or weak keyspaces.
+fn has_data(path: &Path) -> io::Result<bool> {
+    if ["state", "keyspaces"].iter().any(|name| path.join(name).exists()) {
+        return Ok(true);
+    }
+    for entry in fs::read_dir(path.join("log"))? {
+        if entry?.path().extension().is_some_and(|extension| extension == "log") {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The lock of a data directory, held until the value is dropped.
+#[derive(Debug)]
+pub struct Lock(File);
+
+impl Drop for Lock {
+    /// Unlocks the file. Closing it is not enough, because a child process shares it until its `exec`.
+    fn drop(&mut self) {
+        // Ignore errors: the lock then ends with the last descriptor.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+fn lock(path: &Path) -> Result<Lock, Error> {
+    let refused = |error: io::Error| Error::Directory {
+        path: path.to_owned(),
+        why: format!(
+            "cannot be written ({error}): correct its permissions, or choose another directory with data-dir"
+        ),
+    };
+    let mut file = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .read(true)
+        .write(true)
+        .open(path.join("LOCK"))
+        .map_err(refused)?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => {}
+        Err(Errno::WOULDBLOCK) => {
+            let mut owner = String::new();
+            let _ = file.take(64).read_to_string(&mut owner);
+            let owner = match owner.trim().parse::<u32>() {
+                Ok(pid) => format!("process {pid}"),
+                Err(_) => "another process".to_owned(),
+            };
+            return Err(Error::InUse { path: path.to_owned(), owner });
+        }
+        Err(error) => return Err(refused(error.into())),
+    }
+    let write = |file: &mut File| -> io::Result<()> {
+        file.set_len(0)?;
+        file.rewind()?;
+        writeln!(file, "{}", std::process::id())
+    };
+    write(&mut file).map_err(refused)?;
+    Ok(Lock(file))
+}
+
+fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, Error> {
+    Identity::parse(&String::from_utf8_lossy(bytes)).map_err(|error| match error {
+        IdentityError::Format(found) => Error::Format {
+            path: path.to_owned(),
+            found: found.trim_start_matches("synod-data ").to_owned(),
+            read: DATA_FORMAT.trim_start_matches("synod-data "),
+        },
+        IdentityError::Damaged => Error::Directory {
+            path: path.to_owned(),
+            why: format!("its file IDENTITY is damaged. {REPLACE}"),
+        },
+    })
+}
+
+/// Refuses a directory that belongs to another cluster, protocol or member.
+fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), Error> {
+    let name = identity.record().map(|record| record.name.as_str()).unwrap_or_default();
+    let pairs = [
+        ("cluster", identity.charter.name.as_str(), config.cluster.as_str()),
+        ("protocol", &identity.charter.protocol, &config.protocol),
+        ("member", name, &config.name),
+    ];
+    match pairs.into_iter().find(|(_, there, here)| there != here) {
+        Some((what, there, here)) => Err(Error::Foreign {
+            path: path.to_owned(),
+            what: format!("{what} {there}, but this member is configured as {what} {here}"),
+        }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_while_a_child_process_still_has_its_descriptor() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let first = lock(directory.path()).expect("it is free");
+        let _inherited = first.0.try_clone().expect("a descriptor");
+        assert!(matches!(lock(directory.path()), Err(Error::InUse { .. })));
+        drop(first);
+        lock(directory.path()).expect("it is free again");
+    }
+}

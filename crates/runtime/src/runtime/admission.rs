@@ -1,0 +1,147 @@
+//! Admission of a blank data directory: runs [`synod_replica::founding`] until the directory belongs to a
+//! member.
+
+use super::Log;
+use crate::base::tls::PeerTls;
+use crate::base::{Config, Error, Level, LogMessage, keys};
+use crate::disk::Directory;
+use crate::transport::{HELLO_TIMEOUT, Hello, Strangers, answer_as, apply};
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_protocols::NodeId;
+use synod_replica::ClusterId;
+use synod_replica::founding::{Answer, Applicant, Decision, answer_blank, decide, founding_order};
+use synod_replica::identity::{Admission, Digits, Identity, LogState, MemberRecord};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+
+/// Pause between two rounds of applications.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// Time to wait for connections from the members of an existing cluster. They dial every half second, see
+/// `CALL_INTERVAL` in `running.rs`.
+const CALLED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Reason why the member cannot start yet, as text for clients.
+pub type Waits = Rc<RefCell<String>>;
+
+/// Creates the application of this directory.
+fn applicant(config: &Config, directory: &Directory) -> Applicant {
+    let me = config.me().cloned();
+    let mut founders: Vec<String> = match config.joins() {
+        true => Vec::new(),
+        false => config.members.iter().map(|member| member.name.clone()).collect(),
+    };
+    founding_order(&mut founders);
+    Applicant {
+        cluster: config.cluster.clone(),
+        protocol: config.protocol.clone(),
+        record: MemberRecord {
+            name: config.name.clone(),
+            peers: me.as_ref().map_or_else(|| config.peer_address().to_owned(), |me| me.peers.clone()),
+            clients: me.and_then(|me| me.clients),
+            admission: Admission::Key(directory.key().public()),
+        },
+        founders,
+        token: config.token.as_deref().and_then(|token| Digits::parse(token.trim())),
+    }
+}
+
+/// Asks the configured members for admission, until this directory is admitted or refused. Meanwhile answers
+/// the applications of other blank directories.
+pub(crate) async fn seek(
+    config: &Config,
+    directory: &mut Directory,
+    (peers, tls): (&TcpListener, &PeerTls),
+    log: &Log,
+    waits: &Waits,
+) -> Result<(), Error> {
+    let me = applicant(config, directory);
+    let claim = RefCell::new(None);
+    let called = |hello: &Hello| {
+        claim.borrow_mut().clone_from(&hello.claims(&me.record.peers));
+    };
+    let answering = async {
+        let (mut strangers, mut answers) = (Strangers::default(), FuturesUnordered::new());
+        loop {
+            tokio::select! {
+                accepted = peers.accept() => match accepted {
+                    Ok((stream, _)) => {
+                        let stranger = strangers.add();
+                        let answered =
+                            answer_as((tls, stream), log, |other| answer_blank(&me, &other), called);
+                        answers.push(async move {
+                            tokio::select! {
+                                // Ignore the result: a peer that disconnected or sent something else will
+                                // retry.
+                                _ = timeout(HELLO_TIMEOUT, answered) => {}
+                                () = stranger.notified() => {}
+                            }
+                        });
+                    }
+                    Err(_) => sleep(ASK_EVERY).await,
+                },
+                Some(()) = answers.next() => {}
+            }
+        }
+    };
+    tokio::select! {
+        found = ask((config, tls), directory, &me, &claim, log, waits) => directory.adopt(found?),
+        () = answering => unreachable!("applicants are answered for ever"),
+    }
+}
+
+async fn ask(
+    (config, tls): (&Config, &PeerTls),
+    directory: &Directory,
+    me: &Applicant,
+    claim: &RefCell<Option<String>>,
+    log: &Log,
+    waits: &Waits,
+) -> Result<Identity, Error> {
+    let random = |error| Error::System { what: "random numbers", error };
+    let others: Vec<_> = config.known().filter(|member| member.name != config.name).collect();
+    loop {
+        let asked = others.iter().map(|member| async {
+            let answer = timeout(HELLO_TIMEOUT, apply(tls, &member.peers, me, log)).await.unwrap_or(None);
+            (member.name.clone(), answer)
+        });
+        let answers: Vec<(String, Option<Answer>)> = join_all(asked).await;
+        let cluster = ClusterId::from_random(keys::random().map_err(random)?);
+        match decide(me, &answers, cluster) {
+            Decision::Found(charter) => {
+                if others.is_empty() {
+                    // No other member is configured. If this address already belongs to a cluster, its
+                    // members dial it.
+                    sleep(CALLED_WITHIN).await;
+                }
+                if let Some(why) = claim.take() {
+                    return Err(Error::NotAdmitted { path: directory.path().to_owned(), why });
+                }
+                let line = format!("founds the cluster {} [{:x}]", charter.name, charter.cluster.0);
+                log(&LogMessage::new(Level::Info, &line));
+                let place = me.founders.iter().position(|name| *name == me.record.name).unwrap_or_default();
+                let member = NodeId(place as u64 + 1);
+                return Ok(Identity { charter, member, members: Vec::new(), log: LogState::New });
+            }
+            Decision::Join(identity) => return Ok(identity),
+            Decision::Refused(why) => {
+                return Err(Error::NotAdmitted { path: directory.path().to_owned(), why });
+            }
+            Decision::Wait(missing) => {
+                let line = match me.founders.is_empty() {
+                    true => format!("waits to be admitted: {}", missing.join("; ")),
+                    false => format!("waits for all founding members: {}", missing.join("; ")),
+                };
+                if *waits.borrow() != line {
+                    log(&LogMessage::new(Level::Info, &line));
+                    *waits.borrow_mut() = line;
+                }
+            }
+        }
+        sleep(ASK_EVERY).await;
+    }
+}

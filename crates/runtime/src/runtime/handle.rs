@@ -1,0 +1,233 @@
+//! The interface of a running member for front ends.
+//!
+//! A front end proposes, reads and waits through these methods. It never sees the replica, the links or the
+//! event loop. Guards, such as that of [`Runtime::state`], must be dropped before the next `await`.
+
+use super::applied::NotReached;
+use super::weak::Weak;
+use super::{Core, Event, Events, MemberInfo, QueryOf, Runtime, Service};
+use crate::base::Error;
+use crate::transport::Link;
+use litemap::LiteMap;
+use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::collections::HashMap;
+use std::time::Duration;
+use synod_protocols::log::{Index, LogStatus, Member, Ticket};
+use synod_protocols::{NodeId, Time};
+use synod_replica::metadata::Metadata;
+use synod_replica::spaces::Registry;
+use synod_replica::{ClientError, Outcome, Readiness, Replica, ReplicaStatus, Reply, Request, StateMachine};
+use tokio::sync::oneshot;
+
+/// Reason why a request failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestError {
+    /// The replica refused the request, or does not know its outcome.
+    Replica(ClientError),
+    /// The member stops. The request may or may not have been executed.
+    Stopped,
+}
+
+impl<S: Service> Runtime<S> {
+    /// Passes a command, a read, a renewal or a change of members to the replica, and waits for the outcome.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. The outcome is never [`Outcome::Failed`].
+    pub async fn request(&self, request: Request<QueryOf<S>>) -> Result<Outcome<S::Machine>, RequestError> {
+        let (sender, outcome) = oneshot::channel();
+        self.requests.waiting.borrow_mut().insert(self.submit(request), sender);
+        match outcome.await {
+            Ok(Outcome::Failed(error)) => Err(RequestError::Replica(error)),
+            Ok(outcome) => Ok(outcome),
+            Err(_) => Err(RequestError::Stopped),
+        }
+    }
+
+    /// Passes a request to the replica without a task that waits. [`Service::answer`] receives the reply with
+    /// this ticket in a later turn.
+    pub fn submit(&self, request: Request<QueryOf<S>>) -> Ticket {
+        let ticket = Ticket(self.requests.last.get() + 1);
+        self.requests.last.set(ticket.0);
+        self.tell(Event::Client { ticket, request });
+        ticket
+    }
+
+    /// Returns the number of tasks that wait in [`Runtime::request`].
+    pub fn requests_waiting(&self) -> usize {
+        self.requests.waiting.borrow().len()
+    }
+
+    /// Waits until this member has applied the log up to `index`, at most for `span`.
+    ///
+    /// # Errors
+    /// See [`NotReached`].
+    pub async fn wait_for_index(&self, index: Index, span: Duration) -> Result<(), NotReached> {
+        if self.applied_index() >= index {
+            return Ok(());
+        }
+        self.applied.wait(index, span, self.config.requests_max).await
+    }
+
+    /// Returns the applied state of this member. It may be stale: a linearizable read is a request.
+    pub fn state(&self) -> Ref<'_, S::Machine> {
+        Ref::map(self.core.borrow(), Core::state)
+    }
+
+    /// Returns the state for local maintenance, which must not change the result of any command.
+    pub fn state_mut(&self) -> RefMut<'_, S::Machine> {
+        RefMut::map(self.core.borrow_mut(), Core::state_mut)
+    }
+
+    /// Returns the replicated metadata of the last commit, and a view that later commands do not change.
+    ///
+    /// # Errors
+    /// The failure of the state machine.
+    pub fn view(
+        &self,
+    ) -> Result<(Metadata, <S::Machine as StateMachine>::View), <S::Machine as StateMachine>::Error> {
+        self.core.borrow_mut().node.view()
+    }
+
+    /// Returns the service, with its pending calls.
+    pub fn service(&self) -> Ref<'_, S> {
+        self.calls.borrow()
+    }
+
+    /// Returns the service, for a change.
+    pub fn service_mut(&self) -> RefMut<'_, S> {
+        self.calls.borrow_mut()
+    }
+
+    /// Returns the last log index that this member has applied.
+    pub fn applied_index(&self) -> Index {
+        self.core.borrow().node.applied()
+    }
+
+    /// Returns the positions and counters of the replica.
+    pub fn status(&self) -> ReplicaStatus {
+        self.core.borrow().status()
+    }
+
+    /// Returns the role, the leader and the positions of the log.
+    pub fn log_status(&self) -> LogStatus {
+        self.core.borrow().node.log_status()
+    }
+
+    /// Returns the replica's ability to serve clients.
+    pub fn readiness(&self) -> Readiness {
+        self.core.borrow().node.readiness()
+    }
+
+    /// Tells the replica if its disk is almost full.
+    pub fn set_short_of_space(&self, is_short: bool) {
+        self.core.borrow_mut().node.set_short_of_space(is_short);
+    }
+
+    /// Returns the membership as this member's log has it. Its latest change may not be committed.
+    pub fn members(&self) -> Vec<Member> {
+        self.core.borrow().node.process().members()
+    }
+
+    /// Returns the names and addresses of [`Runtime::members`].
+    pub fn member_infos(&self) -> Vec<MemberInfo> {
+        self.describe_members(&self.core.borrow(), &self.members())
+    }
+
+    /// Returns the name of a member, or its id if the name is unknown.
+    pub fn name_of(&self, member: NodeId) -> String {
+        self.core.borrow().members.name(member)
+    }
+
+    /// Returns the id of the other member with this name.
+    pub fn peer_named(&self, name: &str) -> Option<NodeId> {
+        let core = self.core.borrow();
+        core.members.find(name).filter(|peer| core.links.contains_key(peer))
+    }
+
+    /// Returns the links to the other members, for their state and their counters.
+    pub fn links(&self) -> Ref<'_, LiteMap<NodeId, Link>> {
+        Ref::map(self.core.borrow(), |core| &core.links)
+    }
+
+    /// Returns this member's replicas of weak keyspaces, for their state and their counters.
+    pub fn weak(&self) -> Ref<'_, Weak> {
+        Ref::map(self.core.borrow(), |core| &core.weak)
+    }
+
+    /// Returns the stream of events for observers.
+    pub fn events(&self) -> RefMut<'_, Events> {
+        RefMut::map(self.core.borrow_mut(), |core| &mut core.events)
+    }
+}
+
+/// The view of a [`Service`] during a turn.
+impl<S: Service> Core<S> {
+    /// Same as [`Runtime::state`].
+    pub fn state(&self) -> &S::Machine {
+        self.node.machine()
+    }
+
+    /// Same as [`Runtime::state_mut`].
+    pub fn state_mut(&mut self) -> &mut S::Machine {
+        self.node.machine_mut()
+    }
+
+    /// Same as [`Runtime::status`].
+    pub fn status(&self) -> ReplicaStatus {
+        self.node.status()
+    }
+
+    /// Starts and stops replicas of weak keyspaces, so that they match the registry and the membership.
+    /// `registry` returns the registry of a state, with a number that changes whenever the registry does.
+    ///
+    /// # Errors
+    /// The failure of a replica's files.
+    pub fn follow_registry(
+        &mut self,
+        now: Time,
+        registry: fn(&S::Machine) -> (u64, &Registry),
+    ) -> Result<(), Error> {
+        let (generation, registry) = registry(self.node.machine());
+        if self.weak.is_behind(now, generation) {
+            let status = self.node.status();
+            let peers: Vec<NodeId> = self.links.keys().copied().collect();
+            self.weak.reconcile(now, (generation, status.applied.0, registry), status.incarnation, &peers)?;
+        }
+        self.weak.maybe_follow(now, || Replica::applied_members(&self.node));
+        Ok(())
+    }
+}
+
+/// Requests for which tasks wait. The replica bounds their number, and ends each with a reply.
+pub(super) struct Requests<M: StateMachine> {
+    waiting: RefCell<HashMap<Ticket, oneshot::Sender<Outcome<M>>>>,
+    last: Cell<u64>,
+}
+
+impl<M: StateMachine> Default for Requests<M> {
+    fn default() -> Self {
+        Requests { waiting: RefCell::default(), last: Cell::new(0) }
+    }
+}
+
+impl<M: StateMachine> Requests<M> {
+    /// Moves the replies for which tasks wait to these tasks.
+    pub(super) fn complete(&self, replies: &mut Vec<Reply<M>>) {
+        let mut waiting = self.waiting.borrow_mut();
+        if waiting.is_empty() {
+            return;
+        }
+        for reply in std::mem::take(replies) {
+            match waiting.remove(&reply.ticket) {
+                // Ignore send errors: the task has ended.
+                Some(task) => drop(task.send(reply.outcome)),
+                None => replies.push(reply),
+            }
+        }
+    }
+
+    /// Fails all requests with [`RequestError::Stopped`].
+    pub(super) fn stop(&self) {
+        self.waiting.borrow_mut().clear();
+    }
+}

@@ -1,0 +1,462 @@
+//! A running member: its node and everything around it.
+//!
+//! A member runs on one thread. Tasks read sockets and put messages into the inbox. One task, the *turn*,
+//! handles everything in the inbox at once:
+//!
+//! 1. It steps the node through all messages and flushes it once.
+//! 2. It sends disk commands to the disk thread.
+//! 3. It sends frames to peers, with one write per peer.
+//! 4. It queues responses on client connections, whose own tasks send them.
+//!
+//! Under load a turn finds more messages, so batches grow by themselves. There is no other batching.
+//!
+//! | file | content |
+//! |---|---|
+//! | `running.rs`, `admission.rs` | a member's thread from start to end; admission of a blank data directory |
+//! | `turn.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
+//! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
+//! | `members.rs` | membership, as the log has it |
+//! | `weak/` | causal and eventual keyspaces |
+//! | `events.rs` | event stream for watchers |
+//! | `service.rs` | interface to the layers above: [`Service`], [`Listener`] |
+
+mod admission;
+mod applied;
+mod event_loop;
+mod events;
+mod handle;
+mod introduction;
+mod members;
+mod peers;
+mod running;
+mod service;
+mod watchdog;
+pub mod weak;
+
+pub use admission::Waits;
+pub use applied::NotReached;
+pub use events::{WATCHERS_MAX, role_name};
+pub use handle::RequestError;
+pub use members::MemberInfo;
+pub use running::{Running, Stop, listen};
+pub use service::{Listener, Service};
+
+use crate::base::keys::{self, SIGNATURE_BYTES};
+use crate::base::{Audit, AuditBudget, Error, Histogram, Level, LogMessage, Settings, clock};
+use crate::disk::{Directory, DiskThread, Recorder};
+use crate::transport::{Connection, FaultChange, Hello, Link};
+use applied::Applied;
+use bytes::Bytes;
+use events::Events;
+use handle::Requests;
+use introduction::WAS_REMOVED;
+use litemap::LiteMap;
+use members::Members;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use synod_protocols::log::{MembershipChange, Ticket};
+use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
+use synod_protocols::{NodeId, Time};
+use synod_replica::founding::{self, AdmissionDecision, Answer, Applicant};
+use synod_replica::spaces::SpaceId;
+use synod_replica::{Change, Input, Outbox, Replica, Request, StateMachine};
+use tokio::sync::{Notify, watch};
+use watchdog::Watchdog;
+use weak::Weak;
+
+/// Receives a member's log messages.
+pub type Log = Box<dyn Fn(&LogMessage<'_>) + Send>;
+
+/// A read-only request of a service's clients.
+type QueryOf<S> = <<S as Service>::Machine as StateMachine>::Query;
+
+/// Minimum interval between two equal log messages about the same peer.
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// Size of the messages and commands after which a turn takes no more, in bytes. The rest waits for the next
+/// turn, so that heartbeats and answers leave in between.
+const TURN_BYTES_MAX: usize = 4 << 20;
+
+/// An event for the next turn.
+pub enum Event<S: Service> {
+    /// A message from a peer.
+    Peer {
+        peer: NodeId,
+        /// Number of the connection. Messages from replaced connections are dropped.
+        connection: u64,
+        /// True if the sender has shown the message to its watchers.
+        shown: bool,
+        /// The encoded message.
+        message: Bytes,
+    },
+    /// A new connection has completed its handshake.
+    LinkUp { peer: NodeId, connection: Connection },
+    /// A connection has closed, with a reason if it should be logged.
+    LinkDown { peer: NodeId, connection: u64, why: Option<String> },
+    /// The socket of a peer is writable again.
+    Writable { peer: NodeId, connection: u64 },
+    /// A request from a client.
+    Client { ticket: Ticket, request: Request<QueryOf<S>> },
+    /// The answer to [`StateMachine::persist`]: the state is durable, or could not be stored.
+    Persisted { ticket: Ticket, result: Result<(), String> },
+    /// A fault is injected into a link, or removed.
+    Fault { peer: NodeId, change: FaultChange },
+    /// A message from a peer for a weak keyspace.
+    WeakPeer {
+        peer: NodeId,
+        connection: u64,
+        shown: bool,
+        bytes: usize,
+        space: SpaceId,
+        message: WeakMessage,
+    },
+    /// A request to a weak keyspace.
+    Weak { space: SpaceId, request: WeakRequest },
+    /// Fault injection: sets the wall clock ahead by this many milliseconds.
+    ClockAhead(i64),
+}
+
+impl<S: Service> Event<S> {
+    /// Size of the message or command, in bytes. Other events count nothing.
+    fn bytes(&self) -> usize {
+        match self {
+            Event::Peer { message, .. } => message.len(),
+            Event::WeakPeer { bytes, .. } => *bytes,
+            Event::Client { request: Request::Command(command), .. } => command.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// Result of making the state durable, sent by the storing thread.
+pub type Persisted = (Ticket, Result<(), String>);
+
+/// Counters since the member started.
+#[derive(Debug, Default)]
+pub struct Counters {
+    pub turns: Cell<u64>,
+    pub inputs: Cell<u64>,
+    /// Duration of the longest turn.
+    pub turn_micros_max: Cell<u64>,
+    /// Total duration of all synced log writes, in microseconds.
+    pub disk_micros: Cell<u64>,
+    /// Duration of the slowest synced log write, in microseconds.
+    pub disk_micros_max: Cell<u64>,
+    /// Durations of synced log writes.
+    pub disk_times: Histogram,
+    /// Durations of turns.
+    pub turn_times: Histogram,
+    /// Delays of a timer of the event loop.
+    pub lags: Histogram,
+    pub elections: Cell<u64>,
+    pub leader_changes: Cell<u64>,
+    /// Heuristic damage: transactions that a participant has ended differently than their coordinator
+    /// decided.
+    pub heuristic_damage: Cell<u64>,
+}
+
+pub fn add(counter: &Cell<u64>, more: u64) {
+    counter.set(counter.get() + more);
+}
+
+fn raise(most: &Cell<u64>, value: u64) {
+    most.set(most.get().max(value));
+}
+
+/// A member, shared by all of its tasks.
+pub struct Runtime<S: Service> {
+    pub config: Settings,
+    pub id: NodeId,
+    /// Name of the consensus protocol.
+    pub protocol: &'static str,
+    inbox: RefCell<Vec<Event<S>>>,
+    wake: Notify,
+    watchdog: Watchdog,
+    core: RefCell<Core<S>>,
+    /// The service, with its pending client calls.
+    calls: RefCell<S>,
+    pub counters: Counters,
+    /// Tasks that wait until the log is applied up to an index.
+    applied: Applied,
+    /// Tasks that wait for the outcome of a request.
+    requests: Requests<S::Machine>,
+    connections: Cell<u64>,
+    /// Notified once, when the record of this start is synced.
+    begun: Notify,
+    /// True once the record of this start is synced.
+    has_begun: Cell<bool>,
+    /// True once this member has contacted all reachable members, and takes part in the protocol.
+    takes_part: watch::Sender<bool>,
+    /// Error found between two turns. The next turn stops the member with it.
+    failure: RefCell<Option<Error>>,
+    said: RefCell<LiteMap<(NodeId, String), Time>>,
+    log: Log,
+    pub audit_budget: AuditBudget,
+    stopping: Cell<bool>,
+    /// Dropped last, so that the directory stays locked while the state and the log are closed.
+    directory: Rc<RefCell<Directory>>,
+}
+
+/// State that only a turn changes.
+pub struct Core<S: Service> {
+    node: Replica<S::Machine>,
+    /// Effects of the node in this turn.
+    outbox: Outbox<S::Machine>,
+    links: LiteMap<NodeId, Link>,
+    members: Members,
+    events: Events,
+    weak: Weak,
+    disk: DiskThread,
+    recorder: Option<Recorder>,
+    sessions: u64,
+}
+
+impl<S: Service> Core<S> {
+    fn step(&mut self, now: Time, input: Input<S::Machine>) {
+        self.node.step(now, input, &mut self.outbox);
+    }
+}
+
+impl<S: Service> Runtime<S> {
+    pub(crate) fn new(
+        (config, directory): (Settings, Rc<RefCell<Directory>>),
+        calls: S,
+        (node, outbox): (Replica<S::Machine>, Outbox<S::Machine>),
+        (disk, watchdog): (DiskThread, Watchdog),
+        weak: Weak,
+        recorder: Option<Recorder>,
+        log: Log,
+    ) -> Rc<Self> {
+        let (id, protocol) = (config.id(), node.protocol().name());
+        let events = Events::new(id);
+        let members = Members::new(&config);
+        let core =
+            Core { node, outbox, links: LiteMap::new(), members, events, weak, disk, recorder, sessions: 0 };
+        Rc::new(Runtime {
+            calls: RefCell::new(calls),
+            config,
+            id,
+            protocol,
+            directory,
+            inbox: RefCell::default(),
+            wake: Notify::new(),
+            watchdog,
+            core: RefCell::new(core),
+            counters: Counters::default(),
+            applied: Applied::default(),
+            requests: Requests::default(),
+            connections: Cell::new(0),
+            begun: Notify::new(),
+            has_begun: Cell::new(false),
+            takes_part: watch::Sender::new(false),
+            failure: RefCell::default(),
+            said: RefCell::default(),
+            log,
+            audit_budget: AuditBudget::default(),
+            stopping: Cell::new(false),
+        })
+    }
+
+    /// Adds an event for the next turn.
+    pub fn tell(&self, event: Event<S>) {
+        let mut inbox = self.inbox.borrow_mut();
+        if inbox.is_empty() {
+            self.wake.notify_one();
+        }
+        inbox.push(event);
+    }
+
+    /// Takes the events for a turn, up to [`TURN_BYTES_MAX`].
+    fn take_events(&self) -> Vec<Event<S>> {
+        let mut inbox = self.inbox.borrow_mut();
+        let count = fitting(inbox.iter().map(Event::bytes));
+        if count == inbox.len() {
+            return std::mem::take(&mut *inbox);
+        }
+        self.wake.notify_one();
+        let rest = inbox.split_off(count);
+        std::mem::replace(&mut *inbox, rest)
+    }
+
+    /// Requests a turn without adding an event.
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Writes a message to the log.
+    pub fn log_message(&self, message: &LogMessage<'_>) {
+        (self.log)(message);
+    }
+
+    /// Writes a line to the log.
+    pub fn log(&self, line: &str) {
+        self.log_message(&LogMessage::new(Level::Info, line));
+    }
+
+    /// Writes a line about a problem to the log.
+    pub fn warn(&self, line: &str) {
+        self.log_message(&LogMessage::new(Level::Warn, line));
+    }
+
+    /// Writes an audit message to the log.
+    pub fn audit(&self, audit: &Audit) {
+        let text = audit.to_string();
+        self.log_message(&LogMessage { audit: Some(audit), ..LogMessage::new(Level::Info, &text) });
+    }
+
+    /// Writes a line about a problem with a peer to the log, unless the same line was written within
+    /// [`LOG_AGAIN_AFTER`].
+    pub fn log_once(&self, peer: NodeId, line: String) {
+        let now = clock::now();
+        let mut said = self.said.borrow_mut();
+        said.retain(|_, when| now.since(*when) < LOG_AGAIN_AFTER);
+        let key = (peer, line);
+        // Bounded, because a peer could send ever new texts.
+        if said.len() < 1000 && !said.contains_key(&key) {
+            self.warn(&key.1);
+            said.insert(key, now);
+        }
+    }
+
+    pub(crate) fn next_connection(&self) -> u64 {
+        add(&self.connections, 1);
+        self.connections.get()
+    }
+
+    /// Signs with the data directory's key.
+    pub(crate) fn sign(&self, parts: &[&[u8]]) -> [u8; SIGNATURE_BYTES] {
+        self.directory.borrow().key().sign(parts)
+    }
+
+    /// Stores the client address and the member records from an authenticated peer's hello.
+    pub(crate) fn meet(&self, theirs: &Hello) {
+        let mut core = self.core.borrow_mut();
+        if let Some(link) = core.links.get_mut(&theirs.from) {
+            link.clients = Some(theirs.clients.clone()).filter(|address| !address.is_empty());
+        }
+        core.members.hear(&theirs.members);
+    }
+
+    /// Records in the data directory that this member was removed. Returns the error to stop with.
+    fn removed(&self) -> Error {
+        if let Err(error) = self.directory.borrow_mut().mark_removed() {
+            self.warn(&error.to_string());
+        }
+        Error::Removed { name: self.config.name.clone(), path: self.config.data_dir.clone() }
+    }
+
+    /// Stops this member, because a peer proved that it was removed or that its data directory lost data.
+    pub(crate) fn expel(&self, peer: &str, why: &str) {
+        if why == WAS_REMOVED {
+            return self.fail(self.removed());
+        }
+        let (name, path) = (self.config.name.clone(), self.config.data_dir.clone());
+        if let Err(error) = self.directory.borrow_mut().mark_refused() {
+            self.warn(&error.to_string());
+        }
+        self.fail(Error::Distrusted { name, path, peer: peer.to_owned(), why: why.to_owned() });
+    }
+
+    /// Stops the member in its next turn.
+    pub fn fail(&self, error: Error) {
+        self.failure.borrow_mut().get_or_insert(error);
+        self.wake();
+    }
+
+    /// Waits until the record of this start is synced. Then marks the data directory as started.
+    pub(crate) async fn begin(&self) {
+        self.begun.notified().await;
+        if let Err(error) = self.directory.borrow_mut().mark_started() {
+            self.fail(error);
+        }
+    }
+
+    /// Answers the application of a blank data directory. If it is admitted, records its key in the log
+    /// first.
+    pub(crate) async fn answer_applicant(&self, mut applicant: Applicant) -> Answer {
+        applicant.token = applicant.token.map(|token| keys::digest(&token));
+        let members = self.core.borrow().node.process().members();
+        match founding::decide_admission(&self.config.identity().charter, &members, &applicant) {
+            AdmissionDecision::Answer(answer) => answer,
+            AdmissionDecision::Record { id, before, record } => {
+                let change = MembershipChange::Update { id, before, context: record.to_context() };
+                self.submit(Request::Change(Change::Members(change)));
+                Answer::Later(format!("{} stores its key in the membership", self.config.name))
+            }
+        }
+    }
+
+    /// True if `peer` is another member, as far as this member knows.
+    pub(crate) fn knows(&self, peer: NodeId) -> bool {
+        let core = self.core.borrow();
+        core.links.contains_key(&peer) || self.peers(&core).contains(&peer)
+    }
+
+    /// Waits until this member takes part, see [`Runtime::take_part`].
+    pub(crate) async fn wait_to_take_part(&self) {
+        // Cannot fail: the sender belongs to the member.
+        let _ = self.takes_part.subscribe().wait_for(|takes_part| *takes_part).await;
+    }
+
+    /// Begins to take part: connects to the other members.
+    pub(crate) fn take_part(self: &Rc<Self>) {
+        self.takes_part.send_replace(true);
+        let mut core = self.core.borrow_mut();
+        for peer in self.peers(&core) {
+            self.keep_link(&mut core, peer);
+        }
+    }
+
+    /// Returns the other members that this one needs connections with.
+    pub(crate) fn peers(&self, core: &Core<S>) -> Vec<NodeId> {
+        core.members.present().filter(|peer| *peer != self.id).collect()
+    }
+
+    pub(crate) fn is_blocked(&self, peer: NodeId) -> bool {
+        self.core
+            .borrow()
+            .links
+            .get(&peer)
+            .is_some_and(|link| link.fault().block_in || link.fault().block_out)
+    }
+
+    /// Returns true if the flight recorder records, and the size of its recording in bytes.
+    pub fn recording(&self) -> (bool, u64) {
+        self.core.borrow().recorder.as_ref().map_or((false, 0), Recorder::status)
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.get()
+    }
+
+    /// Tells all waiting clients that the member stops.
+    pub(crate) fn wind_up(&self) {
+        self.stopping.set(true);
+        self.requests.stop();
+        self.calls.borrow_mut().stop();
+        self.core.borrow_mut().weak.stop();
+    }
+}
+
+/// Returns the number of events for one turn, given the sizes of those that wait. The first always fits.
+fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut bytes = 0;
+    let fits = |size: &usize| {
+        let has_room = bytes < TURN_BYTES_MAX;
+        bytes += size;
+        has_room
+    };
+    sizes.take_while(fits).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_turn_takes_any_number_of_small_events_and_few_large_ones() {
+        assert_eq!(fitting(std::iter::repeat_n(0, 100_000)), 100_000);
+        assert_eq!(fitting(std::iter::repeat_n(TURN_BYTES_MAX / 4, 100)), 4);
+        assert_eq!(fitting([2 * TURN_BYTES_MAX, 1].into_iter()), 1);
+    }
+}

@@ -1,0 +1,234 @@
+//! Connections between members.
+//!
+//! Each pair of members has one lasting connection. The member with the larger id dials it. In addition, a
+//! starting member briefly contacts all others.
+//!
+//! One connection is better than two: acknowledgements share packets with data, and there are half as many
+//! wake-ups. Both directions also end together, so both sides agree on when the link is down. The dialling
+//! side is fixed, because simultaneous dialling would need a tie-break.
+
+use super::introduction;
+use super::{Event, Runtime, Service};
+use crate::base::{clock, spawn_local};
+use crate::transport::{
+    Arriving, Connection, FrameBuffer, FrameError, HELLO_TIMEOUT, Kind, ReadHalf, Refused, Strangers, accept,
+    connect, tune,
+};
+use futures_util::future::join_all;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_protocols::weak;
+use synod_protocols::{NodeId, Reader, Wire};
+use synod_replica::spaces::SpaceId;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+/// Minimum pause before dialling again. The pause doubles with each attempt.
+const DIAL_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Maximum pause before dialling again.
+const DIAL_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Pause after a refused connection, which an operator has to fix.
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+
+impl<S: Service> Runtime<S> {
+    /// Starts reading from a new connection.
+    pub(crate) fn start_reading(self: &Rc<Self>, peer: NodeId, connection: &mut Connection) {
+        let Some((read, buffer)) = connection.reader() else { return };
+        let (number, arriving) = (connection.number, connection.arriving());
+        let member = Rc::clone(self);
+        let task = spawn_local(async move {
+            let why = member.read_frames(peer, number, &arriving, read, buffer).await;
+            member.tell(Event::LinkDown { peer, connection: number, why });
+        });
+        connection.keep(task.abort_handle());
+    }
+
+    async fn read_frames(
+        &self,
+        peer: NodeId,
+        connection: u64,
+        arriving: &Cell<Option<Arriving>>,
+        mut read: ReadHalf,
+        mut buffer: FrameBuffer,
+    ) -> Option<String> {
+        loop {
+            loop {
+                let (kind, body) = match buffer.next_frame() {
+                    Ok(Some(frame)) => frame,
+                    Ok(None) => break,
+                    Err(error) => return Some(error.to_string()),
+                };
+                arriving.set(None);
+                let shown = match kind {
+                    Kind::Message => false,
+                    Kind::Shown => true,
+                    Kind::Weak | Kind::WeakShown => {
+                        let (shown, bytes) = (kind == Kind::WeakShown, body.len());
+                        let mut rest = Reader::new(body);
+                        let decoded = SpaceId::decode(&mut rest)
+                            .and_then(|space| Ok((space, weak::Message::from_bytes(rest.into_rest())?)));
+                        match decoded {
+                            Ok((space, message)) => {
+                                self.tell(Event::WeakPeer { peer, connection, shown, bytes, space, message });
+                            }
+                            Err(error) => return Some(FrameError::Body(error).to_string()),
+                        }
+                        continue;
+                    }
+                    Kind::Hello | Kind::Refusal | Kind::Verdict | Kind::Application | Kind::Answer => {
+                        return Some("it sent a second handshake".to_owned());
+                    }
+                };
+                self.tell(Event::Peer { peer, connection, shown, message: body });
+            }
+            arriving.set(buffer.has_part().then(|| Arriving::part(arriving.get(), clock::now())));
+            match read.read_buf(buffer.space()).await {
+                Ok(0) | Err(_) => return None,
+                Ok(_) => {}
+            }
+        }
+    }
+
+    pub(crate) fn wake_when_writable(self: Rc<Self>, peer: NodeId, connection: &mut Connection) {
+        let number = connection.number;
+        let write = connection.writer();
+        let task = spawn_local(async move {
+            let _ = write.writable().await;
+            self.tell(Event::Writable { peer, connection: number });
+        });
+        connection.keep(task.abort_handle());
+    }
+
+    /// Keeps a connection to a peer with a smaller id, as long as it is a member.
+    pub(crate) async fn dial_for_ever(self: Rc<Self>, peer: NodeId) {
+        self.wait_to_take_part().await;
+        let mut pause = DIAL_PAUSE_MIN;
+        let mut tries = 0;
+        while self.knows(peer) {
+            let addresses = self.core.borrow().members.peer_addresses(peer, &self.config);
+            if !self.is_blocked(peer)
+                && !addresses.is_empty()
+                && let address = &addresses[tries % addresses.len()]
+            {
+                tries += 1;
+                match timeout(HELLO_TIMEOUT, self.dial(peer, address))
+                    .await
+                    .unwrap_or(Err(Refused::Unreachable))
+                {
+                    Ok(mut connection) => {
+                        let closed = connection.closed();
+                        self.tell(Event::LinkUp { peer, connection });
+                        let _ = closed.await;
+                        pause = DIAL_PAUSE_MIN;
+                        tries -= 1;
+                    }
+                    Err(Refused::Because(why)) => {
+                        let name = self.core.borrow().members.name(peer);
+                        self.log_once(peer, format!("cannot connect to {name} at {address}: {why}"));
+                        pause = REFUSED_PAUSE;
+                    }
+                    Err(Refused::Unreachable) => {}
+                }
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(DIAL_PAUSE_MAX);
+        }
+    }
+
+    /// Contacts every reachable member before this one takes part: any of them may have proof that the data
+    /// directory lost data. Waits at most one election timeout, so that a restart succeeds while another
+    /// member is down.
+    pub(crate) async fn introduce_to_all(&self) {
+        self.introduce_to(|_| true).await;
+    }
+
+    /// Contacts members with larger ids that are not connected. Members with smaller ids are dialled by
+    /// [`Runtime::dial_for_ever`].
+    pub(crate) async fn call_unconnected(&self) {
+        self.introduce_to(|peer| peer > self.id).await;
+    }
+
+    async fn introduce_to(&self, is_meant: impl Fn(NodeId) -> bool) {
+        let addresses: Vec<(NodeId, Vec<String>)> = {
+            let core = self.core.borrow();
+            let address = |peer: NodeId| (peer, core.members.peer_addresses(peer, &self.config));
+            let is_met = |peer: &NodeId| core.links.get(peer).is_some_and(|link| link.connection.is_some());
+            let peers = self.peers(&core).into_iter().filter(|peer| is_meant(*peer) && !is_met(peer));
+            peers.map(address).collect()
+        };
+        let introduced = addresses.iter().map(|(peer, addresses)| async move {
+            for address in addresses {
+                // Errors are ignored here. The lasting connection reports them.
+                if self.dial(*peer, address).await.is_ok() {
+                    return;
+                }
+            }
+        });
+        let _ = timeout(self.config.election_timeout, join_all(introduced)).await;
+    }
+
+    async fn dial(&self, peer: NodeId, address: &str) -> Result<Connection, Refused> {
+        let stream = TcpStream::connect(address).await?;
+        tune(&stream)?;
+        let stream =
+            connect(self.config.peer_tls(), stream, address, |message| self.log_message(message)).await?;
+        introduction::dial(self, stream, peer).await.map(Connection::new)
+    }
+
+    /// Accepts connections from peers, forever.
+    pub(crate) async fn accept_peers(self: Rc<Self>, listener: TcpListener) {
+        let mut strangers = Strangers::default();
+        loop {
+            match listener.accept().await {
+                Ok((stream, address)) => {
+                    let member = Rc::clone(&self);
+                    let stranger = strangers.add();
+                    spawn_local(async move {
+                        let result = tokio::select! {
+                            result = timeout(HELLO_TIMEOUT, member.accept_peer(stream)) => result,
+                            () = stranger.notified() => return,
+                        };
+                        drop(stranger);
+                        match result {
+                            // A peer with a smaller id only makes contact. Its connection must not replace
+                            // the lasting one.
+                            Ok(Ok(Some((peer, _)))) if peer < member.id => {}
+                            Ok(Ok(Some((peer, connection)))) => {
+                                member.wait_to_take_part().await;
+                                member.tell(Event::LinkUp { peer, connection });
+                            }
+                            Ok(Ok(None)) => {}
+                            Ok(Err(Some(why))) => {
+                                member.log_once(
+                                    NodeId(0),
+                                    format!("refused a connection from {}: {why}", address.ip()),
+                                );
+                            }
+                            Ok(Err(None)) | Err(_) => {}
+                        }
+                    });
+                }
+                Err(_) => sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+
+    /// Performs the handshake on an incoming connection. Returns `None` after the application of a blank data
+    /// directory. An error contains a log message if it should be logged.
+    async fn accept_peer(
+        self: &Rc<Self>,
+        stream: TcpStream,
+    ) -> Result<Option<(NodeId, Connection)>, Option<String>> {
+        tune(&stream).map_err(|_| None)?;
+        let welcomed = async {
+            let stream = accept(self.config.peer_tls(), stream, |message| self.log_message(message)).await?;
+            introduction::welcome(self, stream).await
+        };
+        match welcomed.await {
+            Ok(met) => Ok(met.map(|met| (met.theirs.from, Connection::new(met)))),
+            Err(Refused::Because(why)) => Err(Some(why)),
+            Err(Refused::Unreachable) => Err(None),
+        }
+    }
+}

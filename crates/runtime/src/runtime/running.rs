@@ -1,0 +1,338 @@
+//! A member's thread, from opening its ports to unlocking its data directory.
+
+use super::admission::{self, Waits};
+use super::watchdog::Watchdog;
+use super::weak::Weak;
+use super::{Listener, Log, Runtime, Service};
+use crate::base::keys::random_number;
+use crate::base::tls::{PeerTls, outgoing};
+use crate::base::{Config, Error, Level, LogMessage, Settings, clock, spawn_local};
+use crate::disk::{Directory, DiskThread, FileDisk, Recorder};
+use std::cell::RefCell;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use synod_protocols::Incarnation;
+use synod_protocols::log::{Lease, LogLimits, Timing};
+use synod_replica::identity::LogState;
+use synod_replica::{LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError, StateMachine};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{Notify, mpsc as mpsc_async};
+use tokio::time::sleep;
+
+/// Allowance for log entries that are larger than a client's request, in bytes. Transactions and sagas record
+/// more than the request.
+const PROCESS_BYTES_MAX: usize = 4 << 20;
+/// Interval at which a member dials unconnected members. A member that lost its disk or was removed does not
+/// dial by itself, and learns of it from this connection.
+const CALL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a stopping member continues to send completed responses.
+const FAREWELL: Duration = Duration::from_millis(50);
+
+/// Warning about a client port that requires no certificates.
+const OPEN_TO_EVERYBODY: &str = "other machines can reach the client port, and every client can read and \
+                                 change everything. To require certificates, see `synod cert --help`";
+
+/// A running member. Dropping it stops the member.
+#[derive(Debug)]
+pub struct Running {
+    stop: Stop,
+    thread: Option<JoinHandle<Result<(), Error>>>,
+    pub addresses: Addresses,
+}
+
+/// Listen addresses of a member.
+#[derive(Clone, Copy, Debug)]
+pub struct Addresses {
+    pub clients: Option<SocketAddr>,
+    pub peers: SocketAddr,
+}
+
+/// Handle to stop a member, usable from any thread.
+#[derive(Clone, Debug)]
+pub struct Stop(Arc<Notify>);
+
+impl Stop {
+    /// Requests the stop. The member ends within a fraction of a second.
+    pub fn stop(&self) {
+        self.0.notify_one();
+    }
+}
+
+impl Running {
+    /// Starts a member with the service and the door that `service` creates. Returns when the member has
+    /// started, or with the error that prevented it.
+    pub fn begin<S: Service, D: Listener<S>>(
+        config: Config,
+        log: Log,
+        service: impl FnOnce(&Config) -> (S, D) + Send + 'static,
+    ) -> Result<Running, Error> {
+        config.validate().map_err(Error::Config)?;
+        let stop = Stop(Arc::new(Notify::new()));
+        let asked = Arc::clone(&stop.0);
+        let (ready, started) = mpsc::channel();
+        let body = move || {
+            let service = service(&config);
+            run(config, service, log, &asked, &ready)
+        };
+        let thread = thread::Builder::new()
+            .name("synod".to_owned())
+            .spawn(body)
+            .map_err(|error| Error::System { what: "a thread", error })?;
+        match started.recv() {
+            Ok(addresses) => Ok(Running { stop, thread: Some(thread), addresses }),
+            Err(_) => match thread.join() {
+                Ok(Err(error)) => Err(error),
+                Ok(Ok(())) | Err(_) => Err(Error::Fatal(
+                    "the member ended before it had started: see the earlier log messages".to_owned(),
+                )),
+            },
+        }
+    }
+
+    pub fn stop_handle(&self) -> Stop {
+        self.stop.clone()
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Waits until the member has stopped.
+    pub fn join(&mut self) -> Result<(), Error> {
+        match self.thread.take().map(JoinHandle::join) {
+            Some(Ok(result)) => result,
+            Some(Err(_)) => {
+                Err(Error::Fatal("an internal error (a panic): see the earlier log messages".to_owned()))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.stop.stop();
+        let _ = self.join();
+    }
+}
+
+/// Runs a member on this thread, from start to stop.
+fn run<S: Service, D: Listener<S>>(
+    config: Config,
+    (mut service, door): (S, D),
+    log: Log,
+    stop: &Notify,
+    ready: &mpsc::Sender<Addresses>,
+) -> Result<(), Error> {
+    let system = |what| move |error| Error::System { what, error };
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build_local(LocalOptions::default())
+        .map_err(system("an event loop"))?;
+    runtime
+        .block_on(async {
+            // Open the ports first: if one is taken, the start must not touch the disk.
+            let (door, clients) = door.open(&config).await?;
+            let (peers, address) = listen(config.peer_address(), "peers").await?;
+            let tls = Arc::new(protect(&config, address)?);
+            outgoing::configure(&config.client_transport_security);
+            if clients.is_some_and(is_public) && config.client_transport_security.trusted_ca_file.is_none() {
+                log(&LogMessage::new(Level::Warn, OPEN_TO_EVERYBODY));
+            }
+            let addresses = Addresses { clients, peers: address };
+
+            let mut directory = Directory::open(&config)?;
+            if directory.identity().is_none() {
+                // Report the start now: the caller may have to start other members before this one is
+                // admitted.
+                let _ = ready.send(addresses);
+                let waits = Waits::default();
+                tokio::select! {
+                    biased;
+                    sought = admission::seek(&config, &mut directory, (&peers, &*tls), &log, &waits) => {
+                        sought?
+                    }
+                    () = D::reject(&door, &waits) => unreachable!("clients are turned away for ever"),
+                    () = stop.notified() => return Ok(Rc::new(RefCell::new(directory))),
+                }
+            }
+            let identity = directory.identity().expect("it belongs to a member now").clone();
+            let settings = Settings::new(config, identity, tls);
+            let mut disk = FileDisk::open(directory.log()).with_spares();
+            let (persisted, done) = mpsc_async::unbounded_channel();
+            let machine = service.machine(&settings, &directory, persisted)?;
+            let (node, outbox) = start_node(&settings, &directory, &mut disk, machine)?;
+            let recorder = start_recorder(&settings, node.protocol().name(), node.status().incarnation)?;
+            let (disk, replies) = DiskThread::start(disk).map_err(system("a thread"))?;
+            let watchdog = Watchdog::start(settings.election_timeout).map_err(system("a thread"))?;
+
+            let (weak, weak_replies) = Weak::open(&settings)?;
+            let directory = Rc::new(RefCell::new(directory));
+            let holds = (settings, Rc::clone(&directory));
+            let member = Runtime::new(holds, service, (node, outbox), (disk, watchdog), weak, recorder, log);
+            let begun = Rc::clone(&member);
+            spawn_local(async move {
+                begun.begin().await;
+                spawn_local(Rc::clone(&begun).accept_peers(peers));
+                begun.introduce_to_all().await;
+                begun.take_part();
+                loop {
+                    sleep(CALL_INTERVAL).await;
+                    begun.call_unconnected().await;
+                }
+            });
+            spawn_local(Rc::clone(&member).measure_lag());
+            D::serve(&member, door);
+            let _ = ready.send(addresses);
+            let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {
+                Error::Fatal(why) if S::is_damaged(member.core.borrow().node.machine()) => {
+                    directory.borrow().state_error(why)
+                }
+                other => other,
+            });
+            member.wind_up();
+            sleep(FAREWELL).await;
+            // Unlock the directory last, after the disk thread has ended with the member.
+            drop(member);
+            result.map(|()| directory)
+        })
+        .map(|directory| {
+            drop(runtime);
+            drop(directory);
+        })
+}
+
+/// Listens on an address. Also returns the actual address, which differs if the port is 0.
+pub async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, SocketAddr), Error> {
+    let listener = TcpListener::bind(address).await.map_err(|error| {
+        let why = match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                "the port is in use: stop the program that uses it, or choose another port".to_owned()
+            }
+            io::ErrorKind::AddrNotAvailable => {
+                format!(
+                    "this machine does not have this address: use one that it has, or \
+                 --listen-{what} 0.0.0.0:PORT"
+                )
+            }
+            io::ErrorKind::PermissionDenied => "permission denied: choose a port above 1023".to_owned(),
+            _ => error.to_string(),
+        };
+        Error::Listen { address: address.to_owned(), what, why }
+    })?;
+    let address = listener.local_addr().map_err(|error| Error::System { what: "an address", error })?;
+    Ok((listener, address))
+}
+
+/// True if other machines can reach a listen address.
+fn is_public(address: SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
+}
+
+/// Loads the protection of connections between members. Without any, peers must be on this machine: anybody
+/// who can connect could take part in the founding of a cluster, and change what the members tell each other.
+fn protect(config: &Config, peers: SocketAddr) -> Result<PeerTls, Error> {
+    let tls = PeerTls::load(&config.peer_transport_security, config.peer_secret_file.as_deref())
+        .map_err(|why| Error::Config(vec![format!("peers: {why}")]))?;
+    if tls.is_on() || !is_public(peers) {
+        return Ok(tls);
+    }
+    let why = "other machines can reach this address, but peers would not be authenticated. Give all members \
+               the same secret (`openssl rand -hex 32 > peer.secret`, then --peer-secret-file peer.secret), or \
+               certificates (`synod cert --help`). For a cluster on this machine, use 127.0.0.1";
+    Err(Error::Listen { address: peers.to_string(), what: "peers", why: why.to_owned() })
+}
+
+/// Starts the node with the configured protocol, and returns it with its first effects.
+fn start_node<M: StateMachine>(
+    settings: &Settings,
+    directory: &Directory,
+    disk: &mut FileDisk,
+    machine: M,
+) -> Result<(Replica<M>, Outbox<M>), Error> {
+    let (config, name) = (node_config(settings)?, &settings.protocol);
+    let unknown = || Error::Config(vec![format!("protocol: {name:?} is unknown")]);
+    let (protocol, mut outbox) = (LogProtocol::named(name).ok_or_else(unknown)?, Outbox::default());
+    let node = Replica::start(protocol, config, disk, machine, clock::now(), &mut outbox);
+    Ok((node.map_err(|error| start_error(directory, error))?, outbox))
+}
+
+fn node_config(config: &Settings) -> Result<ReplicaConfig, Error> {
+    let identity = config.identity();
+    let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
+    Ok(ReplicaConfig {
+        cluster: config.cluster_id(),
+        id: config.id(),
+        members: identity.charter.founders(),
+        bootstrap: identity.bootstrap(),
+        timing: Timing { heartbeat: config.heartbeat, election: config.election_timeout },
+        log: LogLimits::default(),
+        priority: config.priority,
+        lease: config.lease_reads.then(Lease::default),
+        limits: ReplicaLimits {
+            request_timeout: config.request_timeout,
+            requests_max: config.requests_max,
+            request_bytes_max: bytes(config.request_buffer),
+            reply_bytes_max: bytes(config.answer_buffer),
+            deletion_bytes_max: config.delete_buffer,
+            segment_bytes: config.segment_size,
+            // The size of a client's request is checked on arrival. A transaction or saga may record more
+            // than that: values read, and its own state.
+            command_bytes_max: bytes(config.request_size_max) + PROCESS_BYTES_MAX,
+            ..ReplicaLimits::default()
+        },
+        seed: match config.seed {
+            Some(seed) => seed,
+            None => random_number()?,
+        },
+        nonce: random_number()?,
+        salt: random_number()?,
+        record: config.flight_recorder.is_some(),
+    })
+}
+
+fn start_error(directory: &Directory, error: StartError) -> Error {
+    let path = directory.path().to_owned();
+    match error {
+        StartError::Foreign { what } => Error::Directory { path, why: what },
+        StartError::Blank => Error::Blank { path },
+        StartError::Refused => match directory.identity() {
+            Some(identity) if identity.log == LogState::Removed => {
+                let name = identity.record().map(|record| record.name.clone()).unwrap_or_default();
+                Error::Removed { name, path }
+            }
+            _ => Error::Refused { path },
+        },
+        StartError::Damaged { what } => Error::Damaged { path: directory.log(), what },
+        StartError::Disk(fault) => Error::Directory { path, why: fault.to_string() },
+        StartError::Machine(why) => directory.state_error(why),
+    }
+}
+
+fn start_recorder(
+    config: &Settings,
+    protocol: &str,
+    incarnation: Incarnation,
+) -> Result<Option<Recorder>, Error> {
+    let Some(path) = &config.flight_recorder else { return Ok(None) };
+    let header = serde_json::json!({
+        "synod-recording": 1,
+        "cluster": config.cluster,
+        "member": config.name,
+        "members": config.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+        "protocol": protocol,
+        "incarnation": incarnation.0,
+        "heartbeat-ns": config.heartbeat.as_nanos() as u64,
+        "election-ns": config.election_timeout.as_nanos() as u64,
+    });
+    let recorder =
+        Recorder::start(path, &header.to_string(), config.flight_recorder_size_max).map_err(|error| {
+            Error::Config(vec![format!("flight-recorder: {} cannot be written ({error})", path.display())])
+        })?;
+    Ok(Some(recorder))
+}

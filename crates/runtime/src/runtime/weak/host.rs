@@ -1,0 +1,523 @@
+//! Weak keyspaces that run on this member: start, stop, messages and requests.
+
+use super::begun::BegunKeyspaces;
+use super::disk::{Replied, WeakDisk};
+use super::queues::Queues;
+use super::replica::{Happening, Replica, told_ticket};
+use super::wall::Wall;
+use super::{TIMING, WeakError};
+use crate::base::keys::random_number;
+use crate::base::{Error, Settings};
+use crate::disk::{FileDisk, sync_directory};
+use crate::runtime::events::Events;
+use crate::transport::Link;
+use litemap::LiteMap;
+use std::collections::HashMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::time::Duration;
+use synod_protocols::log::{MemberIds, Ticket};
+use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret};
+use synod_protocols::{Incarnation, LinkSession, NodeId, Time};
+use synod_replica::spaces::{Registry, Space, SpaceId};
+use synod_replica::{
+    Blank, DiskFault, Report, StartError, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes,
+};
+use tokio::sync::{mpsc, oneshot};
+
+/// Ticket of the member's own requests, whose answers nobody waits for.
+const NOBODY: Ticket = Ticket(0);
+/// Maximum segment size of a keyspace's log, in bytes. It is small because there may be many keyspaces.
+const SEGMENT_BYTES_MAX: u64 = 4 << 20;
+/// Maximum size of one disk write, in bytes. A single larger step is still written at once.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Number of segments after the last checkpoint at which a log is compacted.
+const SEGMENTS_KEPT: u64 = 2;
+/// Pause before starting a keyspace again after the disk was full.
+const RETRY: Duration = Duration::from_secs(1);
+/// Interval between two comparisons of the rosters with the cluster's members.
+const FOLLOW_EVERY: Duration = Duration::from_millis(100);
+
+/// A keyspace's replica and its counters.
+#[derive(Debug)]
+pub(super) struct Hosted {
+    pub(super) space: Space,
+    pub(super) replica: Replica,
+    pub(super) out: WeakOutbox,
+    /// True if the replica was stepped since its last flush.
+    is_touched: bool,
+    /// Last digest of each peer, with the time of its arrival.
+    pub(super) heard: LiteMap<NodeId, (Time, Report)>,
+    pub(super) sent: u64,
+    pub(super) received: u64,
+    pub(super) answered: u64,
+    pub(super) refused: u64,
+}
+
+impl Hosted {
+    pub(super) fn step(&mut self, now: Time, happening: Happening) {
+        self.is_touched = true;
+        self.replica.step(now, happening, &mut self.out);
+    }
+}
+
+/// A caller that waits for the answer to a request.
+pub(super) struct Waiting {
+    pub(super) space: SpaceId,
+    pub(super) tell: oneshot::Sender<Result<Event, WeakError>>,
+}
+
+/// All weak keyspaces of this member. See [the module](self).
+pub struct Weak {
+    pub(super) config: Settings,
+    begun: BegunKeyspaces,
+    disk: WeakDisk,
+    pub(super) hosted: LiteMap<SpaceId, Hosted>,
+    /// Names of the keyspaces that could not start, because the disk is full.
+    pub(super) unstarted: Vec<String>,
+    /// Generation of the registry when the keyspaces were last reconciled with it.
+    generation: u64,
+    retry_at: Option<Time>,
+    /// Time of the next comparison of the rosters with the cluster's members.
+    follow_at: Time,
+    /// Current connections.
+    pub(super) links: LiteMap<NodeId, LinkSession>,
+    pub(super) waiting: HashMap<Ticket, Waiting>,
+    tickets: u64,
+    queues: Queues,
+    wall: Wall,
+    /// Number of messages for keyspaces that do not run here.
+    pub(super) unknown: u64,
+    /// Log messages for the operator.
+    lines: Vec<String>,
+}
+
+/// Starting and stopping keyspaces.
+impl Weak {
+    /// Creates the host without any keyspaces. The receiver returns replies of the disk thread.
+    pub fn open(config: &Settings) -> Result<(Weak, mpsc::UnboundedReceiver<Replied>), Error> {
+        let (disk, replies) = WeakDisk::new();
+        let begun = BegunKeyspaces::read(&config.data_dir).map_err(|error| Error::Directory {
+            path: config.data_dir.clone(),
+            why: format!("its file KEYSPACES cannot be read: {error}"),
+        })?;
+        let weak = Weak {
+            config: config.clone(),
+            begun,
+            disk,
+            hosted: LiteMap::new(),
+            unstarted: Vec::new(),
+            generation: 0,
+            retry_at: None,
+            follow_at: Time::ZERO,
+            links: LiteMap::new(),
+            waiting: HashMap::new(),
+            tickets: 0,
+            queues: Queues::default(),
+            wall: Wall::default(),
+            unknown: 0,
+            lines: Vec::new(),
+        };
+        Ok((weak, replies))
+    }
+
+    fn directory(&self, space: SpaceId) -> PathBuf {
+        self.config.data_dir.join("keyspaces").join(space.0.to_string())
+    }
+
+    /// True if the registry has changed since the last [`Weak::reconcile`], or if a keyspace is due to be
+    /// started again.
+    pub fn is_behind(&self, now: Time, generation: u64) -> bool {
+        generation != self.generation || self.retry_at.is_some_and(|at| at <= now)
+    }
+
+    /// Starts and stops keyspaces to match the registry, which reflects the log up to `applied`. `peers` are
+    /// all members with a link.
+    pub(crate) fn reconcile(
+        &mut self,
+        now: Time,
+        (generation, applied, registry): (u64, u64, &Registry),
+        incarnation: Incarnation,
+        peers: &[NodeId],
+    ) -> Result<(), Error> {
+        (self.generation, self.retry_at, self.follow_at) = (generation, None, now);
+        self.unstarted.clear();
+        let wanted: LiteMap<SpaceId, &Space> = registry
+            .spaces()
+            .filter(|space| !space.model.is_on_log())
+            .map(|space| (space.id, space))
+            .collect();
+        self.sweep(applied, &wanted).map_err(|error| self.refused(&error))?;
+        let Some(secret) = registry.secret().map(|secret| Secret(secret.0)) else { return Ok(()) };
+        for (id, space) in wanted {
+            if !self.hosted.contains_key(&id) {
+                self.start(now, space, secret, incarnation, peers)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the rosters of the complete replicas, at most once per [`FOLLOW_EVERY`]. `committed` returns
+    /// the members at the last applied entry. Other replicas learn their rosters from the complete ones.
+    pub(crate) fn maybe_follow(&mut self, now: Time, committed: impl FnOnce() -> MemberIds) {
+        if self.hosted.is_empty() || now < self.follow_at {
+            return;
+        }
+        self.follow_at = now + FOLLOW_EVERY;
+        let (committed, own) = (committed(), self.config.id());
+        let is_connected = |id| id == own || self.links.contains_key(&id);
+        for (_, hosted) in &mut self.hosted {
+            hosted.heard.retain(|id, _| *id > committed.highest || committed.present.contains(id));
+            let replica = hosted.replica.state();
+            if replica.is_complete() {
+                for request in roster_changes(replica.roster(), &committed, is_connected, NOBODY) {
+                    hosted.step(now, Happening::Request(request));
+                }
+            }
+        }
+    }
+
+    /// Removes the data of dropped keyspaces. A keyspace's id is the index of the log entry that created it.
+    /// An unknown id above `applied` may therefore belong to a keyspace that this member has not learned of
+    /// yet.
+    fn sweep(&mut self, applied: u64, wanted: &LiteMap<SpaceId, &Space>) -> io::Result<()> {
+        let is_gone = |id: SpaceId| id.0 <= applied && !wanted.contains_key(&id);
+        let mut gone: Vec<SpaceId> = self.hosted.keys().copied().filter(|id| is_gone(*id)).collect();
+        match fs::read_dir(self.config.data_dir.join("keyspaces")) {
+            Ok(entries) => {
+                for entry in entries {
+                    let name = entry?.file_name();
+                    let id = name.to_str().and_then(|name| name.parse().ok()).map(SpaceId);
+                    gone.extend(id.filter(|id| is_gone(*id)));
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        gone.sort_unstable();
+        gone.dedup();
+        for id in gone {
+            self.hosted.remove(&id);
+            self.disk.remove(id, self.directory(id))?;
+        }
+        let lost: Vec<Ticket> = self
+            .waiting
+            .iter()
+            .filter(|(_, waiting)| is_gone(waiting.space))
+            .map(|(ticket, _)| *ticket)
+            .collect();
+        for waiting in lost.into_iter().filter_map(|ticket| self.waiting.remove(&ticket)) {
+            let _ = waiting.tell.send(Err(WeakError::NotHere));
+        }
+        self.begun.retain(|id| !is_gone(id))
+    }
+
+    fn refused(&self, error: &io::Error) -> Error {
+        let path = self.config.data_dir.join("keyspaces");
+        Error::Directory { path, why: format!("cannot be read or written: {error}") }
+    }
+
+    fn start(
+        &mut self,
+        now: Time,
+        space: &Space,
+        secret: Secret,
+        incarnation: Incarnation,
+        peers: &[NodeId],
+    ) -> Result<(), Error> {
+        let (id, own) = (space.id, self.config.id());
+        let founds = space.founders.contains(&own);
+        // A joining replica can contact any member.
+        let members = if founds || peers.is_empty() { space.founders.clone() } else { peers.to_vec() };
+        let segment_bytes = self.config.segment_size.min(SEGMENT_BYTES_MAX);
+        let replica = weak::Config {
+            cluster: weak::ClusterId(self.config.cluster_id().0),
+            keyspace: weak::KeyspaceId(id.0),
+            incarnation,
+            wall_at_zero: self.wall.at_zero(),
+            secret,
+            timing: TIMING,
+            limits: Limits {
+                write_bytes_max: usize::try_from(self.config.request_size_max).unwrap_or(usize::MAX),
+                store_bytes_max: usize::try_from(self.config.weak_keyspace_quota).unwrap_or(usize::MAX),
+                ..Limits::default()
+            },
+            ..weak::Config::new(own, members)
+        };
+        let config = WeakNodeConfig {
+            replica,
+            blank: match founds {
+                _ if self.begun.contains(id) => Blank::Lost,
+                true => Blank::Founds,
+                false => Blank::Joins,
+            },
+            salt: random_number()?,
+            segment_bytes,
+            batch_bytes_max: BATCH_BYTES_MAX,
+            compact_bytes: SEGMENTS_KEPT * segment_bytes,
+        };
+        let directory = self.directory(id);
+        let made = fs::create_dir_all(&directory).and_then(|()| {
+            let above = directory.parent().unwrap_or(&self.config.data_dir);
+            sync_directory(above).and_then(|()| sync_directory(&self.config.data_dir))
+        });
+        let mut disk = FileDisk::open(directory.clone());
+        let mut out = WeakOutbox::default();
+        let fault = |error: io::Error| StartError::Disk(crate::disk::fault("allocating space for")(error));
+        let started =
+            made.map_err(fault).and_then(|()| Replica::start(space, config, &mut disk, now, &mut out));
+        let replica = match started {
+            Ok(replica) => replica,
+            Err(StartError::Disk(DiskFault::Full)) => {
+                self.lines.push(cannot_start(&space.name));
+                self.unstarted.push(space.name.clone());
+                self.retry_at = Some(now + RETRY);
+                return Ok(());
+            }
+            Err(error) => {
+                let why = format!("the log of the keyspace `{}`: {error}", space.name);
+                return Err(Error::Directory { path: directory, why });
+            }
+        };
+        if let Some(what) = replica.damage() {
+            self.lines.push(format!(
+                "{what}. This member no longer serves the keyspace `{}`, but the other members do. Replace \
+                 this member: run `synod member replace NAME`, then the command that it prints",
+                space.name
+            ));
+        }
+        self.disk.open(id, disk).map_err(|error| self.refused(&error))?;
+        let mut hosted = Hosted {
+            space: space.clone(),
+            replica,
+            out,
+            is_touched: true,
+            heard: LiteMap::new(),
+            sent: 0,
+            received: 0,
+            answered: 0,
+            refused: 0,
+        };
+        for peer in peers.iter().copied() {
+            hosted.step(
+                now,
+                match self.links.get(&peer) {
+                    Some(session) => Happening::LinkUp { peer, session: *session },
+                    None => Happening::LinkDown { peer },
+                },
+            );
+        }
+        self.hosted.insert(id, hosted);
+        Ok(())
+    }
+}
+
+/// Messages, requests and their effects.
+impl Weak {
+    pub(crate) fn link_up(&mut self, now: Time, peer: NodeId, session: LinkSession) {
+        self.links.insert(peer, session);
+        self.hosted.iter_mut().for_each(|(_, hosted)| hosted.step(now, Happening::LinkUp { peer, session }));
+    }
+
+    pub(crate) fn link_down(&mut self, now: Time, peer: NodeId) {
+        self.links.remove(&peer);
+        self.queues.forget(peer);
+        self.hosted.iter_mut().for_each(|(_, hosted)| hosted.step(now, Happening::LinkDown { peer }));
+    }
+
+    /// Handles a peer's message. Drops it if the keyspace does not run here. Either the keyspace was dropped,
+    /// or the registry lags and gossip repeats the message later.
+    pub(crate) fn message(&mut self, now: Time, from: NodeId, space: SpaceId, message: Message) {
+        let Some(hosted) = self.hosted.get_mut(&space) else {
+            self.unknown += 1;
+            return;
+        };
+        hosted.received += 1;
+        if let Message::Digest { seen, is_complete, .. } = &message {
+            hosted.heard.insert(from, (now, Report { is_complete: *is_complete, seen: seen.clone() }));
+        }
+        hosted.step(now, Happening::Message { from, message });
+    }
+
+    pub(crate) fn request(&mut self, now: Time, space: SpaceId, request: Request) {
+        if let Some(hosted) = self.hosted.get_mut(&space) {
+            hosted.step(now, Happening::Request(request));
+        }
+    }
+
+    /// Registers a caller that waits for an answer. Returns the ticket for its request.
+    pub(super) fn wait(&mut self, waiting: Waiting) -> Ticket {
+        self.tickets += 1;
+        let ticket = Ticket(self.tickets);
+        self.waiting.insert(ticket, waiting);
+        ticket
+    }
+
+    pub(crate) fn on_disk(&mut self, now: Time, (space, reply): Replied) {
+        // Ignore replies for keyspaces that were dropped meanwhile.
+        if let Some(hosted) = self.hosted.get_mut(&space) {
+            hosted.is_touched = true;
+            hosted.replica.on_disk(now, reply, &mut hosted.out);
+        }
+    }
+
+    /// Fault injection: sets the wall clock ahead by `millis` milliseconds, or behind if negative.
+    pub(crate) fn set_clock_ahead(&mut self, millis: i64) {
+        self.wall.set_ahead(millis);
+    }
+
+    /// Returns the time of the next timeout.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.hosted.values().filter_map(|hosted| hosted.replica.deadline()).chain(self.retry_at).min()
+    }
+
+    /// Handles timeouts and executes the replicas' effects. Called at the end of each turn.
+    pub fn flush(&mut self, now: Time, events: &mut Events) -> Result<(), Error> {
+        if self.hosted.is_empty() {
+            return Ok(());
+        }
+        if let Some(wall_at_zero) = self.wall.changed(now) {
+            for (_, hosted) in &mut self.hosted {
+                hosted.step(now, Happening::Request(Request::SetClock { wall_at_zero }));
+            }
+        }
+        let Weak { hosted, disk, links, queues, waiting, lines, begun, .. } = self;
+        for (id, hosted) in hosted {
+            if !hosted.is_touched && hosted.replica.deadline().is_none_or(|due| due > now) {
+                continue;
+            }
+            hosted.is_touched = false;
+            hosted.replica.flush(now, &mut hosted.out);
+            if hosted.replica.has_begun() && !begun.contains(*id) {
+                // Must come before any message that depends on the log's content.
+                begun.note(*id).map_err(|error| {
+                    Error::Fatal(format!(
+                        "the file KEYSPACES in the data directory cannot be written ({error})"
+                    ))
+                })?;
+            }
+            for command in hosted.out.disk.drain(..) {
+                disk.submit(*id, command).map_err(|error| Error::Fatal(error.to_string()))?;
+            }
+            for (to, message) in hosted.out.sends.drain(..) {
+                let shown = events.shows_weak(now, to, &hosted.space.name, &message);
+                if links.contains_key(&to) {
+                    hosted.sent += 1;
+                    queues.push(to, *id, message, shown);
+                } else if let Some(shown) = shown {
+                    // Messages to unreachable peers are lost. Gossip repeats their content.
+                    events.weak_unsent(now, to, shown);
+                }
+            }
+            for event in std::mem::take(&mut hosted.out.events) {
+                let refused = matches!(event, Event::Refused { .. });
+                match told_ticket(&event).and_then(|ticket| waiting.remove(&ticket)) {
+                    Some(waiting) => {
+                        let count = if refused { &mut hosted.refused } else { &mut hosted.answered };
+                        *count += 1;
+                        // Ignore send errors: the caller has stopped waiting.
+                        let _ = waiting.tell.send(Ok(event));
+                    }
+                    None => lines.extend(said(&hosted.space.name, &event)),
+                }
+            }
+            for notice in hosted.out.notices.drain(..) {
+                let name = &hosted.space.name;
+                match notice {
+                    WeakNotice::DiskFull => lines.push(format!(
+                        "the disk is full, so writes to the keyspace `{name}` are refused: free some space \
+                         on its file system"
+                    )),
+                    WeakNotice::DiskCleared => {
+                        lines.push(format!(
+                            "the disk has free space again, so writes to the keyspace `{name}` are accepted"
+                        ));
+                    }
+                    WeakNotice::Failed(why) => {
+                        return Err(Error::Fatal(format!("the log of the keyspace `{name}`: {why}")));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves queued messages to a peer's link, up to its limit.
+    pub(crate) fn fill(&mut self, now: Time, link: &mut Link, events: &mut Events) {
+        self.queues.fill(now, link, events);
+    }
+
+    /// True if messages for a peer are queued.
+    pub(crate) fn waits_for(&self, peer: NodeId) -> bool {
+        self.queues.has(peer)
+    }
+
+    /// Returns the number of messages dropped because a queue was full.
+    pub(super) fn dropped(&self) -> u64 {
+        self.queues.dropped
+    }
+
+    /// True if the cluster has no weak keyspace.
+    pub fn is_empty(&self) -> bool {
+        self.hosted.is_empty() && self.unstarted.is_empty()
+    }
+
+    /// Returns the reason why this member lacks the data of a keyspace, and the remedy. `None` if all of its
+    /// replicas are complete.
+    pub fn missing_data(&self) -> Option<String> {
+        if let Some(name) = self.unstarted.first() {
+            return Some(cannot_start(name));
+        }
+        self.hosted.values().find_map(|hosted| {
+            let name = &hosted.space.name;
+            Some(match hosted.replica.state().may_read().err()? {
+                Refusal::Joining => format!(
+                    "the keyspace `{name}` is still catching up: check that a member with its data is \
+                     reachable. If all of those are lost for good, drop the keyspace and create it again"
+                ),
+                why => format!("the keyspace `{name}` is not served: {why}"),
+            })
+        })
+    }
+
+    /// Returns the contents of all keyspaces, in ascending order of their ids.
+    ///
+    /// # Errors
+    /// [`Weak::missing_data`].
+    pub fn contents(&self) -> Result<Vec<(SpaceId, Contents)>, String> {
+        self.missing_data().map_or(Ok(()), Err)?;
+        Ok(self.hosted.iter().map(|(id, hosted)| (*id, hosted.replica.state().contents())).collect())
+    }
+
+    /// Takes the log messages for the operator.
+    pub(crate) fn take_lines(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.lines)
+    }
+
+    /// Tells all waiting callers that the member stops.
+    pub(crate) fn stop(&mut self) {
+        self.waiting.clear();
+    }
+}
+
+fn cannot_start(space: &str) -> String {
+    format!("the disk is full, so the keyspace `{space}` cannot start: free some space on its file system")
+}
+
+/// Returns a log message for an event that answers no caller, if it matters to the operator.
+fn said(space: &str, event: &Event) -> Option<String> {
+    match event {
+        Event::Members { roster } => Some(format!("the members of the keyspace `{space}` are now {roster}")),
+        Event::ClockAhead { origin, ahead } => Some(format!(
+            "the clock of {} is {} ms ahead of this member's clock. Its writes to the keyspace `{space}` are \
+             delayed until this clock has caught up. Synchronize the clocks",
+            origin.node,
+            ahead.as_millis()
+        )),
+        Event::Refused { ticket: NOBODY, why } => {
+            Some(format!("a membership change of the keyspace `{space}` is delayed: {why}"))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,137 @@
+//! Causal and eventual keyspaces. Each has its own replication process and its own log at every member.
+//!
+//! ```text
+//!   registry (state machine) ─► host ─► WeakNode ─► disk thread, DIR/keyspaces/ID/
+//!   HTTP ─ write, read ────────► inbox ─► │  ▲
+//!   peers ─ frames of kind 4 ──► inbox ───┘  └── queues ─► the same connections to peers
+//! ```
+//!
+//! Everything except disk writes happens on the member's thread, in its turns. Messages share the members'
+//! connections, so link faults affect them too.
+
+mod begun;
+mod disk;
+mod figures;
+mod host;
+mod offline;
+mod queues;
+mod replica;
+mod reports;
+mod wall;
+
+pub(crate) use disk::Replied;
+pub(crate) use host::Weak;
+pub use offline::{create_log, recover_logs};
+pub use reports::{Unkept, catch_up, keepers};
+
+use super::{Event, Runtime, Service};
+use bytes::Bytes;
+use host::Waiting;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_protocols::log::Ticket;
+use synod_protocols::weak::{self, Content, Name, Refusal, Request, Timing, Write};
+use synod_replica::spaces::Space;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// Timing of all replicas. `pull_max` is long because a large answer arrives in parts.
+const TIMING: Timing = Timing {
+    gossip: Duration::from_millis(100),
+    wait_max: Duration::from_secs(2),
+    skew_max: Duration::from_secs(10),
+    pull_max: Duration::from_secs(5),
+};
+
+/// Reason why a request to a weak keyspace failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WeakError {
+    /// The request was refused and had no effect.
+    Refused(Refusal),
+    /// The member is stopping, and did not execute the request.
+    Stopped,
+    /// The keyspace has not started on this member yet, or was dropped.
+    NotHere,
+    /// There was no response in time, or the member has stopped. The request may or may not have been
+    /// executed.
+    TimedOut,
+}
+
+/// Writes to a weak keyspace at this member, as one update. `token` is the session's latest token. Returns
+/// its next one, or `None` at the eventual level.
+pub async fn write<S: Service>(
+    member: &Rc<Runtime<S>>,
+    space: &Space,
+    token: Option<Bytes>,
+    writes: Vec<Write>,
+) -> Result<Option<Bytes>, WeakError> {
+    // A removed member uses its last seconds to send the updates that it has acknowledged.
+    if member.core.borrow().members.is_leaving() {
+        return Err(WeakError::Refused(Refusal::Removed));
+    }
+    match ask(member, space, |ticket| Request::Write { ticket, token, writes }).await? {
+        weak::Event::Written { token, .. } => Ok(token),
+        weak::Event::Refused { why, .. } => Err(WeakError::Refused(why)),
+        _ => unreachable!("a write is answered in kind"),
+    }
+}
+
+/// Reads objects of a weak keyspace at this member, in one consistent view. Also returns the session's next
+/// token.
+pub async fn read<S: Service>(
+    member: &Rc<Runtime<S>>,
+    space: &Space,
+    token: Option<Bytes>,
+    names: Vec<Name>,
+) -> Result<(Vec<Content>, Option<Bytes>), WeakError> {
+    match ask(member, space, |ticket| Request::Read { ticket, token, names }).await? {
+        weak::Event::Read { contents, token, .. } => Ok((contents, token)),
+        weak::Event::Refused { why, .. } => Err(WeakError::Refused(why)),
+        _ => unreachable!("a read is answered in kind"),
+    }
+}
+
+/// Lists objects at this member, without a session. Returns at most `max` objects after `after` whose keys
+/// begin with `prefix`. Fails if the replica is not complete.
+pub fn list<S: Service>(
+    member: &Runtime<S>,
+    space: &Space,
+    prefix: &[u8],
+    after: Option<&Name>,
+    max: usize,
+) -> Result<Vec<(Name, Content)>, WeakError> {
+    let core = member.core.borrow();
+    let hosted = core.weak.hosted.get(&space.id).ok_or(WeakError::NotHere)?;
+    hosted.replica.list(prefix, after, max).map_err(WeakError::Refused)
+}
+
+/// Sends a request to a keyspace's replica and waits for the answer.
+async fn ask<S: Service>(
+    member: &Rc<Runtime<S>>,
+    space: &Space,
+    request: impl FnOnce(Ticket) -> Request,
+) -> Result<weak::Event, WeakError> {
+    if member.is_stopping() {
+        return Err(WeakError::Stopped);
+    }
+    let (tell, told) = oneshot::channel();
+    let ticket = {
+        let weak = &mut member.core.borrow_mut().weak;
+        if !weak.hosted.contains_key(&space.id) {
+            return Err(WeakError::NotHere);
+        }
+        if weak.waiting.len() >= member.config.requests_max {
+            return Err(WeakError::Refused(Refusal::Busy));
+        }
+        weak.wait(Waiting { space: space.id, tell })
+    };
+    member.tell(Event::Weak { space: space.id, request: request(ticket) });
+    match timeout(member.config.request_timeout, told).await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(_)) => Err(WeakError::TimedOut),
+        Err(_) => {
+            member.core.borrow_mut().weak.waiting.remove(&ticket);
+            Err(WeakError::TimedOut)
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Logs of weak keyspaces in the data directory of a new cluster's only member, before its first start.
+
+use super::begun::{self, BegunKeyspaces};
+use crate::base::Error;
+use crate::base::keys::random_number;
+use crate::disk::{FileDisk, sync_directory};
+use std::fmt::Display;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use synod_protocols::NodeId;
+use synod_protocols::weak::Contents;
+use synod_replica::spaces::{Registry, Space};
+use synod_replica::{ClusterId, WeakLog};
+
+/// Writes the log of a complete replica into a data directory, durably.
+pub fn create_log(
+    data_dir: &Path,
+    (cluster, member): (ClusterId, NodeId),
+    space: &Space,
+    contents: Contents,
+) -> Result<(), Error> {
+    let logs = data_dir.join("keyspaces");
+    let directory = logs.join(space.id.0.to_string());
+    let failed = |why: &dyn Display| Error::Directory {
+        path: directory.clone(),
+        why: format!("the log of the keyspace `{}` cannot be written: {why}", space.name),
+    };
+    fs::create_dir_all(&directory).map_err(|error| failed(&error))?;
+    let log = WeakLog::new(cluster, space, member);
+    let created = log.create(contents, random_number()?, &mut FileDisk::open(directory.clone()));
+    created.map_err(|error| failed(&error))?;
+    let note = || {
+        sync_directory(&directory)?;
+        sync_directory(&logs)?;
+        BegunKeyspaces::read(data_dir)?.note(space.id)
+    };
+    note().map_err(|error| failed(&error))
+}
+
+/// Replaces the logs in a copied data directory by those of a cluster with this member alone.
+///
+/// Returns a sentence for each incomplete replica.
+pub fn recover_logs(
+    data_dir: &Path,
+    (cluster, member): (ClusterId, NodeId),
+    registry: &Registry,
+) -> Result<Vec<String>, Error> {
+    let old = data_dir.join("keyspaces.old");
+    let failed = |why: &dyn Display| Error::Directory {
+        path: data_dir.to_owned(),
+        why: format!("the logs of its keyspaces cannot be recovered: {why}"),
+    };
+    if_present(fs::rename(data_dir.join("keyspaces"), &old)).map_err(|error| failed(&error))?;
+    if_present(fs::remove_file(data_dir.join(begun::FILE))).map_err(|error| failed(&error))?;
+    let mut incomplete = Vec::new();
+    for space in registry.spaces().filter(|space| !space.model.is_on_log()) {
+        let directory = old.join(space.id.0.to_string());
+        fs::create_dir_all(&directory).map_err(|error| failed(&error))?;
+        let salvaged = WeakLog::new(cluster, space, member).salvage(&mut FileDisk::open(directory));
+        let (contents, why) = salvaged.map_err(|error| failed(&format!("`{}`: {error}", space.name)))?;
+        incomplete.extend(why.map(|why| {
+            format!(
+                "The keyspace {} is incomplete, because {why}. It keeps {} objects. Prefer a member that has \
+                 all of it.",
+                space.name,
+                contents.objects.len()
+            )
+        }));
+        create_log(data_dir, (cluster, member), space, contents)?;
+    }
+    if_present(fs::remove_dir_all(&old)).map_err(|error| failed(&error))?;
+    Ok(incomplete)
+}
+
+/// Treats a missing file as success.
+fn if_present(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

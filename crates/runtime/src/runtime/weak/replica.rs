@@ -1,0 +1,116 @@
+//! Replica of a weak keyspace, causal or eventual.
+
+use crate::disk::FileDisk;
+use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Refusal, Request, WeakReplica};
+use synod_protocols::{Input, LinkSession, NodeId, Time};
+use synod_replica::spaces::{Model, Space};
+use synod_replica::{DiskReply, StartError, WeakFigures, WeakNode, WeakNodeConfig, WeakOutbox};
+
+/// A causal or eventual replica.
+#[derive(Debug)]
+pub(super) enum Replica {
+    Causal(WeakNode<Causal>),
+    Eventual(WeakNode<Eventual>),
+}
+
+/// An input for a replica of either level.
+pub(super) enum Happening {
+    Message { from: NodeId, message: Message },
+    LinkUp { peer: NodeId, session: LinkSession },
+    LinkDown { peer: NodeId },
+    Request(Request),
+}
+
+impl Happening {
+    fn input<P: WeakReplica>(self) -> Input<P> {
+        match self {
+            Happening::Message { from, message } => Input::Message { from, message },
+            Happening::LinkUp { peer, session } => Input::LinkUp { peer, session },
+            Happening::LinkDown { peer } => Input::LinkDown { peer },
+            Happening::Request(request) => Input::Request(request),
+        }
+    }
+}
+
+/// Evaluates the same expression for a node of either level.
+macro_rules! either {
+    ($replica:expr, $node:ident => $does:expr) => {
+        match $replica {
+            Replica::Causal($node) => $does,
+            Replica::Eventual($node) => $does,
+        }
+    };
+}
+
+impl Replica {
+    /// Recovers the replica of a weak keyspace. Panics for other keyspaces.
+    pub(super) fn start(
+        space: &Space,
+        config: WeakNodeConfig,
+        disk: &mut FileDisk,
+        now: Time,
+        out: &mut WeakOutbox,
+    ) -> Result<Replica, StartError> {
+        match space.model {
+            Model::Causal => WeakNode::start(config, disk, now, out).map(Replica::Causal),
+            Model::Eventual => WeakNode::start(config, disk, now, out).map(Replica::Eventual),
+            Model::Linearizable | Model::Sequential => unreachable!("such a keyspace lives on the log"),
+        }
+    }
+
+    pub(super) fn step(&mut self, now: Time, happening: Happening, out: &mut WeakOutbox) {
+        either!(self, node => node.step(now, happening.input(), out));
+    }
+
+    pub(super) fn on_disk(&mut self, now: Time, reply: DiskReply, out: &mut WeakOutbox) {
+        either!(self, node => node.on_disk(now, reply, out));
+    }
+
+    pub(super) fn flush(&mut self, now: Time, out: &mut WeakOutbox) {
+        either!(self, node => node.flush(now, out));
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        either!(self, node => node.deadline())
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        either!(self, node => node.has_begun())
+    }
+
+    pub(super) fn damage(&self) -> Option<&str> {
+        either!(self, node => node.damage())
+    }
+
+    pub(super) fn figures(&self) -> WeakFigures {
+        either!(self, node => node.figures())
+    }
+
+    /// Returns the part of the process that both levels share.
+    pub(super) fn state(&self) -> &weak::Replica {
+        either!(self, node => node.process().replica())
+    }
+
+    /// Lists at most `max` objects after `after` whose keys begin with `prefix`.
+    pub(super) fn list(
+        &self,
+        prefix: &[u8],
+        after: Option<&Name>,
+        max: usize,
+    ) -> Result<Vec<(Name, Content)>, Refusal> {
+        self.state().may_read()?;
+        let shown = self.state().store().shown(prefix, after);
+        Ok(shown.take(max).map(|(name, content)| (name.clone(), content)).collect())
+    }
+}
+
+/// Returns the ticket of the request that an event answers, if any.
+pub(super) fn told_ticket(event: &weak::Event) -> Option<synod_protocols::log::Ticket> {
+    match event {
+        weak::Event::Written { ticket, .. }
+        | weak::Event::Read { ticket, .. }
+        | weak::Event::Changed { ticket }
+        | weak::Event::Refused { ticket, .. } => Some(*ticket),
+        weak::Event::Members { .. } | weak::Event::ClockAhead { .. } | weak::Event::Compacted => None,
+    }
+}

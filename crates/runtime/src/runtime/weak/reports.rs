@@ -1,0 +1,141 @@
+//! Comparison of the replicas on all members, before a removal or a backup.
+//!
+//! No further messages are needed: each replica sends its digest to all others in every round of gossip.
+
+use super::host::{Hosted, Weak};
+use crate::base::clock;
+use crate::runtime::{Core, Runtime, Service};
+use std::time::Duration;
+use synod_protocols::weak::{CausalContext, ReplicaStatus};
+use synod_protocols::{NodeId, Time};
+use synod_replica::spaces::SpaceId;
+use synod_replica::{Loss, Report};
+use tokio::time::sleep;
+
+/// Maximum time to wait for the digests of connected members. A damaged replica sends none.
+const DIGESTS_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum time to wait for missing updates. The request is then refused.
+const UPDATES_WAIT_MAX: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Reason why other members may not keep the data of one that leaves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unkept {
+    /// The keyspace does not run here, so this member knows nothing about its replicas.
+    NotStarted {
+        keyspace: String,
+    },
+    Loss {
+        keyspace: String,
+        loss: Loss,
+    },
+}
+
+/// Updates of each keyspace that must arrive.
+type Wanted = Vec<(SpaceId, CausalContext)>;
+
+/// Returns the members that keep the data of all keyspaces if `leaving` is removed.
+pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result<Vec<NodeId>, Unkept> {
+    let since = await_digests(member).await;
+    // Fixed now, because a member under load always has some updates in transit.
+    let known = wanted(&member.core.borrow().weak, |hosted| match leaving == member.id {
+        true => hosted.replica.state().seen().clone(),
+        false => hosted.heard.get(&leaving).map(|(_, report)| report.seen.clone()).unwrap_or_default(),
+    });
+    retry(member, UPDATES_WAIT_MAX, |core| {
+        if let Some(keyspace) = core.weak.unstarted.first().cloned() {
+            return Err(Unkept::NotStarted { keyspace });
+        }
+        let members = core.node.process().members();
+        let mut all = Vec::new();
+        for (hosted, known) in still_hosted(&core.weak, &known) {
+            let mut reports = reports(hosted, member.id, since);
+            reports.retain(|(id, _)| members.iter().any(|member| member.id == *id));
+            let keepers = synod_replica::keepers(leaving, known, &reports);
+            all.extend(keepers.map_err(|loss| Unkept::Loss { keyspace: hosted.space.name.clone(), loss })?);
+        }
+        all.sort_unstable();
+        all.dedup();
+        Ok(all)
+    })
+    .await
+}
+
+/// Waits until this member has all updates that the reachable members have now.
+///
+/// # Errors
+/// The reason why it lacks some, for people.
+pub async fn catch_up<S: Service>(member: &Runtime<S>) -> Result<(), String> {
+    let since = await_digests(member).await;
+    let reported = wanted(&member.core.borrow().weak, |hosted| {
+        let mut all = CausalContext::new();
+        reports(hosted, member.id, since).iter().for_each(|(_, report)| all.join(&report.seen));
+        all
+    });
+    retry(member, UPDATES_WAIT_MAX, |core| {
+        core.weak.missing_data().map_or(Ok(()), Err)?;
+        for (hosted, reported) in still_hosted(&core.weak, &reported) {
+            let missing = reported.count_missing_in(hosted.replica.state().seen());
+            if missing > 0 {
+                let name = &hosted.space.name;
+                return Err(format!("the keyspace `{name}` lacks {missing} updates of other members"));
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Waits for new digests of all connected members. Returns the time since which digests count as current.
+async fn await_digests<S: Service>(member: &Runtime<S>) -> Time {
+    let since = clock::now();
+    let heard = retry(member, DIGESTS_WAIT_MAX, |core| {
+        let has_all = |hosted: &Hosted| {
+            core.weak.links.keys().all(|peer| hosted.heard.get(peer).is_some_and(|(at, _)| *at >= since))
+        };
+        core.weak.hosted.values().all(has_all).then_some(()).ok_or(())
+    });
+    // A member that stays silent counts as unreachable.
+    let _ = heard.await;
+    since
+}
+
+/// Returns the reports that have arrived since `since`, and this member's own.
+fn reports(hosted: &Hosted, own: NodeId, since: Time) -> Vec<(NodeId, Report)> {
+    let current = hosted.heard.iter().filter(|(_, (at, _))| *at >= since);
+    let mut reports: Vec<_> = current.map(|(id, (_, report))| (*id, report.clone())).collect();
+    let replica = hosted.replica.state();
+    // A damaged replica does not report to others either. `synod recover` can still use a part of its data.
+    if *replica.status() != ReplicaStatus::Damaged {
+        reports.push((own, Report { is_complete: replica.is_complete(), seen: replica.seen().clone() }));
+    }
+    reports
+}
+
+fn wanted(weak: &Weak, updates: impl Fn(&Hosted) -> CausalContext) -> Wanted {
+    weak.hosted.iter().map(|(id, hosted)| (*id, updates(hosted))).collect()
+}
+
+/// Skips the keyspaces that were dropped meanwhile.
+fn still_hosted<'a>(
+    weak: &'a Weak,
+    wanted: &'a Wanted,
+) -> impl Iterator<Item = (&'a Hosted, &'a CausalContext)> {
+    wanted.iter().filter_map(|(id, updates)| Some((weak.hosted.get(id)?, updates)))
+}
+
+/// Repeats a check until it succeeds. Returns its last error after `span`.
+async fn retry<S: Service, T, E>(
+    member: &Runtime<S>,
+    span: Duration,
+    check: impl Fn(&Core<S>) -> Result<T, E>,
+) -> Result<T, E> {
+    let end = clock::now() + span;
+    loop {
+        let result = check(&member.core.borrow());
+        if result.is_ok() || clock::now() >= end {
+            return result;
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,410 @@
+//! A member's end of the connection to a peer: bounded output queue and fault injection.
+//!
+//! All frames of one turn of the member are sent in one write, except large ones with commands of clients or
+//! parts of snapshots. Data that the kernel does not accept waits in a queue of [`QUEUE_BYTES_MAX`] bytes.
+//! When the queue is full, the connection is closed, and the protocol starts afresh on the next one.
+
+use super::arriving::Arriving;
+use super::frame::{FrameBuffer, Kind, put_frame};
+use super::handshake::Met;
+use super::queue::SendQueue;
+use super::secure::{ReadHalf, WriteHalf, split};
+use crate::base::{close_when_silent, close_when_stuck, lock};
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use synod_protocols::{NodeId, Time};
+use synod_replica::Introduction;
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+/// Maximum size of the output queue for one peer, in bytes, not including kernel buffers. The connection is
+/// closed above it.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// Time without traffic after which the kernel sends keep-alives to a peer.
+const PEER_IDLE: Duration = Duration::from_secs(2);
+/// Interval between keep-alives to a peer.
+const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An authenticated connection to a peer.
+pub struct Connection {
+    /// Sequence number among this member's connections since it started.
+    pub(crate) number: u64,
+    /// Connection key: the same on both sides, and different for each connection. Identifies its messages to
+    /// watchers.
+    pub(crate) key: u64,
+    /// Incarnation of the peer, and its earlier starts.
+    pub introduction: Introduction,
+    write: Arc<WriteHalf>,
+    read: Option<(ReadHalf, FrameBuffer)>,
+    /// The frame of which only a part has arrived, if any. The task that reads updates it.
+    arriving: Rc<Cell<Option<Arriving>>>,
+    /// Tasks that hold a part of the socket.
+    tasks: Vec<AbortHandle>,
+    /// Dropped with the connection, which notifies the dialling task.
+    _closed: Option<oneshot::Sender<()>>,
+}
+
+impl Connection {
+    /// Creates a connection after a successful handshake.
+    pub(crate) fn new(met: Met) -> Connection {
+        let Met { number, key, stream, mut buffer, theirs } = met;
+        buffer.trust();
+        let (read, write) = split(stream);
+        Connection {
+            number,
+            key,
+            introduction: theirs.introduction,
+            write: Arc::new(write),
+            read: Some((read, buffer)),
+            arriving: Rc::default(),
+            tasks: Vec::new(),
+            _closed: None,
+        }
+    }
+
+    /// Takes the read half. Returns `None` after the first call.
+    pub(crate) fn reader(&mut self) -> Option<(ReadHalf, FrameBuffer)> {
+        self.read.take()
+    }
+
+    /// Returns the frame of which only a part has arrived, for the task that reads.
+    pub(crate) fn arriving(&self) -> Rc<Cell<Option<Arriving>>> {
+        Rc::clone(&self.arriving)
+    }
+
+    /// Returns the write half, for a task that waits until it is writable.
+    pub(crate) fn writer(&self) -> Arc<WriteHalf> {
+        Arc::clone(&self.write)
+    }
+
+    /// Registers a task to abort when the connection is dropped.
+    pub(crate) fn keep(&mut self, task: AbortHandle) {
+        self.tasks.retain(|task| !task.is_finished());
+        self.tasks.push(task);
+    }
+
+    /// Returns a channel that closes when the connection is dropped.
+    pub(crate) fn closed(&mut self) -> oneshot::Receiver<()> {
+        let (closed, wait) = oneshot::channel();
+        self._closed = Some(closed);
+        wait
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        for task in &self.tasks {
+            task.abort();
+        }
+    }
+}
+
+/// Faults injected into a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkFault {
+    /// Drops all incoming frames.
+    pub block_in: bool,
+    /// Drops all outgoing frames.
+    pub block_out: bool,
+    /// Delays all outgoing frames.
+    pub delay: Duration,
+}
+
+/// Changes to a [`LinkFault`]. Fields that are `None` keep their value, so that concurrent requests do not
+/// undo each other's changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FaultChange {
+    pub block_in: Option<bool>,
+    pub block_out: Option<bool>,
+    pub delay: Option<Duration>,
+}
+
+impl LinkFault {
+    pub(crate) fn after(self, change: FaultChange) -> LinkFault {
+        LinkFault {
+            block_in: change.block_in.unwrap_or(self.block_in),
+            block_out: change.block_out.unwrap_or(self.block_out),
+            delay: change.delay.unwrap_or(self.delay),
+        }
+    }
+}
+
+/// This member's end of the link to a peer.
+pub struct Link {
+    pub(crate) peer: NodeId,
+    pub connection: Option<Connection>,
+    fault: LinkFault,
+    /// Client address of the peer, known after the first connection.
+    pub(crate) clients: Option<String>,
+    /// Number of messages sent and received on this connection that were shown to watchers.
+    pub(crate) shown: (u64, u64),
+    output: Arc<Mutex<Output>>,
+    delayed: VecDeque<(Time, Vec<u8>)>,
+    /// True while a task waits for the socket to become writable.
+    stuck: bool,
+    /// Number of messages queued for sending.
+    pub messages_sent: u64,
+    pub bytes_received: u64,
+}
+
+impl Link {
+    pub(crate) fn new(peer: NodeId) -> Link {
+        Link {
+            peer,
+            connection: None,
+            fault: LinkFault::default(),
+            clients: None,
+            shown: (0, 0),
+            output: Arc::default(),
+            delayed: VecDeque::new(),
+            stuck: false,
+            messages_sent: 0,
+            bytes_received: 0,
+        }
+    }
+
+    /// Replaces the connection, and discards everything queued for the old one.
+    pub(crate) fn connect(&mut self, connection: Option<Connection>) {
+        let mut output = lock(&self.output);
+        output.write = connection.as_ref().map(Connection::writer);
+        output.queue.clear();
+        output.kept_until = None;
+        self.connection = connection;
+        self.delayed.clear();
+        self.shown = (0, 0);
+        self.stuck = false;
+    }
+
+    /// Returns the injected faults.
+    pub fn fault(&self) -> LinkFault {
+        self.fault
+    }
+
+    pub(crate) fn set_fault(&mut self, fault: LinkFault) {
+        self.fault = fault;
+        lock(&self.output).is_blocked = fault.block_out;
+    }
+
+    /// Returns a handle with which another thread sends on this link.
+    pub(crate) fn sender(&self) -> LinkSender {
+        LinkSender(Arc::downgrade(&self.output))
+    }
+
+    /// Returns the number of bytes that were written to all connections of this link.
+    pub fn bytes_sent(&self) -> u64 {
+        lock(&self.output).bytes_sent
+    }
+
+    /// Queues a frame for sending. Does nothing without a connection.
+    pub(crate) fn send(&mut self, now: Time, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        self.send_as(now, kind, false, body);
+    }
+
+    /// Queues a frame like [`Link::send`]. Later frames may overtake a bulk frame, but not another bulk
+    /// frame.
+    pub(crate) fn send_as(&mut self, now: Time, kind: Kind, is_bulk: bool, body: impl FnOnce(&mut Vec<u8>)) {
+        if self.connection.is_none() || self.fault.block_out {
+            return;
+        }
+        self.messages_sent += 1;
+        if self.fault.delay.is_zero() {
+            match is_bulk {
+                true => lock(&self.output).queue.push_bulk(kind, body),
+                false => lock(&self.output).queue.push(kind, body),
+            }
+        } else {
+            let mut frame = Vec::new();
+            put_frame(&mut frame, kind, body);
+            self.delayed.push_back((now + self.fault.delay, frame));
+        }
+    }
+
+    /// Returns the time at which the next delayed frame is due.
+    pub(crate) fn due(&self) -> Option<Time> {
+        self.delayed.front().map(|(due, _)| *due)
+    }
+
+    /// Writes as much as the kernel accepts. If data remains, calls `wait`, which must arrange a call of
+    /// [`Link::unstick`] when the socket is writable again.
+    /// After an error, the connection is unusable.
+    pub fn flush(&mut self, now: Time, wait: impl FnOnce(NodeId, &mut Connection)) -> io::Result<()> {
+        while self.due().is_some_and(|due| due <= now) {
+            let Some((_, frame)) = self.delayed.pop_front() else { break };
+            lock(&self.output).queue.push_last(&frame);
+        }
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        if lock(&self.output).kept_until.take_if(|until| *until <= now).is_some() {
+            tune(connection.write.socket())?;
+        }
+        if self.stuck {
+            return self.check_bound();
+        }
+        if lock(&self.output).flush()? {
+            self.stuck = true;
+            wait(self.peer, connection);
+        }
+        self.check_bound()
+    }
+
+    /// Resumes writing: the socket is writable again.
+    pub(crate) fn unstick(&mut self) {
+        self.stuck = false;
+    }
+
+    /// True if the peer was heard within `timeout`, because a part of a long frame has arrived from it. See
+    /// [`Arriving`].
+    pub(crate) fn is_frame_arriving(&self, now: Time, timeout: Duration) -> bool {
+        let arriving = self.connection.as_ref().and_then(|connection| connection.arriving.get());
+        !self.fault.block_in && arriving.is_some_and(|arriving| arriving.counts(now, timeout))
+    }
+
+    /// Returns the size of all queued and delayed frames, in bytes.
+    pub fn held_bytes(&self) -> usize {
+        lock(&self.output).queue.len() + self.delayed.iter().map(|(_, frame)| frame.len()).sum::<usize>()
+    }
+
+    fn check_bound(&self) -> io::Result<()> {
+        if self.held_bytes() > QUEUE_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "more than {QUEUE_BYTES_MAX} bytes are waiting to be sent"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Sends on the current connection of a [`Link`], from any thread.
+pub(crate) struct LinkSender(Weak<Mutex<Output>>);
+
+impl LinkSender {
+    /// True until the link is dropped.
+    pub(crate) fn has_link(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    /// Stops the kernel from closing the connection because the peer reads nothing, as in a long step. The
+    /// first [`Link::flush`] after `until` ends this.
+    pub(crate) fn keep_open(&self, until: Time) {
+        let Some(output) = self.0.upgrade() else { return };
+        let mut output = lock(&output);
+        if output.write.as_ref().is_some_and(|write| close_when_stuck(write.socket(), None).is_ok()) {
+            output.kept_until = Some(until);
+        }
+    }
+
+    /// Queues a frame without an injected delay, and writes as much of the queue as the kernel accepts.
+    pub(crate) fn send(&self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        let Some(output) = self.0.upgrade() else { return };
+        let mut output = lock(&output);
+        if output.write.is_some() && !output.is_blocked {
+            output.queue.push(kind, body);
+            // The next `Link::flush` writes the rest, or reports the broken connection.
+            let _ = output.flush();
+        }
+    }
+}
+
+/// The part of a link that it shares with its [`LinkSender`].
+#[derive(Default)]
+struct Output {
+    write: Option<Arc<WriteHalf>>,
+    queue: SendQueue,
+    /// Copy of [`LinkFault::block_out`].
+    is_blocked: bool,
+    /// See [`LinkSender::keep_open`].
+    kept_until: Option<Time>,
+    bytes_sent: u64,
+}
+
+impl Output {
+    /// Writes as much as the kernel accepts. Returns true if data remains.
+    fn flush(&mut self) -> io::Result<bool> {
+        let Some(write) = &self.write else { return Ok(false) };
+        loop {
+            let next = self.queue.front();
+            if next.is_empty() {
+                break;
+            }
+            match write.try_write(next) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(bytes) => {
+                    self.queue.accept(bytes);
+                    self.bytes_sent += bytes as u64;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(write.flush()? || self.queue.len() > 0)
+    }
+}
+
+/// Sets the socket options of a connection between members.
+pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    // Otherwise a peer whose machine has crashed would count as connected for many minutes.
+    close_when_silent(stream, PEER_IDLE, PEER_PROBE_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::tls::Stream;
+    use std::io::Read;
+
+    /// Returns a link, and the peer's socket.
+    async fn connected() -> (Link, std::net::TcpStream) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let socket = TcpStream::connect(listener.local_addr().expect("an address")).await.expect("a peer");
+        tune(&socket).expect("options");
+        let (stream, _) = listener.accept().expect("a connection");
+        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+        let mut link = Link::new(NodeId(2));
+        link.connect(Some(Connection {
+            number: 1,
+            key: 1,
+            introduction: Introduction::default(),
+            write: Arc::new(split(Stream::Plain(socket)).1),
+            read: None,
+            arriving: Rc::default(),
+            tasks: Vec::new(),
+            _closed: None,
+        }));
+        (link, stream)
+    }
+
+    #[tokio::test]
+    async fn a_sender_completes_a_partly_written_frame_while_the_runtime_is_blocked() {
+        const LARGE: usize = 16 << 20;
+        let (mut link, mut peer) = connected().await;
+        link.send(Time::ZERO, Kind::Message, |out| out.resize(out.len() + LARGE, 7));
+        link.flush(Time::ZERO, |_, _| {}).expect("a connection");
+        assert!(link.held_bytes() > 0);
+        let (mut frames, mut lengths, mut bytes) = (FrameBuffer::default(), Vec::new(), vec![0; 1 << 20]);
+        frames.trust();
+        while lengths.len() < 2 {
+            link.sender().send(Kind::Message, |out| out.push(1));
+            let count = peer.read(&mut bytes).expect("data");
+            frames.space().extend_from_slice(&bytes[..count]);
+            lengths.extend(frames.next_frame().expect("no damage").map(|(_, body)| body.len()));
+        }
+        assert_eq!(lengths, [LARGE, 1]);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_limit_for_unread_data_returns_after_a_long_step() {
+        let (mut link, _peer) = connected().await;
+        let write = link.connection.as_ref().expect("a connection").writer();
+        link.sender().keep_open(Time(2));
+        for (now, millis) in [(Time(1), 0), (Time(2), 5_000)] {
+            link.flush(now, |_, _| {}).expect("a connection");
+            assert_eq!(rustix::net::sockopt::tcp_user_timeout(write.socket()), Ok(millis));
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The alarms of the etcd API.
+//!
+//! A member raises and clears the alarm about its free disk space by itself, see [`disk_alarm`]. The alarms
+//! that clients raise, and those about the quota, last until a client disarms them, as in etcd.
+//!
+//! [`disk_alarm`]: super::disk_alarm
+
+use super::api::{decode, refuse};
+use super::ask::ask;
+use super::{Member, auth};
+use crate::transport::grpc::Responder;
+use bytes::Bytes;
+use std::rc::Rc;
+use synod_etcd::proto::etcdserverpb::alarm_request::AlarmAction;
+use synod_etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
+use synod_etcd::{Code, Refusal};
+use synod_protocols::NodeId;
+use synod_replica::Request;
+use synod_replica::spaces::Command;
+use synod_runtime::base::spawn_local;
+
+/// True if a request only lists alarms. Every user may do that.
+pub(super) fn is_list(message: &Bytes) -> bool {
+    decode::<AlarmRequest>(message.clone()).is_ok_and(|request| request.action == AlarmAction::Get as i32)
+}
+
+/// Executes a call that is permitted now.
+pub(super) fn serve(member: &Rc<Member>, message: Bytes, responder: Responder) {
+    let request: AlarmRequest = match decode(message) {
+        Ok(request) => request,
+        Err(refusal) => return refuse(member, responder, &refusal),
+    };
+    if request.action == AlarmAction::Get as i32 {
+        return respond(responder, raised(member, request.alarm()));
+    }
+    let checked = auth::checked(member);
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        match change(&member, &request, checked).await {
+            Ok(alarms) => respond(responder, alarms),
+            Err(refusal) => refuse(&member, responder, &refusal),
+        }
+    });
+}
+
+fn respond(responder: Responder, alarms: Vec<AlarmMember>) {
+    // etcd sends no header.
+    responder.answer_change(&AlarmResponse { header: None, alarms });
+}
+
+fn no_space(id: NodeId) -> AlarmMember {
+    AlarmMember { member_id: id.0, alarm: AlarmType::Nospace.into() }
+}
+
+/// Returns the raised alarms of a type, or all of them. As in etcd, a request cannot select a member.
+fn raised(member: &Member, wanted: AlarmType) -> Vec<AlarmMember> {
+    if wanted == AlarmType::Corrupt {
+        return Vec::new();
+    }
+    let machine = member.state();
+    machine.alarms().union(machine.lasting_alarms()).copied().map(no_space).collect()
+}
+
+/// Raises or disarms an alarm, and returns it. Returns nothing if there is no such alarm to disarm.
+async fn change(
+    member: &Member,
+    request: &AlarmRequest,
+    checked: Option<u64>,
+) -> Result<Vec<AlarmMember>, Refusal> {
+    auth::up_to_date(member).await?;
+    auth::recheck(member, checked)?;
+    let id = NodeId(request.member_id);
+    let is_raised = match AlarmAction::try_from(request.action) {
+        Ok(AlarmAction::Activate) if request.alarm() == AlarmType::Nospace => true,
+        Ok(AlarmAction::Deactivate) => false,
+        _ => {
+            let text = "only the alarm NOSPACE can be activated";
+            return Err(Refusal::new(Code::Unimplemented, text));
+        }
+    };
+    let has_alarm = member.state().lasting_alarms().contains(&id);
+    if !is_raised && (request.alarm() != AlarmType::Nospace || !has_alarm) {
+        return Ok(Vec::new());
+    }
+    ask(member, Request::Command(Command::LastingAlarm { member: id, is_raised }.to_log())).await?;
+    Ok(vec![no_space(id)])
+}

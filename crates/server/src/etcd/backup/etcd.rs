@@ -1,0 +1,289 @@
+//! Reads snapshots of etcd into the store. `write.rs` writes them.
+//!
+//! A snapshot is a bbolt database, followed by its SHA-256 hash. etcd 3.4 to 3.6 write the same buckets:
+//!
+//! | bucket | key | value |
+//! |---|---|---|
+//! | `key` | revision, `_`, sub-revision, and `t` after a deletion | a `KeyValue`; after a deletion only its key |
+//! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | revision, `_`, sub-revision |
+//! | `lease` | id | a lease |
+//! | `authUsers`, `authRoles` | name | a user or a role |
+//!
+//! Integers in keys, and revisions, are big-endian. The other buckets describe the old cluster, not its data.
+
+use super::bolt::{Database, Pairs};
+use super::format::damaged;
+use super::new_cluster::{MEMBER, NewCluster};
+use crate::etcd::draft::{Persisted, open_map};
+use crate::etcd::lost_history::{RevisionBump, bump_revision};
+use bytes::Buf;
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Cursor, Read, Seek};
+use std::path::Path;
+use synod_etcd::proto::etcdserverpb::LeaseGrantRequest;
+use synod_etcd::proto::mvccpb::KeyValue;
+use synod_etcd::{Command, Revision, Store};
+use synod_protocols::catalogue::replicated_log;
+use synod_protocols::log::{Epoch, Index};
+use synod_replica::identity::Digits;
+use synod_replica::kv::{AnyMap, MemoryState};
+use synod_replica::metadata::Metadata;
+use synod_replica::spaces::SpacesMachine;
+use synod_runtime::base::{Error, MemberAddress, PROTOCOLS};
+
+const SECTOR_BYTES: u64 = 512;
+pub(super) const HASH_BYTES: u64 = 32;
+/// Size of the changes after which the store is committed, in bytes.
+const COMMIT_BYTES: usize = 4 << 20;
+/// Length of a revision with its sub-revision.
+const REVISION_BYTES: usize = 17;
+
+/// Result of [`restore_etcd_snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoredEtcd {
+    /// Name of the new cluster.
+    pub cluster: String,
+    /// Random id of the new cluster, in hexadecimal.
+    pub cluster_id: String,
+    /// Consensus protocol of the new cluster.
+    pub protocol: String,
+    /// Revision of the store in the new cluster.
+    pub revision: u64,
+    /// Revision of the store in the snapshot.
+    pub snapshot_revision: u64,
+    /// Number of keys.
+    pub keys: u64,
+    /// SHA-256 hash of the database in the snapshot, in hexadecimal.
+    pub hash: String,
+    /// Parts of the snapshot that were not restored, one sentence each.
+    pub left: Vec<String>,
+}
+
+/// Creates a new cluster from a snapshot of etcd 3.4 to 3.6, as written by `etcdctl snapshot save`: the data
+/// directory `to` of its first member.
+///
+/// All keys have the same revisions, versions and history as in etcd, so watches and transactions of clients
+/// continue. `protocol` is one of [`PROTOCOLS`]. Further members join as usual. Revisions after the snapshot
+/// repeat unless there is a `bump`.
+///
+/// # Errors
+/// The file is not an intact snapshot of etcd, a name or an address is invalid, or the directory exists
+/// already or cannot be written. `to` is not created then.
+pub fn restore_etcd_snapshot(
+    file: &Path,
+    to: &Path,
+    member: &MemberAddress,
+    cluster: &str,
+    protocol: &str,
+    bump: Option<RevisionBump>,
+) -> Result<RestoredEtcd, Error> {
+    let unknown = || {
+        let known = PROTOCOLS.join(", ");
+        Error::Config(vec![format!("protocol: {protocol:?} is unknown: use one of {known}")])
+    };
+    let name = (cluster, replicated_log(protocol).ok_or_else(unknown)?);
+    let bad = |why: String| Error::Snapshot { path: file.to_owned(), why };
+    let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
+    let (bytes, hash) = verify(&mut input).map_err(bad)?;
+
+    let new = NewCluster::begin(to, member, Some(cluster))?;
+    let (store, persisted, rest) = import_into(&new, file, (&input, bytes))?;
+    let (snapshot_revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
+    let mut machine = SpacesMachine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
+    let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
+    // The state counts as the first entry of the new cluster's log.
+    let metadata = Metadata { applied: Index(1), epoch: Epoch(1), ..Metadata::default() };
+    let charter = new.finish((machine, persisted), metadata, &[MEMBER], name)?;
+    Ok(RestoredEtcd {
+        cluster_id: format!("{:x}", charter.cluster.0),
+        cluster: charter.name,
+        protocol: charter.protocol,
+        revision,
+        snapshot_revision,
+        keys,
+        hash: hash.to_string(),
+        left: rest.described(),
+    })
+}
+
+/// Imports the etcd store of a snapshot into the state of a new cluster. `bytes` is the length of the
+/// database in the file.
+pub(super) fn import_into(
+    new: &NewCluster,
+    file: &Path,
+    (input, bytes): (&File, u64),
+) -> Result<(Store<AnyMap>, Persisted, Rest), Error> {
+    let (map, persisted) = open_map(new.state()).map_err(|why| new.failed(why))?;
+    let mut store = Store::open(map).map_err(|error| new.failed(error.to_string()))?;
+    let rest = import(input, bytes, &mut store).map_err(|error| match error {
+        ImportError::File(why) => Error::Snapshot { path: file.to_owned(), why },
+        ImportError::Store(why) => new.failed(why),
+    })?;
+    Ok((store, persisted, rest))
+}
+
+/// True if these bytes are a database of etcd that can be restored. They are a snapshot without its hash.
+pub(crate) fn is_etcd_database(bytes: &[u8]) -> bool {
+    let store = Store::open(AnyMap::new(MemoryState::default()));
+    store.is_ok_and(|mut store| import(Cursor::new(bytes), bytes.len() as u64, &mut store).is_ok())
+}
+
+/// Parts of a snapshot of etcd that the store does not take over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Rest {
+    users: u64,
+    roles: u64,
+}
+
+impl Rest {
+    fn described(self) -> Vec<String> {
+        let Rest { users, roles } = self;
+        let mut lines = Vec::new();
+        if users + roles > 0 {
+            lines.push(format!(
+                "Not restored: users ({users}) and roles ({roles}). Clients need no password now."
+            ));
+        }
+        lines
+    }
+}
+
+/// Reason for the end of an import. The subject of a message about the file is the file.
+enum ImportError {
+    File(String),
+    Store(String),
+}
+
+/// Compares a snapshot with its hash. Returns the length of the database in it, in bytes, and the hash.
+pub(super) fn verify(file: &mut File) -> Result<(u64, Digits), String> {
+    let failed = |error: io::Error| format!("cannot be read: {error}");
+    let length = file.metadata().map_err(failed)?.len();
+    if length % SECTOR_BYTES != HASH_BYTES {
+        return Err(
+            "is not a complete snapshot, which ends with a hash: use a file that `synod snapshot save` \
+                    or `etcdctl snapshot save` has written"
+                .to_owned(),
+        );
+    }
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 1 << 20];
+    let mut left = length - HASH_BYTES;
+    while left > 0 {
+        let part = &mut buffer[..left.min(1 << 20) as usize];
+        file.read_exact(part).map_err(failed)?;
+        hash.update(&*part);
+        left -= part.len() as u64;
+    }
+    let mut expected = [0; HASH_BYTES as usize];
+    file.read_exact(&mut expected).map_err(failed)?;
+    let found: [u8; HASH_BYTES as usize] = hash.finalize().into();
+    match found == expected {
+        true => Ok((length - HASH_BYTES, Digits(found))),
+        false => Err(damaged("its contents do not match its SHA-256 hash")),
+    }
+}
+
+/// Imports the keys of a database of etcd, with their whole history, into an empty store, and commits them.
+/// `bytes` is the length of the database.
+fn import<F: Read + Seek>(database: F, bytes: u64, store: &mut Store<AnyMap>) -> Result<Rest, ImportError> {
+    let file = |why: String| ImportError::File(damaged(&why));
+    let mut database = Database::open(database, bytes).map_err(file)?;
+    let compacted = compacted(&mut database.bucket(b"meta").map_err(file)?).map_err(file)?;
+    import_leases(&mut database.bucket(b"lease").map_err(file)?, store)?;
+    import_keys(&mut database.bucket(b"key").map_err(file)?, store)?;
+    store.finish_import(compacted.map(Revision)).map_err(stored)?;
+    store.commit().map_err(stored)?;
+    let mut count = |bucket: &[u8]| -> Result<u64, ImportError> {
+        let mut pairs = database.bucket(bucket).map_err(file)?;
+        let mut count = 0;
+        while pairs.next_pair().map_err(file)?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    };
+    Ok(Rest { users: count(b"authUsers")?, roles: count(b"authRoles")? })
+}
+
+/// A lease, with its time to live in seconds.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Lease {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) ttl: i64,
+}
+
+fn import_leases<F: Read + Seek>(
+    pairs: &mut Pairs<'_, F>,
+    store: &mut Store<AnyMap>,
+) -> Result<(), ImportError> {
+    let file = |why: &str| ImportError::File(damaged(why));
+    while let Some(pair) = pairs.next_pair().map_err(|why| file(&why))? {
+        let Lease { id, ttl } = Lease::decode(pair.value).map_err(|error| file(&error.to_string()))?;
+        store.apply(&Command::LeaseGrant(LeaseGrantRequest { id, ttl })).map_err(stored)?;
+    }
+    Ok(())
+}
+
+fn import_keys<F: Read + Seek>(
+    pairs: &mut Pairs<'_, F>,
+    store: &mut Store<AnyMap>,
+) -> Result<(), ImportError> {
+    let file = |why: &str| ImportError::File(damaged(why));
+    let (mut last, mut uncommitted) = (None, 0);
+    while let Some(pair) = pairs.next_pair().map_err(|why| file(&why))? {
+        let (position, kind) = pair.key.split_at(pair.key.len().min(REVISION_BYTES));
+        let (revision, sub) = read_revision(position).ok_or_else(|| file("a change has no revision"))?;
+        if last.replace((revision, sub)).is_some_and(|last| last >= (revision, sub)) {
+            return Err(file("its changes are out of order"));
+        }
+        uncommitted += pair.value.len();
+        let put = KeyValue::decode(pair.value).map_err(|error| file(&error.to_string()))?;
+        match kind {
+            b"" => store.import_put(Revision(revision), sub, &put),
+            b"t" => store.import_deletion(Revision(revision), sub, &put.key),
+            _ => return Err(file("a change is of an unknown kind")),
+        }
+        .map_err(stored)?;
+        if uncommitted >= COMMIT_BYTES {
+            store.commit().map_err(stored)?;
+            uncommitted = 0;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the revision of the last compaction, if there was one. One that has only begun counts too: etcd
+/// answers no reads before it.
+fn compacted<F: Read + Seek>(meta: &mut Pairs<'_, F>) -> Result<Option<i64>, String> {
+    let mut compacted = None;
+    while let Some(pair) = meta.next_pair()? {
+        if matches!(&pair.key[..], b"scheduledCompactRev" | b"finishedCompactRev") {
+            let (revision, _) = read_revision(&pair.value).ok_or("a compaction has no revision")?;
+            compacted = compacted.max(Some(revision));
+        }
+    }
+    Ok(compacted)
+}
+
+fn read_revision(bytes: &[u8]) -> Option<(i64, u32)> {
+    let mut rest = bytes;
+    if rest.len() != REVISION_BYTES {
+        return None;
+    }
+    let revision = rest.get_i64();
+    rest.advance(1);
+    let sub = u32::try_from(rest.get_i64()).ok()?;
+    (revision >= 0).then_some((revision, sub))
+}
+
+fn stored<E: fmt::Display>(error: synod_etcd::Error<E>) -> ImportError {
+    match error.refusal() {
+        Some(refusal) => ImportError::File(format!("cannot be restored here: {refusal}")),
+        None => ImportError::Store(error.to_string()),
+    }
+}

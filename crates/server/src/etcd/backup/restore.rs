@@ -1,0 +1,183 @@
+//! Verifies snapshot files, and creates a new cluster from one.
+
+use super::bolt::Database;
+use super::etcd::{HASH_BYTES, import_into, verify};
+use super::format::{Header, OwnParts, damaged, read_keyspaces};
+use super::new_cluster::{MEMBER, NewCluster};
+use crate::etcd::lost_history::{RevisionBump, bump_revision, skip_numbers};
+use std::fs::File;
+use std::path::Path;
+use synod_etcd::{OrderedMap, WriteBatch};
+use synod_replica::metadata::{LogStart, Metadata};
+use synod_replica::processes::{Unfinished, detach};
+use synod_replica::spaces::SpacesMachine;
+use synod_replica::{LogProtocol, StateMachine, Stored, skip_member_ids};
+use synod_runtime::base::{Error, MemberAddress};
+
+/// Description of a snapshot file that is intact.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotInfo {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Random id of the cluster, in hexadecimal.
+    pub cluster_id: String,
+    /// Consensus protocol.
+    pub protocol: String,
+    /// Revision of the etcd store.
+    pub revision: u64,
+    /// Number of keys in the etcd store.
+    pub keys: u64,
+    /// Last log entry that the snapshot covers.
+    pub index: u64,
+    /// Time at which the snapshot was taken, in milliseconds since 1970.
+    pub taken_ms: u64,
+    /// Version of Synod that wrote the snapshot.
+    pub version: String,
+    /// Length of the file in bytes.
+    pub bytes: u64,
+    /// SHA-256 hash of the contents, in hexadecimal.
+    pub hash: String,
+}
+
+/// Result of [`restore_snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The snapshot.
+    pub snapshot: SnapshotInfo,
+    /// Name of the new cluster.
+    pub cluster: String,
+    /// Random id of the new cluster, in hexadecimal.
+    pub cluster_id: String,
+    /// Revision of the etcd store in the new cluster.
+    pub revision: u64,
+    /// Work of the old cluster that does not continue, one sentence each.
+    pub left: Vec<String>,
+}
+
+/// Reads a whole snapshot file, and checks it against its hash.
+///
+/// # Errors
+/// The file cannot be read, or is not an intact snapshot.
+pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
+    Snapshot::open(file).map(|snapshot| snapshot.info)
+}
+
+/// Creates a new cluster from a snapshot: the data directory `to` of its first member.
+///
+/// The cluster gets a new random id. Members, databases and other clusters do not take it for the old one.
+/// Its name is that of the old one unless `cluster` gives another. Further members join as usual.
+/// Revisions after the snapshot repeat unless there is a `bump`.
+///
+/// # Errors
+/// The file is not an intact snapshot, a name or an address is invalid, or the directory exists already or
+/// cannot be written. `to` is not created then.
+pub fn restore_snapshot(
+    file: &Path,
+    to: &Path,
+    member: &MemberAddress,
+    cluster: Option<&str>,
+    bump: Option<RevisionBump>,
+) -> Result<Restored, Error> {
+    let bad = |why: String| bad(file, why);
+    let Snapshot { input, bytes, header, info } = Snapshot::open(file)?;
+    let Header { charter: old, metadata, .. } = header;
+    let Some(protocol) = LogProtocol::named(&old.protocol) else {
+        return Err(bad(format!("has the protocol {:?}, which this version does not know", old.protocol)));
+    };
+    let new = NewCluster::begin(to, member, cluster)?;
+    let (store, persisted, _) = import_into(&new, file, (&input, bytes))?;
+    let mut map = store.into_map();
+    let mut database = Database::open(&input, bytes).map_err(|why| bad(damaged(&why)))?;
+    let (_, mut parts) = OwnParts::open(&mut database).map_err(bad)?;
+    while let Some(pairs) = parts.next_part().map_err(bad)? {
+        let mut writes = WriteBatch::default();
+        pairs.into_iter().for_each(|(key, value)| writes.put(key, value));
+        map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
+    }
+    let mut machine = SpacesMachine::open(map).map_err(|error| new.failed(error.to_string()))?;
+    let stored = Stored { replicated: metadata.encode(), own: LogStart::default().encode() };
+    machine.commit(stored).map_err(|error| new.failed(error.to_string()))?;
+    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, MEMBER);
+    for space in machine.registry().spaces().filter(|space| !space.model.is_on_log()) {
+        let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
+        let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
+        highest = highest.max(contents.highest);
+        new.add_keyspace(space, contents)?;
+    }
+    let (unfinished, mut applied) =
+        detach(&mut machine, old.cluster, MEMBER, metadata.applied).map_err(|why| new.failed(why))?;
+    let left = told(&unfinished);
+    skip_numbers(&mut machine, MEMBER, &mut applied).map_err(|why| new.failed(why))?;
+    let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
+    let mut metadata = Metadata { applied, ..metadata };
+    // A replica may have heard of a new member before the log.
+    skip_member_ids(protocol, &mut metadata, &old.founders(), highest);
+    let name = (cluster.unwrap_or(&old.name), &old.protocol[..]);
+    let charter = new.finish((machine, persisted), metadata, &old.founders(), name)?;
+    let cluster_id = format!("{:x}", charter.cluster.0);
+    Ok(Restored { snapshot: info, cluster: charter.name, cluster_id, revision, left })
+}
+
+fn bad(file: &Path, why: String) -> Error {
+    Error::Snapshot { path: file.to_owned(), why }
+}
+
+/// A file that matches its hash.
+struct Snapshot {
+    input: File,
+    /// Length of the database in the file, in bytes.
+    bytes: u64,
+    header: Header,
+    info: SnapshotInfo,
+}
+
+impl Snapshot {
+    fn open(file: &Path) -> Result<Snapshot, Error> {
+        let bad = |why: String| bad(file, why);
+        let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
+        let (bytes, hash) = verify(&mut input).map_err(bad)?;
+        let mut database = Database::open(&input, bytes).map_err(|why| bad(damaged(&why)))?;
+        let (header, _) = OwnParts::open(&mut database).map_err(bad)?;
+        let info = SnapshotInfo {
+            cluster: header.charter.name.clone(),
+            cluster_id: format!("{:x}", header.charter.cluster.0),
+            protocol: header.charter.protocol.clone(),
+            revision: header.revision,
+            keys: header.keys,
+            index: header.metadata.applied.0,
+            taken_ms: header.taken_ms,
+            version: header.version.clone(),
+            bytes: bytes + HASH_BYTES,
+            hash: hash.to_string(),
+        };
+        Ok(Snapshot { input, bytes, header, info })
+    }
+}
+
+/// Describes the unfinished work.
+fn told(unfinished: &Unfinished) -> Vec<String> {
+    let Unfinished { unacknowledged, aborted, sagas } = unfinished;
+    let mut lines = Vec::new();
+    for (txn, participant) in unacknowledged {
+        lines.push(format!(
+            "The transaction {txn} is committed here, but {participant} had not confirmed it: check it \
+             there."
+        ));
+    }
+    for (txn, space) in aborted {
+        lines.push(format!(
+            "The transaction {txn} of another cluster was in doubt at the keyspace {space}. It is aborted \
+             here."
+        ));
+    }
+    for (saga, steps) in sagas {
+        let steps = match steps.is_empty() {
+            true => "none of its steps had begun".to_owned(),
+            false => format!("check the effects of its steps {}", steps.join(", ")),
+        };
+        lines.push(format!("The saga {saga} had not ended and does not continue: {steps}."));
+    }
+    lines
+}

@@ -1,0 +1,313 @@
+//! Writes a snapshot as a database of etcd.
+//!
+//! `etcd.rs` describes etcd's buckets. Its tools ignore Synod's own one, see `format.rs`. The store has the
+//! order of the keys, and etcd's database that of the revisions. So the changes are sorted in a temporary
+//! file. Large values already have the order of the revisions, and are added after sorting.
+
+use super::bolt_writer::{Bucket, Writer};
+use super::etcd::Lease;
+use super::format::{BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
+use super::sorter::Sorter;
+use bytes::Bytes;
+use prost::Message;
+use std::fs::File;
+use std::io::{self, BufWriter, ErrorKind, Seek, Write};
+use std::{fmt, mem, vec};
+use synod_etcd::auth::Auth;
+use synod_etcd::proto::authpb::User;
+use synod_etcd::proto::mvccpb::KeyValue;
+use synod_etcd::{LARGE_VALUES, Leases, Readable, Revision, StoredChange};
+use synod_protocols::weak::Contents;
+use synod_protocols::wire::put_bytes;
+use synod_protocols::{Reader, Wire};
+use synod_replica::Part;
+use synod_replica::kv::read_pairs;
+use synod_replica::spaces::SpaceId;
+
+/// Number of bytes after which the writer checks that it may continue.
+const CHECK_BYTES: usize = 16 << 20;
+/// Size from which a part of Synod's own bucket is complete, in bytes.
+const OWN_PART_BYTES: usize = 256 << 10;
+
+/// Description of the state, apart from its pairs.
+pub(super) struct Context {
+    pub(super) header: Header,
+    /// Revision of the last compaction; -1 if there was none.
+    pub(super) compacted: Revision,
+    pub(super) leases: Leases,
+    pub(super) auth: Auth,
+    /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
+    pub(super) keyspaces: Vec<(SpaceId, Contents)>,
+}
+
+/// Calls a function once for a number of bytes.
+struct Check<C> {
+    check: C,
+    /// Number of bytes since the last call.
+    bytes: usize,
+}
+
+impl<C: Fn() -> io::Result<()>> Check<C> {
+    fn count(&mut self, bytes: usize) -> io::Result<()> {
+        self.bytes += bytes;
+        if self.bytes < CHECK_BYTES {
+            return Ok(());
+        }
+        self.bytes = 0;
+        (self.check)()
+    }
+}
+
+/// Writes the database to the second of two empty files. The first one is for sorting. Returns the database
+/// and its length in bytes.
+///
+/// `read` returns the part of the state that begins after a map key. It is dropped as soon as everything was
+/// read. `check` is called at the beginning and from time to time. Its error ends the work.
+pub(super) fn write(
+    context: &Context,
+    read: impl Fn(&Bytes) -> io::Result<Part>,
+    check: impl Fn() -> io::Result<()>,
+    [sorted, mut database]: [File; 2],
+) -> io::Result<(File, u64)> {
+    let mut check = Check { check, bytes: CHECK_BYTES };
+    check.count(0)?;
+    let mut sorter = Sorter::new(sorted);
+    sort_changes(&read, context.compacted, &mut sorter, &mut check)?;
+    sort_own(&read, &mut sorter, &mut check)?;
+
+    // The names of the buckets ascend. Those of alarms and of the old cluster's members are empty.
+    let mut writer = Writer::begin(BufWriter::new(&mut database))?;
+    writer.bucket("alarm").end()?;
+    write_auth(&mut writer, &context.auth)?;
+    writer.bucket("cluster").end()?;
+    let mut merged = sorter.merge()?;
+    let mut keys = writer.bucket("key");
+    let mut large_values = StoredPairs::open(&read, LARGE_VALUES);
+    let mut own = loop {
+        match merged.next_pair()? {
+            Some((key, sorted)) if key[0] != PART => {
+                let value = complete_change(sorted, &mut large_values)?;
+                check.count(value.len())?;
+                keys.put(key, value)?;
+            }
+            own => break own,
+        }
+    };
+    keys.end()?;
+    drop(read);
+    write_leases(writer.bucket("lease"), &context.leases)?;
+    writer.bucket("members").end()?;
+    writer.bucket("members_removed").end()?;
+    write_meta(writer.bucket("meta"), context)?;
+    let mut bucket = writer.bucket(BUCKET);
+    bucket.put(HEADER.to_vec(), context.header.encode())?;
+    while let Some((key, value)) = own {
+        check.count(value.len())?;
+        bucket.put(key, value)?;
+        own = merged.next_pair()?;
+    }
+    bucket.end()?;
+    write_keyspaces(writer.bucket(KEYSPACES_BUCKET), &context.keyspaces, &mut check)?;
+    let (_, bytes) = writer.finish()?;
+    database.rewind()?;
+    Ok((database, bytes))
+}
+
+/// Passes all changes that etcd needs to the sorter. Each begins with the map key of its large value, if any.
+fn sort_changes<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
+    read: &R,
+    compacted: Revision,
+    sorter: &mut Sorter,
+    check: &mut Check<C>,
+) -> io::Result<()> {
+    let mut readable = Readable::new(compacted);
+    let mut current = Changes::open(read, StoredChange::CURRENT)?;
+    let mut old = Changes::open(read, StoredChange::OLD)?;
+    loop {
+        // Both tables have the order of the keys. The current value of a key is its newest change.
+        let is_current = match (&current.next, &old.next) {
+            (Some(current), Some(old)) => current.pair.key <= old.pair.key,
+            (current, _) => current.is_some(),
+        };
+        let table = if is_current { &mut current } else { &mut old };
+        let Some(change) = table.advance()? else { return Ok(()) };
+        if readable.contains(&change) {
+            let mut value = Vec::new();
+            put_bytes(&mut value, change.large_value.as_deref().unwrap_or_default());
+            put_bytes(&mut value, &change.pair.encode_to_vec());
+            check.count(value.len())?;
+            sorter.push(change_key(&change), value)?;
+        }
+    }
+}
+
+/// Returns a change from the sorter as etcd stores it, with its value.
+fn complete_change<R: Fn(&Bytes) -> io::Result<Part>>(
+    sorted: Vec<u8>,
+    large_values: &mut StoredPairs<'_, R>,
+) -> io::Result<Vec<u8>> {
+    let mut reader = Reader::new(sorted.into());
+    let wanted = reader.bytes("the key of a large value").map_err(invalid)?;
+    let pair = reader.bytes("a change").map_err(invalid)?;
+    if wanted.is_empty() {
+        return Ok(pair.into());
+    }
+    // Other values belong to changes that are compacted, but not removed yet.
+    while let Some((key, value)) = large_values.next_pair()? {
+        if key == wanted {
+            return Ok(KeyValue { value, ..KeyValue::decode(pair).map_err(invalid)? }.encode_to_vec());
+        }
+    }
+    Err(invalid("a large value is missing in the state"))
+}
+
+/// Passes everything that etcd does not have to the sorter. The keys are greater than those of all changes.
+fn sort_own<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
+    read: &R,
+    sorter: &mut Sorter,
+    check: &mut Check<C>,
+) -> io::Result<()> {
+    let mut pairs = StoredPairs::open(read, StoredChange::CURRENT + 1);
+    let (mut part, mut number) = (Vec::new(), 0_u64);
+    loop {
+        // Only large values follow the old versions.
+        let pair = pairs.next_pair()?.filter(|(key, _)| key.first() < Some(&StoredChange::OLD));
+        if part.len() >= OWN_PART_BYTES || (pair.is_none() && !part.is_empty()) {
+            check.count(part.len())?;
+            sorter.push([&[PART][..], &number.to_be_bytes()].concat(), mem::take(&mut part))?;
+            number += 1;
+        }
+        let Some((key, value)) = pair else { return Ok(()) };
+        if !StoredChange::is_imported(&key) {
+            put_bytes(&mut part, &key);
+            put_bytes(&mut part, &value);
+        }
+    }
+}
+
+fn write_keyspaces<F: Write + Seek, C: Fn() -> io::Result<()>>(
+    mut bucket: Bucket<'_, F>,
+    keyspaces: &[(SpaceId, Contents)],
+    check: &mut Check<C>,
+) -> io::Result<()> {
+    for (id, contents) in keyspaces {
+        for (number, part) in (0_u64..).zip(contents.to_bytes().chunks(OWN_PART_BYTES)) {
+            check.count(part.len())?;
+            bucket.put([id.0.to_be_bytes(), number.to_be_bytes()].concat(), part.to_vec())?;
+        }
+    }
+    bucket.end()
+}
+
+fn write_auth<F: Write + Seek>(writer: &mut Writer<F>, auth: &Auth) -> io::Result<()> {
+    let mut settings = writer.bucket("auth");
+    settings.put(b"authEnabled".to_vec(), vec![u8::from(auth.is_enabled())])?;
+    settings.put(b"authRevision".to_vec(), auth.revision().to_be_bytes().to_vec())?;
+    settings.end()?;
+    let mut roles = writer.bucket("authRoles");
+    for name in auth.roles() {
+        let role = auth.role(&name).map(Message::encode_to_vec);
+        roles.put(name.into_bytes(), role.unwrap_or_default())?;
+    }
+    roles.end()?;
+    let mut users = writer.bucket("authUsers");
+    for name in auth.users() {
+        // etcd does not have the field `since`.
+        let user = auth.user(&name).map(|user| User { since: 0, ..user.clone() }.encode_to_vec());
+        users.put(name.into_bytes(), user.unwrap_or_default())?;
+    }
+    users.end()
+}
+
+fn write_leases<F: Write + Seek>(mut bucket: Bucket<'_, F>, leases: &Leases) -> io::Result<()> {
+    let mut leases: Vec<([u8; 8], Lease)> =
+        leases.iter().map(|(id, ttl)| (id.to_be_bytes(), Lease { id, ttl })).collect();
+    leases.sort_unstable_by_key(|(key, _)| *key);
+    for (key, lease) in leases {
+        bucket.put(key.to_vec(), lease.encode_to_vec())?;
+    }
+    bucket.end()
+}
+
+fn write_meta<F: Write + Seek>(mut bucket: Bucket<'_, F>, context: &Context) -> io::Result<()> {
+    bucket.put(b"consistent_index".to_vec(), context.header.metadata.applied.0.to_be_bytes().to_vec())?;
+    if context.compacted >= Revision(0) {
+        for name in ["finishedCompactRev", "scheduledCompactRev"] {
+            bucket.put(name.into(), revision_key(context.compacted, 0))?;
+        }
+    }
+    bucket.end()
+}
+
+/// Returns the key of a change in etcd's database.
+fn change_key(change: &StoredChange) -> Vec<u8> {
+    let mut key = revision_key(change.revision, change.sub);
+    if change.is_deletion {
+        key.push(b't');
+    }
+    key
+}
+
+fn revision_key(revision: Revision, sub: u32) -> Vec<u8> {
+    [&revision.0.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
+}
+
+/// The changes of one table of the store, in order.
+struct Changes<'a, R> {
+    pairs: StoredPairs<'a, R>,
+    /// First byte of the table's keys.
+    first: u8,
+    next: Option<StoredChange>,
+}
+
+impl<R: Fn(&Bytes) -> io::Result<Part>> Changes<'_, R> {
+    fn open(read: &R, first: u8) -> io::Result<Changes<'_, R>> {
+        let mut changes = Changes { pairs: StoredPairs::open(read, first), first, next: None };
+        changes.advance()?;
+        Ok(changes)
+    }
+
+    /// Returns the next change, and reads the one after it.
+    fn advance(&mut self) -> io::Result<Option<StoredChange>> {
+        let after = match self.pairs.next_pair()? {
+            Some((key, record)) if key.first() == Some(&self.first) => {
+                Some(StoredChange::decode(&key, &record).map_err(invalid)?)
+            }
+            // The next table may begin here.
+            _ => None,
+        };
+        Ok(mem::replace(&mut self.next, after))
+    }
+}
+
+/// The pairs of the state, read part by part.
+struct StoredPairs<'a, R> {
+    read: &'a R,
+    /// Unread pairs of the current part.
+    part: vec::IntoIter<(Bytes, Bytes)>,
+    /// Beginning of the next part.
+    from: Option<Bytes>,
+}
+
+impl<R: Fn(&Bytes) -> io::Result<Part>> StoredPairs<'_, R> {
+    /// Begins with the keys that have this first byte.
+    fn open(read: &R, first: u8) -> StoredPairs<'_, R> {
+        StoredPairs { read, part: Vec::new().into_iter(), from: Some(vec![first].into()) }
+    }
+
+    fn next_pair(&mut self) -> io::Result<Option<(Bytes, Bytes)>> {
+        loop {
+            if let Some(pair) = self.part.next() {
+                return Ok(Some(pair));
+            }
+            let Some(from) = self.from.take() else { return Ok(None) };
+            let Part { bytes, next } = (self.read)(&from)?;
+            self.part = read_pairs(bytes, None).map_err(invalid)?.into_iter();
+            self.from = next;
+        }
+    }
+}
+
+fn invalid(why: impl fmt::Display) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, why.to_string())
+}

@@ -1,0 +1,79 @@
+//! Short descriptions of log commands, for watchers.
+
+use bytes::Bytes;
+use synod_etcd::Command;
+use synod_protocols::commit::{CoordinatorRecord, ParticipantRecord};
+use synod_protocols::saga::SagaRecord;
+use synod_protocols::{Describe, Wire};
+use synod_replica::spaces::{self, Entry, ProcessId, Step};
+
+/// Number of a key's characters that are shown.
+const KEY_CHARS_SHOWN: usize = 24;
+
+/// Describes a command in a few words. Returns `None` if it cannot be decoded.
+pub(super) fn of_command(command: Bytes) -> Option<String> {
+    if let Some(command) = spaces::Command::from_log(&command) {
+        return Some(match command.ok()? {
+            spaces::Command::Create { name, model, .. } => format!("create {name}, {model}"),
+            spaces::Command::Drop { name, .. } => format!("drop {name}"),
+            spaces::Command::Register { name, .. } => format!("register {name}"),
+            spaces::Command::Unregister { name } => format!("unregister {name}"),
+            spaces::Command::Seal { .. } => "seal sessions".to_owned(),
+            spaces::Command::Contact { space, coordinator, .. } => {
+                format!("keyspace {} learns of coordinator {coordinator}", space.0)
+            }
+            spaces::Command::Alarm { member, is_raised: true } => format!("{member} has a full disk"),
+            spaces::Command::Alarm { member, is_raised: false } => format!("{member} has free space again"),
+            spaces::Command::LastingAlarm { member, is_raised: true } => format!("alarm for {member}"),
+            spaces::Command::LastingAlarm { member, is_raised: false } => format!("disarm {member}"),
+            spaces::Command::Process { step } => of_step(&step),
+        });
+    }
+    Some(match Command::decode(synod_etcd::entry_content(command)).ok()? {
+        Command::Put(put) => format!("put {}", shorten(&put.key)),
+        Command::DeleteRange(delete) => format!("del {}", shorten(&delete.key)),
+        Command::Txn(txn) => format!("txn of {}", txn.success.len().max(txn.failure.len())),
+        Command::Compact(compaction) => format!("compact {}", compaction.revision),
+        Command::LeaseGrant(grant) => format!("grant lease {:x}", grant.id),
+        Command::LeaseRevoke(revoke) => format!("revoke lease {:x}", revoke.id),
+        Command::LeaseBegin(_) => "lease term".to_owned(),
+        Command::LeaseExpire(expire) => format!("expire {} leases", expire.ids.len()),
+    })
+}
+
+fn shorten(key: &[u8]) -> String {
+    let text = String::from_utf8_lossy(key);
+    let mut short: String =
+        text.chars().take(KEY_CHARS_SHOWN).map(|c| if c.is_control() { '\u{b7}' } else { c }).collect();
+    if text.chars().count() > KEY_CHARS_SHOWN {
+        short.push('\u{2026}');
+    }
+    short
+}
+
+/// Describes a process's log entry in a few words.
+fn of_step(step: &Step) -> String {
+    let who = match step.process {
+        ProcessId::Coordinator => "coordinator".to_owned(),
+        ProcessId::Orchestrator => "orchestrator".to_owned(),
+        ProcessId::Keyspace(space) => format!("keyspace {}", space.0),
+    };
+    match &step.entry {
+        Entry::Begin { member, .. } => format!("{who} begins at {member}"),
+        Entry::Records { records, replaces: true, .. } => {
+            format!("{who} checkpoint, {} records", records.len())
+        }
+        Entry::Records { records, .. } => {
+            let names = records.iter().map(|record| match step.process {
+                ProcessId::Coordinator => named::<CoordinatorRecord>(record),
+                ProcessId::Orchestrator => named::<SagaRecord>(record),
+                ProcessId::Keyspace(_) => named::<ParticipantRecord>(record),
+            });
+            format!("{who} {}", names.collect::<Vec<_>>().join(", "))
+        }
+    }
+}
+
+fn named<R: Wire + Describe>(record: &Bytes) -> &'static str {
+    R::from_bytes(record.clone()).map_or("?", |record| record.name())
+}

@@ -1,0 +1,180 @@
+//! Disaster recovery: creates a cluster of one from a member's data directory, after the cluster has lost its
+//! majority.
+
+use super::draft::{Draft, close_state, open_state, parent};
+use super::lost_history::{RevisionBump, bump_revision, skip_cluster_ids, skip_numbers};
+use std::path::Path;
+use std::{fs, io};
+use synod_protocols::log::{Epoch, Index, LogLimits, Timing};
+use synod_replica::identity::{Admission, Charter, Identity, LogState, MemberRecord};
+use synod_replica::{Bootstrap, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError, salvage};
+use synod_runtime::base::Error;
+use synod_runtime::disk::{FileDisk, create_private, hold, sync_directory};
+use synod_runtime::runtime::weak::recover_logs;
+
+/// Files that are not copied: they identify the old directory, or hold no part of the log.
+const OWN_FILES: [&str; 6] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "new", "retired"];
+/// Beginning of the names of removed segments, which are not copied either.
+const SPARE: &[u8] = b"spare";
+
+/// Remaining data of a cluster, found in one member's data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Remains {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Consensus protocol.
+    pub protocol: String,
+    /// Name of the member.
+    pub member: String,
+    /// Peer address of the member.
+    pub peers: String,
+    /// Client address of the member, if known.
+    pub clients: Option<String>,
+    /// Index and epoch of the last log entry. To choose among several surviving members, take the one with
+    /// the highest epoch, then the highest index.
+    pub last: (Index, Epoch),
+    /// Index of the last entry that the member knew to be committed. Later entries are kept, although they
+    /// may never have been acknowledged.
+    pub committed: Index,
+    /// Revision of the etcd store in the recovered cluster.
+    pub revision: u64,
+    /// Damaged parts of the member's own log.
+    pub losses: Vec<String>,
+    /// Causal and eventual keyspaces of which the member has only a part, one sentence each.
+    pub incomplete: Vec<String>,
+}
+
+/// Creates a cluster of one member in the directory `to`, from the data directory `from` of a stopped member.
+///
+/// `from` is not changed, and must not be started again. `confirm` is called before anything is final.
+/// Returns false if it declined.
+///
+/// Entries that other members had acknowledged, and this one had not received, are lost. New work gets
+/// ids that they cannot have used, and all tokens end. Revisions can repeat unless there is a `bump`.
+///
+/// # Errors
+/// Fails if a directory cannot be used, or if the state or log is too damaged. `to` is not created then.
+pub fn recover(
+    from: &Path,
+    to: &Path,
+    bump: Option<RevisionBump>,
+    confirm: impl FnOnce(&Remains) -> bool,
+) -> Result<bool, Error> {
+    let refused = |path: &Path, why: String| Error::Directory { path: path.to_owned(), why };
+    let (_lock, identity) = hold(from)?;
+    let draft = Draft::begin(to)?;
+    let parent = fs::canonicalize(parent(to));
+    if parent.is_ok_and(|parent| fs::canonicalize(from).is_ok_and(|from| parent.starts_with(from))) {
+        return Err(refused(to, format!("is inside {}: choose a directory outside of it", from.display())));
+    }
+    copy(from, draft.path()).map_err(draft.failed("the data cannot be copied"))?;
+    let key = draft.create_key()?;
+    let lost = || refused(from, "it does not contain the member's address".to_owned());
+    let record = MemberRecord {
+        admission: Admission::Key(key.public()),
+        ..identity.record().ok_or_else(lost)?.clone()
+    };
+    let found = apply_all(draft.path(), &identity, &record, bump)?;
+    if !confirm(&found) {
+        return Ok(false);
+    }
+    let charter = Charter {
+        founders: vec![(identity.member, record)],
+        name: found.cluster,
+        protocol: found.protocol,
+        cluster: identity.charter.cluster,
+    };
+    draft.finish(&Identity {
+        charter,
+        member: identity.member,
+        members: Vec::new(),
+        log: LogState::Salvaged,
+    })?;
+    Ok(true)
+}
+
+/// Applies the whole log to the state, durably.
+fn apply_all(
+    work: &Path,
+    identity: &Identity,
+    record: &MemberRecord,
+    bump: Option<RevisionBump>,
+) -> Result<Remains, Error> {
+    let path = work.join("state");
+    let state = |why: String| Error::State {
+        path: path.clone(),
+        why,
+        remedy: "Try the data directory of another surviving member",
+    };
+    let (machine, persisted) = open_state(&path).map_err(state)?;
+    let charter = &identity.charter;
+    let config = ReplicaConfig {
+        cluster: charter.cluster,
+        id: identity.member,
+        members: charter.founders(),
+        // A damaged directory is accepted here, because it may be all that is left.
+        bootstrap: match identity.bootstrap() {
+            Bootstrap::Refused => Bootstrap::Existing,
+            bootstrap => bootstrap,
+        },
+        timing: Timing::default(),
+        log: LogLimits::default(),
+        priority: 1,
+        lease: None,
+        limits: ReplicaLimits::default(),
+        seed: 0,
+        nonce: 0,
+        salt: 0,
+        record: false,
+    };
+    let mut disk = FileDisk::open(work.join("log"));
+    let unknown = || {
+        state(format!("this version of Synod does not know the protocol {:?} of the data", charter.protocol))
+    };
+    let protocol = LogProtocol::named(&charter.protocol).ok_or_else(unknown)?;
+    let salvaged = salvage(protocol, config, &mut disk, machine, record.to_context(), |machine, metadata| {
+        let skipped = skip_numbers(machine, identity.member, &mut metadata.applied)?;
+        skip_cluster_ids(machine, metadata, (protocol, &charter.founders()), skipped)?;
+        bump_revision(machine, bump).map(drop)
+    });
+    let Salvaged { machine, last, committed, losses } = salvaged.map_err(|error| match error {
+        StartError::Blank => state("neither the state nor the log contains data".to_owned()),
+        other => state(other.to_string()),
+    })?;
+    let revision = machine.store().revision().0.unsigned_abs();
+    let incomplete = recover_logs(work, (charter.cluster, identity.member), machine.registry())?;
+    close_state(machine, &persisted).map_err(state)?;
+    Ok(Remains {
+        cluster: charter.name.clone(),
+        protocol: charter.protocol.clone(),
+        member: record.name.clone(),
+        peers: record.peers.clone(),
+        clients: record.clients.clone(),
+        last,
+        committed,
+        revision,
+        losses,
+        incomplete,
+    })
+}
+
+/// Copies a directory recursively, except for [`OWN_FILES`] and removed segments.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    create_private(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (name, target) = (entry.file_name(), to.join(entry.file_name()));
+        if OWN_FILES.iter().any(|own| name == *own) || name.as_encoded_bytes().starts_with(SPARE) {
+            continue;
+        }
+        match entry.file_type()?.is_dir() {
+            true => copy(&entry.path(), &target)?,
+            false => {
+                fs::copy(entry.path(), &target)?;
+                fs::File::open(&target)?.sync_all()?;
+            }
+        }
+    }
+    sync_directory(to)
+}

@@ -1,0 +1,71 @@
+//! Refuses the removal of a member if causal or eventual keyspaces would lose data.
+//!
+//! The member that received the call decides, from the digests that all replicas send each other. It has
+//! applied the log up to the call by then, so it knows all keyspaces and members.
+
+use super::Member;
+use super::api::{decode, refuse};
+use super::calls::ResponseKind;
+use super::session::Session;
+use crate::transport::grpc::Responder;
+use bytes::Bytes;
+use std::rc::Rc;
+use synod_etcd::proto::etcdserverpb::MemberRemoveRequest;
+use synod_etcd::{Code, Refusal};
+use synod_protocols::{NodeId, Time};
+use synod_replica::{Change, Loss, Request};
+use synod_runtime::base::spawn_local;
+use synod_runtime::runtime::weak::{self, Unkept};
+
+/// True if the member to remove may hold data of weak keyspaces, and the request is not forced.
+pub(super) fn needs_check(member: &Member, leaving: NodeId, request: Bytes) -> bool {
+    let is_forced = decode::<MemberRemoveRequest>(request).is_ok_and(|request| request.force);
+    let members = member.member_infos();
+    // The log refuses to remove the only member in any case.
+    let has_started = members.len() > 1 && members.iter().any(|found| found.id == leaving && found.started);
+    !is_forced && has_started && !member.weak().is_empty()
+}
+
+/// Removes a member if others keep its data, in a task of its own.
+pub(super) fn serve(
+    member: &Rc<Member>,
+    leaving: NodeId,
+    responder: Responder,
+    deadline: Option<Time>,
+    session: Option<Session>,
+) {
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        match weak::keepers(&member, leaving).await {
+            Ok(keepers) => {
+                let kind = ResponseKind::MemberRemove;
+                let ticket =
+                    member.submit(Request::Change(Change::RemoveIfKept { member: leaving, keepers }));
+                member.service_mut().wait(ticket, kind, responder, deadline, session);
+            }
+            Err(why) => {
+                let name = member.name_of(leaving);
+                refuse(&member, responder, &refusal(&name, why));
+            }
+        }
+    });
+}
+
+fn refusal(name: &str, why: Unkept) -> Refusal {
+    let text = match why {
+        Unkept::NotStarted { keyspace } => {
+            let text = format!("the keyspace `{keyspace}` does not run on this member: use another member");
+            return Refusal::new(Code::Unavailable, text);
+        }
+        Unkept::Loss { keyspace, loss: Loss::LastReplica } => format!(
+            "{name} may have the last complete replica of the keyspace `{keyspace}`: no other member reports \
+             one. Keep the data of {name}, and try again when `synod status` shows another member as ready"
+        ),
+        Unkept::Loss { keyspace, loss: Loss::Updates(count) } => format!(
+            "{name} has {count} updates of the keyspace `{keyspace}` that no other reachable member has. Let \
+             it run until it has sent them, and try again"
+        ),
+    };
+    let force = "To lose these data, add --force to `synod member remove` or `synod member replace`";
+    Refusal::new(Code::FailedPrecondition, format!("{text}. {force}"))
+}

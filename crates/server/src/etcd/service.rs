@@ -1,0 +1,85 @@
+//! [`Service`] implementation of the store.
+
+use super::{Calls, Core, Machine, Member, label, watch};
+use bytes::Bytes;
+use std::rc::Rc;
+use synod_protocols::log::{Epoch, Role};
+use synod_protocols::{NodeId, Time};
+use synod_replica::Reply;
+use synod_replica::kv::AnyMap;
+use synod_replica::spaces::SpacesMachine;
+use synod_runtime::base::{Config, Error, Settings};
+use synod_runtime::disk::{Directory, FileMap, InFiles};
+use synod_runtime::runtime::{Persisted, Service};
+use tokio::sync::mpsc::UnboundedSender;
+
+const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
+    disk has space, and start the member again";
+
+impl Service for Calls {
+    type Machine = Machine;
+
+    fn machine(
+        &mut self,
+        config: &Settings,
+        directory: &Directory,
+        persisted: UnboundedSender<Persisted>,
+    ) -> Result<Machine, Error> {
+        self.belong_to(config.cluster_id(), config.id());
+        let refused = |why: String| directory.state_error(why);
+        let tell = move |ticket| {
+            // Ignore send errors: the member has stopped.
+            let _ = persisted.send((ticket, Ok(())));
+        };
+        let map =
+            FileMap::open(&directory.state(), config, tell).map_err(|error| match error.is_denial() {
+                true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
+                false => refused(error.to_string()),
+            })?;
+        SpacesMachine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
+    }
+
+    fn is_damaged(machine: &Machine) -> bool {
+        machine.store().files().is_damaged()
+    }
+
+    fn clients_at(config: &Config) -> Option<String> {
+        config.advertised_client_address()
+    }
+
+    fn answer(member: &Member, core: &Core, replies: Vec<Reply<Machine>>) {
+        let status = core.status();
+        let mut calls = member.service_mut();
+        for mut reply in replies {
+            calls.recheck(&mut reply, core.state().store().auth());
+            calls.answer(reply, &status, |members| member.describe_members(core, members));
+        }
+    }
+
+    fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
+        core.follow_registry(now, |machine| (machine.generation(), machine.registry()))?;
+        member.service_mut().applied(core.state());
+        watch::turned(member, core);
+        Ok(())
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        Calls::deadline(self)
+    }
+
+    fn expire(&mut self, now: Time) {
+        Calls::expire(self, now);
+    }
+
+    fn on_role(&mut self, role: Role, _epoch: Epoch, _leader: Option<NodeId>) {
+        self.leads(role == Role::Leader);
+    }
+
+    fn stop(&mut self) {
+        Calls::stop(self);
+    }
+
+    fn label(command: Bytes) -> Option<String> {
+        label::of_command(command)
+    }
+}

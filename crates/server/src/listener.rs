@@ -1,0 +1,175 @@
+//! The client port of a member with etcd's API. It serves gRPC, and passes HTTP/1.1 to the layer above.
+
+mod secure;
+
+use crate::etcd::{Calls, Member, api, audit, auto_compaction, disk_alarm, stall, sweep};
+use crate::transport::{Caller, ClientConnection};
+use futures_util::future::LocalBoxFuture;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_runtime::base::tls::{PortTls, Stream, client_port};
+use synod_runtime::base::{Config, Error, close_when_silent, raise_file_limit, spawn_local};
+use synod_runtime::runtime::{Listener, Log, Running, Waits, listen};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+/// Timeout for detecting a new client's protocol.
+const SNIFF_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for telling a client that the member has not started.
+const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time without traffic after which the kernel sends keep-alives to a client.
+const CLIENT_IDLE: Duration = Duration::from_secs(30);
+/// Interval between keep-alives to a client.
+const CLIENT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The HTTP API of a running member.
+pub(crate) trait HttpApi {
+    /// Answers the requests of one connection.
+    fn serve<'a>(&'a self, stream: Stream, client: &'a Rc<ClientConnection>) -> LocalBoxFuture<'a, ()>;
+}
+
+/// The client port, before it is opened.
+#[derive(Clone, Copy)]
+pub(crate) struct ClientPort {
+    /// Tells a client that the member has not started, with the reason.
+    pub reject: fn(Stream, String) -> LocalBoxFuture<'static, ()>,
+    /// Starts the HTTP API of a member.
+    pub start_http: fn(&Rc<Member>) -> Rc<dyn HttpApi>,
+}
+
+impl ClientPort {
+    /// Starts a member with this port, see [`Running::begin`].
+    // Inlined, the whole member would be compiled in the caller's crate, which may not be optimised.
+    #[inline(never)]
+    pub(crate) fn start(self, config: Config, log: Log) -> Result<Running, Error> {
+        raise_file_limit(config.client_connections_max);
+        Running::begin(config, log, move |config| (Calls::new(config), self))
+    }
+}
+
+/// The open client port, and its TLS configuration if it uses TLS.
+pub(crate) struct OpenPort {
+    port: ClientPort,
+    listener: TcpListener,
+    tls: Option<Rc<PortTls>>,
+}
+
+impl Listener<Calls> for ClientPort {
+    type Open = OpenPort;
+
+    async fn open(self, config: &Config) -> Result<(OpenPort, Option<SocketAddr>), Error> {
+        let tls = client_port(&config.client_transport_security)
+            .map_err(|why| Error::Config(vec![format!("clients: {why}")]))?;
+        let (listener, address) = listen(config.client_address(), "clients").await?;
+        Ok((OpenPort { port: self, listener, tls: tls.map(Rc::new) }, Some(address)))
+    }
+
+    async fn reject(OpenPort { port, listener, tls }: &OpenPort, waits: &Waits) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let (port, tls, waits) = (*port, tls.clone(), waits.borrow().clone());
+                    let answer = async move {
+                        let stream = match tls {
+                            Some(tls) => secure::begin_before_start(&tls, stream).await,
+                            None => Some(Stream::Plain(stream)),
+                        };
+                        if let Some(stream) = stream {
+                            (port.reject)(stream, waits).await;
+                        }
+                    };
+                    tokio::task::spawn_local(timeout(REJECT_TIMEOUT, answer));
+                }
+                Err(_) => sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+
+    fn serve(member: &Rc<Member>, open: OpenPort) {
+        spawn_local(audit::renew_budget(Rc::clone(member)));
+        spawn_local(auto_compaction::run(Rc::clone(member)));
+        spawn_local(disk_alarm::watch(Rc::clone(member)));
+        spawn_local(sweep::run(Rc::clone(member)));
+        spawn_local(stall::watch(Rc::clone(member)));
+        spawn_local(accept_clients(Rc::clone(member), (open.port.start_http)(member), open));
+    }
+}
+
+/// Accepts client connections, forever.
+async fn accept_clients(member: Rc<Member>, http: Rc<dyn HttpApi>, open: OpenPort) {
+    let OpenPort { listener, tls, .. } = open;
+    let clients = Rc::clone(&member.service().clients);
+    loop {
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                if member.is_stopping() {
+                    continue;
+                }
+                let Some(admitted) = clients.admit(address.ip()) else { continue };
+                let (member, http, tls) = (Rc::clone(&member), Rc::clone(&http), tls.clone());
+                spawn_local(async move {
+                    // A connection without a request is idle, also before and during its handshake.
+                    tokio::select! {
+                        () = admitted.must_close() => {}
+                        () = serve_client(&member, &*http, tls.as_deref(), stream, admitted.client()) => {}
+                    }
+                });
+            }
+            // Probably out of file descriptors. Existing connections continue.
+            Err(_) => sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+/// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.
+async fn serve_client(
+    member: &Rc<Member>,
+    http: &dyn HttpApi,
+    tls: Option<&PortTls>,
+    stream: TcpStream,
+    client: &Rc<ClientConnection>,
+) {
+    // Otherwise connections to crashed clients would count forever.
+    let tuned = stream
+        .set_nodelay(true)
+        .and_then(|()| close_when_silent(&stream, CLIENT_IDLE, CLIENT_PROBE_INTERVAL));
+    if tuned.is_err() {
+        return;
+    }
+    let begun = match tls {
+        Some(tls) => secure::begin(member, tls, stream, client).await,
+        None => match timeout(SNIFF_TIMEOUT, speaks_http2(&stream)).await {
+            Ok(Some(is_http2)) => Some((Stream::Plain(stream), is_http2)),
+            Ok(None) | Err(_) => None,
+        },
+    };
+    match begun {
+        Some((stream, true)) => {
+            let caller = Caller::new(&stream, client);
+            api::serve(member, stream, &caller).await;
+        }
+        Some((stream, false)) => http.serve(stream, client).await,
+        None => {}
+    }
+}
+
+/// Returns true if a client begins HTTP/2, and `None` if it disconnects. HTTP/2 begins with `PRI`, which is
+/// not an HTTP/1 method.
+async fn speaks_http2(stream: &TcpStream) -> Option<bool> {
+    let mut first = [0; 3];
+    let mut pause = Duration::from_millis(5);
+    loop {
+        match stream.peek(&mut first).await {
+            Ok(0) | Err(_) => return None,
+            Ok(count) if first[..count] != b"PRI"[..count] => return Some(false),
+            Ok(3) => return Some(true),
+            // The socket is already readable, so waiting for readiness would return at once. The pauses grow,
+            // because thousands of clients may stop here.
+            Ok(_) => {
+                sleep(pause).await;
+                pause *= 2;
+            }
+        }
+    }
+}

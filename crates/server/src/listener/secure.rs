@@ -1,0 +1,103 @@
+//! TLS connections of clients.
+
+use super::speaks_http2;
+use crate::etcd::Member;
+use crate::transport::grpc::{self, Accepted, Bounds};
+use crate::transport::http1::{self, ApiError};
+use crate::transport::{ClientConnection, policy};
+use http::StatusCode;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_etcd::{Code, Refusal};
+use synod_protocols::NodeId;
+use synod_runtime::base::LogMessage;
+use synod_runtime::base::tls::{self, PortTls, Stream};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Timeout of a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a client without TLS is told to use it.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// First byte of every TLS connection.
+const TLS_HANDSHAKE: u8 = 22;
+/// Answer to a client without TLS.
+const USE_TLS: &str = "this member accepts only TLS connections: use https:// in its address";
+
+/// Performs the handshake with a client. Returns the connection, and true if the client speaks HTTP/2.
+async fn accept(
+    tls: &PortTls,
+    socket: TcpStream,
+    log: impl FnOnce(&LogMessage<'_>),
+) -> io::Result<(Stream, bool)> {
+    let accepted = tls::accept(tls.current(log), socket).await?;
+    let is_http2 = accepted.get_ref().1.alpn_protocol().is_some_and(|name| name == b"h2");
+    Ok((Stream::Tls(Box::new(accepted.into())), is_http2))
+}
+
+/// Begins the connection of a client, as [`accept`]. Returns `None` if there is none: the client has
+/// disconnected, was refused, or was told to use TLS.
+pub(super) async fn begin(
+    member: &Member,
+    tls: &PortTls,
+    socket: TcpStream,
+    client: &Rc<ClientConnection>,
+) -> Option<(Stream, bool)> {
+    let address = socket.peer_addr().ok()?;
+    let handshake = async {
+        if is_plain(&socket).await? {
+            let explaining = explain(member, socket, client);
+            // Ignore a timeout: the client had time enough to read the answer.
+            let _ = timeout(EXPLAIN_TIMEOUT, explaining).await;
+            return Ok(None);
+        }
+        accept(tls, socket, |message| member.log_message(message)).await.map(Some)
+    };
+    match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(accepted)) => accepted,
+        Ok(Err(error)) => {
+            // Other errors come from clients that only test the port.
+            if let Some(why) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+                member.log_once(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
+            }
+            None
+        }
+        Err(_) => None,
+    }
+}
+
+/// Begins the connection of a client while the member has not started. Returns `None` as [`begin`] does.
+pub(super) async fn begin_before_start(tls: &PortTls, socket: TcpStream) -> Option<Stream> {
+    if is_plain(&socket).await.ok()? {
+        refuse_http1(socket).await;
+        return None;
+    }
+    accept(tls, socket, |_| ()).await.ok().map(|(stream, _)| stream)
+}
+
+/// True if a client begins without TLS.
+async fn is_plain(socket: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    Ok(socket.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE)
+}
+
+/// Answers the requests of a client without TLS with the advice to use it.
+async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnection>) {
+    match speaks_http2(&socket).await {
+        Some(true) => {
+            let bounds = Bounds { streams_max: 1, message_bytes_max: 0, answer_timeout: EXPLAIN_TIMEOUT };
+            let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
+            let (policy, ignore) = (policy(&member.config), |_: Accepted<()>| ());
+            let methods = (refuse, |(): &()| false);
+            grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;
+        }
+        Some(false) => refuse_http1(socket).await,
+        None => {}
+    }
+}
+
+async fn refuse_http1(socket: TcpStream) {
+    let error = ApiError::new(StatusCode::BAD_REQUEST, "tls-required", USE_TLS);
+    http1::refuse(Stream::Plain(socket), &error).await;
+}

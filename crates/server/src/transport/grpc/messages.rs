@@ -1,0 +1,139 @@
+//! Responses of several messages, and large ones. Both are sent in pieces, under the client's flow control.
+
+use super::{ANSWER_AT_ONCE_BYTES, APPLICATION_GRPC, Responder, add_error, encoded, finish};
+use crate::transport::call_counts::CountedCall;
+use crate::transport::limits::{ClientConnection, InProgress};
+use bytes::Bytes;
+use h2::SendStream;
+use h2::server::SendResponse;
+use http::Response;
+use http::header::{CONTENT_TYPE, HeaderMap};
+use prost::Message;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_etcd::Refusal;
+use synod_runtime::base::spawn_local;
+use tokio::time::sleep;
+
+/// Time between two attempts to add a message to the unread answers, while there are too many of them.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
+
+/// A response in progress. Each message waits until the client has room for it.
+pub(crate) struct Messages {
+    stream: SendStream<Bytes>,
+    request: InProgress,
+    counted: CountedCall,
+}
+
+/// The client has disconnected or cancelled the call.
+#[derive(Debug)]
+pub(crate) struct Disconnected;
+
+impl Responder {
+    /// Begins a response of several messages.
+    pub(crate) fn stream(self) -> Result<Messages, Disconnected> {
+        if let Some(told) = self.told {
+            told(None);
+        }
+        Messages::begin(self.respond, self.request, self.counted)
+    }
+}
+
+/// Sends a large frame as a whole response, in a task of its own. The frame is already counted as unread.
+pub(super) fn send_large(stream: SendStream<Bytes>, request: InProgress, counted: CountedCall, frame: Bytes) {
+    let mut messages = Messages { stream, request, counted };
+    spawn_local(async move {
+        if messages.send_frame(frame).await.is_ok() {
+            messages.end();
+        }
+    });
+}
+
+impl Messages {
+    /// Sends the headers of a response.
+    pub(super) fn begin(
+        mut respond: SendResponse<Bytes>,
+        request: InProgress,
+        counted: CountedCall,
+    ) -> Result<Messages, Disconnected> {
+        let mut response = Response::new(());
+        response.headers_mut().insert(CONTENT_TYPE, APPLICATION_GRPC);
+        let stream = respond.send_response(response, false).map_err(|_| Disconnected)?;
+        Ok(Messages { stream, request, counted })
+    }
+
+    /// Sends a message, and counts it as unread until the connection has sent it. Waits while there are too
+    /// many unread answers, because a refusal would end the whole response. Has no timeout.
+    pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Disconnected> {
+        let bytes = super::PREFIX_BYTES + message.encoded_len();
+        let counted = loop {
+            // Waiting messages share their values. Each encoded one is a copy.
+            match self.request.count_if_room(bytes, || encoded(message)) {
+                Some(counted) => break counted,
+                None => tokio::select! {
+                    () = sleep(ROOM_PAUSE) => {}
+                    () = self.disconnected() => return Err(Disconnected),
+                },
+            }
+        };
+        self.send_frame(counted).await
+    }
+
+    /// Sends changes for a watcher, which were read while the connection had room. All of them count as
+    /// unread at once, also beyond the limits.
+    pub(crate) async fn send_changes(&mut self, messages: Vec<impl Message>) -> Result<(), Disconnected> {
+        let charged = |frame: Bytes| self.request.connection().charge_changes(frame.len()).attach(frame);
+        let frames: Vec<Bytes> = messages.into_iter().map(|message| charged(encoded(&message))).collect();
+        for frame in frames {
+            self.send_frame(frame).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn connection(&self) -> Rc<ClientConnection> {
+        Rc::clone(self.request.connection())
+    }
+
+    /// Sends a frame in pieces. Each piece shows that the client has read something.
+    async fn send_frame(&mut self, mut frame: Bytes) -> Result<(), Disconnected> {
+        while !frame.is_empty() {
+            self.stream.reserve_capacity(frame.len().min(ANSWER_AT_ONCE_BYTES));
+            // `poll_capacity` reports only increases.
+            let capacity = match self.stream.capacity() {
+                0 => {
+                    self.request.wait_for_client();
+                    match poll_fn(|cx| self.stream.poll_capacity(cx)).await {
+                        Some(Ok(capacity)) => capacity,
+                        Some(Err(_)) | None => return Err(Disconnected),
+                    }
+                }
+                capacity => capacity,
+            };
+            let piece = frame.split_to(capacity.min(frame.len()));
+            self.request.unread().advance(piece.len());
+            self.stream.send_data(piece, false).map_err(|_| Disconnected)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the client disconnects or cancels the call.
+    pub(crate) async fn disconnected(&mut self) {
+        // Both a reset and an error of the connection end the call.
+        let _ = poll_fn(|cx| self.stream.poll_reset(cx)).await;
+    }
+
+    /// Ends the response successfully.
+    pub(crate) fn end(mut self) {
+        self.counted.set_status(None);
+        finish(&mut self.stream);
+    }
+
+    /// Ends the response with an error.
+    pub(crate) fn fail(mut self, refusal: &Refusal) {
+        self.counted.set_status(Some(refusal.code));
+        let mut trailers = HeaderMap::with_capacity(3);
+        add_error(&mut trailers, refusal);
+        let _ = self.stream.send_trailers(trailers);
+    }
+}

@@ -1,0 +1,277 @@
+//! HTTP/1.1 server for clients: connections, bodies, and errors as JSON.
+
+use super::limits::{ClientConnection, InProgress};
+use super::origin;
+use bytes::{Bytes, BytesMut};
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use http::{Request, Response, StatusCode};
+use hyper::body::{Body, Frame, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::json;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use synod_http::origin::Policy;
+use synod_runtime::base::tls::Stream;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+
+/// Timeout for a request's headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size that is reserved for a body of unknown length, in bytes.
+const UNKNOWN_BODY_BYTES: u64 = 1 << 20;
+/// Maximum size of a request's headers, in bytes.
+const HEADER_BYTES_MAX: usize = 48 << 10;
+/// Size of the pieces in which a response is sent, in bytes. Each piece shows that the client has read the
+/// previous one. A smaller response is not counted as unread, because a connection has only one.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// Serves a client connection until it closes. `answer` receives the requests that `policy` allows. Its
+/// second argument is the origin of the web page that sent the request, if any. It reads at most
+/// `body_bytes_max` bytes of a body. Closes the connection if the client does not read its answers within
+/// `answer_timeout`.
+pub(crate) async fn serve(
+    stream: Stream,
+    client: &Rc<ClientConnection>,
+    policy: &Policy,
+    (body_bytes_max, answer_timeout): (usize, Duration),
+    answer: impl AsyncFn(Request<Incoming>, Option<HeaderValue>) -> Response<Content>,
+) {
+    let answer = &answer;
+    let is_local =
+        stream.socket().local_addr().map_or(true, |address| address.ip().to_canonical().is_loopback());
+    let is_plain = matches!(stream, Stream::Plain(_));
+    let service = service_fn(|request: Request<Incoming>| async move {
+        let sender = if is_local {
+            policy.check_local(&request)
+        } else if is_plain {
+            policy.check_plain(&request)
+        } else {
+            policy.check_origin(&request)
+        };
+        let bytes =
+            request.body().size_hint().upper().unwrap_or(UNKNOWN_BODY_BYTES).min(body_bytes_max as u64);
+        let has_room = client.hold(bytes as usize) || bytes == 0;
+        let response = match (sender, client.begin()) {
+            (Ok(_), Ok(_)) if !has_room => {
+                let why = "too many incomplete requests are waiting for their rest: try again later";
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why).response()
+            }
+            (Ok(page), Ok(in_progress)) => {
+                let is_read = request.method().is_safe();
+                let response = answer(request, page).await;
+                client.hold(0);
+                return Ok::<_, Infallible>(counted(response, in_progress, is_read));
+            }
+            (Ok(_), Err(refusal)) => {
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()).response()
+            }
+            (Err(refused), _) => origin::refusal(&refused).response(),
+        };
+        client.hold(0);
+        Ok(response.map(|content| Counted { content, request: None }))
+    });
+    let serving = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    tokio::select! {
+        // Ignore the result: errors are caused by the client, which was told if possible.
+        _ = serving => {}
+        () = client.stalls(answer_timeout) => {}
+    }
+}
+
+/// Counts the body of a response as unread. If there are too many unread answers, replaces it by an error.
+/// For anything but a read, the error says that the outcome is unknown.
+fn counted(response: Response<Content>, request: InProgress, is_read: bool) -> Response<Counted> {
+    let (mut head, mut content) = response.into_parts();
+    if let Content::Whole(Some(bytes)) = &mut content
+        && bytes.len() > PIECE_BYTES
+    {
+        *bytes = request.count(bytes.clone()).unwrap_or_else(|refusal| {
+            let error = match is_read {
+                true => ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()),
+                false => ApiError::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "unknown-outcome",
+                    "too many answers are waiting for slow clients, so this one was dropped: a change may or \
+                     may not have taken effect. Read before you repeat it",
+                ),
+            };
+            head.status = error.status;
+            head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            error.json().into()
+        });
+    }
+    Response::from_parts(head, Counted { content, request: Some(request) })
+}
+
+/// Answers a request with an error, and closes the connection.
+pub(crate) async fn refuse(stream: Stream, error: &ApiError) {
+    let service = service_fn(|_: Request<Incoming>| async move { Ok::<_, Infallible>(error.response()) });
+    let mut http = hyper::server::conn::http1::Builder::new();
+    // Ignore the result: the client has disconnected.
+    let _ = http.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
+}
+
+/// Reads a request's whole body, up to `bytes_max` bytes. All of it must arrive within `wait`.
+pub(crate) async fn body(mut body: Incoming, bytes_max: usize, wait: Duration) -> Result<Bytes, ApiError> {
+    let (mut bytes, deadline) = (BytesMut::new(), Instant::now() + wait);
+    loop {
+        let frame = timeout_at(deadline, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
+        let frame = frame.map_err(|_| ApiError::malformed("the request did not arrive in time"))?;
+        let Some(frame) = frame else { return Ok(bytes.freeze()) };
+        let frame = frame.map_err(|_| ApiError::malformed("the request was incomplete"))?;
+        if let Some(data) = frame.data_ref() {
+            if bytes.len() + data.len() > bytes_max {
+                return Err(ApiError::new(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "too-large",
+                    format!("the body is too large: send at most {bytes_max} bytes"),
+                ));
+            }
+            bytes.extend_from_slice(data);
+        }
+    }
+}
+
+pub(crate) fn text(status: StatusCode, text: &str) -> Response<Content> {
+    respond(status, "text/plain; charset=utf-8", format!("{text}\n"))
+}
+
+pub(crate) fn json_response(status: StatusCode, value: &serde_json::Value) -> Response<Content> {
+    respond(status, "application/json", value.to_string())
+}
+
+pub(crate) fn respond(status: StatusCode, kind: &'static str, text: String) -> Response<Content> {
+    let mut response = Response::new(Content::Whole(Some(Bytes::from(text))));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+/// An error response of the HTTP API.
+#[derive(Debug)]
+pub(crate) struct ApiError {
+    status: StatusCode,
+    /// Error code for programs. Must not change after its release.
+    code: &'static str,
+    /// Message for people: the problem, and what to do.
+    message: String,
+    /// Header that the status requires.
+    header: Option<(HeaderName, HeaderValue)>,
+}
+
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> ApiError {
+        ApiError { status, code, message: message.into(), header: None }
+    }
+
+    /// Adds a header to the response.
+    pub(crate) fn with_header(self, name: HeaderName, value: HeaderValue) -> ApiError {
+        ApiError { header: Some((name, value)), ..self }
+    }
+
+    /// Creates an error for a malformed request.
+    pub(crate) fn malformed(why: impl Into<String>) -> ApiError {
+        ApiError::new(StatusCode::BAD_REQUEST, "malformed", why)
+    }
+
+    /// Returns the status and the error code.
+    pub(crate) fn outcome(&self) -> (StatusCode, &'static str) {
+        (self.status, self.code)
+    }
+
+    /// Returns the message for people.
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns the response body.
+    pub(crate) fn json(&self) -> String {
+        json!({"error": {"code": self.code, "message": self.message}}).to_string()
+    }
+
+    pub(crate) fn response(&self) -> Response<Content> {
+        let mut response = respond(self.status, "application/json", self.json());
+        if let Some((name, value)) = &self.header {
+            response.headers_mut().insert(name, value.clone());
+        }
+        response
+    }
+}
+
+/// Body of a response whose request is in progress until the body has been sent.
+struct Counted {
+    content: Content,
+    request: Option<InProgress>,
+}
+
+impl Body for Counted {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let Counted { content, request } = self.get_mut();
+        if let (Content::Whole(Some(bytes)), Some(request)) = (&mut *content, request)
+            && bytes.len() > PIECE_BYTES
+        {
+            request.unread().advance(PIECE_BYTES);
+            return Poll::Ready(Some(Ok(Frame::data(bytes.split_to(PIECE_BYTES)))));
+        }
+        Pin::new(content).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.content.is_end_stream()
+    }
+
+    fn size_hint(&self) -> hyper::body::SizeHint {
+        self.content.size_hint()
+    }
+}
+
+/// Body of a response.
+pub(crate) enum Content {
+    Whole(Option<Bytes>),
+    Events(mpsc::Receiver<Bytes>),
+}
+
+impl Body for Content {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        match self.get_mut() {
+            Content::Whole(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
+            Content::Events(events) => {
+                events.poll_recv(cx).map(|event| event.map(|event| Ok(Frame::data(event))))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Content::Whole(None))
+    }
+
+    fn size_hint(&self) -> hyper::body::SizeHint {
+        match self {
+            Content::Whole(bytes) => {
+                hyper::body::SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64)
+            }
+            Content::Events(_) => hyper::body::SizeHint::default(),
+        }
+    }
+}

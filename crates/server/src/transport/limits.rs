@@ -1,0 +1,737 @@
+//! Limits on client connections, on their requests, and on the answers that they have not read.
+//!
+//! If there are too many connections, those that have been idle for the longest time are closed. So
+//! connections without requests never keep other clients out. One client address gets at most half of the
+//! connections and of the requests, except loopback.
+
+use super::call_counts::{CallCounts, CountedCall};
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Waker};
+use std::time::Duration;
+use synod_etcd::{Code, Refusal};
+use synod_protocols::Time;
+use synod_runtime::base::{Config, clock, file_limit};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::sleep;
+
+/// Number of connections from loopback beyond the limit. They keep health checks working while all other
+/// connections have requests in progress.
+const LOOPBACK_RESERVE: usize = 16;
+/// Fraction of the connections that are closed at once to make room. It bounds the cost of a new connection,
+/// because each search visits all connections.
+const CLOSED_FRACTION: usize = 64;
+/// Pause after a search that found no idle connection.
+const SEARCH_PAUSE: Duration = Duration::from_millis(10);
+/// Minimum size of an answer that is counted, in bytes. The number of concurrent calls bounds smaller ones.
+/// Streams have any number of answers, so all of theirs are counted.
+const COUNTED_BYTES: usize = 256;
+/// Maximum size of all incomplete requests, in bytes. One client address may have half of it, except
+/// loopback.
+const INCOMING_BYTES_MAX: usize = 128 << 20;
+/// Maximum number of open streams, such as watches. One client address may have half of them, except
+/// loopback.
+const STREAMS_MAX: usize = 1 << 18;
+/// Fraction of all unread answers that one connection may have.
+const CONNECTION_SHARE: usize = 4;
+/// Fraction of each limit on unread answers that watchers leave to other calls.
+const RESERVED_FRACTION: usize = 4;
+/// Maximum number of unfinished reads of the history for one connection. Others wait. Their changes count as
+/// unread only at their end.
+const HISTORY_READS_MAX: usize = 2;
+
+/// All client connections of a member.
+pub(crate) struct Clients {
+    pub connections_max: usize,
+    requests_max: usize,
+    streams_max: usize,
+    unread_bytes_max: usize,
+    /// Size of all answers that clients have not read, in bytes.
+    unread_bytes: Arc<Total>,
+    /// Size of all incomplete requests, in bytes.
+    incoming_bytes: Cell<usize>,
+    open: RefCell<Open>,
+    /// Number of idle connections that were closed for newer ones.
+    pub closed: Cell<u64>,
+    /// Number of connections that were refused.
+    pub refused: Cell<u64>,
+    /// gRPC calls since the start.
+    pub calls: CallCounts,
+}
+
+#[derive(Default)]
+struct Open {
+    last: u64,
+    connections: HashMap<u64, Rc<ClientConnection>>,
+    addresses: HashMap<IpAddr, Address>,
+    /// Time before which no connection is idle.
+    busy_until: Time,
+}
+
+/// Connections of one client address.
+#[derive(Default)]
+struct Address {
+    connections: usize,
+    load: Rc<Load>,
+    busy_until: Time,
+}
+
+/// Requests and unread answers of all connections of one client address.
+#[derive(Default)]
+struct Load {
+    /// Number of requests in progress, without streams.
+    requests: Cell<usize>,
+    /// Number of open streams.
+    streams: Cell<usize>,
+    /// Size of the incomplete requests, in bytes.
+    incoming_bytes: Cell<usize>,
+    /// Size of the unread answers, in bytes.
+    unread_bytes: Arc<Total>,
+}
+
+impl Load {
+    fn number_of(&self, is_stream: bool) -> &Cell<usize> {
+        if is_stream { &self.streams } else { &self.requests }
+    }
+}
+
+impl Clients {
+    pub(crate) fn new(config: &Config) -> Rc<Clients> {
+        // The rest is for the log, the state, and connections with members and participants.
+        let files = usize::try_from(file_limit()).unwrap_or(usize::MAX);
+        Rc::new(Clients {
+            connections_max: config.client_connections_max.min(files - files / 4).max(1),
+            requests_max: config.requests_max,
+            streams_max: STREAMS_MAX,
+            unread_bytes_max: usize::try_from(config.answer_buffer).unwrap_or(usize::MAX),
+            unread_bytes: Arc::default(),
+            incoming_bytes: Cell::new(0),
+            open: RefCell::default(),
+            closed: Cell::new(0),
+            refused: Cell::new(0),
+            calls: CallCounts::default(),
+        })
+    }
+
+    /// Number of open connections.
+    pub(crate) fn connections(&self) -> usize {
+        self.open.borrow().connections.len()
+    }
+
+    /// Size of all answers that clients have not read, in bytes.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.unread_bytes.get()
+    }
+
+    /// Returns the size of all incomplete requests and its limit, in bytes.
+    pub(crate) fn incoming_bytes(&self) -> (usize, usize) {
+        (self.incoming_bytes.get(), INCOMING_BYTES_MAX)
+    }
+
+    /// Admits a new connection. Closes idle ones if there are too many. Returns `None` if none is idle.
+    pub(crate) fn admit(self: &Rc<Self>, address: IpAddr) -> Option<Admitted> {
+        let (address, now) = (address.to_canonical(), clock::now());
+        let mut open = self.open.borrow_mut();
+        let is_local = address.is_loopback();
+        let at_address = open.addresses.get(&address).map_or(0, |address| address.connections);
+        let is_reserved =
+            is_local && open.connections.len() < self.connections_max.saturating_add(LOOPBACK_RESERVE);
+        let has_room = if at_address >= half(self.connections_max) && !is_local {
+            open.close_idle(now, Some(address), self)
+        } else {
+            open.connections.len() < self.connections_max || open.close_idle(now, None, self)
+        };
+        if !has_room && !is_reserved {
+            self.refused.set(self.refused.get() + 1);
+            return None;
+        }
+        open.last += 1;
+        let number = open.last;
+        let at_address = open.addresses.entry(address).or_default();
+        at_address.connections += 1;
+        let client = Rc::new(ClientConnection {
+            number,
+            address,
+            all: Rc::clone(self),
+            is_local,
+            requests: Cell::new(0),
+            incoming_bytes: Cell::new(0),
+            load: Rc::clone(&at_address.load),
+            active_at: Cell::new(now),
+            close: Notify::new(),
+            history_reads: Semaphore::new(HISTORY_READS_MAX),
+            driver: RefCell::default(),
+            unread: Arc::new(Unread {
+                at_address: Arc::clone(&at_address.load.unread_bytes),
+                all: Arc::clone(&self.unread_bytes),
+                ..Unread::default()
+            }),
+        });
+        open.connections.insert(number, Rc::clone(&client));
+        Some(Admitted(client))
+    }
+}
+
+/// Returns half of a limit, at least 1.
+fn half(limit: usize) -> usize {
+    limit.div_ceil(2)
+}
+
+impl Open {
+    /// Closes the connections that have been idle for the longest time, of one address or of all. Returns
+    /// false if none is idle.
+    fn close_idle(&mut self, now: Time, address: Option<IpAddr>, clients: &Clients) -> bool {
+        let busy_until = match address.and_then(|address| self.addresses.get_mut(&address)) {
+            Some(address) => &mut address.busy_until,
+            None => &mut self.busy_until,
+        };
+        if now < *busy_until {
+            return false;
+        }
+        let candidates = self
+            .connections
+            .values()
+            .filter(|client| !client.is_busy() && address.is_none_or(|address| client.address == address));
+        let mut idle: Vec<(Time, u64)> =
+            candidates.map(|client| (client.active_at.get(), client.number)).collect();
+        if idle.is_empty() {
+            *busy_until = now + SEARCH_PAUSE;
+            return false;
+        }
+        let count = (clients.connections_max / CLOSED_FRACTION).clamp(1, idle.len());
+        idle.select_nth_unstable(count - 1);
+        for (_, number) in &idle[..count] {
+            if let Some(client) = self.remove(*number) {
+                client.close.notify_one();
+            }
+        }
+        clients.closed.set(clients.closed.get() + count as u64);
+        true
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Rc<ClientConnection>> {
+        let client = self.connections.remove(&number)?;
+        if let Some(address) = self.addresses.get_mut(&client.address) {
+            address.connections -= 1;
+            if address.connections == 0 {
+                self.addresses.remove(&client.address);
+            }
+        }
+        Some(client)
+    }
+}
+
+/// An admitted connection. It counts until this value is dropped.
+pub(crate) struct Admitted(Rc<ClientConnection>);
+
+impl Admitted {
+    pub(crate) fn client(&self) -> &Rc<ClientConnection> {
+        &self.0
+    }
+
+    /// Waits until this connection must make room for a newer one.
+    pub(crate) async fn must_close(&self) {
+        self.0.close.notified().await;
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        self.0.hold(0);
+        // Does nothing if the connection has made room for a newer one.
+        self.0.all.open.borrow_mut().remove(self.0.number);
+    }
+}
+
+/// A client connection.
+pub(crate) struct ClientConnection {
+    number: u64,
+    address: IpAddr,
+    all: Rc<Clients>,
+    /// True if the client is on the same machine.
+    is_local: bool,
+    /// Number of requests in progress and open streams on this connection.
+    requests: Cell<usize>,
+    /// Size of the incomplete requests on this connection, in bytes.
+    incoming_bytes: Cell<usize>,
+    load: Rc<Load>,
+    /// Time at which the last request ended, or at which the connection was accepted.
+    active_at: Cell<Time>,
+    close: Notify,
+    /// Permits for the reads of the history by this connection's watchers.
+    pub(crate) history_reads: Semaphore,
+    unread: Arc<Unread>,
+    /// Task that drives the connection, if it needs to know of waiting answers.
+    driver: RefCell<Option<Waker>>,
+}
+
+impl ClientConnection {
+    /// Sets the task that drives the connection. It is woken when an answer begins to wait for the client.
+    pub(crate) fn driven_by(&self, cx: &Context<'_>) {
+        match &mut *self.driver.borrow_mut() {
+            Some(driver) => driver.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
+        }
+    }
+
+    /// Counts a gRPC call of a known method for the metrics, until the result is dropped.
+    pub(super) fn count_call(&self, path: &str) -> CountedCall {
+        self.all.calls.start(path)
+    }
+
+    /// Counts a request until the result is dropped.
+    ///
+    /// # Errors
+    /// A refusal if this client address has too many requests in progress.
+    pub(crate) fn begin(self: &Rc<Self>) -> Result<InProgress, Refusal> {
+        if self.load.requests.get() >= self.share(self.all.requests_max) {
+            return Err(Refusal::new(Code::ResourceExhausted, "etcdserver: too many requests"));
+        }
+        Ok(self.begin_as(false))
+    }
+
+    /// Counts a stream until the result is dropped. Streams may be open for any time, so they have a limit of
+    /// their own.
+    ///
+    /// # Errors
+    /// A refusal if this client address has too many open streams.
+    pub(crate) fn begin_stream(self: &Rc<Self>) -> Result<InProgress, Refusal> {
+        if self.load.streams.get() >= self.share(self.all.streams_max) {
+            let text = "too many streams are open: use one stream for several watches or leases";
+            return Err(Refusal::new(Code::ResourceExhausted, text));
+        }
+        Ok(self.begin_as(true))
+    }
+
+    fn begin_as(self: &Rc<Self>, is_stream: bool) -> InProgress {
+        self.requests.set(self.requests.get() + 1);
+        let number = self.load.number_of(is_stream);
+        number.set(number.get() + 1);
+        InProgress { client: Rc::clone(self), is_stream }
+    }
+
+    /// Records the size of the incomplete requests on this connection, in bytes, without streams. Returns
+    /// false if those of this client address, or of all clients, are too large.
+    pub(crate) fn hold(&self, bytes: usize) -> bool {
+        let before = self.incoming_bytes.replace(bytes);
+        self.hold_instead(before, bytes)
+    }
+
+    fn hold_instead(&self, before: usize, bytes: usize) -> bool {
+        for total in [&self.load.incoming_bytes, &self.all.incoming_bytes] {
+            total.set(total.get() - before + bytes);
+        }
+        self.load.incoming_bytes.get() <= self.share(INCOMING_BYTES_MAX)
+            && self.all.incoming_bytes.get() <= INCOMING_BYTES_MAX
+    }
+
+    /// Returns the part of a limit for this client address.
+    fn share(&self, limit: usize) -> usize {
+        if self.is_local { limit } else { half(limit) }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.requests.get() > 0 || self.unread.bytes.get() > 0
+    }
+
+    /// Returns the answers that the client has not read.
+    pub(crate) fn unread(&self) -> &Arc<Unread> {
+        &self.unread
+    }
+
+    /// Waits until the client has read none of its unread answers for this time, or for up to twice as long.
+    pub(crate) async fn stalls(&self, time: Duration) {
+        let mut before = None;
+        loop {
+            sleep(time).await;
+            let progress = self.unread.progress();
+            if progress.is_some() && progress == before {
+                return;
+            }
+            before = progress;
+        }
+    }
+
+    /// True if the client should read answers before it sends more requests. The task in `cx` is woken when
+    /// this changes.
+    pub(crate) fn is_congested(&self, cx: &Context<'_>) -> bool {
+        let (limit, changes) = (self.unread_bytes_max(), self.unread.bytes.changes.load(Ordering::Relaxed));
+        let left = limit - changes.min(share_of_changes(limit));
+        // Watchers fill their share again and again, so it must not keep requests waiting.
+        if self.unread.bytes.get() - changes <= left / 2 {
+            return false;
+        }
+        self.unread.waker.register(cx.waker());
+        true
+    }
+
+    fn unread_bytes_max(&self) -> usize {
+        self.all.unread_bytes_max / CONNECTION_SHARE
+    }
+
+    /// Counts an answer until the connection has sent it.
+    ///
+    /// # Errors
+    /// A refusal if there are too many unread answers on this connection, of this client address, or in all.
+    fn count(&self, answer: Bytes) -> Result<Bytes, Refusal> {
+        if !self.has_room(answer.len()) {
+            return Err(Refusal::new(
+                Code::ResourceExhausted,
+                "too many answers are waiting for slow clients: read them, or ask for less at a time",
+            ));
+        }
+        Ok(self.unread.charge(answer.len(), 0).attach(answer))
+    }
+
+    /// True if an answer of this size, in bytes, can be counted.
+    fn has_room(&self, bytes: usize) -> bool {
+        // The first answer may have any size.
+        self.unread_limits().into_iter().all(|(total, limit)| {
+            // A large revision can exceed the watchers' share. That must not stop the renewal of leases.
+            let excess = total.changes.load(Ordering::Relaxed).saturating_sub(share_of_changes(limit));
+            total.get() == 0 || total.get() - excess + bytes <= limit
+        })
+    }
+
+    /// True if a watcher may read its next changes. Until then, it needs no memory for them.
+    pub(crate) fn has_room_for_changes(&self) -> bool {
+        self.unread_limits().into_iter().all(|(total, limit)| total.get() < share_of_changes(limit))
+    }
+
+    /// Counts changes for a watcher as unread, whatever the limits. Their size is in bytes.
+    pub(crate) fn charge_changes(&self, bytes: usize) -> Charge {
+        self.unread.charge(bytes, bytes)
+    }
+
+    /// Returns the unread answers and their limit: of this connection, of its address, and in all.
+    fn unread_limits(&self) -> [(&Total, usize); 3] {
+        let ([own, at_address, all], limit) = (self.unread.totals(), self.all.unread_bytes_max);
+        [(own, self.unread_bytes_max()), (at_address, self.share(limit)), (all, limit)]
+    }
+}
+
+fn share_of_changes(limit: usize) -> usize {
+    limit - limit / RESERVED_FRACTION
+}
+
+/// A request in progress, or an open stream.
+pub(crate) struct InProgress {
+    client: Rc<ClientConnection>,
+    is_stream: bool,
+}
+
+impl InProgress {
+    /// See [`ClientConnection::count`]. Small answers count only in streams.
+    pub(crate) fn count(&self, answer: Bytes) -> Result<Bytes, Refusal> {
+        if answer.len() < COUNTED_BYTES && !self.is_stream { Ok(answer) } else { self.client.count(answer) }
+    }
+
+    /// Like [`InProgress::count`], but creates the answer only if there is room for its `bytes`.
+    pub(crate) fn count_if_room(&self, bytes: usize, answer: impl FnOnce() -> Bytes) -> Option<Bytes> {
+        let is_small = bytes < COUNTED_BYTES && !self.is_stream;
+        (is_small || self.client.has_room(bytes)).then(|| self.count(answer()).ok())?
+    }
+
+    pub(crate) fn connection(&self) -> &Rc<ClientConnection> {
+        &self.client
+    }
+
+    /// Returns the answers that the client has not read.
+    pub(crate) fn unread(&self) -> &Arc<Unread> {
+        self.client.unread()
+    }
+
+    /// Wakes the task that drives the connection, so that it measures how long the client reads nothing.
+    pub(crate) fn wait_for_client(&self) {
+        if let Some(driver) = &*self.client.driver.borrow() {
+            driver.wake_by_ref();
+        }
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        let InProgress { client, is_stream } = self;
+        client.requests.set(client.requests.get() - 1);
+        let number = client.load.number_of(*is_stream);
+        number.set(number.get() - 1);
+        client.active_at.set(clock::now());
+    }
+}
+
+/// Size of the incomplete request of a stream, counted until this value is dropped.
+pub(crate) struct Held {
+    client: Rc<ClientConnection>,
+    bytes: usize,
+}
+
+impl Held {
+    pub(crate) fn new(client: &Rc<ClientConnection>) -> Held {
+        Held { client: Rc::clone(client), bytes: 0 }
+    }
+
+    /// Sets the size in bytes. Returns false if it has grown, and all incomplete requests together are too
+    /// large, see [`ClientConnection::hold`].
+    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        self.client.hold_instead(before, bytes) || bytes <= before
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Answers that the client of a connection has not read. They are counted atomically only because the owner
+/// of a [`Bytes`] has to be [`Send`].
+#[derive(Default)]
+pub(crate) struct Unread {
+    bytes: Total,
+    /// Size of the unread answers on all connections of the client address, in bytes.
+    at_address: Arc<Total>,
+    /// Size of the unread answers on all connections, in bytes.
+    all: Arc<Total>,
+    /// Number that grows when the client reads answers.
+    progress: AtomicUsize,
+    /// Task that waits until there are fewer unread answers.
+    waker: AtomicWaker,
+}
+
+/// Size of unread answers, in bytes.
+#[derive(Default)]
+struct Total {
+    all: AtomicUsize,
+    /// Part of `all` that is changes for watchers.
+    changes: AtomicUsize,
+}
+
+impl Total {
+    fn get(&self) -> usize {
+        self.all.load(Ordering::Relaxed)
+    }
+}
+
+impl Unread {
+    fn totals(&self) -> [&Total; 3] {
+        [&self.bytes, &self.at_address, &self.all]
+    }
+
+    fn charge(self: &Arc<Self>, bytes: usize, change_bytes: usize) -> Charge {
+        for total in self.totals() {
+            total.all.fetch_add(bytes, Ordering::Relaxed);
+            total.changes.fetch_add(change_bytes, Ordering::Relaxed);
+        }
+        Charge { unread: Arc::clone(self), bytes, change_bytes }
+    }
+
+    /// Records that the client has made room for a part of a large answer.
+    pub(crate) fn advance(&self, bytes: usize) {
+        self.progress.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns a number that stays the same as long as the client reads nothing. `None` if there are no
+    /// unread answers.
+    pub(crate) fn progress(&self) -> Option<usize> {
+        (self.bytes.get() > 0).then(|| self.progress.load(Ordering::Relaxed))
+    }
+}
+
+/// An answer that is counted until it is dropped.
+struct Counted {
+    answer: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.answer
+    }
+}
+
+/// Bytes that count as unread until this value is dropped.
+pub(crate) struct Charge {
+    unread: Arc<Unread>,
+    bytes: usize,
+    /// Part of `bytes` that is changes for watchers.
+    change_bytes: usize,
+}
+
+impl Charge {
+    /// Keeps the charge until all parts of the answer are dropped.
+    pub(super) fn attach(self, answer: Bytes) -> Bytes {
+        Bytes::from_owner(Counted { answer, _charge: self })
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.unread.advance(self.bytes);
+        for total in self.unread.totals() {
+            total.all.fetch_sub(self.bytes, Ordering::Relaxed);
+            total.changes.fetch_sub(self.change_bytes, Ordering::Relaxed);
+        }
+        self.unread.waker.wake();
+    }
+}
+
+// Only the tests make this file longer than 700 lines. They stay beside the code that they cover.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn clients(connections_max: usize) -> Rc<Clients> {
+        Clients::new(&Config {
+            client_connections_max: connections_max,
+            requests_max: 4,
+            answer_buffer: 4_000,
+            ..Config::default()
+        })
+    }
+
+    fn address(last: u8) -> IpAddr {
+        [192, 0, 2, last].into()
+    }
+
+    fn is_closed(admitted: &Admitted) -> bool {
+        !admitted.0.all.open.borrow().connections.contains_key(&admitted.0.number)
+    }
+
+    #[test]
+    fn a_new_connection_replaces_the_one_that_was_idle_for_the_longest_time() {
+        let clients = clients(4);
+        let open: Vec<Admitted> = (0..4).filter_map(|i| clients.admit(address(i))).collect();
+        assert_eq!(open.len(), 4);
+        // The first one is active, and the second one is busy.
+        std::thread::sleep(Duration::from_millis(2));
+        drop(open[0].client().begin());
+        let request = open[1].client().begin();
+        let newer = clients.admit(address(9));
+        assert!(newer.is_some() && request.is_ok());
+        assert_eq!(open.iter().map(is_closed).collect::<Vec<_>>(), [false, false, true, false]);
+        assert_eq!((clients.connections(), clients.closed.get(), clients.refused.get()), (4, 1, 0));
+        drop((open, newer));
+        assert_eq!(clients.connections(), 0);
+    }
+
+    #[test]
+    fn connections_are_refused_while_all_others_are_busy_but_not_from_loopback() {
+        let clients = clients(2);
+        let open: Vec<Admitted> = (0..2).filter_map(|i| clients.admit(address(i))).collect();
+        let requests: Vec<_> = open.iter().map(|open| open.client().begin()).collect();
+        assert!(clients.admit(address(9)).is_none());
+        assert!(clients.admit([127, 0, 0, 1].into()).is_some());
+        assert_eq!(clients.refused.get(), 1);
+        drop(requests);
+        std::thread::sleep(SEARCH_PAUSE);
+        assert!(clients.admit(address(9)).is_some());
+    }
+
+    #[test]
+    fn one_address_gets_half_of_the_connections_and_requests() {
+        let clients = clients(6);
+        let other = clients.admit(address(1)).expect("there is room");
+        let greedy: Vec<Admitted> = (0..5).filter_map(|_| clients.admit(address(2))).collect();
+        assert_eq!(greedy.iter().filter(|open| !is_closed(open)).count(), 3);
+        assert!(!is_closed(&other), "only its own connections are closed");
+        let last = greedy.last().expect("the newest is open").client();
+        let requests = [last.begin(), last.begin()];
+        assert!(requests.iter().all(Result::is_ok));
+        let Err(refused) = last.begin() else { panic!("these are too many") };
+        assert_eq!(
+            (refused.code, &refused.message[..]),
+            (Code::ResourceExhausted, "etcdserver: too many requests")
+        );
+        assert!(other.client().begin().is_ok());
+    }
+
+    #[test]
+    fn open_streams_keep_their_connection_and_have_a_limit_of_their_own() {
+        let mut clients = clients(2);
+        Rc::get_mut(&mut clients).expect("no connection has it").streams_max = 6;
+        let open: Vec<Admitted> = (0..2).filter_map(|i| clients.admit(address(i))).collect();
+        let streams: Vec<InProgress> = (0..5).filter_map(|_| open[0].client().begin_stream().ok()).collect();
+        assert_eq!(streams.len(), 3, "one address gets half of the streams");
+        assert!(open[0].client().begin().is_ok(), "streams are not requests in progress");
+        assert!(open[1].client().begin_stream().is_ok());
+        // The connection with streams has been idle for longer.
+        std::thread::sleep(Duration::from_millis(2));
+        drop(open[1].client().begin());
+        assert!(clients.admit(address(9)).is_some());
+        assert_eq!(open.iter().map(is_closed).collect::<Vec<_>>(), [false, true]);
+        assert!(clients.unread_bytes() == 0 && open[0].client().unread().progress().is_none());
+        let small = streams[0].count(Bytes::from_static(b"event"));
+        assert!(small.is_ok() && clients.unread_bytes() == 5, "all answers of a stream count");
+    }
+
+    #[test]
+    fn incomplete_requests_are_limited_for_each_address_and_in_all() {
+        let clients = clients(9);
+        let open: Vec<Admitted> = (0..3).filter_map(|i| clients.admit(address(i))).collect();
+        let hold = |i: usize, bytes| open[i].client().hold(bytes);
+        let most = INCOMING_BYTES_MAX / 2;
+        assert!(hold(0, most) && !hold(0, most + 1) && hold(0, most));
+        assert!(hold(1, most) && !hold(2, 1), "together they have the limit for all");
+        assert!(hold(2, 0) && hold(1, 5) && hold(2, most - 5));
+        let mut held = Held::new(open[0].client());
+        assert!(!held.set(9) && held.set(0), "requests in streams count too");
+        drop((held, open));
+        assert_eq!(clients.incoming_bytes.get(), 0);
+    }
+
+    #[test]
+    fn unread_answers_are_limited_and_counted_until_they_are_dropped() {
+        let clients = clients(9);
+        let open: Vec<Admitted> = (0..4).filter_map(|i| clients.admit(address(i))).collect();
+        let requests: Vec<_> = open.iter().map(|open| open.client().begin().expect("one request")).collect();
+        let answer = |i: usize, len: usize| requests[i].count(Bytes::from(vec![7; len]));
+        let first = answer(0, 1_500).expect("a first answer may be larger than the share of a connection");
+        assert!(answer(0, 300).is_err());
+        assert!(answer(0, COUNTED_BYTES - 1).is_ok());
+        let others = [answer(1, 900), answer(2, 900)];
+        assert!(answer(3, 900).is_err(), "together they would exceed the limit for all");
+        assert_eq!((clients.unread_bytes(), &first[..3]), (3_300, &[7, 7, 7][..]));
+        let rest = first.slice(1_000..);
+        drop((first, others));
+        assert_eq!(clients.unread_bytes(), 1_500, "a part is still unread");
+        let unread = open[0].client().unread();
+        let before = unread.progress();
+        drop(rest);
+        assert!(before.is_some() && unread.progress().is_none());
+        assert_eq!(clients.unread_bytes(), 0);
+        assert!(answer(3, 900).is_ok());
+    }
+
+    #[test]
+    fn changes_of_any_size_leave_room_for_other_answers() {
+        let admitted = clients(9).admit(address(1)).expect("there is room");
+        let client = admitted.client();
+        let changes = client.charge_changes(1 << 30);
+        assert!(!client.has_room_for_changes() && client.has_room(250) && !client.has_room(251));
+        assert!(!client.is_congested(&Context::from_waker(Waker::noop())));
+        let answer = client.count(Bytes::from(vec![7; 126])).expect("there is room");
+        assert!(client.is_congested(&Context::from_waker(Waker::noop())), "requests wait before they fail");
+        drop((changes, answer));
+        assert!(client.has_room_for_changes());
+    }
+
+    #[test]
+    fn one_address_gets_half_of_the_unread_answers() {
+        let clients = clients(9);
+        let greedy: Vec<Admitted> = (0..3).filter_map(|_| clients.admit(address(1))).collect();
+        let other = clients.admit(address(2)).expect("there is room");
+        let count = |admitted: &Admitted| admitted.client().count(Bytes::from(vec![7; 900]));
+        let unread = [count(&greedy[0]), count(&greedy[1])];
+        assert!(unread.iter().all(Result::is_ok) && count(&greedy[2]).is_err());
+        assert!(count(&other).is_ok());
+        drop(unread);
+        assert!(count(&greedy[2]).is_ok());
+    }
+}

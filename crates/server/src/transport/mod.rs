@@ -1,0 +1,15 @@
+//! Connections of clients: the gRPC and HTTP/1.1 servers, and their limits.
+//!
+//! This layer does not interpret requests.
+
+mod authority;
+mod call_counts;
+mod caller;
+pub(crate) mod grpc;
+pub(crate) mod http1;
+mod limits;
+mod origin;
+
+pub(crate) use caller::Caller;
+pub(crate) use limits::{Charge, ClientConnection, Clients};
+pub(crate) use origin::policy;
