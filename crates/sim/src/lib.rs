@@ -31,7 +31,7 @@ pub use script::parse::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ScriptError, WORD_
 pub use script::swarm::{Expected, Fault, Faults, Swarm, swarm};
 pub use script::units::{Factor, Share, Span};
 pub use worlds::cluster::disk::{SECTOR_BYTES, SimDisk};
-pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulation, Told};
+pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulated, Simulation, Told};
 pub use worlds::replay::{ReplayError, Replayed, replay};
 pub use worlds::system::{Engine, System, SystemInput};
 pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, run, run_with, weak};

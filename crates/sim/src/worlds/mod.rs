@@ -3,8 +3,10 @@
 pub mod bank;
 pub(crate) mod cluster;
 pub mod flp;
+pub(crate) mod packet;
 pub(crate) mod processes;
 pub(crate) mod replay;
+pub(crate) mod replica_host;
 pub(crate) mod system;
 pub mod weak;
 

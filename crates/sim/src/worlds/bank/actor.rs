@@ -3,13 +3,12 @@
 use super::BankOp;
 use crate::engine::{Host, Machine, MachineInput, Outbox, OutboxOf};
 use crate::script::DiskAction;
-use bytes::Bytes;
+use crate::worlds::packet::Packet;
 use litemap::LiteMap;
 use synod_protocols::commit::{ByParticipant, Decision};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaId;
-use synod_protocols::wire::{DecodeError, Reader};
-use synod_protocols::{Describe, NodeId, Process, Rng, Time, Wire};
+use synod_protocols::{NodeId, Process, Rng, Time};
 use synod_replica::spaces::SpaceId;
 
 /// Operations of a transaction, by bank.
@@ -39,54 +38,6 @@ pub(super) enum BankRequest {
     Run(Branches),
     /// Resumes a saga step after manual intervention.
     Resume(SagaId, String),
-}
-
-/// An encoded message of any protocol.
-#[derive(Clone, Debug)]
-pub(super) struct Packet {
-    pub(super) bytes: Bytes,
-    name: &'static str,
-    /// Text for the trace; empty if no trace is recorded.
-    detail: String,
-}
-
-impl Packet {
-    /// Encodes a message.
-    pub(super) fn new<M: Wire + Describe>(message: &M, is_watched: bool) -> Packet {
-        Packet::encoded(message.to_bytes(), message, is_watched)
-    }
-
-    /// Creates the packet of a message whose encoding is `bytes`.
-    pub(super) fn encoded(bytes: Bytes, message: &dyn Describe, is_watched: bool) -> Packet {
-        let detail = if is_watched { message.detail() } else { String::new() };
-        Packet { bytes, name: message.name(), detail }
-    }
-
-    /// Decodes the message. Returns `None` if it belongs to another type of process.
-    pub(super) fn open<M: Wire>(self) -> Option<M> {
-        M::from_bytes(self.bytes).ok()
-    }
-}
-
-impl Wire for Packet {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.bytes);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Packet, DecodeError> {
-        let bytes = std::mem::replace(input, Reader::new(Bytes::new())).into_rest();
-        Ok(Packet { bytes, name: "Packet", detail: String::new() })
-    }
-}
-
-impl Describe for Packet {
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn detail(&self) -> String {
-        self.detail.clone()
-    }
 }
 
 /// A machine of the bank world, for any protocol.

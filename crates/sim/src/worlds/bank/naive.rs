@@ -1,9 +1,10 @@
 //! Transfers without a protocol: a client debits one account and then credits the other.
 
-use super::actor::{Actor, Balances, BankRequest, Packet, Told};
+use super::actor::{Actor, Balances, BankRequest, Told};
 use super::parts::{movements, ticket_name};
 use crate::engine::{Machine, MachineInput, OutboxOf};
 use crate::script::DiskAction;
+use crate::worlds::packet::Packet;
 use litemap::LiteMap;
 use std::collections::VecDeque;
 use synod_protocols::commit::{ByParticipant, Decision};

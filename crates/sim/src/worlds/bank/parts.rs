@@ -1,7 +1,7 @@
 //! Creates the machines of each protocol, and the functions that adapt each process type to the world.
 
 use super::actor::{Actor, Balances, BankRequest, Branches, Lens, Player, Told};
-use super::member::{LogMember, Work};
+use super::member::{Work, log_member};
 use super::naive::Naive;
 use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
@@ -143,7 +143,7 @@ fn site(id: NodeId, accounts: &[NodeId]) -> Player<Site<Bank>> {
 fn log_members(first: NodeId, log: Log, seed: u64, work: Work) -> Vec<Box<dyn Actor>> {
     let members: Vec<NodeId> = (0..LOG_MEMBERS).map(|i| NodeId(first.0 + i)).collect();
     let protocol = LogProtocol::named(log.name()).expect("a log's name is that of a protocol");
-    let member = |id: &NodeId| Box::new(LogMember::new(protocol, *id, members.clone(), seed, work)) as _;
+    let member = |id: &NodeId| Box::new(log_member(protocol, *id, members.clone(), seed, work)) as _;
     members.iter().map(member).collect()
 }
 

@@ -4,20 +4,23 @@
 //! members, the client proposals, and the invariants that must hold after every step. The simulator injects
 //! faults, and reduces a failing run to a small script.
 //!
-//! [`Simulation::replicated`] runs a program's own state machine on any replicated log.
+//! [`Simulation::replicated`] runs a program's own state machine on the server's replica, with any
+//! replicated log.
 //!
 //! `examples/own-protocol` is a complete program.
 
 mod eventual;
 mod paxos;
-mod replica;
+mod replicated;
 #[cfg(test)]
 mod tests;
 mod world;
 
+use crate::engine::Host;
 use crate::report::event::{NoTrace, NodeState, Sink};
 use crate::report::outcome::Outcome;
 use crate::report::shrink::{Shrunk, shrink};
+use crate::script::dice::{Purpose, dice};
 use crate::script::swarm::{Swarm, swarm};
 use crate::script::units::Span;
 use crate::script::{Action, DiskAction, HandOperation, Member, OperatorChange, Script, Timed};
@@ -28,7 +31,7 @@ use synod_protocols::{NodeId, Process, Rng, Time};
 
 pub(crate) use eventual::{EVENTUAL, run_eventual};
 pub(crate) use paxos::{SINGLE_PAXOS, run_single_paxos};
-pub use replica::{Applied, Replica};
+pub use replicated::{Applied, Replica};
 
 /// Implements [`Wire`](synod_protocols::Wire) and [`Describe`](synod_protocols::Describe) for an enum of
 /// messages or records. All fields must implement `Wire` and `Debug`.
@@ -84,6 +87,19 @@ pub struct MemberConfig {
     pub seed: u64,
 }
 
+/// The subject of a [`Simulation`]: any [`Process`], or the [`Replica`] of a state machine.
+pub trait Simulated {
+    /// A client's proposal.
+    type Request;
+    /// An event that a member emits.
+    type Event: Debug;
+}
+
+impl<P: Process> Simulated for P {
+    type Request = P::Request;
+    type Event = P::Event;
+}
+
 /// An event that a process emitted, with its time and sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told<E> {
@@ -97,7 +113,7 @@ pub struct Told<E> {
 
 /// State of a run after a step, as input for invariants.
 #[derive(Debug)]
-pub struct Moment<'a, P: Process> {
+pub struct Moment<'a, P: Simulated> {
     /// Current virtual time.
     pub now: Time,
     /// Members that are running, and their processes.
@@ -109,16 +125,17 @@ pub struct Moment<'a, P: Process> {
 }
 
 type Invariant<P> = Box<dyn Fn(&Moment<'_, P>) -> Result<(), String> + Send + Sync>;
-type Configure<P> = Box<dyn Fn(&MemberConfig) -> <P as Process>::Config + Send + Sync>;
-type Understand<P> = Box<dyn Fn(&str) -> Option<<P as Process>::Request> + Send + Sync>;
-type Words<P> = Box<dyn Fn(&<P as Process>::Event) -> String + Send + Sync>;
+type Play<P> = Box<dyn Fn(&Simulation<P>, &Script, &mut dyn Sink) -> Outcome + Send + Sync>;
+type Understand<P> = Box<dyn Fn(&str) -> Option<<P as Simulated>::Request> + Send + Sync>;
+type Words<P> = Box<dyn Fn(&<P as Simulated>::Event) -> String + Send + Sync>;
 type Show<P> = Box<dyn Fn(&P, &mut NodeState) + Send + Sync>;
 
 /// A protocol under test, with its configuration, proposals and invariants.
-pub struct Simulation<P: Process> {
+pub struct Simulation<P: Simulated> {
     name: String,
     nodes: u8,
-    configure: Configure<P>,
+    /// Creates the machines, and runs a script on them.
+    play: Play<P>,
     requests: Vec<String>,
     request: Understand<P>,
     words: Words<P>,
@@ -127,7 +144,7 @@ pub struct Simulation<P: Process> {
     bears_damage: bool,
 }
 
-impl<P: Process> Debug for Simulation<P> {
+impl<P: Simulated> Debug for Simulation<P> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let invariants: Vec<&str> = self.invariants.iter().map(|(name, _)| *name).collect();
         let mut fields = f.debug_struct("Simulation");
@@ -135,7 +152,7 @@ impl<P: Process> Debug for Simulation<P> {
     }
 }
 
-impl<P: Process<Base = ()>> Simulation<P> {
+impl<P: Process<Base = ()> + 'static> Simulation<P> {
     /// Creates a simulation of a protocol.
     ///
     /// `name` is the protocol's name in scripts. `nodes` is the number of members, from 1 to
@@ -148,12 +165,34 @@ impl<P: Process<Base = ()>> Simulation<P> {
         nodes: u8,
         configure: impl Fn(&MemberConfig) -> P::Config + Send + Sync + 'static,
     ) -> Simulation<P> {
+        Simulation::with_player(name, nodes, move |simulation, script, sink| {
+            let members: Vec<NodeId> = (1..=script.nodes.into()).map(NodeId).collect();
+            let (members, configure) = (&members, &configure);
+            let machine = |id: NodeId| {
+                Host::<P>::new(id, move |count: u32| {
+                    let seed = dice(script.seed, Purpose::Incarnation, id.0 - 1, 0, count.into()).next();
+                    let (members, timeout) = (members.clone(), Duration::from_nanos(script.election.0));
+                    configure(&MemberConfig { id, members, count: count.into(), timeout, seed })
+                })
+            };
+            let machines = members.iter().copied().map(machine).collect();
+            world::Bench::play(simulation, machines, Host::process, script, sink)
+        })
+    }
+}
+
+impl<P: Simulated + 'static> Simulation<P> {
+    fn with_player(
+        name: &str,
+        nodes: u8,
+        play: impl Fn(&Simulation<P>, &Script, &mut dyn Sink) -> Outcome + Send + Sync + 'static,
+    ) -> Simulation<P> {
         assert!(!name.is_empty() && !name.contains(char::is_whitespace), "`{name}` is no single word");
         assert!((1..=crate::script::NODES_MAX).contains(&nodes), "{nodes} members are too few or too many");
         Simulation {
             name: name.to_owned(),
             nodes,
-            configure: Box::new(configure),
+            play: Box::new(play),
             requests: Vec::new(),
             request: Box::new(|_| None),
             words: Box::new(|event| format!("{event:?}")),
@@ -207,7 +246,7 @@ impl<P: Process<Base = ()>> Simulation<P> {
 
     /// Runs a script with this protocol, whatever protocol the script names.
     pub fn run(&self, script: &Script, sink: &mut dyn Sink) -> Outcome {
-        world::Bench::play(self, script, sink)
+        (self.play)(self, script, sink)
     }
 
     /// Generates the script of a seed, with random faults and proposals.

@@ -1,8 +1,8 @@
 //! The world that runs a [`Simulation`]: delivers proposals to the processes and checks the invariants.
 
-use super::{MemberConfig, Moment, Simulation, Told};
+use super::{Moment, Simulated, Simulation, Told};
 use crate::engine::hosts::id;
-use crate::engine::{Host, Hosts, Machine, MachineInput, Machines, World, member};
+use crate::engine::{Hosts, Machine, MachineInput, Machines, World, member};
 use crate::judge::invariants::VIOLATIONS_MAX;
 use crate::report::event::{Event, NodeState, Sink};
 use crate::report::outcome::{Linearizable, Outcome, Verdict, Violation};
@@ -10,7 +10,7 @@ use crate::script::dice::{Purpose, dice};
 use crate::script::{HandOperation, Member, Script};
 use std::hash::Hasher;
 use synod_check::history::{Header, History};
-use synod_protocols::{NodeId, Process, Time};
+use synod_protocols::{NodeId, Time};
 
 /// Client name of proposals in the script.
 const CLIENT: &str = "you";
@@ -25,9 +25,11 @@ struct Known {
     deadline: (Option<Time>, u64),
 }
 
-pub(super) struct Bench<'a, P: Process<Base = ()>> {
+pub(super) struct Bench<'a, P: Simulated, H: Machine> {
     simulation: &'a Simulation<P>,
-    hosts: Hosts<'a, Host<'a, P>, u16>,
+    hosts: Hosts<'a, H, u16>,
+    /// Returns what the invariants see of a machine, unless it is down.
+    subject: fn(&H) -> Option<&P>,
     known: Vec<Known>,
     /// All proposals, each with the member that received it.
     proposed: Vec<(NodeId, String)>,
@@ -35,21 +37,16 @@ pub(super) struct Bench<'a, P: Process<Base = ()>> {
     violations: Vec<Violation>,
 }
 
-impl<'a, P: Process<Base = ()>> Bench<'a, P> {
-    pub(super) fn play(simulation: &'a Simulation<P>, script: &'a Script, sink: &'a mut dyn Sink) -> Outcome {
+impl<'a, P: Simulated, H: Machine<Request = P::Request, Event = P::Event>> Bench<'a, P, H> {
+    pub(super) fn play(
+        simulation: &'a Simulation<P>,
+        machines: Vec<H>,
+        subject: fn(&H) -> Option<&P>,
+        script: &'a Script,
+        sink: &'a mut dyn Sink,
+    ) -> Outcome {
         let mut hosts = Hosts::new(script, script.nodes, sink);
-        let members: Vec<NodeId> = (1..=script.nodes.into()).map(NodeId).collect();
-        for id in members.clone() {
-            let members = members.clone();
-            let configure = move |count: u32| {
-                let seed = dice(script.seed, Purpose::Incarnation, id.0 - 1, 0, count.into()).next();
-                let timeout = std::time::Duration::from_nanos(script.election.0);
-                let member =
-                    MemberConfig { id, members: members.clone(), count: count.into(), timeout, seed };
-                (simulation.configure)(&member)
-            };
-            hosts.add(Box::new(Host::new(id, configure)));
-        }
+        machines.into_iter().for_each(|machine| hosts.add(Box::new(machine)));
         for client in 0..script.clients.map_or(0, |workload| workload.clients) {
             hosts.alarm(Time::ZERO, client);
         }
@@ -57,7 +54,8 @@ impl<'a, P: Process<Base = ()>> Bench<'a, P> {
         let mut world = Bench {
             simulation,
             hosts,
-            known: members.iter().map(|_| Known { shown: shown(), ..Known::default() }).collect(),
+            subject,
+            known: (0..script.nodes).map(|_| Known { shown: shown(), ..Known::default() }).collect(),
             proposed: Vec::new(),
             events: Vec::new(),
             violations: Vec::new(),
@@ -80,7 +78,7 @@ impl<'a, P: Process<Base = ()>> Bench<'a, P> {
             let members = self.hosts.machines();
             let moment = Moment {
                 now: self.hosts.now(),
-                members: members.filter_map(|(id, host)| Some((id, host.process()?))).collect(),
+                members: members.filter_map(|(id, host)| Some((id, (self.subject)(host)?))).collect(),
                 events: &self.events,
                 proposed: &self.proposed,
             };
@@ -123,7 +121,7 @@ impl<'a, P: Process<Base = ()>> Bench<'a, P> {
         let machine = *self.machine_state(index);
         let host = self.hosts.machine(id);
         let known = &mut self.known[usize::from(index)];
-        let state = match host.process() {
+        let state = match (self.subject)(host) {
             // A member that is down keeps only what was on its disk.
             None => NodeState {
                 up: false,
@@ -135,7 +133,7 @@ impl<'a, P: Process<Base = ()>> Bench<'a, P> {
                 ..known.shown.clone()
             },
             Some(process) => {
-                let deadline = process.deadline();
+                let deadline = host.deadline();
                 if known.deadline.0 != deadline {
                     known.deadline = (deadline, now);
                 }
@@ -202,16 +200,16 @@ impl<'a, P: Process<Base = ()>> Bench<'a, P> {
     }
 }
 
-impl<'a, P: Process<Base = ()>> World<'a> for Bench<'a, P> {
-    type Machine = Host<'a, P>;
+impl<'a, P: Simulated, H: Machine<Request = P::Request, Event = P::Event>> World<'a> for Bench<'a, P, H> {
+    type Machine = H;
     /// Number of the client whose next proposal is due.
     type Alarm = u16;
 
-    fn hosts(&self) -> &Hosts<'a, Host<'a, P>, u16> {
+    fn hosts(&self) -> &Hosts<'a, H, u16> {
         &self.hosts
     }
 
-    fn hosts_mut(&mut self) -> &mut Hosts<'a, Host<'a, P>, u16> {
+    fn hosts_mut(&mut self) -> &mut Hosts<'a, H, u16> {
         &mut self.hosts
     }
 
@@ -272,7 +270,7 @@ impl<'a, P: Process<Base = ()>> World<'a> for Bench<'a, P> {
 
     fn state_of(&self, id: NodeId) -> String {
         let mut state = NodeState::default();
-        if let Some(process) = self.hosts.machine(id).process() {
+        if let Some(process) = (self.subject)(self.hosts.machine(id)) {
             (self.simulation.show)(process, &mut state);
         }
         format!("{:?}", state.fields)

@@ -1,0 +1,313 @@
+//! A program's own state machine on the server's replica, with any replicated log.
+
+use super::world::Bench;
+use super::{Simulated, Simulation};
+use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
+use bytes::Bytes;
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::fmt;
+use std::marker::PhantomData;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_protocols::log::{Index, ReplicatedLog, Ticket, Timing};
+use synod_protocols::state_machine::StateMachine;
+use synod_protocols::{NodeId, Rng, Time};
+use synod_replica::{ClusterId, LogProtocol, Part, Request, Stored};
+
+/// Number of commands after which a replica restores its own snapshot and continues from it. Each replica
+/// does so after different commands.
+const RESTORED_EVERY: u64 = 4;
+
+/// A member's copy of the state machine `M`, which the replicated log `L` drives.
+///
+/// The member runs the same code as an embedded one: it forwards commands, repeats them, applies each at most
+/// once, truncates its log and sends snapshots.
+pub struct Replica<L, M> {
+    id: NodeId,
+    initial: Initial<M>,
+    machine: M,
+    /// Metadata of the last commit.
+    stored: Option<Stored>,
+    file: SnapshotFile,
+    /// Received parts of another member's snapshot.
+    staged: Vec<u8>,
+    /// Applied commands that the world has not seen yet.
+    applied: Vec<Applied>,
+    /// Reason why a snapshot could not be restored.
+    failure: Option<String>,
+    log: PhantomData<fn() -> L>,
+}
+
+/// A replica has applied a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// Position of the command in the log.
+    pub index: Index,
+    /// The command.
+    pub command: Bytes,
+    /// Response of the state machine, as its `Debug` output.
+    pub response: String,
+    /// Snapshot of the state after the command.
+    pub state: Vec<u8>,
+}
+
+/// Creates a state machine in its initial state.
+type Initial<M> = Arc<dyn Fn() -> M + Send + Sync>;
+
+/// The last durable snapshot, with the replica's metadata. It outlives an incarnation.
+type SnapshotFile = Rc<RefCell<Option<(Stored, Vec<u8>)>>>;
+
+impl<L, M: StateMachine> Replica<L, M> {
+    /// The state machine.
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Replaces the state machine by a new one that has restored this snapshot.
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.machine = (self.initial)();
+        if let Err(why) = self.machine.restore(snapshot) {
+            self.failure = Some(why.to_string());
+        }
+    }
+}
+
+impl<L, M> fmt::Debug for Replica<L, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl<L, M> Simulated for Replica<L, M> {
+    type Request = Bytes;
+    type Event = Applied;
+}
+
+impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
+    /// Creates a simulation of a program's own state machine on the replicated log `L`. Every command must
+    /// have the same response, and lead to the same state, on all replicas and after every restart.
+    ///
+    /// `initial` creates the initial state. States are equal if their snapshots are. So a snapshot must not
+    /// depend on the iteration order of a `HashMap`. Replicas also restore their snapshots from time to time.
+    ///
+    /// ```
+    /// use synod_protocols::log::Index;
+    /// use synod_protocols::raft::Raft;
+    /// use synod_protocols::state_machine::StateMachine;
+    /// use synod_sim::{Replica, Simulation};
+    ///
+    /// /// A number that can be added to.
+    /// #[derive(Default)]
+    /// struct Counter(u64);
+    ///
+    /// impl StateMachine for Counter {
+    ///     type Response = u64;
+    ///     type Query = ();
+    ///     type Answer = u64;
+    ///
+    ///     fn apply(&mut self, _index: Index, command: &[u8]) -> u64 {
+    ///         self.0 += command.len() as u64;
+    ///         self.0
+    ///     }
+    ///
+    ///     fn query(&self, (): &()) -> u64 {
+    ///         self.0
+    ///     }
+    ///
+    ///     fn snapshot(&self) -> Vec<u8> {
+    ///         self.0.to_le_bytes().to_vec()
+    ///     }
+    ///
+    ///     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+    ///         self.0 = u64::from_le_bytes(snapshot.try_into().map_err(|_| "not 8 bytes")?);
+    ///         Ok(())
+    ///     }
+    /// }
+    ///
+    /// let simulation = Simulation::<Replica<Raft, Counter>>::replicated(3, Counter::default)
+    ///     .proposals(&["one", "three"], |word| Some(word.to_owned().into()))
+    ///     .invariant("no more than was proposed", |moment| {
+    ///         let proposed: usize = moment.proposed.iter().map(|(_, word)| word.len()).sum();
+    ///         let largest = moment.members.iter().map(|(_, replica)| replica.machine().0).max();
+    ///         if largest.unwrap_or(0) <= proposed as u64 { Ok(()) } else { Err(format!("{largest:?}")) }
+    ///     });
+    /// assert!(simulation.search(0..20).is_none(), "no run fails");
+    /// ```
+    ///
+    /// # Panics
+    /// If `nodes` is out of range, see [`Simulation::new`].
+    pub fn replicated(nodes: u8, initial: impl Fn() -> M + Send + Sync + 'static) -> Self {
+        let initial: Initial<M> = Arc::new(initial);
+        Self::with_player(L::NAME, nodes, move |simulation, script, sink| {
+            let members: Vec<NodeId> = (1..=script.nodes.into()).map(NodeId).collect();
+            let election = Duration::from_nanos(script.election.0);
+            let machine = |id| {
+                let settings = MemberSettings {
+                    protocol: LogProtocol::of::<L>(),
+                    cluster: ClusterId(1),
+                    id,
+                    members: members.clone(),
+                    seed: script.seed,
+                    timing: Timing { election, heartbeat: election / 4 },
+                };
+                let (initial, file) = (Arc::clone(&initial), SnapshotFile::default());
+                ReplicaHost::new(settings, Program::<L, M> { id, initial, file, log: PhantomData })
+            };
+            let machines = members.iter().copied().map(machine).collect();
+            Bench::play(simulation, machines, |host| Some(host.replica()?.machine()), script, sink)
+        })
+        .words(|Applied { index, command, response, .. }: &Applied| {
+            format!("command {index}, {}: {response}", String::from_utf8_lossy(command))
+        })
+        .invariant("equal replicas", |moment| {
+            let Some((last, before)) = moment.events.split_last() else { return Ok(()) };
+            match before.iter().find(|told| told.event.index == last.event.index) {
+                Some(first) if first.event != last.event => Err(difference(first, last)),
+                _ => Ok(()),
+            }
+        })
+        .invariant("restored snapshots", |moment| {
+            let failed = |(id, replica): &(NodeId, &Replica<L, M>)| Some((*id, replica.failure.clone()?));
+            match moment.members.iter().find_map(failed) {
+                Some((id, why)) => Err(format!("{id} cannot restore a snapshot: {why}")),
+                None => Ok(()),
+            }
+        })
+    }
+}
+
+/// Describes how a replica differs from an earlier one after the same command.
+fn difference(first: &super::Told<Applied>, last: &super::Told<Applied>) -> String {
+    let Applied { index, command, response, .. } = &last.event;
+    let command = String::from_utf8_lossy(command);
+    let of = |told: &super::Told<Applied>| (told.by, told.at);
+    let ((one, then), (other, now)) = (of(first), of(last));
+    let what = match first.event.command == last.event.command {
+        false => format!("{} at {one}", String::from_utf8_lossy(&first.event.command)),
+        true if first.event.response != *response => {
+            format!("the response {} at {one}, and {response} at {other}", first.event.response)
+        }
+        true => format!("one state at {one} at {then:?}, and a different one at {other} at {now:?}"),
+    };
+    format!("command {index}, {command}, has {what}")
+}
+
+/// The program on one member: it proposes the world's commands, and reports those that are applied.
+struct Program<L, M> {
+    id: NodeId,
+    initial: Initial<M>,
+    file: SnapshotFile,
+    log: PhantomData<fn() -> L>,
+}
+
+impl<L, M: StateMachine> Service for Program<L, M> {
+    type State = Replica<L, M>;
+    type Request = Bytes;
+    type Event = Applied;
+
+    fn start(&mut self) -> Result<Replica<L, M>, Infallible> {
+        let mut replica = Replica {
+            id: self.id,
+            initial: Arc::clone(&self.initial),
+            machine: (self.initial)(),
+            stored: None,
+            file: Rc::clone(&self.file),
+            staged: Vec::new(),
+            applied: Vec::new(),
+            failure: None,
+            log: PhantomData,
+        };
+        if let Some((stored, snapshot)) = &*self.file.borrow() {
+            replica.stored = Some(stored.clone());
+            replica.restore(snapshot);
+        }
+        Ok(replica)
+    }
+
+    /// Only the last snapshot survives. The log repeats the commands after it.
+    fn crash(&mut self, _: &mut Rng) {}
+
+    fn wipe(&mut self) {
+        self.file.take();
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+
+    fn handle(&mut self, input: ServiceInput<Self>, context: &mut Context<'_, Self>) {
+        if let ServiceInput::Request(command) = input {
+            context.submit(Request::Command(command));
+        }
+    }
+
+    fn flush(&mut self, context: &mut Context<'_, Self>) {
+        context.out.events.append(&mut context.replica.machine_mut().applied);
+    }
+}
+
+/// Storage in memory. A state machine that cannot restore a snapshot violates an invariant instead of
+/// stopping its member.
+impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
+    type Query = ();
+    type Answer = ();
+    type Response = ();
+    type Error = Infallible;
+    type View = Bytes;
+
+    fn apply(&mut self, index: Index, command: Bytes) -> Result<(), Infallible> {
+        let response = format!("{:?}", self.machine.apply(index, &command));
+        let state = self.machine.snapshot();
+        if (index.0 + self.id.0).is_multiple_of(RESTORED_EVERY) {
+            self.restore(&state);
+        }
+        self.applied.push(Applied { index, command, response, state });
+        Ok(())
+    }
+
+    fn query(&mut self, (): ()) -> Result<(), Infallible> {
+        Ok(())
+    }
+
+    fn metadata(&self) -> Result<Option<Stored>, Infallible> {
+        Ok(self.stored.clone())
+    }
+
+    fn commit(&mut self, stored: Stored) -> Result<(), Infallible> {
+        self.stored = Some(stored);
+        Ok(())
+    }
+
+    fn persist(&mut self, _: Ticket) -> Result<(), Infallible> {
+        self.file.replace(self.stored.clone().map(|stored| (stored, self.machine.snapshot())));
+        Ok(())
+    }
+
+    fn view(&mut self) -> Result<Bytes, Infallible> {
+        Ok(self.machine.snapshot().into())
+    }
+
+    /// Returns the whole snapshot as one part.
+    fn read(&self, view: &Bytes, _: &Bytes, _: usize) -> Result<Part, Infallible> {
+        Ok(Part { bytes: view.clone(), next: None })
+    }
+
+    fn stage(&mut self, _: bool, part: Bytes) -> Result<Result<(), String>, Infallible> {
+        self.staged = part.to_vec();
+        Ok(Ok(()))
+    }
+
+    fn unstage(&mut self) {
+        self.staged.clear();
+    }
+
+    fn install(&mut self, stored: Stored) -> Result<(), Infallible> {
+        let snapshot = std::mem::take(&mut self.staged);
+        self.restore(&snapshot);
+        self.stored = Some(stored.clone());
+        self.file.replace(Some((stored, snapshot)));
+        Ok(())
+    }
+}
