@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_protocols::commit::{AbortReason, Decision};
 use synod_protocols::{Describe, NodeId, Rng};
-use synod_server::outside::{Postgres, Timing};
+use synod_server::participants::{Postgres, Timing};
 
 const ACCOUNTS: u64 = 1_000;
 /// Size of the coordinator's log.

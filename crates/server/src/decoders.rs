@@ -5,7 +5,7 @@
 use crate::etcd::session::{ETCD_STORE, Seal};
 use crate::etcd::{is_etcd_database, is_snapshot};
 use crate::outputs::{Planned, check};
-use crate::outside::{Description, Envelope};
+use crate::participants::{Description, Envelope};
 use crate::transactions::read_ops;
 use bytes::Bytes;
 use prost::Message;

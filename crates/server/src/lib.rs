@@ -7,7 +7,7 @@ mod etcd;
 mod http;
 mod listener;
 pub mod outputs;
-pub mod outside;
+pub mod participants;
 mod server;
 mod transactions;
 mod transport;

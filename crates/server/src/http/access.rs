@@ -11,7 +11,7 @@
 
 use super::{Call, leader};
 use crate::etcd::{Access, AskError, Permission, is_access_refusal};
-use crate::outside::Description;
+use crate::participants::Description;
 use crate::transport::http1::ApiError;
 use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, StatusCode};

@@ -7,7 +7,7 @@ use super::level::bad_request;
 use super::openapi::{answer as said, body, elsewhere, operation};
 use super::{Call, access, keys, no_such_path};
 use crate::etcd::Member;
-use crate::outside::{Description, Envelope, KeyspaceThere, To, admitted};
+use crate::participants::{Description, Envelope, RemoteKeyspace, To, admitted};
 use crate::transactions::{self, Transactions, check_key};
 use crate::transport::http1::{ApiError, Content, respond};
 use http::{Method, Response, StatusCode};
@@ -78,7 +78,7 @@ pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<R
             if coordinator != own {
                 return Err(other_cluster("this cluster's coordinator has another id"));
             }
-            check_is_elsewhere(member, participant)?;
+            check_is_remote(member, participant)?;
             (participant, own)
         }
     };
@@ -115,7 +115,7 @@ fn are_commits(messages: &[Message]) -> bool {
 }
 
 /// True if a keyspace that took part in a transaction no longer exists. Ids are never used again.
-async fn is_deleted(member: &Member, there: &KeyspaceThere) -> Result<bool, ApiError> {
+async fn is_deleted(member: &Member, there: &RemoteKeyspace) -> Result<bool, ApiError> {
     let id = SpaceId(there.id.0);
     let exists = || member.state().registry().spaces().any(|space| space.id == id);
     if !exists() {
@@ -138,7 +138,7 @@ async fn keyspace(
     member: &Member,
     own: NodeId,
     coordinator: NodeId,
-    there: &KeyspaceThere,
+    there: &RemoteKeyspace,
 ) -> Result<SpaceId, ApiError> {
     if there.cluster != own {
         return Err(other_cluster("this is not the registered cluster"));
@@ -191,11 +191,11 @@ async fn know(
 }
 
 /// Checks that the sender of a message to the coordinator is not a local participant.
-fn check_is_elsewhere(member: &Member, participant: NodeId) -> Result<(), ApiError> {
+fn check_is_remote(member: &Member, participant: NodeId) -> Result<(), ApiError> {
     let state = member.state();
     let registry = state.registry();
     let is_cluster = |description: &[u8]| {
-        Description::parse(description).is_ok_and(|description| description.elsewhere().is_some())
+        Description::parse(description).is_ok_and(|description| description.remote_keyspace().is_some())
     };
     let is_keyspace = registry.spaces().any(|space| space.id.0 == participant.0);
     let mut outside = registry.outside().filter(|outside| outside.id.0 == participant.0);
@@ -211,11 +211,11 @@ fn check_is_elsewhere(member: &Member, participant: NodeId) -> Result<(), ApiErr
 pub(super) fn paths() -> Value {
     let number = |description: &str| json!({"type": "string", "minLength": 1, "description": description});
     let messages = json!({
-        "type": "array", "maxItems": crate::outside::MESSAGES_MAX, "items": {"type": "string"},
+        "type": "array", "maxItems": crate::participants::MESSAGES_MAX, "items": {"type": "string"},
         "description": "Messages of two-phase commit in Synod's binary format, as base64."
     });
     let reply = json!({
-        "type": "array", "maxItems": crate::outside::ENDPOINTS_MAX, "items": {"type": "string"},
+        "type": "array", "maxItems": crate::participants::ENDPOINTS_MAX, "items": {"type": "string"},
         "description": "Client endpoints of the sender's cluster. A keyspace stores them with its promises."
     });
     let envelope = |keyspace: bool| {

@@ -7,7 +7,7 @@ use super::level::bad_request;
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
 use super::{Call, no_such_path};
 use crate::etcd::Member;
-use crate::outside::{Description, Found, KeyspaceThere, database, find_keyspace};
+use crate::participants::{Description, Found, RemoteKeyspace, database, find_keyspace};
 use crate::transactions::{Seen, Transactions};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Method, Response, StatusCode};
@@ -115,7 +115,7 @@ async fn look(member: &Member, name: &str, description: &mut Description) -> Res
     let mut others = state.registry().outside().filter(|other| other.name != name);
     let is_same = |other: &Outside| {
         let other = Description::parse(&other.description);
-        other.is_ok_and(|other| other.elsewhere().is_some_and(|(known, _)| is_one(&known, &there)))
+        other.is_ok_and(|other| other.remote_keyspace().is_some_and(|(known, _)| is_one(&known, &there)))
     };
     if let Some(other) = others.find(|other| is_same(other)) {
         return Err(cannot(format!(
@@ -127,7 +127,7 @@ async fn look(member: &Member, name: &str, description: &mut Description) -> Res
     Ok(())
 }
 
-fn is_one(left: &KeyspaceThere, right: &KeyspaceThere) -> bool {
+fn is_one(left: &RemoteKeyspace, right: &RemoteKeyspace) -> bool {
     (left.cluster, left.id) == (right.cluster, right.id)
 }
 
@@ -198,7 +198,7 @@ fn shown(outside: &Outside) -> Value {
 fn endpoints() -> Value {
     json!({
         "type": "array", "items": {"type": "string"}, "minItems": 1,
-        "maxItems": crate::outside::ENDPOINTS_MAX,
+        "maxItems": crate::participants::ENDPOINTS_MAX,
         "description": "For a cluster: its client endpoints, such as http://127.0.0.1:2579. Registration adds \
             those of its other members. Messages are sent to no other address."
     })

@@ -7,7 +7,7 @@ use super::openapi::{answer as answered, body, elsewhere, finds_nothing, operati
 use super::{Call, keys, leader, no_such_path};
 use crate::etcd::Member;
 use crate::outputs::{self, Misuse, Planned};
-use crate::outside::{Description, HttpService};
+use crate::participants::{Description, HttpService};
 use crate::transactions::sagas::{self, SagaAsk, SagaError, SagaSeen};
 use crate::transactions::{Transactions, check_key, read_ops};
 use crate::transport::http1::{ApiError, Content, json_response};

@@ -1,8 +1,8 @@
 //! Descriptions of external participants, as stored in the registry.
 
 use super::client::{Base, Credentials};
-use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
 use super::database;
+use super::remote_cluster::{ENDPOINTS_MAX, RemoteKeyspace};
 use crate::etcd::basic_authorization;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    pub(crate) fn of(there: &KeyspaceThere) -> Found {
+    pub(crate) fn of(there: &RemoteKeyspace) -> Found {
         Found { cluster: there.cluster.0.to_string(), id: there.id.0.to_string() }
     }
 }
@@ -146,10 +146,10 @@ impl Description {
     }
 
     /// Returns the keyspace and the endpoints, if this describes a keyspace of another cluster.
-    pub(crate) fn elsewhere(&self) -> Option<(KeyspaceThere, &[String])> {
+    pub(crate) fn remote_keyspace(&self) -> Option<(RemoteKeyspace, &[String])> {
         let Description::Cluster { endpoints, keyspace, found: Some(found), .. } = self else { return None };
         let (cluster, id) = (NodeId(found.cluster.parse().ok()?), NodeId(found.id.parse().ok()?));
-        Some((KeyspaceThere { cluster, id, name: keyspace.clone() }, endpoints))
+        Some((RemoteKeyspace { cluster, id, name: keyspace.clone() }, endpoints))
     }
 
     /// Returns the description as JSON without passwords and tokens.

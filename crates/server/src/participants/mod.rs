@@ -14,25 +14,23 @@
 //! coordinator or orchestrator asks again. An adapter never guesses, and never treats "not found" as "done".
 
 mod client;
-mod cluster;
 mod description;
-mod neighbour;
-mod service;
+mod http;
+mod remote_cluster;
 #[cfg(not(feature = "postgres"))]
 mod without_postgres;
 
-pub(crate) use cluster::admitted;
 pub(crate) use description::{Description, Found};
-pub(crate) use neighbour::find_keyspace;
+pub(crate) use remote_cluster::{admitted, find_keyspace};
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
+pub use self::http::{HttpService, OUTPUT_BYTES_MAX};
 pub use client::{BadUrl, Credentials};
-pub use cluster::{
-    BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, KeyspaceThere, MESSAGES_MAX,
-    MESSAGES_PATH, PeerError, To,
+pub use remote_cluster::{
+    BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH,
+    PeerError, RemoteKeyspace, To,
 };
-pub use service::{HttpService, OUTPUT_BYTES_MAX};
 #[cfg(feature = "postgres")]
 pub use synod_postgres::{Cannot, CannotUrl, Postgres};
 pub use synod_postgres::{Damage, InDoubt, Timing};

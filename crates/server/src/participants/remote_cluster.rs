@@ -8,6 +8,10 @@
 //! to one of the endpoints in `reply`. A participant stores these endpoints durably with its promise, because
 //! it must find its coordinator when in doubt. The protocol tolerates lost, repeated and late messages.
 
+mod discovery;
+
+pub(crate) use discovery::find_keyspace;
+
 use super::client::{BadUrl, Base, Client, Credentials};
 use super::{from_base64, to_base64};
 use bytes::Bytes;
@@ -41,7 +45,7 @@ const REDIRECTS_MAX: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum To {
     /// The participant: a keyspace of the receiving cluster.
-    Keyspace(KeyspaceThere),
+    Keyspace(RemoteKeyspace),
     /// The coordinator. Answers to a coordinator's request have this value too.
     Coordinator,
 }
@@ -49,7 +53,7 @@ pub enum To {
 /// Identifies a keyspace of another cluster. The ids detect a different cluster at the same address, and a
 /// different keyspace with the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyspaceThere {
+pub struct RemoteKeyspace {
     /// Id of the cluster's coordinator, which identifies the cluster.
     pub cluster: NodeId,
     /// Id of the keyspace in its cluster.
@@ -120,7 +124,7 @@ impl fmt::Display for BadEnvelope {
 
 impl std::error::Error for BadEnvelope {}
 
-impl fmt::Display for KeyspaceThere {
+impl fmt::Display for RemoteKeyspace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "keyspace {} of cluster {}", self.id.0, self.cluster.0)
     }
@@ -217,7 +221,7 @@ impl Envelope {
         };
         let to = match written.keyspace {
             Some(WrittenKeyspace { cluster, id, name }) => {
-                To::Keyspace(KeyspaceThere { cluster: node(&cluster)?, id: node(&id)?, name })
+                To::Keyspace(RemoteKeyspace { cluster: node(&cluster)?, id: node(&id)?, name })
             }
             None => To::Coordinator,
         };

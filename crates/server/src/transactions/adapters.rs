@@ -2,7 +2,7 @@
 //! ones from the registry.
 
 use super::host::{Happened, Mailbox};
-use crate::outside::{Description, InDoubt, Postgres, database};
+use crate::participants::{Description, InDoubt, Postgres, database};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! new request. Lost messages are repeated by the process that needs an answer.
 
 use super::host::{Happened, Mailbox};
-use crate::outside::{ClusterPeer, Credentials, Envelope, PeerError, To, admitted};
+use crate::participants::{ClusterPeer, Credentials, Envelope, PeerError, To, admitted};
 use litemap::LiteMap;
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -8,7 +8,7 @@ use super::plan::Planned;
 use super::resolution::{ManualResolution, ManualResolutions};
 use super::sagas::{self, SagaAsk, SagaError, SagaSeen, Sagas};
 use crate::etcd::{Member, ProcessEvent};
-use crate::outside::Damage;
+use crate::participants::Damage;
 use litemap::LiteMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -262,7 +262,7 @@ impl Host {
 
     /// Sends a message to an external participant or another cluster.
     fn send(&mut self, ProcessMessage { from, to, message }: ProcessMessage) {
-        if !self.send_elsewhere(from, to, &message) {
+        if !self.send_to_cluster(from, to, &message) {
             let state = self.member.state();
             self.adapters.send(state.registry(), &self.mailbox, (from, to), message);
         }

@@ -6,7 +6,7 @@
 
 use super::adapters::DatabaseState;
 use super::host::Host;
-use crate::outside::InDoubt;
+use crate::participants::InDoubt;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;

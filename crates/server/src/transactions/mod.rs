@@ -27,21 +27,21 @@
 mod adapters;
 mod clients;
 mod connections;
-mod elsewhere;
 mod host;
 mod inspector;
 mod ops;
 mod plan;
+mod remote_cluster;
 mod resolution;
 pub(crate) mod sagas;
 mod service;
 
-pub(crate) use elsewhere::endpoints;
 #[cfg(test)]
 pub(crate) use inspector::STATES;
 pub(crate) use inspector::{BranchState, Listing, Seen, SeenBranch};
 pub(crate) use ops::{read as read_ops, shown as shown_values};
 pub(crate) use plan::{Branch, Route, RouteChoice, Work, check_key, takes_keys};
+pub(crate) use remote_cluster::endpoints;
 
 use crate::etcd::{AskError, Member};
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use super::{BadRequest, HostedError, OPS_MAX, PARTICIPANTS_MAX};
 use crate::etcd::Member;
-use crate::outside::Description;
+use crate::participants::Description;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::fmt;

@@ -4,7 +4,7 @@ use super::connections::Remote;
 use super::host::{Happened, Host};
 use super::{Transactions, connections};
 use crate::etcd::Member;
-use crate::outside::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
+use crate::participants::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
 use std::time::Duration;
 use synod_etcd::proto::authpb::Scope;
 use synod_protocols::NodeId;
@@ -51,7 +51,7 @@ pub(crate) fn endpoints(member: &Member) -> Vec<String> {
 
 impl Host {
     /// Sends a message to a process of another cluster. Returns false if the receiver is unknown.
-    pub(super) fn send_elsewhere(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
+    pub(super) fn send_to_cluster(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         if self.connections.give(from, to, message) {
             return true;
         }
@@ -77,7 +77,7 @@ impl Host {
         };
         if let Some(outside) = machine.registry().outside().find(|outside| outside.id.0 == to.0) {
             let description = Description::parse(&outside.description).ok()?;
-            let (there, endpoints) = description.elsewhere()?;
+            let (there, endpoints) = description.remote_keyspace()?;
             let own = coordinator_of(self.member.config.cluster_id());
             let token = description.reply_token()?.to_owned();
             let header = header(own, to, To::Keyspace(there), token);

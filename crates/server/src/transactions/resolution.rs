@@ -2,7 +2,7 @@
 
 use super::HostedError;
 use super::{host::Host, inspector};
-use crate::outside::Damage;
+use crate::participants::Damage;
 use litemap::LiteMap;
 use std::rc::Rc;
 use synod_protocols::commit::{Coordinator, Decision, ParticipantEvent, ParticipantRequest, TxnId};

@@ -3,7 +3,7 @@
 use super::clients::Client;
 use super::host::{Happened, Host};
 use super::{HostedError, Transactions, service};
-use crate::outside::{Credentials, Description, HttpService};
+use crate::participants::{Credentials, Description, HttpService};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::HashSet;

@@ -12,8 +12,8 @@ use synod_protocols::commit::{
 };
 use synod_protocols::contract::{Effects, Input, Process, Recovery};
 use synod_protocols::{NodeId, Time, Wire};
-use synod_server::outside::{
-    ClusterPeer, ENVELOPE_BYTES_MAX, Envelope, KeyspaceThere, MESSAGES_MAX, MESSAGES_PATH, PeerError, To,
+use synod_server::participants::{
+    ClusterPeer, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH, PeerError, RemoteKeyspace, To,
 };
 
 const COORDINATOR: NodeId = NodeId(0x7FFF_FFFF_FFFF_FFFF);
@@ -23,8 +23,8 @@ const STAMP: Stamp = Stamp { epoch: 1, floor: TXN };
 /// Timeout of a request to an endpoint. One endpoint never answers.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-fn there() -> KeyspaceThere {
-    KeyspaceThere { cluster: NodeId(99), id: NodeId(7), name: "bank2".into() }
+fn there() -> RemoteKeyspace {
+    RemoteKeyspace { cluster: NodeId(99), id: NodeId(7), name: "bank2".into() }
 }
 
 fn envelope(messages: Vec<Message>) -> Envelope {

@@ -14,7 +14,7 @@ use synod_protocols::commit::{
     Stamp, TxnId, Vote,
 };
 use synod_protocols::{Describe, NodeId, Rng};
-use synod_server::outside::{Cannot, Damage, Postgres, Timing};
+use synod_server::participants::{Cannot, Damage, Postgres, Timing};
 use tokio_postgres::Client;
 
 const COORDINATOR: NodeId = NodeId(0x51);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_protocols::saga::{Failure, Given, Message, Outcome, PauseReason, Plan, SagaId, Step};
-use synod_server::outside::{HttpService, OUTPUT_BYTES_MAX};
+use synod_server::participants::{HttpService, OUTPUT_BYTES_MAX};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);

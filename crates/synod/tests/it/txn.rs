@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId};
 use synod_protocols::{NodeId, Wire};
-use synod_server::outside::{Envelope, KeyspaceThere, MESSAGES_PATH, To};
+use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 
 fn parsed(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -155,7 +155,7 @@ fn order(demo: &Demo, keyspace: &str, message: Message) {
     let envelope = Envelope {
         coordinator: GONE,
         participant: NodeId(7),
-        to: To::Keyspace(KeyspaceThere { cluster, id: NodeId(id), name: keyspace.into() }),
+        to: To::Keyspace(RemoteKeyspace { cluster, id: NodeId(id), name: keyspace.into() }),
         reply: vec!["http://127.0.0.1:1".into()],
         reply_token: String::new(),
         messages: vec![message],

@@ -1,7 +1,7 @@
 //! Identification of another cluster and its keyspace, for registration.
 
-use super::client::{Base, Client, Credentials};
-use super::cluster::{ENDPOINTS_MAX, KeyspaceThere};
+use super::{ENDPOINTS_MAX, RemoteKeyspace};
+use crate::participants::client::{Base, Client, Credentials};
 use http::StatusCode;
 use serde_json::Value;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) async fn find_keyspace(
     name: &str,
     credentials: Credentials,
     timeout: Duration,
-) -> Result<KeyspaceThere, String> {
+) -> Result<RemoteKeyspace, String> {
     let hides_certificate = !credentials.shows_certificate;
     let client = Client::new(credentials);
     let mut advertised = Vec::new();
@@ -70,7 +70,7 @@ pub(crate) async fn find_keyspace(
     }
     let (cluster, _) = cluster.ok_or_else(|| format!("the other cluster does not answer: {why}"))?;
     complete(endpoints, &advertised);
-    Ok(KeyspaceThere { cluster, id: there?, name: name.to_owned() })
+    Ok(RemoteKeyspace { cluster, id: there?, name: name.to_owned() })
 }
 
 /// Adds the advertised endpoints that are missing. Adds none unless all given ones are advertised: a cluster

@@ -5,7 +5,7 @@ use crate::transactions::between::Door;
 use Type::Readwrite;
 use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId};
 use synod_protocols::{NodeId, Wire};
-use synod_server::outside::{Envelope, KeyspaceThere, MESSAGES_PATH, To};
+use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 
 /// Two clusters. The keyspace `bank` of `there` is the participant `far` of `here`, which logs in as `hq`.
 struct Pair {
@@ -59,7 +59,7 @@ impl Pair {
         Envelope {
             coordinator: coordinator_id(&self.here),
             participant: NodeId(far["id"].as_u64().expect("an id")),
-            to: To::Keyspace(KeyspaceThere {
+            to: To::Keyspace(RemoteKeyspace {
                 cluster: found("cluster"),
                 id: found("id"),
                 name: "bank".into(),

@@ -16,7 +16,7 @@ use synod_protocols::contract::{Effects, Input, Process, Recovery};
 use synod_protocols::log::Ticket;
 use synod_protocols::wire::Wire;
 use synod_protocols::{NodeId, Time};
-use synod_server::outside::Postgres;
+use synod_server::participants::Postgres;
 use tokio::sync::{mpsc, oneshot};
 
 /// Log of the coordinator. Clones share it, so it survives the coordinator.

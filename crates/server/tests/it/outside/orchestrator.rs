@@ -11,7 +11,7 @@ use synod_protocols::saga::{
     Config, Event, Message, Orchestrator, Outcome, PauseReason, Plan, Request, SagaId, SagaRecord,
 };
 use synod_protocols::{NodeId, Time};
-use synod_server::outside::HttpService;
+use synod_server::participants::HttpService;
 use tokio::sync::mpsc;
 
 pub struct Host {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 use synod_protocols::commit::{KeyOp, Message, TxnId};
 use synod_protocols::{Describe, Wire};
-use synod_server::outside::{Envelope, MESSAGES_PATH, To};
+use synod_server::participants::{Envelope, MESSAGES_PATH, To};
 
 /// A web server on its own thread. Its handler may block.
 pub(crate) struct Door {

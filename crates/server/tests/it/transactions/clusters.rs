@@ -6,7 +6,7 @@ use crate::outside::web::{Answered, WebRequest};
 use std::time::Duration;
 use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId, Vote};
 use synod_protocols::{NodeId, Wire};
-use synod_server::outside::{Envelope, KeyspaceThere, MESSAGES_PATH, To};
+use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 
 /// Starts a cluster with this name.
 pub(super) fn named(name: &str, count: usize) -> (Cluster, Vec<String>) {
@@ -78,7 +78,7 @@ impl Orders {
     pub(super) fn post(&self, there: &str, message: Message) -> Vec<Message> {
         let id = surely(there, "GET", "/v1/keyspaces/bank2", &Value::Null).json()["id"].as_u64();
         let id = NodeId(id.expect("a number"));
-        let to = To::Keyspace(KeyspaceThere { cluster: coordinator(there), id, name: "bank2".into() });
+        let to = To::Keyspace(RemoteKeyspace { cluster: coordinator(there), id, name: "bank2".into() });
         let Orders { coordinator, participant, reply } = self;
         let reply = vec![reply.clone()];
         let envelope = Envelope {
@@ -171,7 +171,7 @@ fn invalid_participants_are_refused_with_a_reason() {
         change(&mut envelope);
         post(&there[0], &envelope)
     };
-    let keyspace = |envelope: &mut Envelope, change: fn(&mut KeyspaceThere)| match &mut envelope.to {
+    let keyspace = |envelope: &mut Envelope, change: fn(&mut RemoteKeyspace)| match &mut envelope.to {
         To::Keyspace(there) => change(there),
         To::Coordinator => unreachable!("it is for a keyspace"),
     };
@@ -229,7 +229,11 @@ pub(super) fn order(here: &str, there: &str, message: Message) -> Envelope {
     Envelope {
         coordinator: coordinator(here),
         participant: NodeId(known.expect("a number")),
-        to: To::Keyspace(KeyspaceThere { cluster: coordinator(there), id: NodeId(id), name: "bank2".into() }),
+        to: To::Keyspace(RemoteKeyspace {
+            cluster: coordinator(there),
+            id: NodeId(id),
+            name: "bank2".into(),
+        }),
         reply: vec![format!("http://{here}")],
         reply_token: String::new(),
         messages: vec![message],
@@ -334,7 +338,7 @@ fn a_deleted_keyspace_acknowledges_a_repeated_commit() {
     let id = surely(&there[0], "GET", "/v1/keyspaces/bank2", &Value::Null).json()["id"].as_u64();
     let id = NodeId(id.expect("a number"));
     assert_eq!(surely(&there[0], "DELETE", "/v1/keyspaces/bank2?force=true", &Value::Null).status, 200);
-    let to = To::Keyspace(KeyspaceThere { cluster: coordinator(&there[0]), id, name: "bank2".into() });
+    let to = To::Keyspace(RemoteKeyspace { cluster: coordinator(&there[0]), id, name: "bank2".into() });
     let txn = TxnId { coordinator: NodeId(u64::MAX >> 1), epoch: 1, number: 1 };
     let messages =
         vec![Message::Decide { stamp: Stamp { epoch: 1, floor: txn }, txn, decision: Decision::Commit }];

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use synod_protocols::commit::{Decision, Message, Stamp, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
-use synod_server::outside::Envelope;
+use synod_server::participants::Envelope;
 
 on_every_protocol! {
     a_saga_completes_after_a_restart_of_all_members;

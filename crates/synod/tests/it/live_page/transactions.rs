@@ -7,7 +7,7 @@ use serde_json::Value;
 use synod_browser::{Browser, Page};
 use synod_protocols::commit::{KeyOp, Message, Stamp, TxnId, Vote};
 use synod_protocols::{NodeId, Wire};
-use synod_server::outside::{Envelope, KeyspaceThere, MESSAGES_PATH, To};
+use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 
 fn with_banks(browser: &Browser, demo: &Demo) -> Page {
     let mut page = opened(browser, demo, "transactions");
@@ -155,7 +155,7 @@ fn leave_in_doubt(demo: &Demo) -> TxnId {
             let envelope = Envelope {
                 coordinator: txn.coordinator,
                 participant: NodeId(3),
-                to: To::Keyspace(KeyspaceThere {
+                to: To::Keyspace(RemoteKeyspace {
                     cluster: NodeId(cluster & (u64::MAX >> 1)),
                     id: NodeId(space["id"].as_u64().expect("a number")),
                     name: "bank1".into(),
