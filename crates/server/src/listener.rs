@@ -1,16 +1,17 @@
-//! The client port of a member with etcd's API. It serves gRPC, and passes HTTP/1.1 to the layer above.
+//! The client port of a member with etcd's API. It serves gRPC and HTTP/1.1.
 
 mod secure;
 
 use crate::etcd::{Calls, Member, api, audit, auto_compaction, disk_alarm, stall, sweep};
+use crate::http;
+use crate::transactions::Transactions;
 use crate::transport::{Caller, ClientConnection};
-use futures_util::future::LocalBoxFuture;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_runtime::base::tls::{PortTls, Stream, client_port};
-use synod_runtime::base::{Config, Error, close_when_silent, raise_file_limit, spawn_local};
-use synod_runtime::runtime::{Listener, Log, Running, Waits, listen};
+use synod_runtime::base::{Config, Error, close_when_silent, spawn_local};
+use synod_runtime::runtime::{Listener, Waits, listen};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -23,34 +24,11 @@ const CLIENT_IDLE: Duration = Duration::from_secs(30);
 /// Interval between keep-alives to a client.
 const CLIENT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The HTTP API of a running member.
-pub(crate) trait HttpApi {
-    /// Answers the requests of one connection.
-    fn serve<'a>(&'a self, stream: Stream, client: &'a Rc<ClientConnection>) -> LocalBoxFuture<'a, ()>;
-}
-
 /// The client port, before it is opened.
-#[derive(Clone, Copy)]
-pub(crate) struct ClientPort {
-    /// Tells a client that the member has not started, with the reason.
-    pub reject: fn(Stream, String) -> LocalBoxFuture<'static, ()>,
-    /// Starts the HTTP API of a member.
-    pub start_http: fn(&Rc<Member>) -> Rc<dyn HttpApi>,
-}
-
-impl ClientPort {
-    /// Starts a member with this port, see [`Running::begin`].
-    // Inlined, the whole member would be compiled in the caller's crate, which may not be optimised.
-    #[inline(never)]
-    pub(crate) fn start(self, config: Config, log: Log) -> Result<Running, Error> {
-        raise_file_limit(config.client_connections_max);
-        Running::begin(config, log, move |config| (Calls::new(config), self))
-    }
-}
+pub(crate) struct ClientPort;
 
 /// The open client port, and its TLS configuration if it uses TLS.
 pub(crate) struct OpenPort {
-    port: ClientPort,
     listener: TcpListener,
     tls: Option<Rc<PortTls>>,
 }
@@ -62,21 +40,21 @@ impl Listener<Calls> for ClientPort {
         let tls = client_port(&config.client_transport_security)
             .map_err(|why| Error::Config(vec![format!("clients: {why}")]))?;
         let (listener, address) = listen(config.client_address(), "clients").await?;
-        Ok((OpenPort { port: self, listener, tls: tls.map(Rc::new) }, Some(address)))
+        Ok((OpenPort { listener, tls: tls.map(Rc::new) }, Some(address)))
     }
 
-    async fn reject(OpenPort { port, listener, tls }: &OpenPort, waits: &Waits) {
+    async fn reject(OpenPort { listener, tls }: &OpenPort, waits: &Waits) {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
-                    let (port, tls, waits) = (*port, tls.clone(), waits.borrow().clone());
+                    let (tls, waits) = (tls.clone(), waits.borrow().clone());
                     let answer = async move {
                         let stream = match tls {
                             Some(tls) => secure::begin_before_start(&tls, stream).await,
                             None => Some(Stream::Plain(stream)),
                         };
                         if let Some(stream) = stream {
-                            (port.reject)(stream, waits).await;
+                            http::reject(stream, waits).await;
                         }
                     };
                     tokio::task::spawn_local(timeout(REJECT_TIMEOUT, answer));
@@ -92,12 +70,12 @@ impl Listener<Calls> for ClientPort {
         spawn_local(disk_alarm::watch(Rc::clone(member)));
         spawn_local(sweep::run(Rc::clone(member)));
         spawn_local(stall::watch(Rc::clone(member)));
-        spawn_local(accept_clients(Rc::clone(member), (open.port.start_http)(member), open));
+        spawn_local(accept_clients(Rc::clone(member), Transactions::start(member), open));
     }
 }
 
 /// Accepts client connections, forever.
-async fn accept_clients(member: Rc<Member>, http: Rc<dyn HttpApi>, open: OpenPort) {
+async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
     let OpenPort { listener, tls, .. } = open;
     let clients = Rc::clone(&member.service().clients);
     loop {
@@ -107,12 +85,12 @@ async fn accept_clients(member: Rc<Member>, http: Rc<dyn HttpApi>, open: OpenPor
                     continue;
                 }
                 let Some(admitted) = clients.admit(address.ip()) else { continue };
-                let (member, http, tls) = (Rc::clone(&member), Rc::clone(&http), tls.clone());
+                let (member, transactions, tls) = (Rc::clone(&member), transactions.clone(), tls.clone());
                 spawn_local(async move {
                     // A connection without a request is idle, also before and during its handshake.
                     tokio::select! {
                         () = admitted.must_close() => {}
-                        () = serve_client(&member, &*http, tls.as_deref(), stream, admitted.client()) => {}
+                        () = serve_client(&member, &transactions, tls.as_deref(), stream, admitted.client()) => {}
                     }
                 });
             }
@@ -125,7 +103,7 @@ async fn accept_clients(member: Rc<Member>, http: Rc<dyn HttpApi>, open: OpenPor
 /// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.
 async fn serve_client(
     member: &Rc<Member>,
-    http: &dyn HttpApi,
+    transactions: &Transactions,
     tls: Option<&PortTls>,
     stream: TcpStream,
     client: &Rc<ClientConnection>,
@@ -149,7 +127,7 @@ async fn serve_client(
             let caller = Caller::new(&stream, client);
             api::serve(member, stream, &caller).await;
         }
-        Some((stream, false)) => http.serve(stream, client).await,
+        Some((stream, false)) => http::serve(transactions, stream, client).await,
         None => {}
     }
 }

@@ -1,15 +1,10 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
-use crate::http;
-use crate::listener::{ClientPort, HttpApi};
-use crate::transactions::Transactions;
-use crate::transport::ClientConnection;
-use futures_util::future::LocalBoxFuture;
+use crate::etcd::Calls;
+use crate::listener::ClientPort;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::rc::Rc;
-use synod_runtime::base::tls::Stream;
-use synod_runtime::base::{Config, Error, LogMessage};
+use synod_runtime::base::{Config, Error, LogMessage, raise_file_limit};
 use synod_runtime::runtime::{Log, Running, Stop};
 
 /// A running member that serves the etcd v3 API. Dropping it stops the member like [`Server::stop`].
@@ -45,11 +40,8 @@ impl Server {
     }
 
     fn begin(config: Config, log: Log) -> Result<Server, Error> {
-        let port = ClientPort {
-            reject: |stream, waits| Box::pin(http::reject(stream, waits)),
-            start_http: |member| Rc::new(Transactions::start(member)),
-        };
-        let running = port.start(config, log)?;
+        raise_file_limit(config.client_connections_max);
+        let running = Running::begin(config, log, |config| (Calls::new(config), ClientPort))?;
         let clients = running.addresses.clients.expect("the API has an address");
         Ok(Server { running, clients })
     }
@@ -89,11 +81,5 @@ impl Server {
     pub fn stop(mut self) -> Result<(), Error> {
         self.running.stop_handle().stop();
         self.running.join()
-    }
-}
-
-impl HttpApi for Transactions {
-    fn serve<'a>(&'a self, stream: Stream, client: &'a Rc<ClientConnection>) -> LocalBoxFuture<'a, ()> {
-        Box::pin(http::serve(self, stream, client))
     }
 }

@@ -39,12 +39,14 @@ pub(super) enum Keys<'a> {
 /// Checks a request before its handler runs.
 pub(super) async fn admit(call: &Call) -> Result<(), ApiError> {
     permit_route(call).await?;
-    let path: Vec<&str> = call.path.iter().map(String::as_str).collect();
-    match path.as_slice() {
-        _ if call.method == Method::GET => return Ok(()),
-        // Faults must be removable without a quorum. Keyspaces on the log catch up by themselves.
-        ["fault"] | ["keyspaces", _, _, ..] => return Ok(()),
-        ["keyspaces", _] => {}
+    let (method, path) = call.route.name.split_once(' ').unwrap_or_default();
+    match path {
+        _ if method == Method::GET => return Ok(()),
+        // Faults must be removable without a quorum.
+        "/fault" => return Ok(()),
+        "/v1/keyspaces/{keyspace}" => {}
+        // Keyspaces on the log catch up by themselves.
+        _ if path.starts_with("/v1/keyspaces/") => return Ok(()),
         _ => leader::redirect(&call.client.member, call)?,
     }
     catch_up(call).await?;
@@ -64,8 +66,8 @@ pub(super) async fn permit_route(call: &Call) -> Result<(), ApiError> {
         return Ok(());
     }
     let prefix = call.query_bytes("prefix").unwrap_or_default();
-    let keys = call.segments.get(3).map_or(Keys::Prefix(&prefix), |key| Keys::One(key));
-    permit_keys(call, &call.path[1], keys, Type::Read).await
+    let keys = call.key().map_or(Keys::Prefix(&prefix), |key| Keys::One(key));
+    permit_keys(call, call.parameter("keyspace"), keys, Type::Read).await
 }
 
 /// Waits until this member knows all users and roles that existed when the request arrived.

@@ -136,7 +136,7 @@ mod tests {
     fn every_code_is_listed_once_and_in_order() {
         assert!(CODES.is_sorted_by(|(one, _), (next, _)| one < next));
         let mut found = Vec::new();
-        for layer in ["src/http", "src/transactions", "../member/src"] {
+        for layer in ["src/http", "src/transactions", "src/etcd", "src/transport"] {
             visit(&Path::new(env!("CARGO_MANIFEST_DIR")).join(layer), &mut found);
         }
         assert!(found.len() > 40, "only {} codes were found in the sources", found.len());

@@ -1,8 +1,8 @@
 //! Health checks `/livez`, `/readyz` and `/health`, with the same parameters and responses as in etcd.
 
-use super::Call;
 #[cfg(test)]
 use super::openapi::{answer, operation, page, query_parameter};
+use super::{Answer, Call};
 use crate::etcd::Member;
 use crate::transport::http1::{Content, json_response, text};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -30,19 +30,20 @@ fn reads_locally(found: Readiness) -> bool {
 
 /// Handles `/livez`, which succeeds whenever the process responds. Failures found by the other checks cannot
 /// be fixed by a restart.
-pub(super) fn livez(call: &Call) -> Response<Content> {
-    report(call, &[("process", None)])
+pub(super) async fn livez(call: &Call) -> Answer {
+    Ok(report(call, &[("process", None)]))
 }
 
 /// Handles `/readyz`: checks if the member can serve clients. An alarm about disk space does not count: it is
 /// the same on all members, and a load balancer would block the deletions that free space.
-pub(super) fn readyz(member: &Member, call: &Call) -> Response<Content> {
+pub(super) async fn readyz(call: &Call) -> Answer {
+    let member = call.member();
     let found = member.readiness();
     let mut checks =
         Vec::from(CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))));
     checks.push(("state_storage", crate::etcd::stall::stall(member)));
     checks.push(("keyspaces", member.weak().missing_data()));
-    report(call, &checks)
+    Ok(report(call, &checks))
 }
 
 /// Reports one line per check, with the reason of a failure. If all succeed, the lines are included only with

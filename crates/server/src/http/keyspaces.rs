@@ -3,11 +3,11 @@
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
-use super::{Call, no_such_path};
+use super::{Answer, Call};
 use crate::etcd::Member;
 use crate::etcd::session::draw_secret;
 use crate::transport::http1::{ApiError, Content, json_response};
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::rc::Rc;
@@ -22,33 +22,43 @@ struct Create {
     model: String,
 }
 
-pub(super) async fn answer(member: &Rc<Member>, call: &Call) -> Result<Response<Content>, ApiError> {
-    let path: Vec<&str> = call.path.iter().skip(1).map(String::as_str).collect();
-    match (&call.method, path.as_slice()) {
-        (&Method::GET, []) => {
-            reached(member).await?;
-            let state = member.state();
-            let spaces: Vec<Value> = state.registry().spaces().map(shown).collect();
-            Ok(json_response(StatusCode::OK, &json!({"keyspaces": spaces})))
-        }
-        (&Method::GET, [name]) => {
-            let mut answer = shown(&find(member, name).await?);
-            let members = member.members();
-            let names: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
-            answer["members"] = names.into();
-            Ok(json_response(StatusCode::OK, &answer))
-        }
-        (&Method::PUT, [name]) => {
-            let create: Create = call.json(r#"{"model":"causal"}"#)?;
-            let model = create.model.parse().map_err(|why| bad_request("consistency-unknown", why))?;
-            let was_there = known(member, name).is_ok();
-            let space = make(member, name, model).await?;
-            let status = if was_there { StatusCode::OK } else { StatusCode::CREATED };
-            Ok(json_response(status, &shown(&space)))
-        }
-        (&Method::DELETE, [name]) => drop_space(member, call, name).await,
-        _ => Err(no_such_path(call)),
-    }
+/// Lists the keyspaces.
+pub(super) async fn list(call: &Call) -> Answer {
+    let member = call.member();
+    reached(member).await?;
+    let state = member.state();
+    let spaces: Vec<Value> = state.registry().spaces().map(shown).collect();
+    Ok(json_response(StatusCode::OK, &json!({"keyspaces": spaces})))
+}
+
+/// Shows a keyspace.
+pub(super) async fn show(call: &Call) -> Answer {
+    let member = call.member();
+    let name = call.parameter("keyspace");
+    let mut answer = shown(&find(member, name).await?);
+    let members = member.members();
+    let names: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
+    answer["members"] = names.into();
+    Ok(json_response(StatusCode::OK, &answer))
+}
+
+/// Creates a keyspace, unless it exists.
+pub(super) async fn create(call: &Call) -> Answer {
+    let member = call.member();
+    let name = call.parameter("keyspace");
+    let create: Create = call.json(r#"{"model":"causal"}"#)?;
+    let model = create.model.parse().map_err(|why| bad_request("consistency-unknown", why))?;
+    let was_there = known(member, name).is_ok();
+    let space = make(member, name, model).await?;
+    let status = if was_there { StatusCode::OK } else { StatusCode::CREATED };
+    Ok(json_response(status, &shown(&space)))
+}
+
+/// Drops a keyspace.
+pub(super) async fn delete(call: &Call) -> Answer {
+    let member = call.member();
+    let name = call.parameter("keyspace");
+    drop_space(member, call, name).await
 }
 
 async fn drop_space(member: &Rc<Member>, call: &Call, name: &str) -> Result<Response<Content>, ApiError> {

@@ -5,12 +5,12 @@ use super::keyspaces::{change, find, reached};
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, elsewhere, operation};
-use super::{Call, access, keys, no_such_path};
+use super::{Answer, Call, access, keys};
 use crate::etcd::Member;
 use crate::participants::{Description, Envelope, RemoteKeyspace, To, admitted};
-use crate::transactions::{self, Transactions, check_key};
-use crate::transport::http1::{ApiError, Content, respond};
-use http::{Method, Response, StatusCode};
+use crate::transactions::{self, check_key};
+use crate::transport::http1::{ApiError, respond};
+use http::StatusCode;
 #[cfg(test)]
 use serde_json::{Value, json};
 use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
@@ -18,11 +18,9 @@ use synod_protocols::{NodeId, Wire};
 use synod_replica::processes::{COORDINATOR_MIN, coordinator_of};
 use synod_replica::spaces::{Command, Contact, SpaceId};
 
-pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
-    let member = &transactions.member;
-    if (&call.method, call.path.get(1).map(String::as_str)) != (&Method::POST, Some("messages")) {
-        return Err(no_such_path(call));
-    }
+/// Delivers the messages of a coordinator or a participant in another cluster.
+pub(super) async fn deliver(call: &Call) -> Answer {
+    let (transactions, member) = (&call.transactions, call.member());
     let Envelope { coordinator, participant, to, reply, reply_token, messages } =
         Envelope::decode(&call.body).map_err(|why| ApiError::malformed(why.to_string()))?;
     let admit = |message| admitted(coordinator, to == To::Coordinator, message);

@@ -1,8 +1,9 @@
 //! The HTTP API of a member, on the client port.
 //!
-//! The OpenAPI document at `/openapi.json` ([`openapi`]) defines all paths, except those of etcd's JSON API
-//! ([`gateway`]). Requests that it does not contain are refused early. Each area has its own file, with
-//! `paths()` for the document and `answer` for the requests. [`access`] checks permissions.
+//! [`routes`] maps each path to its handler. The OpenAPI document at `/openapi.json` ([`openapi`]) defines all
+//! paths, except those of etcd's JSON API ([`gateway`]). Requests that it does not contain are refused early.
+//! Each area has its own file, with its handlers and with `paths()` for the document. [`access`] checks
+//! permissions.
 
 mod access;
 #[cfg(test)]
@@ -21,22 +22,23 @@ mod observe;
 mod openapi;
 mod origin;
 mod participants;
+mod routes;
 mod sagas;
 mod transactions;
 
-use crate::etcd::api::VERSION;
 use crate::etcd::{Access, AskError, Audited, Client, Credentials, Member, Route, session as session_text};
 use crate::transactions::Transactions;
-use crate::transport::http1::{self, ApiError, Content, body, json_response, respond};
+use crate::transport::http1::{self, ApiError, Content, body};
 use crate::transport::{Caller, ClientConnection, policy};
+use axum::body::Body;
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use send_wrapper::SendWrapper;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use std::convert::Infallible;
 use std::rc::Rc;
 use synod_replica::{ClientError, Readiness};
@@ -51,14 +53,27 @@ const JSON_FACTOR: usize = 2;
 /// Additional size that a JSON body may have, in bytes.
 const JSON_OVERHEAD_BYTES: usize = 64 << 10;
 
+/// Result of a handler.
+type Answer = Result<Response<Content>, ApiError>;
+
+/// The client connection of a request. Handlers never leave the member's thread, but `axum` needs `Send`.
+type Connection = SendWrapper<Rc<(Transactions, Caller)>>;
+
 /// Serves a client connection until it closes.
 pub(crate) async fn serve(transactions: &Transactions, stream: Stream, client: &Rc<ClientConnection>) {
     let config = &transactions.member.config;
     let bounds = (body_bytes_max(config), config.answer_timeout);
-    let caller = &Caller::new(&stream, client);
-    http1::serve(stream, client, &policy(config), bounds, async |request, page| match page {
-        None => answer(transactions, caller, request).await,
-        Some(page) => answer_page(transactions, caller, request, page).await,
+    let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client))));
+    http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
+        if let Some(page) = page.clone().filter(|_| origin::is_preflight(&request)) {
+            return origin::preflight(&request, page);
+        }
+        request.extensions_mut().insert(connection.clone());
+        let mut response = routes::dispatch(request).await;
+        if let Some(page) = page {
+            origin::allow(response.headers_mut(), page);
+        }
+        response
     })
     .await;
 }
@@ -85,30 +100,14 @@ pub(crate) async fn reject(stream: Stream, waits: String) {
     let _ = http.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
 }
 
-/// Responds to a web page from an allowed origin.
-async fn answer_page(
-    transactions: &Transactions,
-    caller: &Caller,
-    request: Request<Incoming>,
-    page: HeaderValue,
+/// Parses a request to the route `path`, checks its permission, runs its handler and audits the result.
+async fn handle(
+    connection: &Connection,
+    path: &'static str,
+    request: Request<Body>,
+    handler: impl AsyncFn(&Call) -> Answer,
 ) -> Response<Content> {
-    if origin::is_preflight(&request) {
-        return origin::preflight(&request, page);
-    }
-    let mut response = answer(transactions, caller, request).await;
-    origin::allow(response.headers_mut(), page);
-    response
-}
-
-async fn answer(
-    transactions: &Transactions,
-    caller: &Caller,
-    request: Request<Incoming>,
-) -> Response<Content> {
-    if gateway::routes::has(request.uri().path()) {
-        return gateway::answer(&transactions.member, caller, request).await;
-    }
-    let call = match taken_apart(&transactions.member, caller, request).await {
+    let call = match parse(connection, path, request).await {
         Ok(call) => call,
         Err(error) => return error.response(),
     };
@@ -117,7 +116,7 @@ async fn answer(
     // The query may contain anything, also a secret that was sent by mistake.
     let path = call.target.split('?').next().unwrap_or_default();
     let audited = Audited::begin(&call.client, call.route.name, is_admin, path.to_owned());
-    let answer = permitted(transactions, &call).await;
+    let answer = permitted(&call, handler).await;
     match &answer {
         Ok(response) if response.status().is_success() => audited.end(None),
         Ok(response) => audited.end(Some(&response.status().to_string())),
@@ -129,9 +128,9 @@ async fn answer(
 }
 
 /// Executes a request if its user may make it.
-async fn permitted(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
+async fn permitted(call: &Call, handler: impl AsyncFn(&Call) -> Answer) -> Answer {
     access::admit(call).await?;
-    let answer = routed(transactions, call).await;
+    let answer = handler(call).await;
     if call.method == Method::GET {
         access::permit_route(call).await?;
     }
@@ -140,16 +139,14 @@ async fn permitted(transactions: &Transactions, call: &Call) -> Result<Response<
 
 /// A parsed API request.
 struct Call {
+    transactions: Transactions,
     client: Client,
     route: Route,
     method: Method,
     /// Path and query as received.
     target: String,
-    /// Path segments, decoded, without the leading `v1`. Only keys can contain bytes that are not UTF-8; use
-    /// `segments` for them.
-    path: Vec<String>,
-    /// Path segments as bytes.
-    segments: Vec<Bytes>,
+    /// Path parameters, decoded: as bytes, and as text. Only keys can contain bytes that are not UTF-8.
+    parameters: Vec<(&'static str, Bytes, String)>,
     /// Query parameters, decoded.
     query: Vec<(String, Bytes)>,
     headers: HeaderMap,
@@ -157,6 +154,20 @@ struct Call {
 }
 
 impl Call {
+    fn member(&self) -> &Rc<Member> {
+        &self.client.member
+    }
+
+    /// Returns a parameter of the route's path as text.
+    fn parameter(&self, name: &str) -> &str {
+        self.parameters.iter().find(|(known, ..)| *known == name).map_or("", |(_, _, text)| text)
+    }
+
+    /// Returns the key in the path, if the route has one.
+    fn key(&self) -> Option<&Bytes> {
+        self.parameters.iter().find(|(known, ..)| *known == "key").map(|(_, bytes, _)| bytes)
+    }
+
     /// Returns a query parameter as text.
     fn query(&self, name: &str) -> Option<&str> {
         let (_, value) = self.query.iter().find(|(key, _)| key == name)?;
@@ -181,14 +192,22 @@ impl Call {
 }
 
 /// Parses a request, and checks it against the OpenAPI document.
-async fn taken_apart(
-    member: &Rc<Member>,
-    caller: &Caller,
-    request: Request<Incoming>,
+async fn parse(
+    connection: &Connection,
+    path: &'static str,
+    request: Request<Body>,
 ) -> Result<Call, ApiError> {
+    let (transactions, caller) = &***connection;
+    let member = &transactions.member;
     let (parts, incoming) = request.into_parts();
-    let path = parts.uri.path().trim_start_matches('/');
-    let mut segments = path.split('/').map(|part| decoded(part, false)).collect::<Result<Vec<_>, _>>()?;
+    // The extractors of `axum` accept only UTF-8.
+    let mut parameters = Vec::new();
+    for (pattern, segment) in path.split('/').zip(parts.uri.path().split('/')) {
+        if let Some(name) = pattern.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
+            let bytes = decoded(segment, false)?;
+            parameters.push((name, bytes.clone(), String::from_utf8_lossy(&bytes).into_owned()));
+        }
+    }
     let pairs = parts.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
     let query = pairs.map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -196,73 +215,30 @@ async fn taken_apart(
         Ok::<_, ApiError>((name, decoded(value, true)?))
     });
     let query = query.collect::<Result<Vec<_>, _>>()?;
-    let route = openapi::check(&parts.method, &segments, &query)?;
+    let route = openapi::check(&parts.method, path, &query)?;
     let bytes_max = match path {
-        "fault" => FAULT_BYTES_MAX,
+        "/fault" => FAULT_BYTES_MAX,
         _ => body_bytes_max(&member.config),
     };
     let target = parts.uri.path_and_query().map_or_else(String::new, ToString::to_string);
-    if segments.first().is_some_and(|first| first == "v1") {
-        // The API depends on the replicated state, which a damaged member no longer receives.
-        if member.readiness() == Readiness::Abstaining {
-            return Err(AskError::Replica(ClientError::Damaged).into());
-        }
-        segments.remove(0);
+    // The API depends on the replicated state, which a damaged member no longer receives.
+    if path.starts_with("/v1/") && member.readiness() == Readiness::Abstaining {
+        return Err(AskError::Replica(ClientError::Damaged).into());
     }
-    let path = segments.iter().map(|part| String::from_utf8_lossy(part).into_owned()).collect();
     let body = body(incoming, bytes_max, member.config.answer_timeout).await?;
     let credentials = Credentials::new(caller, parts.headers.get(AUTHORIZATION));
     let client = Client { member: Rc::clone(member), credentials };
     Ok(Call {
+        transactions: transactions.clone(),
         client,
         route,
         method: parts.method,
         target,
-        path,
-        segments,
+        parameters,
         query,
         headers: parts.headers,
         body,
     })
-}
-
-/// Dispatches a request to its handler.
-async fn routed(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
-    let member = &transactions.member;
-    let path: Vec<&str> = call.path.iter().map(String::as_str).collect();
-    let grows = matches!(
-        (&call.method, path.as_slice()),
-        (&Method::PUT, ["keyspaces" | "participants", ..])
-            | (&Method::POST, ["keyspaces", _, "batch"] | ["transactions"] | ["sagas"])
-    );
-    if grows && crate::etcd::disk_alarm::is_out_of_space(member) {
-        return Err(AskError::Replica(ClientError::DiskFull).into());
-    }
-    Ok(match path.as_slice() {
-        ["keyspaces", _, "keys" | "batch", ..] => keys::answer(transactions, call).await?,
-        ["keyspaces", ..] => keyspaces::answer(member, call).await?,
-        ["participant", ..] => messages::answer(transactions, call).await?,
-        ["participants", ..] => participants::answer(transactions, call).await?,
-        ["transactions", ..] => transactions::answer(transactions, call).await?,
-        ["sagas", ..] => sagas::answer(transactions, call).await?,
-        ["openapi.json"] => respond(StatusCode::OK, "application/json", openapi::text().to_owned()),
-        ["health"] => health::health(member, call),
-        ["livez"] => health::livez(call),
-        ["readyz"] => health::readyz(member, call),
-        ["version"] => json_response(
-            StatusCode::OK,
-            &json!({"etcdserver": VERSION, "etcdcluster": "3.4.0", "synod": env!("CARGO_PKG_VERSION")}),
-        ),
-        ["status"] => json_response(StatusCode::OK, &observe::status(member)),
-        ["metrics"] => respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(member)),
-        ["events"] => observe::events(call),
-        ["fault"] => fault::fault(member, &call.body),
-        _ => return Err(no_such_path(call)),
-    })
-}
-
-fn no_such_path(call: &Call) -> ApiError {
-    openapi::no_such_path(&call.method, &call.target)
 }
 
 /// Decodes percent-encoded text. In a query, a plus sign is a space.

@@ -105,7 +105,7 @@ pub(super) fn events(call: &Call) -> Response<Content> {
             () = forward => {}
         }
     });
-    let mut response = Response::new(Content::Events(receiver));
+    let mut response = Response::new(Content::stream(receiver));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response

@@ -2,8 +2,8 @@
 //!
 //! Every request is checked against it, so no path, method or parameter is undocumented.
 //!
-//! A test assembles it from the descriptions in each area's file. In the server, they would be 5 % of this
-//! crate's generated code. After a change of a description, this command writes the document:
+//! A test assembles it from the descriptions in each area's file. After a change of a description,
+//! this command writes the document:
 //!
 //! ```text
 //! SYNOD_BLESS=1 cargo test -p synod-server openapi
@@ -36,13 +36,9 @@ struct Document {
 
 /// A path of the document.
 struct Path {
-    parts: Vec<Part>,
+    /// The path with its parameters, such as `/v1/sagas/{id}`.
+    pattern: String,
     operations: Vec<Operation>,
-}
-
-enum Part {
-    Is(String),
-    Parameter,
 }
 
 struct Operation {
@@ -64,31 +60,13 @@ pub(super) fn text() -> &'static str {
     &DOCUMENT.text
 }
 
-/// Checks a request's path, method and query parameters against the document. `segments` are the parts of the
-/// path. Returns the route, with its permission.
-pub(super) fn check(
-    method: &Method,
-    segments: &[Bytes],
-    query: &[(String, Bytes)],
-) -> Result<Route, ApiError> {
-    let path = DOCUMENT.paths.iter().find(|path| path.fits(segments));
-    let target = || {
-        let parts: Vec<_> = segments.iter().map(|part| String::from_utf8_lossy(part)).collect();
-        format!("/{}", parts.join("/"))
-    };
-    let path = path.ok_or_else(|| no_such_path(method, &target()))?;
-    let Some(operation) = path.operations.iter().find(|operation| operation.method == *method) else {
-        let methods: Vec<&str> = path.operations.iter().map(|operation| operation.method.as_str()).collect();
-        let methods = methods.join(", ");
-        let why = format!("{method} is not supported for {}: use {methods}", shorten(&target()));
-        let error = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", why);
-        return Err(match HeaderValue::from_str(&methods) {
-            Ok(methods) => error.with_header(ALLOW, methods),
-            Err(_) => error,
-        });
-    };
+/// Checks a request's method and query parameters against the document. `pattern` is the path of its route.
+/// Returns the route, with its permission.
+pub(super) fn check(method: &Method, pattern: &str, query: &[(String, Bytes)]) -> Result<Route, ApiError> {
+    let operation = operations(pattern).iter().find(|operation| operation.method == *method);
+    let operation = operation.ok_or_else(|| method_not_allowed(method, pattern))?;
     // Monitoring tools may add parameters to the paths outside of `/v1`.
-    if segments.first().is_none_or(|first| first != "v1") {
+    if !pattern.starts_with("/v1/") {
         return Ok(operation.route);
     }
     for (name, value) in query {
@@ -108,6 +86,25 @@ pub(super) fn check(
     Ok(operation.route)
 }
 
+fn operations(pattern: &str) -> &'static [Operation] {
+    DOCUMENT.paths.iter().find(|path| path.pattern == pattern).map_or(&[], |path| &path.operations)
+}
+
+/// Creates the error for a method that the document does not have for this path.
+pub(super) fn method_not_allowed(method: &Method, pattern: &str) -> ApiError {
+    let methods: Vec<&str> = operations(pattern).iter().map(|operation| operation.method.as_str()).collect();
+    if methods.is_empty() {
+        return no_such_path(method, pattern);
+    }
+    let methods = methods.join(", ");
+    let why = format!("{method} is not supported for {pattern}: use {methods}");
+    let error = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", why);
+    match HeaderValue::from_str(&methods) {
+        Ok(methods) => error.with_header(ALLOW, methods),
+        Err(_) => error,
+    }
+}
+
 /// Creates the error for an unknown path.
 pub(super) fn no_such_path(method: &Method, target: &str) -> ApiError {
     let hint = match target.contains("/keys/") {
@@ -124,11 +121,6 @@ fn shorten(text: &str) -> String {
 
 impl Path {
     fn of(path: &str, item: &Value) -> Path {
-        let part = |part: &str| match part.starts_with('{') {
-            true => Part::Parameter,
-            false => Part::Is(part.to_owned()),
-        };
-        let parts = path.trim_start_matches('/').split('/').map(part).collect();
         let operation = |(method, operation): (&String, &Value)| {
             let method = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).ok()?;
             // An operation without a permission is not served.
@@ -138,15 +130,8 @@ impl Path {
             let parameters = parameters.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()));
             Some(Operation { method, route, parameters: parameters.collect() })
         };
-        Path { parts, operations: item.as_object().into_iter().flatten().filter_map(operation).collect() }
-    }
-
-    fn fits(&self, segments: &[Bytes]) -> bool {
-        let fits = |(part, segment): (&Part, &Bytes)| match part {
-            Part::Is(text) => segment == text.as_bytes(),
-            Part::Parameter => true,
-        };
-        self.parts.len() == segments.len() && self.parts.iter().zip(segments).all(fits)
+        let operations = item.as_object().into_iter().flatten().filter_map(operation).collect();
+        Path { pattern: path.to_owned(), operations }
     }
 }
 
@@ -179,14 +164,12 @@ mod tests {
 
     fn checked(method: Method, target: &str) -> Result<(), String> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let segments: Vec<Bytes> =
-            path.trim_start_matches('/').split('/').map(|part| Bytes::from(part.to_owned())).collect();
         let query: Vec<_> = query
             .split('&')
             .filter_map(|pair| pair.split_once('='))
             .map(|(name, value)| (name.to_owned(), Bytes::from(value.to_owned())))
             .collect();
-        check(&method, &segments, &query).map(drop).map_err(|error| format!("{error:?}"))
+        check(&method, path, &query).map(drop).map_err(|error| format!("{error:?}"))
     }
 
     #[test]
@@ -194,24 +177,20 @@ mod tests {
         for (method, target) in [
             (Method::GET, "/health?_=17"),
             (Method::GET, "/v1/keyspaces"),
-            (Method::PUT, "/v1/keyspaces/feed/keys/k?consistency=causal"),
-            (Method::GET, "/v1/keyspaces/feed/keys?prefix=a&limit=3"),
+            (Method::PUT, "/v1/keyspaces/{keyspace}/keys/{key}?consistency=causal"),
+            (Method::GET, "/v1/keyspaces/{keyspace}/keys?prefix=a&limit=3"),
         ] {
             assert_eq!(checked(method, target), Ok(()), "{target}");
         }
         for (method, target, said) in [
             (Method::GET, "/", "no-such-path"),
-            (Method::GET, "/v1/keyspaces/", "name"),
             (Method::GET, "/v1/keyspaces/feed/keys/a/b", "as %2F"),
             (Method::POST, "/v1/keyspaces", "use GET"),
             (Method::GET, "/v1/keyspaces?limit=3", "has no parameters"),
-            (Method::GET, "/v1/keyspaces/feed/keys?limits=3", "use one of: prefix"),
+            (Method::GET, "/v1/keyspaces/{keyspace}/keys?limits=3", "use one of: prefix"),
         ] {
             let answer = checked(method, target);
-            // An empty name passes this check, and is refused later.
-            if said != "name" {
-                assert!(answer.as_ref().is_err_and(|why| why.contains(said)), "{target}: {answer:?}");
-            }
+            assert!(answer.as_ref().is_err_and(|why| why.contains(said)), "{target}: {answer:?}");
         }
     }
 }

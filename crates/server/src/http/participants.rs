@@ -5,12 +5,12 @@ use super::keyspaces::{change, is_forced, no_randomness, reached};
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
-use super::{Call, no_such_path};
+use super::{Answer, Call};
 use crate::etcd::Member;
 use crate::participants::{Description, Found, RemoteKeyspace, database, find_keyspace};
 use crate::transactions::{Seen, Transactions};
 use crate::transport::http1::{ApiError, Content, json_response};
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_protocols::NodeId;
@@ -21,30 +21,38 @@ use synod_runtime::base::keys::new_token;
 /// Timeout of a request for another cluster's identity.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
-    let member = &transactions.member;
-    let path: Vec<&str> = call.path.iter().skip(1).map(String::as_str).collect();
-    match (&call.method, path.as_slice()) {
-        (&Method::GET, []) => {
-            reached(member).await?;
-            let state = member.state();
-            let all: Vec<Value> = state.registry().outside().map(shown).collect();
-            Ok(json_response(StatusCode::OK, &json!({"participants": all})))
-        }
-        (&Method::GET, [name]) => {
-            reached(member).await?;
-            let outside = known(member, name).ok_or_else(|| unknown(name))?;
-            Ok(json_response(StatusCode::OK, &shown(&outside)))
-        }
-        (&Method::PUT, [name]) => register(transactions, call, name).await,
-        (&Method::DELETE, [name]) => {
-            let outside = known(member, name).ok_or_else(|| unknown(name))?;
-            check_is_free(transactions, &outside, is_forced(call)?).await?;
-            change(member, Command::Unregister { name: outside.name.clone() }).await?;
-            Ok(json_response(StatusCode::OK, &shown(&outside)))
-        }
-        _ => Err(no_such_path(call)),
-    }
+/// Lists the external participants.
+pub(super) async fn list(call: &Call) -> Answer {
+    let member = call.member();
+    reached(member).await?;
+    let state = member.state();
+    let all: Vec<Value> = state.registry().outside().map(shown).collect();
+    Ok(json_response(StatusCode::OK, &json!({"participants": all})))
+}
+
+/// Shows an external participant.
+pub(super) async fn show(call: &Call) -> Answer {
+    let member = call.member();
+    let name = call.parameter("participant");
+    reached(member).await?;
+    let outside = known(member, name).ok_or_else(|| unknown(name))?;
+    Ok(json_response(StatusCode::OK, &shown(&outside)))
+}
+
+/// Registers an external participant, or changes its description.
+pub(super) async fn put(call: &Call) -> Answer {
+    let name = call.parameter("participant");
+    register(&call.transactions, call, name).await
+}
+
+/// Removes an external participant.
+pub(super) async fn delete(call: &Call) -> Answer {
+    let member = call.member();
+    let name = call.parameter("participant");
+    let outside = known(member, name).ok_or_else(|| unknown(name))?;
+    check_is_free(&call.transactions, &outside, is_forced(call)?).await?;
+    change(member, Command::Unregister { name: outside.name.clone() }).await?;
+    Ok(json_response(StatusCode::OK, &shown(&outside)))
 }
 
 async fn register(

@@ -4,15 +4,15 @@ use super::access::{self, Keys};
 use super::keyspaces::{acquainted, known};
 #[cfg(test)]
 use super::openapi::{answer as answered, body, elsewhere, finds_nothing, operation, path_parameter};
-use super::{Call, keys, leader, no_such_path};
+use super::{Answer, Call, keys, leader};
 use crate::etcd::Member;
 use crate::outputs::{self, Misuse, Planned};
 use crate::participants::{Description, HttpService};
 use crate::transactions::sagas::{self, SagaAsk, SagaError, SagaSeen};
 use crate::transactions::{Transactions, check_key, read_ops};
-use crate::transport::http1::{ApiError, Content, json_response};
+use crate::transport::http1::{ApiError, json_response};
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use synod_etcd::proto::authpb::Scope;
@@ -59,46 +59,57 @@ impl StepForm {
     }
 }
 
-pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
-    let member = &transactions.member;
-    let path: Vec<&str> = call.path.iter().skip(1).map(String::as_str).collect();
+/// Begins a saga.
+pub(super) async fn begin(call: &Call) -> Answer {
+    let member = call.member();
     leader::redirect(member, call)?;
-    match (&call.method, path.as_slice()) {
-        (&Method::POST, []) => {
-            let form: SagaForm = call.json(FORM)?;
-            acquainted(member, form.steps.iter().map(|step| step.service.as_str())).await?;
-            for step in &form.steps {
-                permit_step(call, step).await?;
-            }
-            let plan = plan(member, form, &call.client.credentials.name().unwrap_or_default())?;
-            let saga = transactions.ask_saga(SagaAsk::Begin(plan)).await.map_err(failure)?;
-            Ok(json_response(StatusCode::CREATED, &json!({"saga": saga.to_string()})))
-        }
-        (&Method::GET, []) => {
-            let seen: Vec<Value> = visible(transactions, call).await?.iter().map(shown).collect();
-            Ok(json_response(StatusCode::OK, &json!({"sagas": seen})))
-        }
-        (&Method::GET, [id]) => {
-            let saga = named(id)?;
-            let seen = visible(transactions, call).await?;
-            let found = seen.iter().find(|seen| seen.saga == saga).ok_or_else(|| unknown(saga))?;
-            Ok(json_response(StatusCode::OK, &shown(found)))
-        }
-        (&Method::POST, [id, "cancel"]) => {
-            let saga = named(id)?;
-            permit_control(transactions, call, saga).await?;
-            transactions.ask_saga(SagaAsk::Cancel(saga)).await.map_err(|error| of(saga, error))?;
-            Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
-        }
-        (&Method::POST, [id, "steps", step, "resume"]) => {
-            let saga = named(id)?;
-            permit_control(transactions, call, saga).await?;
-            let ask = SagaAsk::Resume(saga, (*step).to_owned());
-            transactions.ask_saga(ask).await.map_err(|error| of(saga, error))?;
-            Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
-        }
-        _ => Err(no_such_path(call)),
+    let form: SagaForm = call.json(FORM)?;
+    acquainted(member, form.steps.iter().map(|step| step.service.as_str())).await?;
+    for step in &form.steps {
+        permit_step(call, step).await?;
     }
+    let plan = plan(member, form, &call.client.credentials.name().unwrap_or_default())?;
+    let saga = call.transactions.ask_saga(SagaAsk::Begin(plan)).await.map_err(failure)?;
+    Ok(json_response(StatusCode::CREATED, &json!({"saga": saga.to_string()})))
+}
+
+/// Lists the sagas that the user may see.
+pub(super) async fn list(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let seen: Vec<Value> = visible(&call.transactions, call).await?.iter().map(shown).collect();
+    Ok(json_response(StatusCode::OK, &json!({"sagas": seen})))
+}
+
+/// Shows a saga.
+pub(super) async fn show(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let id = call.parameter("id");
+    let saga = named(id)?;
+    let seen = visible(&call.transactions, call).await?;
+    let found = seen.iter().find(|seen| seen.saga == saga).ok_or_else(|| unknown(saga))?;
+    Ok(json_response(StatusCode::OK, &shown(found)))
+}
+
+/// Cancels a saga, which compensates its steps.
+pub(super) async fn cancel(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let id = call.parameter("id");
+    let saga = named(id)?;
+    permit_control(&call.transactions, call, saga).await?;
+    call.transactions.ask_saga(SagaAsk::Cancel(saga)).await.map_err(|error| of(saga, error))?;
+    Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
+}
+
+/// Resumes a step that waits for an operator.
+pub(super) async fn resume(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let id = call.parameter("id");
+    let step = call.parameter("step");
+    let saga = named(id)?;
+    permit_control(&call.transactions, call, saga).await?;
+    let ask = SagaAsk::Resume(saga, step.to_owned());
+    call.transactions.ask_saga(ask).await.map_err(|error| of(saga, error))?;
+    Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
 }
 
 /// Checks the permissions for the action and the compensation of a step. They are not checked again when the

@@ -5,7 +5,7 @@ use super::keyspaces::{acquainted, known};
 use super::openapi::{
     answer as answered, body, elsewhere, finds_nothing, operation, path_parameter, query_parameter,
 };
-use super::{Call, access, leader, no_such_path};
+use super::{Answer, Call, access, leader};
 use crate::transactions::{
     Branch, BranchState, Ended, Listing, RouteChoice, Seen, SeenBranch, Transactions, Work, read_ops,
     shown_values, takes_keys,
@@ -14,7 +14,7 @@ use crate::transactions::{
 use crate::transactions::{STATES, TIMEOUT_MAX};
 use crate::transport::http1::{ApiError, Content, json_response};
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -75,38 +75,44 @@ enum RouteForm {
     TwoPhase,
 }
 
-pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
-    let member = &transactions.member;
-    let path: Vec<&str> = call.path.iter().skip(1).map(String::as_str).collect();
-    leader::redirect(member, call)?;
-    match (&call.method, path.as_slice()) {
-        (&Method::POST, []) => {
-            let form: Run = call.json(FORM)?;
-            let ended = run(transactions, call, form).await?;
-            Ok(json_response(StatusCode::OK, &shown(&ended)))
-        }
-        (&Method::GET, []) => {
-            let is_wanted = wanted(call)?;
-            let Listing { transactions: seen, not_asked } = transactions.look().await?;
-            let transactions: Vec<Value> =
-                seen.iter().filter(|seen| is_wanted(seen)).map(inspected).collect();
-            let mut list = json!({"transactions": transactions});
-            if !not_asked.is_empty() {
-                let why = |(name, why): &(String, String)| json!({"participant": name, "why": why});
-                list["not-asked"] = not_asked.iter().map(why).collect();
-            }
-            Ok(json_response(StatusCode::OK, &list))
-        }
-        (&Method::GET, [id]) => {
-            let txn = named(id)?;
-            let Listing { transactions: seen, not_asked } = transactions.look().await?;
-            let found = seen.iter().find(|seen| seen.txn == txn);
-            let found = found.ok_or_else(|| unknown(txn, &not_asked))?;
-            Ok(json_response(StatusCode::OK, &inspected(found)))
-        }
-        (&Method::POST, [id, "resolve"]) => resolve(transactions, named(id)?, call.json(RESOLVE_FORM)?).await,
-        _ => Err(no_such_path(call)),
+/// Runs a transaction to its end.
+pub(super) async fn execute(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let form: Run = call.json(FORM)?;
+    let ended = run(&call.transactions, call, form).await?;
+    Ok(json_response(StatusCode::OK, &shown(&ended)))
+}
+
+/// Lists the open transactions.
+pub(super) async fn list(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let is_wanted = wanted(call)?;
+    let Listing { transactions: seen, not_asked } = call.transactions.look().await?;
+    let transactions: Vec<Value> = seen.iter().filter(|seen| is_wanted(seen)).map(inspected).collect();
+    let mut list = json!({"transactions": transactions});
+    if !not_asked.is_empty() {
+        let why = |(name, why): &(String, String)| json!({"participant": name, "why": why});
+        list["not-asked"] = not_asked.iter().map(why).collect();
     }
+    Ok(json_response(StatusCode::OK, &list))
+}
+
+/// Shows an open transaction.
+pub(super) async fn show(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let id = call.parameter("id");
+    let txn = named(id)?;
+    let Listing { transactions: seen, not_asked } = call.transactions.look().await?;
+    let found = seen.iter().find(|seen| seen.txn == txn);
+    let found = found.ok_or_else(|| unknown(txn, &not_asked))?;
+    Ok(json_response(StatusCode::OK, &inspected(found)))
+}
+
+/// Ends a transaction that is in doubt.
+pub(super) async fn resolve_manually(call: &Call) -> Answer {
+    leader::redirect(call.member(), call)?;
+    let id = call.parameter("id");
+    resolve(&call.transactions, named(id)?, call.json(RESOLVE_FORM)?).await
 }
 
 /// Returns a filter for the requested states.

@@ -3,7 +3,8 @@
 use super::limits::{ClientConnection, InProgress};
 use super::origin;
 use bytes::{Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use futures_util::stream;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::service::service_fn;
@@ -121,7 +122,11 @@ pub(crate) async fn refuse(stream: Stream, error: &ApiError) {
 }
 
 /// Reads a request's whole body, up to `bytes_max` bytes. All of it must arrive within `wait`.
-pub(crate) async fn body(mut body: Incoming, bytes_max: usize, wait: Duration) -> Result<Bytes, ApiError> {
+pub(crate) async fn body(
+    mut body: axum::body::Body,
+    bytes_max: usize,
+    wait: Duration,
+) -> Result<Bytes, ApiError> {
     let (mut bytes, deadline) = (BytesMut::new(), Instant::now() + wait);
     loop {
         let frame = timeout_at(deadline, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
@@ -243,7 +248,28 @@ impl Body for Counted {
 /// Body of a response.
 pub(crate) enum Content {
     Whole(Option<Bytes>),
-    Events(mpsc::Receiver<Bytes>),
+    Stream(axum::body::Body),
+}
+
+impl Content {
+    /// Creates a body that ends when the channel is closed.
+    pub(crate) fn stream(mut pieces: mpsc::Receiver<Bytes>) -> Content {
+        let pieces =
+            stream::poll_fn(move |cx| pieces.poll_recv(cx).map(|piece| piece.map(Ok::<_, Infallible>)));
+        Content::Stream(axum::body::Body::from_stream(pieces))
+    }
+
+    /// Converts a response of the router, whose body has lost its type.
+    pub(crate) async fn from_router(response: axum::response::Response) -> Response<Content> {
+        let (mut head, body) = response.into_parts();
+        if body.size_hint().exact().is_none() {
+            return Response::from_parts(head, Content::Stream(body));
+        }
+        // The body may still be replaced by an error.
+        head.headers.remove(CONTENT_LENGTH);
+        let bytes = axum::body::to_bytes(body, usize::MAX).await.ok();
+        Response::from_parts(head, Content::Whole(bytes.filter(|bytes| !bytes.is_empty())))
+    }
 }
 
 impl Body for Content {
@@ -256,9 +282,7 @@ impl Body for Content {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut() {
             Content::Whole(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Content::Events(events) => {
-                events.poll_recv(cx).map(|event| event.map(|event| Ok(Frame::data(event))))
-            }
+            Content::Stream(body) => Pin::new(body).poll_frame(cx).map(|frame| frame?.ok().map(Ok)),
         }
     }
 
@@ -271,7 +295,7 @@ impl Body for Content {
             Content::Whole(bytes) => {
                 hyper::body::SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64)
             }
-            Content::Events(_) => hyper::body::SizeHint::default(),
+            Content::Stream(_) => hyper::body::SizeHint::default(),
         }
     }
 }

@@ -5,17 +5,17 @@
 
 mod call;
 mod convert;
-pub(super) mod routes;
+mod routes;
 mod schema;
 
 use super::body_bytes_max;
 use crate::etcd::Member;
 use crate::transport::Caller;
 use crate::transport::http1::{Content, body, respond, text};
+use axum::body::Body;
 use call::Responses;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use serde_json::json;
 use std::rc::Rc;
 use synod_etcd::{Code, Refusal};
@@ -30,7 +30,7 @@ const LINES_MAX: usize = 16;
 pub(super) async fn answer(
     member: &Rc<Member>,
     caller: &Caller,
-    request: Request<Incoming>,
+    request: Request<Body>,
 ) -> Response<Content> {
     let Some(method) = routes::method(request.uri().path()) else {
         return text(StatusCode::NOT_FOUND, "Not Found");
@@ -48,7 +48,7 @@ async fn forward(
     member: &Rc<Member>,
     caller: &Caller,
     method: &'static prost_reflect::MethodDescriptor,
-    request: Request<Incoming>,
+    request: Request<Body>,
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
     let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
@@ -104,7 +104,7 @@ async fn stream(
             () = forward => {}
         }
     });
-    let mut response = Response::new(Content::Events(receiver));
+    let mut response = Response::new(Content::stream(receiver));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response

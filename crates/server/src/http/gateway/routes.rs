@@ -72,11 +72,6 @@ static METHODS: LazyLock<LiteMap<&'static str, MethodDescriptor>> = LazyLock::ne
     ROUTES.iter().filter_map(route).collect()
 });
 
-/// True if a path is below `/v3/` or `/v3beta/`, even if it has no method.
-pub(crate) fn has(path: &str) -> bool {
-    below(path).is_some()
-}
-
 /// Returns the part of a path below `/v3/`. `/v3beta/` is the name of older versions of etcd.
 fn below(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))

@@ -15,15 +15,14 @@ pub(super) use document::paths;
 
 use super::access::{self, Keys};
 use super::level::{asked, bad_request};
-use super::{Call, keyspaces, no_such_path, session_text};
+use super::{Answer, Call, keyspaces, session_text};
 use crate::etcd::Member;
-use crate::transactions::Transactions;
-use crate::transport::http1::{ApiError, Content};
+use crate::transport::http1::ApiError;
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::StatusCode;
 use synod_etcd::proto::authpb::permission::Type;
 use synod_protocols::weak::Kind;
-use synod_replica::spaces::{LIST_BYTES_MAX, Space};
+use synod_replica::spaces::{LIST_BYTES_MAX, Model, Space};
 use synod_runtime::base::clock;
 use watched::Does;
 
@@ -36,37 +35,62 @@ pub(super) const LIST_DEFAULT: usize = 100;
 /// Maximum number of writes in a batch, and of elements in a write to a set.
 pub(super) const BATCH_MAX: usize = 128;
 
-pub(super) async fn answer(transactions: &Transactions, call: &Call) -> Result<Response<Content>, ApiError> {
-    let member = &transactions.member;
-    let path: Vec<&str> = call.path.iter().skip(1).map(String::as_str).collect();
-    let [name, rest @ ..] = path.as_slice() else { return Err(no_such_path(call)) };
-    let space = keyspaces::find(member, name).await?;
-    let level = asked(call, &space)?;
-    let key = || checked_key(call.segments.last().cloned().unwrap_or_default());
-    let one = |write| Ok::<_, ApiError>(vec![write]);
-    let writes = match (&call.method, rest) {
-        (&Method::GET, ["keys"]) => {
-            let list = List::of(call, &space)?;
-            return match space.model.is_on_log() {
-                true => log::list(member, call, &space, level, &list).await,
-                false => weak::list(member, call, &space, level, &list).await,
-            };
-        }
-        (&Method::GET, ["keys", _]) => {
-            let (key, kind) = (key()?, kind(call, &space)?);
-            let watched = watched::begin(member, call, (&space, level), &Does::Read(kind, &key));
-            let answer = match space.model.is_on_log() {
-                true => log::read(member, call, &space, level, key).await,
-                false => weak::read(member, call, &space, level, kind, key).await,
-            };
-            watched.end(member, &answer);
-            return answer;
-        }
-        (&Method::PUT, ["keys", _]) => one(write::of_put(member, call, key()?)?)?,
-        (&Method::DELETE, ["keys", _]) => one(write::of_delete(call, key()?, kind(call, &space)?)?)?,
-        (&Method::POST, ["batch"]) => write::of_batch(member, call)?,
-        _ => return Err(no_such_path(call)),
+/// Lists a page of keys with their values.
+pub(super) async fn list(call: &Call) -> Answer {
+    let (member, (space, level)) = (call.member(), keyspace(call).await?);
+    let list = List::of(call, &space)?;
+    match space.model.is_on_log() {
+        true => log::list(member, call, &space, level, &list).await,
+        false => weak::list(member, call, &space, level, &list).await,
+    }
+}
+
+/// Reads a key.
+pub(super) async fn get(call: &Call) -> Answer {
+    let (member, (space, level)) = (call.member(), keyspace(call).await?);
+    let (key, kind) = (key(call)?, kind(call, &space)?);
+    let watched = watched::begin(member, call, (&space, level), &Does::Read(kind, &key));
+    let answer = match space.model.is_on_log() {
+        true => log::read(member, call, &space, level, key).await,
+        false => weak::read(member, call, &space, level, kind, key).await,
     };
+    watched.end(member, &answer);
+    answer
+}
+
+/// Writes a key.
+pub(super) async fn put(call: &Call) -> Answer {
+    let (space, level) = keyspace(call).await?;
+    apply(call, space, level, vec![write::of_put(call.member(), call, key(call)?)?]).await
+}
+
+/// Deletes a key.
+pub(super) async fn delete(call: &Call) -> Answer {
+    let (space, level) = keyspace(call).await?;
+    let write = write::of_delete(call, key(call)?, kind(call, &space)?)?;
+    apply(call, space, level, vec![write]).await
+}
+
+/// Writes several keys.
+pub(super) async fn batch(call: &Call) -> Answer {
+    let (space, level) = keyspace(call).await?;
+    apply(call, space, level, write::of_batch(call.member(), call)?).await
+}
+
+/// Returns the keyspace of a request, and the level of consistency that it asks for.
+async fn keyspace(call: &Call) -> Result<(Space, Model), ApiError> {
+    let space = keyspaces::find(call.member(), call.parameter("keyspace")).await?;
+    let level = asked(call, &space)?;
+    Ok((space, level))
+}
+
+fn key(call: &Call) -> Result<Bytes, ApiError> {
+    checked_key(call.key().cloned().unwrap_or_default())
+}
+
+/// Executes writes if the user may make all of them.
+async fn apply(call: &Call, space: Space, level: Model, writes: Vec<write::KeyWrite>) -> Answer {
+    let (transactions, member, name) = (&call.transactions, call.member(), call.parameter("keyspace"));
     for write in &writes {
         let needed = if write.condition.is_some() { Type::Readwrite } else { Type::Write };
         access::permit_keys(call, name, Keys::One(&write.key), needed).await?;

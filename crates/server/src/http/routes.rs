@@ -1,0 +1,130 @@
+//! The routes of the HTTP API.
+//!
+//! A new route needs a line in [`router`], a description in its area's `paths()`, and an entry in the table of
+//! permissions. It is not served without all three.
+
+use super::{
+    Answer, Call, Connection, fault, gateway, handle, health, keys, keyspaces, messages, metrics, observe,
+    openapi, participants, sagas, transactions,
+};
+use crate::etcd::AskError;
+use crate::etcd::api::VERSION;
+use crate::etcd::disk_alarm::is_out_of_space;
+use crate::transport::http1::{Content, json_response, respond};
+use axum::body::Body;
+use axum::routing::{MethodFilter, any, on};
+use axum::{Extension, Router};
+use http::{Method, Request, Response, StatusCode, Uri};
+use hyper::body::Incoming;
+use send_wrapper::SendWrapper;
+use serde_json::json;
+use std::sync::LazyLock;
+use synod_replica::ClientError;
+use tower_service::Service;
+
+static ROUTER: LazyLock<Router> = LazyLock::new(router);
+
+/// Passes a request to its handler. It must have its [`Connection`] as an extension.
+pub(super) async fn dispatch(request: Request<Incoming>) -> Response<Content> {
+    let Ok(response) = ROUTER.clone().call(request).await;
+    Content::from_router(response).await
+}
+
+fn router() -> Router {
+    let Routes(router) = Routes(Router::new())
+        .add("GET /health", async |call| Ok(health::health(call.member(), call)))
+        .add("GET /livez", health::livez)
+        .add("GET /readyz", health::readyz)
+        .add("GET /version", version)
+        .add("GET /metrics", metrics)
+        .add("GET /openapi.json", document)
+        .add("GET /status", async |call| Ok(json_response(StatusCode::OK, &observe::status(call.member()))))
+        .add("GET /events", async |call| Ok(observe::events(call)))
+        .add("POST /fault", async |call| Ok(fault::fault(call.member(), &call.body)))
+        .add("GET /v1/keyspaces", keyspaces::list)
+        .add("GET /v1/keyspaces/{keyspace}", keyspaces::show)
+        .add("PUT /v1/keyspaces/{keyspace}", needs_space(keyspaces::create))
+        .add("DELETE /v1/keyspaces/{keyspace}", keyspaces::delete)
+        .add("GET /v1/keyspaces/{keyspace}/keys", keys::list)
+        .add("GET /v1/keyspaces/{keyspace}/keys/{key}", keys::get)
+        .add("PUT /v1/keyspaces/{keyspace}/keys/{key}", needs_space(keys::put))
+        .add("DELETE /v1/keyspaces/{keyspace}/keys/{key}", keys::delete)
+        .add("POST /v1/keyspaces/{keyspace}/batch", needs_space(keys::batch))
+        .add("GET /v1/participants", participants::list)
+        .add("GET /v1/participants/{participant}", participants::show)
+        .add("PUT /v1/participants/{participant}", needs_space(participants::put))
+        .add("DELETE /v1/participants/{participant}", participants::delete)
+        .add("POST /v1/participant/messages", messages::deliver)
+        .add("POST /v1/transactions", needs_space(transactions::execute))
+        .add("GET /v1/transactions", transactions::list)
+        .add("GET /v1/transactions/{id}", transactions::show)
+        .add("POST /v1/transactions/{id}/resolve", transactions::resolve_manually)
+        .add("POST /v1/sagas", needs_space(sagas::begin))
+        .add("GET /v1/sagas", sagas::list)
+        .add("GET /v1/sagas/{id}", sagas::show)
+        .add("POST /v1/sagas/{id}/cancel", sagas::cancel)
+        .add("POST /v1/sagas/{id}/steps/{step}/resume", sagas::resume);
+    let etcd = any(|Extension(connection): Extension<Connection>, request: Request<Body>| {
+        SendWrapper::new(async move {
+            let (transactions, caller) = &**connection;
+            gateway::answer(&transactions.member, caller, request).await
+        })
+    });
+    router
+        .route("/v3/{*method}", etcd.clone())
+        // The name in older versions of etcd.
+        .route("/v3beta/{*method}", etcd)
+        .method_not_allowed_fallback(async |method: Method, path: axum::extract::MatchedPath| {
+            openapi::method_not_allowed(&method, path.as_str()).response()
+        })
+        .fallback(async |method: Method, uri: Uri| openapi::no_such_path(&method, uri.path()).response())
+}
+
+/// A router whose handlers run after the checks of [`handle`].
+struct Routes(Router);
+
+impl Routes {
+    /// Adds a route. `name` is its method and its path, as in the table of permissions.
+    fn add<H>(self, name: &'static str, handler: H) -> Routes
+    where
+        H: AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static,
+    {
+        let (method, path) = name.split_once(' ').expect("a method and a path");
+        let method = method.parse::<Method>().ok().and_then(|method| MethodFilter::try_from(method).ok());
+        let route = on(
+            method.expect("a known method"),
+            move |Extension(connection): Extension<Connection>, request: Request<Body>| {
+                SendWrapper::new(async move { handle(&connection, path, request, handler).await })
+            },
+        );
+        let router = match path.strip_suffix("{key}") {
+            // Parameters are never empty. A handler explains that better than an unknown path does.
+            Some(without_key) => self.0.route(without_key, route.clone()),
+            None => self.0,
+        };
+        Routes(router.route(path, route))
+    }
+}
+
+/// Returns a handler that refuses requests while the cluster is out of disk space.
+fn needs_space(
+    handler: impl AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static,
+) -> impl AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static {
+    async move |call| match is_out_of_space(call.member()) {
+        true => Err(AskError::Replica(ClientError::DiskFull).into()),
+        false => handler(call).await,
+    }
+}
+
+async fn version(_: &Call) -> Answer {
+    let versions = json!({"etcdserver": VERSION, "etcdcluster": "3.4.0", "synod": env!("CARGO_PKG_VERSION")});
+    Ok(json_response(StatusCode::OK, &versions))
+}
+
+async fn metrics(call: &Call) -> Answer {
+    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member())))
+}
+
+async fn document(_: &Call) -> Answer {
+    Ok(respond(StatusCode::OK, "application/json", openapi::text().to_owned()))
+}
