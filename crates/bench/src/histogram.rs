@@ -1,58 +1,49 @@
-//! Latency histogram with logarithmic buckets: constant memory, a few nanoseconds per sample, and a bounded
-//! relative error.
-//!
-//! Each power of two is divided into [`STEPS`] equal buckets. A quantile is reported as the upper end of its
-//! bucket, so it is never too low, and at most 1/64 (1.6 %) too high.
+//! Latency histogram: `hdrhistogram` in units of [`Duration`].
 
 use std::time::Duration;
 
-/// Number of buckets per power of two. Must be a power of two itself.
-const STEPS: u64 = 64;
-const STEP_BITS: u32 = STEPS.trailing_zeros();
-/// One linear range below `STEPS`, then one range for each remaining bit of a `u64`.
-const BUCKETS: usize = ((64 - STEP_BITS + 1) as usize) * STEPS as usize;
+/// Number of significant decimal digits of a bucket.
+const DIGITS: u8 = 2;
 
-/// A latency histogram with a relative error of at most 1.6 %.
+/// A latency histogram. A quantile is never too low, and at most 1 % too high.
 #[derive(Clone, Debug)]
 pub struct Histogram {
-    counts: Vec<u64>,
-    count: u64,
-    sum_ns: u128,
-    max_ns: u64,
+    nanos: hdrhistogram::Histogram<u64>,
+    sum: Duration,
+    max: Duration,
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { counts: vec![0; BUCKETS], count: 0, sum_ns: 0, max_ns: 0 }
+        let nanos = hdrhistogram::Histogram::new_with_max(u64::MAX, DIGITS).expect("the limits are valid");
+        Self { nanos, sum: Duration::ZERO, max: Duration::ZERO }
     }
 }
 
 impl Histogram {
-    /// Adds a sample. Durations beyond 584 years are truncated.
+    /// Adds a sample.
     pub fn record(&mut self, latency: Duration) {
-        let ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        self.counts[bucket(ns)] += 1;
-        self.count += 1;
-        self.sum_ns += u128::from(ns);
-        self.max_ns = self.max_ns.max(ns);
+        self.nanos.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        self.sum = self.sum.saturating_add(latency);
+        self.max = self.max.max(latency);
     }
 
     /// Returns the number of samples.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.count
+        self.nanos.len()
     }
 
     /// Returns the exact maximum.
     #[must_use]
     pub fn max(&self) -> Duration {
-        Duration::from_nanos(self.max_ns)
+        self.max
     }
 
     /// Returns the exact mean; zero if there are no samples.
     #[must_use]
     pub fn mean(&self) -> Duration {
-        let mean = self.sum_ns.checked_div(u128::from(self.count)).unwrap_or(0);
+        let mean = self.sum.as_nanos().checked_div(self.count().into()).unwrap_or(0);
         Duration::from_nanos(u64::try_from(mean).unwrap_or(u64::MAX))
     }
 
@@ -60,60 +51,13 @@ impl Histogram {
     /// up to the end of its bucket, but not above the maximum. Zero if there are no samples.
     #[must_use]
     pub fn quantile(&self, quantile: f64) -> Duration {
-        let rank = ((quantile.clamp(0.0, 1.0) * self.count as f64).ceil() as u64).max(1);
-        let mut seen = 0;
-        for (index, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= rank {
-                return Duration::from_nanos(upper_end(index).min(self.max_ns));
-            }
-        }
-        self.max()
+        Duration::from_nanos(self.nanos.value_at_quantile(quantile)).min(self.max)
     }
-}
-
-fn bucket(ns: u64) -> usize {
-    if ns < STEPS {
-        return ns as usize;
-    }
-    let octave = 63 - ns.leading_zeros() - STEP_BITS;
-    let step = (ns >> octave) - STEPS;
-    ((u64::from(octave) + 1) * STEPS + step) as usize
-}
-
-fn upper_end(index: usize) -> u64 {
-    let index = index as u64;
-    if index < STEPS {
-        return index;
-    }
-    let octave = index / STEPS - 1;
-    let step = index % STEPS;
-    // Use `u128`, because the exclusive end of the last bucket is 2^64.
-    let end = (u128::from(STEPS + step + 1) << octave) - 1;
-    u64::try_from(end).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_value_lies_in_a_bucket_at_most_a_sixty_fourth_wide() {
-        let mut value = 1_u64;
-        for _ in 0..4096 {
-            let index = bucket(value);
-            let end = upper_end(index);
-            assert!(end >= value, "{value} above its bucket's end {end}");
-            assert!(end - value <= value / STEPS, "{value} is far from {end}");
-            if index > 0 {
-                assert!(upper_end(index - 1) < value, "{value} belongs to an earlier bucket");
-            }
-            value = value.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1) >> (value % 60);
-            value = value.max(1);
-        }
-        assert_eq!(bucket(u64::MAX), BUCKETS - 1);
-        assert_eq!(upper_end(BUCKETS - 1), u64::MAX);
-    }
 
     #[test]
     fn quantiles_of_a_uniform_thousand_are_within_their_bucket() {

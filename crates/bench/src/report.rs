@@ -45,7 +45,7 @@ pub struct Report {
     pub ended_early: Option<String>,
 }
 
-/// Latencies in microseconds, from encoding the request to reading the response. Quantiles are at most 1.6 %
+/// Latencies in microseconds, from encoding the request to reading the response. Quantiles are at most 1 %
 /// too high, and never too low.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Latency {

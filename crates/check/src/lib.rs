@@ -25,7 +25,6 @@ pub mod report;
 pub mod stream;
 
 mod coordination;
-mod hash;
 mod parallel;
 mod search;
 mod transactions;

@@ -18,9 +18,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use synod_etcd::proto::etcdserverpb::PutRequest;
+use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse};
+use synod_http::grpc::{Connection, Limits};
+use synod_launcher::Process;
 use synod_server::{Config, MemberAddress, Server, local_addresses};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -123,40 +126,19 @@ async fn measure(directory: &Path, megabytes: u64, rate: u64) -> Done<()> {
     Ok(())
 }
 
-type Client = h2::client::SendRequest<Bytes>;
+type Client = Rc<Connection>;
 
 async fn connect(address: &str) -> Done<Client> {
     let stream = tokio::net::TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let (client, connection) = h2::client::handshake(stream).await?;
-    tokio::task::spawn_local(connection);
-    Ok(client)
+    Ok(Rc::new(Connection::new(stream, format!("http://{address}"), Limits::default()).await?))
 }
 
 async fn put(client: Client, key: String, value: Bytes) -> Result<(), String> {
     let request = PutRequest { key: key.into(), value, ..Default::default() };
-    let mut body = BytesMut::new();
-    body.put_u8(0);
-    body.put_u32(request.encoded_len() as u32);
-    request.encode(&mut body).map_err(|error| error.to_string())?;
-    let head = http::Request::post("http://member/etcdserverpb.KV/Put")
-        .header("content-type", "application/grpc")
-        .body(())
-        .map_err(|error| error.to_string())?;
-    let exchange = async {
-        let (response, mut stream) = client.ready().await?.send_request(head, false)?;
-        stream.send_data(body.freeze(), true)?;
-        let response = response.await?;
-        let refused = response.headers().get("grpc-message").cloned();
-        let mut body = response.into_body();
-        while let Some(data) = body.data().await {
-            body.flow_control().release_capacity(data?.len())?;
-        }
-        Ok::<_, h2::Error>(refused)
-    };
-    match timeout(CALL, exchange).await {
-        Ok(Ok(None)) => Ok(()),
-        Ok(Ok(Some(refused))) => Err(format!("a write was refused: {refused:?}")),
+    match timeout(CALL, client.call::<_, PutResponse>("/etcdserverpb.KV/Put", &request)).await {
+        Ok(Ok(Ok(_))) => Ok(()),
+        Ok(Ok(Err(refused))) => Err(format!("a write was refused: {refused:?}")),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err(format!("a write took longer than {CALL:?}")),
     }
@@ -221,7 +203,7 @@ struct Members {
     directory: std::path::PathBuf,
     members: Vec<String>,
     clients: Vec<String>,
-    children: Vec<Option<Child>>,
+    children: Vec<Option<Process>>,
 }
 
 impl Members {
@@ -238,12 +220,9 @@ impl Members {
 
     fn start(&mut self, i: usize) -> Done<()> {
         let name = format!("n{}", i + 1);
-        let child = Command::new(std::env::current_exe()?)
-            .args(["member", &name])
-            .arg(self.directory.join(&name))
-            .args(&self.members)
-            .stdin(Stdio::piped())
-            .spawn()?;
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["member", &name]).arg(self.directory.join(&name)).args(&self.members);
+        let child = Process::start(&mut command, Some(&self.directory.join(format!("{name}.log"))))?;
         self.children.resize_with(i.max(self.children.len()), || None);
         self.children.push(Some(child));
         Ok(())
@@ -251,21 +230,12 @@ impl Members {
 
     /// Returns the peak memory of each member.
     fn memory_mb(&self) -> Vec<u64> {
-        let of = |child: &Child| {
+        let of = |child: &Process| {
             let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
             let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;
             line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kib| kib / 1000)
         };
         self.children.iter().flatten().map(|child| of(child).unwrap_or(0)).collect()
-    }
-}
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 

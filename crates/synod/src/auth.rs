@@ -1,11 +1,11 @@
 //! `synod auth`: turns the checking of permissions on and off.
 
-use crate::arguments::Cluster;
-use crate::client::grpc;
-use crate::failure::{Done, Failure};
 use clap::Subcommand;
 use prost::Message;
 use serde_json::json;
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc;
 use synod_etcd::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthStatusRequest, AuthStatusResponse,
 };

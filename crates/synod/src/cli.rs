@@ -1,11 +1,24 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, bench, cert, check, crash_test, del, demo, elect, failover, flp, get, health, keyspace, lab, lease,
-    lock, manual, member, move_leader, participant, probe, put, recover, replay, role, saga, serve, shrink,
-    sim, snapshot, status, txn, user, watch,
+    auth, cert, del, elect, flp, get, health, keyspace, lab, lease, lock, manual, member, move_leader,
+    participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, watch,
 };
-use clap::{Parser, Subcommand};
+use clap::builder::StyledStr;
+use clap::{CommandFactory, Parser, Subcommand};
+use std::fmt::Write;
+use synod_tools::{bench, check, crash_test, demo, failover, probe};
+
+/// Headings of `synod --help`, each with its commands.
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Try and learn", &["demo", "lab", "flp", "replay"]),
+    ("Keys and coordination", &["put", "get", "del", "watch", "lease", "lock", "elect", "keyspace"]),
+    ("Transactions and sagas", &["txn", "saga", "participant"]),
+    ("Run a cluster", &["serve", "status", "health", "member", "move-leader", "snapshot", "recover"]),
+    ("Security", &["cert", "auth", "user", "role"]),
+    ("Test and measure", &["sim", "shrink", "check", "probe", "crash-test", "bench", "failover"]),
+    ("Shell", &["completions", "man"]),
+];
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -140,10 +153,43 @@ pub enum Command {
     Man(manual::Man),
 }
 
+/// Returns the definition of the command line, with the commands of its help under headings.
+pub fn command() -> clap::Command {
+    let command = Cli::command();
+    let style = command.get_styles().get_header();
+    let mut template = StyledStr::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    let width = command.get_subcommands().map(|found| found.get_name().len()).max().unwrap_or_default();
+    for (heading, names) in GROUPS {
+        // `clap` has one heading for all commands, so each group is rendered as a program of its own.
+        let listed = names.iter().filter_map(|name| command.find_subcommand(name)).map(|found| {
+            let about = found.get_about().cloned().unwrap_or_default();
+            clap::Command::new(format!("{:width$}", found.get_name()).leak() as &str).about(about)
+        });
+        let mut group = clap::Command::new("synod")
+            .subcommands(listed)
+            .disable_help_subcommand(true)
+            .help_template("{subcommands}");
+        let _ = write!(template, "\n{style}{heading}:{style:#}\n{}", group.render_help().ansi());
+    }
+    let _ = write!(template, "\n{style}Options:{style:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
+
+    #[test]
+    fn every_command_is_under_one_heading_and_has_an_example() {
+        let command = command();
+        for found in command.get_subcommands() {
+            let name = found.get_name();
+            assert_eq!(GROUPS.iter().filter(|(_, names)| names.contains(&name)).count(), 1, "{name}");
+            let example = found.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(example.contains(&format!("synod {name}")), "{name} has no example");
+        }
+        assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), command.get_subcommands().count());
+    }
 
     #[test]
     fn the_command_line_is_consistent() {

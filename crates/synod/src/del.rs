@@ -1,22 +1,19 @@
 //! `synod del`: deletes a key, or all keys with a prefix, in the etcd store or in a keyspace.
 
-use crate::arguments::{Cluster, Login};
-use crate::client::api::segment;
-use crate::client::grpc;
-use crate::failure::{Done, Failure};
 use crate::keys::{Asking, InKeyspace, api_name};
-use crate::progress::Progress;
-use crate::runtime::block_on;
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use serde_json::json;
 use std::num::NonZeroU32;
-use std::time::Duration;
+use synod_client::api::segment;
+use synod_client::arguments::Cluster;
+use synod_client::delete::{DELETE, in_batches};
+use synod_client::failure::Done;
+use synod_client::grpc;
+use synod_client::runtime::block_on;
 use synod_etcd::prefix_end;
-use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
-
-const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
+use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -71,36 +68,6 @@ fn del(options: &Del) -> Done {
         println!("deleted {deleted}");
     }
     Ok(())
-}
-
-/// Deletes a range in ascending batches of keys. Returns the number of deleted keys.
-pub async fn in_batches(
-    login: &Login,
-    endpoints: &[String],
-    timeout: Duration,
-    DeleteRangeRequest { key, range_end, .. }: DeleteRangeRequest,
-    batch: NonZeroU32,
-) -> Result<i64, Failure> {
-    // One more key is read: the first one of the next batch.
-    let limit = i64::from(batch.get()) + 1;
-    let mut rest = RangeRequest { key, range_end, limit, keys_only: true, ..RangeRequest::default() };
-    let (progress, mut deleted) = (Progress::spinner(), 0);
-    loop {
-        let failed = |error| Failure::from(error).with(&format!("at least {deleted} keys were deleted"));
-        let read = grpc::call_by(login, endpoints, timeout, "/etcdserverpb.KV/Range", &rest).await;
-        let RangeResponse { kvs, count, .. } = read.map_err(failed)?;
-        progress.set_message(format!("deleted {deleted} of {} keys", deleted + count));
-        let next = kvs.get(batch.get() as usize);
-        let range_end = next.map_or(&rest.range_end, |next| &next.key).clone();
-        let key = std::mem::replace(&mut rest.key, range_end.clone());
-        let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let answer: DeleteRangeResponse =
-            grpc::call_by(login, endpoints, timeout, DELETE, &request).await.map_err(failed)?;
-        deleted += answer.deleted;
-        if next.is_none() {
-            return Ok(deleted);
-        }
-    }
 }
 
 fn del_from(options: &Del, keyspace: &str) -> Done {

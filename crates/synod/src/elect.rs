@@ -1,10 +1,10 @@
 //! `synod elect`: runs a command once this process is elected.
 
-use crate::client::grpc::Connection;
-use crate::failure::Done;
 use crate::holding::{Holding, Place, Waited, hold};
-use crate::runtime::block_on;
 use clap::Args;
+use synod_client::failure::Done;
+use synod_client::grpc::Connection;
+use synod_client::runtime::block_on;
 use synod_etcd::proto::v3electionpb::{CampaignRequest, CampaignResponse};
 
 pub const EXAMPLE: &str = "\

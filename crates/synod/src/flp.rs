@@ -1,11 +1,11 @@
 //! `synod flp`: the impossibility result of Fischer, Lynch and Paterson, shown on Paxos. Randomisation and
 //! bounded delays are the two ways around it.
 
-use crate::failure::Done;
-use crate::progress::Progress;
 use clap::Args;
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_client::failure::Done;
+use synod_client::progress::Progress;
 use synod_protocols::ben_or::BenOr;
 use synod_protocols::paxos::Paxos;
 use synod_sim::flp::{Findings, Run, TIMEOUT_MS, Turn};

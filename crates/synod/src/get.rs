@@ -1,17 +1,17 @@
 //! `synod get`: reads a key, or all keys with a prefix, from the etcd store or a keyspace.
 
-use crate::arguments::Cluster;
-use crate::client::api::segment;
-use crate::client::grpc;
-use crate::failure::{Done, Failure};
 use crate::keys::{Asking, InKeyspace, api_name};
-use crate::runtime::block_on;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
+use synod_client::api::segment;
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc;
+use synod_client::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 

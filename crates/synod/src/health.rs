@@ -3,14 +3,14 @@
 //! A health check cannot see the member's options, and must work with any of them. So it finds out whether
 //! the port uses TLS, and only uses paths that need no login.
 
-use crate::client::http::{Answer, HttpClient};
-use crate::failure::{Done, Failure};
-use crate::runtime::block_on;
 use clap::Args;
 use http::Method;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_client::failure::{Done, Failure};
+use synod_client::http::{Answer, HttpClient};
+use synod_client::runtime::block_on;
 use synod_server::parse_duration;
 use synod_server::tls::{Client, ClientFiles};
 

@@ -1,10 +1,6 @@
 //! Code that `synod lock` and `synod elect` share: a lease that is renewed, and a program that runs while it
 //! lasts.
 
-use crate::arguments::{Endpoints, Login};
-use crate::client::grpc::{self, CallError, Connection, NoAnswer, Status, UNAVAILABLE};
-use crate::failure::{Done, Failure};
-use crate::runtime::asked_to_stop;
 use bytes::Bytes;
 use clap::Args;
 use http::HeaderValue;
@@ -13,6 +9,10 @@ use std::cell::{Cell, RefCell};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
+use synod_client::arguments::{Endpoints, Login};
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{self, CallError, Connection, NoAnswer, Status, UNAVAILABLE};
+use synod_client::runtime::asked_to_stop;
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     LeaseRevokeResponse,
@@ -61,7 +61,7 @@ pub async fn hold(options: &Holding, wait: impl AsyncFn(&mut Connection, i64) ->
         // earlier place back, perhaps late.
         let lease = Lease::grant(options).await?;
         let waited = async {
-            let mut connection = Connection::open(&endpoints[tried % endpoints.len()]).await?;
+            let mut connection = grpc::connect(&endpoints[tried % endpoints.len()]).await?;
             connection.token = lease.token.borrow().clone();
             wait(&mut connection, lease.id).await
         };
@@ -217,7 +217,7 @@ impl<'a> Lease<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::block_on;
+    use synod_client::runtime::block_on;
 
     #[test]
     fn a_lease_that_cannot_be_renewed_is_lost_before_others_take_over() {

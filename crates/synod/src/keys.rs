@@ -1,13 +1,13 @@
 //! Code that `synod put`, `get` and `del` share: the options for keyspaces, and requests in a session.
 
-use crate::arguments::Cluster;
-use crate::client::api::{Session, segment};
-use crate::failure::Failure;
 use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde_json::Value;
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hash::Hasher;
+use synod_client::api::{Session, segment};
+use synod_client::arguments::Cluster;
+use synod_client::failure::Failure;
 
 /// Keyspace of a key, and consistency of the request.
 #[derive(Args, Debug)]
@@ -93,24 +93,5 @@ impl Asking {
             self.session.show(Some(token.to_owned()));
         }
         Ok(answer)
-    }
-}
-
-/// Returns a random prefix for the keys of one run, so that a cleanup deletes only the run's own keys. It is
-/// `beginning`, 8 hexadecimal digits and a slash.
-pub fn random_prefix(beginning: &str) -> String {
-    let random = RandomState::new().build_hasher().finish();
-    format!("{beginning}{:08x}/", random as u32)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn random_prefixes_differ_and_have_one_length() {
-        let (one, other) = (random_prefix("sb-"), random_prefix("sb-"));
-        assert_ne!(one, other);
-        assert_eq!((one.len(), other.len()), (12, 12), "{one} {other}");
     }
 }

@@ -1,12 +1,12 @@
 //! `synod keyspace`: creates, lists and drops keyspaces.
 
-use crate::arguments::Cluster;
-use crate::client::api::{self, segment};
-use crate::failure::Done;
 use crate::keys::{Level, api_name};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
+use synod_client::api::{self, segment};
+use synod_client::arguments::Cluster;
+use synod_client::failure::Done;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -1,10 +1,10 @@
 //! `synod lab`: serves the laboratory page, or exports a run as one HTML file.
 
-use crate::failure::{Done, Failure};
-use crate::runtime::{asked_to_stop, block_on};
 use clap::{Args, Subcommand};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use synod_client::failure::{Done, Failure};
+use synod_client::runtime::{asked_to_stop, block_on};
 use synod_lab::Lab;
 
 pub const EXAMPLE: &str = "\

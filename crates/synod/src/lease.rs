@@ -1,11 +1,11 @@
 //! `synod lease`: grants, lists, shows and revokes leases.
 
-use crate::arguments::Cluster;
-use crate::client::grpc;
-use crate::failure::{Done, Failure};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::time::Duration;
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc;
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,

@@ -1,30 +1,20 @@
 //! The command line of Synod.
 //!
 //! `cli` lists the commands. Options and code of each are in the module of the same name:
-//! `synod sim failover` is `sim/failover.rs`. The commands share `arguments`, `client`, `supervisor` (which
-//! runs a cluster of processes), `failure`, `runtime` and `out`.
-//!
-//! It is a library only for the sake of the build: Cargo can start it before its dependencies are complete.
+//! `synod sim failover` is `sim/failover.rs`. Demos, benchmarks and fault tests are in `synod-tools`, and the
+//! parts that all commands share in `synod-client`.
 
 // Only `run` is reachable from outside. Elsewhere `pub` marks the items that a module offers to others.
 #![allow(unreachable_pub)]
 
 #[macro_use]
-mod out;
+extern crate synod_client;
 
-mod arguments;
 mod auth;
-mod bench;
 mod cert;
-mod check;
 mod cli;
-mod client;
-mod crash_test;
 mod del;
-mod demo;
 mod elect;
-mod failover;
-mod failure;
 mod flp;
 mod get;
 mod health;
@@ -39,31 +29,26 @@ mod member;
 mod move_leader;
 mod ops;
 mod participant;
-mod probe;
-mod progress;
 mod put;
 mod recover;
 mod replay;
 mod role;
-mod running_demos;
-mod runtime;
 mod saga;
 mod serve;
 mod session_file;
 mod shrink;
 mod sim;
 mod snapshot;
-mod state_folder;
 mod status;
-mod supervisor;
 mod txn;
 mod user;
 mod watch;
 
+use clap::FromArgMatches;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use std::process::ExitCode;
+use synod_tools::{bench, check, crash_test, demo, failover, probe};
 
 /// Runs the command in the arguments of this process, and returns its exit code.
 pub fn run() -> ExitCode {
@@ -112,8 +97,8 @@ pub fn run() -> ExitCode {
         Command::MoveLeader(options) => move_leader::run(&options),
         Command::Bench(options) => bench::run(&options),
         Command::Failover(options) => failover::run(&options),
-        Command::Completions(options) => manual::completions(&options, Cli::command()),
-        Command::Man(options) => manual::man(&options, Cli::command()),
+        Command::Completions(options) => manual::completions(&options, cli::command()),
+        Command::Man(options) => manual::man(&options, cli::command()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -128,7 +113,8 @@ pub fn run() -> ExitCode {
 
 /// Parses the command line, and sets up TLS for the command's connections.
 fn parse() -> Result<Cli, clap::Error> {
-    let matches = Cli::command().try_get_matches()?;
-    client::tls::configure(&matches).map_err(|why| Cli::command().error(ErrorKind::ValueValidation, why))?;
+    let matches = cli::command().try_get_matches()?;
+    synod_client::tls::configure(&matches)
+        .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;
     Cli::from_arg_matches(&matches)
 }

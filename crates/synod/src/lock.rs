@@ -1,10 +1,10 @@
 //! `synod lock`: runs a command while holding a lock.
 
-use crate::client::grpc::{self, Connection};
-use crate::failure::{Done, Failure};
 use crate::holding::{Holding, Place, Waited, hold};
-use crate::runtime::block_on;
 use clap::Args;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{self, Connection};
+use synod_client::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use synod_etcd::proto::v3lockpb::{LockRequest, LockResponse};
 

@@ -1,13 +1,13 @@
 //! `synod member`: lists and changes the members of a cluster.
 
-use crate::arguments::Cluster;
-use crate::client::grpc::{self, CallError};
-use crate::client::http::{authority, is_secure};
-use crate::failure::{Done, Failure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{self, CallError};
+use synod_client::http::{authority, is_secure};
 use synod_etcd::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,

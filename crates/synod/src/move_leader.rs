@@ -1,10 +1,10 @@
 //! `synod move-leader`: leadership transfer to another member.
 
-use crate::arguments::Cluster;
-use crate::failure::Done;
 use crate::member::{change, find};
 use clap::Args;
 use serde_json::json;
+use synod_client::arguments::Cluster;
+use synod_client::failure::Done;
 use synod_etcd::proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 
 pub const EXAMPLE: &str = "\

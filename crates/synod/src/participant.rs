@@ -1,12 +1,12 @@
 //! `synod participant`: external systems that take part in transactions and sagas.
 
-use crate::arguments::{Cluster, PasswordSource};
-use crate::client::api::{self, segment};
-use crate::client::http::authority;
-use crate::failure::{Done, Failure};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
+use synod_client::api::{self, segment};
+use synod_client::arguments::{Cluster, PasswordSource};
+use synod_client::failure::{Done, Failure};
+use synod_client::http::authority;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -1,12 +1,7 @@
 //! `synod put`: stores a key, in the etcd store or in a keyspace.
 
-use crate::arguments::Cluster;
-use crate::client::api::segment;
-use crate::client::grpc;
-use crate::failure::{Done, Failure};
 use crate::keys::{Asking, InKeyspace, Kind};
 use crate::lease::parse_id;
-use crate::runtime::block_on;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -14,6 +9,11 @@ use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use std::io::Read;
+use synod_client::api::segment;
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc;
+use synod_client::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse};
 
 pub const EXAMPLE: &str = "\

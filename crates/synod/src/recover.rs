@@ -1,12 +1,12 @@
 //! `synod recover`: creates a cluster of one member from a surviving data directory, after the majority is
 //! lost.
 
-use crate::failure::{Done, Failure};
 use crate::member::option_words;
 use clap::Args;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use synod_client::failure::{Done, Failure};
 use synod_server::{Epoch, MemberAddress, Remains, RevisionBump};
 
 pub const EXAMPLE: &str = "\

@@ -1,10 +1,10 @@
 //! `synod replay`: shows a member's flight recording on the laboratory page or as text.
 
-use crate::failure::{Done, Failure};
 use crate::lab;
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use synod_client::failure::{Done, Failure};
 use synod_lab::Lab;
 
 pub const EXAMPLE: &str = "\

@@ -5,15 +5,15 @@ mod log;
 pub mod security;
 
 use self::log::{LogOptions, Logger};
-use crate::arguments::protocol;
-use crate::failure::{Done, Failure};
-use crate::runtime::{asked_to_stop, block_on};
 use clap::Args;
 use security::Security;
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_client::arguments::protocol;
+use synod_client::failure::{Done, Failure};
+use synod_client::runtime::{asked_to_stop, block_on};
 use synod_server::{Config, Error, Level, MemberAddress, Server};
 use tokio::sync::oneshot;
 use toml::{Table, Value};

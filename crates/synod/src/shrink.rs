@@ -1,11 +1,11 @@
 //! `synod shrink`: reduces a failing run to a minimal one and explains it.
 
-use crate::failure::{Done, Failure};
-use crate::progress::Progress;
 use crate::sim::{Run, address, page_line, save, script, simulate};
 use clap::Args;
 use std::io::Write;
 use std::path::PathBuf;
+use synod_client::failure::{Done, Failure};
+use synod_client::progress::Progress;
 use synod_sim::{NoTrace, Story};
 
 pub const EXAMPLE: &str = "\

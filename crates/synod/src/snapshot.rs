@@ -1,10 +1,6 @@
 //! `synod snapshot`: saves, checks and restores backups.
 
-use crate::arguments::{Cluster, protocol};
-use crate::client::grpc::{CallError, Connection, NoAnswer, Status, UNAVAILABLE, authenticate};
-use crate::failure::{Done, Failure};
 use crate::recover::{Revisions, start_command};
-use crate::runtime::block_on;
 use clap::{Args, Subcommand};
 use http::HeaderValue;
 use serde_json::{Value, json};
@@ -13,6 +9,10 @@ use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use synod_client::arguments::{Cluster, protocol};
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{self, CallError, NoAnswer, Status, UNAVAILABLE, authenticate};
+use synod_client::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use synod_server::{Error, MemberAddress, SnapshotInfo};
 use tokio::time::timeout;
@@ -171,7 +171,7 @@ async fn fetch_from(
 ) -> Result<Result<(), Status>, NoAnswer> {
     let no_connection = |_| format!("no connection within {wait:?}");
     let no_answer = |_| format!("no answer within {wait:?}");
-    let mut connection = timeout(wait, Connection::open(endpoint)).await.map_err(no_connection)??;
+    let mut connection = timeout(wait, grpc::connect(endpoint)).await.map_err(no_connection)??;
     connection.token = token;
     let request = SnapshotRequest {};
     let call = connection.stream("/etcdserverpb.Maintenance/Snapshot", &request);

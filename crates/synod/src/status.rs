@@ -1,14 +1,14 @@
 //! `synod status`: shows the state of every member.
 
-use crate::arguments::Cluster;
-use crate::client::api::client_of;
-use crate::client::grpc::{self, CallError};
-use crate::failure::{Done, Failure};
-use crate::runtime::block_on;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use synod_client::api::client_of;
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{self, CallError};
+use synod_client::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse};
 use synod_replica::Readiness;
 

@@ -1,8 +1,5 @@
 //! `synod txn`: runs transactions, inspects open ones, and resolves those in doubt.
 
-use crate::arguments::Cluster;
-use crate::client::api::{self, segment};
-use crate::failure::{Done, Failure};
 use crate::ops;
 use clap::{Args, Subcommand, ValueEnum};
 use http::Method;
@@ -10,6 +7,9 @@ use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use synod_client::api::{self, segment};
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -1,9 +1,9 @@
 //! `synod user`: users, their passwords and their roles.
 
-use crate::arguments::{Cluster, PasswordSource};
 use crate::auth::{call, change, print_names, report};
-use crate::failure::{Done, Failure};
 use clap::{Args, Subcommand};
+use synod_client::arguments::{Cluster, PasswordSource};
+use synod_client::failure::{Done, Failure};
 use synod_etcd::auth::ROOT;
 use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb::{

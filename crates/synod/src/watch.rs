@@ -1,13 +1,13 @@
 //! `synod watch`: prints the changes of a key, or of all keys with a prefix.
 
-use crate::arguments::Cluster;
-use crate::client::grpc::{Watching, authenticate};
-use crate::failure::{Done, Failure};
-use crate::runtime::block_on;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{Watching, authenticate};
+use synod_client::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use synod_etcd::proto::mvccpb::Event;

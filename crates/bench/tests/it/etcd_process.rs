@@ -2,9 +2,10 @@
 
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use synod_launcher::{Process, Signal};
 
 /// Number of the last server of this process, for the names of their directories.
 static LAST: AtomicU64 = AtomicU64::new(0);
@@ -14,7 +15,7 @@ const STARTS_MAX: u32 = 5;
 
 /// An etcd server with one member and its own data directory. Both are removed on drop.
 pub(crate) struct Etcd {
-    pub(crate) process: Child,
+    pub(crate) process: Process,
     directory: PathBuf,
     /// Address for clients.
     pub(crate) endpoint: String,
@@ -49,24 +50,24 @@ impl Etcd {
         let number = LAST.fetch_add(1, Ordering::Relaxed);
         let directory = std::env::temp_dir().join(format!("synod-etcd-{}-{number}", std::process::id()));
         let (client_url, peer_url) = (format!("{scheme}://{client}"), format!("http://{peer}"));
-        let process = Command::new("etcd")
+        let mut command = Command::new("etcd");
+        command
             .args(["--name", "one", "--initial-cluster", &format!("one={peer_url}"), "--data-dir"])
             .arg(&directory)
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
-            .args(options)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd starts");
+            .args(options);
+        let process = Process::start(&mut command, None).expect("etcd starts");
         Self { process, directory, endpoint: client }
     }
 }
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        if matches!(self.process.try_wait(), Ok(None)) {
+            let _ = self.process.signal(Signal::KILL);
+            let _ = self.process.wait();
+        }
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::hash::WordSet;
+use rustc_hash::FxHashSet;
 
 mod blocks;
 mod canonical;
@@ -292,7 +292,7 @@ pub struct Handle(usize);
 #[derive(Clone, Debug)]
 pub struct Recorder {
     history: History,
-    names: WordSet<Arc<str>>,
+    names: FxHashSet<Arc<str>>,
     events: u64,
     /// Estimated memory of the history.
     bytes: usize,
@@ -303,7 +303,7 @@ impl Recorder {
     /// Creates a recorder with an empty history.
     pub fn new(header: Header) -> Recorder {
         let history = History { header, operations: Vec::new(), notes: Vec::new() };
-        Recorder { history, names: WordSet::default(), events: 0, bytes: 0, latest: None }
+        Recorder { history, names: FxHashSet::default(), events: 0, bytes: 0, latest: None }
     }
 
     /// Records an invocation. Call this before sending the request.

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::hash::{WordMap, WordSet};
 use crate::history::{Call, Header, History, Outcome, Recorder, Reply};
 use crate::model::sort_by_time;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Returns the operations of a transaction without the values that its reads returned.
 pub(super) fn requested(operations: &Value) -> Value {
@@ -29,11 +29,11 @@ pub(super) struct Sessions {
     /// Transactions in the order of their first line.
     transactions: Vec<Transaction>,
     /// Index of each transaction by session and name.
-    known: WordMap<(String, String), usize>,
+    known: FxHashMap<(String, String), usize>,
     /// The transaction of the last line. The lines of a transaction are usually next to each other.
     latest: Option<((String, String), usize)>,
     /// Keys to which a transaction writes zero.
-    zeroed: WordSet<String>,
+    zeroed: FxHashSet<String>,
     reads_null: bool,
     reads_and_writes: usize,
 }
@@ -147,7 +147,7 @@ impl Sessions {
 /// the transactions of a session are not next to each other.
 fn progress(transactions: &[Transaction]) -> Option<Vec<u64>> {
     let mut found = Vec::with_capacity(transactions.len());
-    let mut sessions: WordSet<&str> = WordSet::default();
+    let mut sessions: FxHashSet<&str> = FxHashSet::default();
     for session in transactions.chunk_by(|one, next| one.0 == next.0) {
         if !sessions.insert(&session[0].0) {
             return None;

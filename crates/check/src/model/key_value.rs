@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Entry, Model, Shortcut};
-use crate::hash::WordSet;
 use crate::history::{Call, History, Reply};
 use crate::model::shortcuts::{pieces, zones};
+use rustc_hash::FxHashSet;
 
 /// Registers and key-value stores: `get` (or `read`), `put` (or `write`), `delete`, `cas`, `append`.
 ///
@@ -186,7 +186,7 @@ impl Model for KeyValue {
                 _ => {}
             }
         }
-        let mut states = WordSet::default();
+        let mut states = FxHashSet::default();
         let mut add = |state: Value| states.insert(state.to_string()).then_some(state);
         let mut found: Vec<Value> = Vec::new();
         for op in free {

@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::{Entry, Model, Shortcut, argument, boolean, unknown};
-use crate::hash::WordSet;
 use crate::history::{Call, History, Operation, Reply};
 use crate::model::shortcuts::growing;
+use rustc_hash::FxHashSet;
 
 /// Separator between a set's key and a value's JSON text, which cannot contain it.
 const AFTER_KEY: char = '\0';
@@ -181,7 +181,7 @@ impl Model for Set {
 
     /// Removes left-out values from whole-set reads.
     fn narrow(&self, mut kept: Vec<Entry<Set>>, part: &[Entry<Set>]) -> Vec<Entry<Set>> {
-        let of = |entries: &[Entry<Set>]| -> WordSet<String> {
+        let of = |entries: &[Entry<Set>]| -> FxHashSet<String> {
             let value = |entry: &Entry<Set>| match &entry.op {
                 SetOp::Add(value) | SetOp::Remove(value) | SetOp::Contains(value) => Some(value.clone()),
                 SetOp::Read(_) => None,

@@ -21,8 +21,8 @@
 
 use super::limits::Limits;
 use super::typed::{MAP_ENTRY_BYTES, States};
-use crate::hash::WordMap;
 use crate::model::{NEVER, sort_by_time};
+use rustc_hash::FxHashMap;
 
 /// Number of configurations between two calls of the stop callback.
 const STOP_INTERVAL: u64 = 256;
@@ -170,7 +170,7 @@ struct Search<'a> {
     jumps: Vec<u32>,
     /// Visited configurations: minimal sets of used optional operations, by required operations and state. An
     /// empty list stands for the empty set alone.
-    tried: WordMap<Words, Vec<Words>>,
+    tried: FxHashMap<Words, Vec<Words>>,
     /// Key of the current configuration in `tried`.
     key: Vec<u64>,
     /// Estimated memory in bytes, without the states.
@@ -197,7 +197,7 @@ impl<'a> Search<'a> {
         let mut by_invocation: Vec<u32> = (0..entries.len() as u32).collect();
         sort_by_time(&mut by_invocation, |index| entries[index as usize].invoke);
         let (mut required, mut optional) = (Vec::new(), Vec::new());
-        let mut twins: WordMap<u32, u32> = WordMap::default();
+        let mut twins: FxHashMap<u32, u32> = FxHashMap::default();
         for index in by_invocation {
             let Timed { invoke, ret, read_only, kind } = entries[index as usize];
             assert!(invoke < ret, "an operation returns after its invocation");
@@ -219,7 +219,7 @@ impl<'a> Search<'a> {
             order: Vec::new(),
             frames: Vec::new(),
             jumps,
-            tried: WordMap::default(),
+            tried: FxHashMap::default(),
             key: Vec::new(),
             bytes: 0,
             best: Furthest { order: Vec::new(), blocked: None, states: Vec::new() },
@@ -420,7 +420,7 @@ impl<'a> Search<'a> {
         }
         // The empty chain comes first, so that returning to the frame's own state counts as useless.
         let mut chains = vec![Chain { state: frame.state, used: Vec::new() }];
-        let mut by_state: WordMap<u32, Vec<usize>> = WordMap::default();
+        let mut by_state: FxHashMap<u32, Vec<usize>> = FxHashMap::default();
         by_state.insert(frame.state, vec![0]);
         for state in &self.jumps {
             by_state.entry(*state).or_insert_with(|| {

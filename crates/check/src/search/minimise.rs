@@ -16,8 +16,8 @@
 use super::just_in_time::{Answer, Budget, Exhausted};
 use super::limits::Limits;
 use super::typed::Operations;
-use crate::hash::WordMap;
 use crate::model::sort_by_time;
+use rustc_hash::FxHashMap;
 
 /// Maximum number of configurations for one attempt. If it runs out, the attempt counts as having found an
 /// order.
@@ -82,7 +82,7 @@ pub(super) fn minimise(
 
 /// Groups the operations by strand, ordered by first invocation. `None` if the model has no strands.
 fn strands(part: &dyn Operations, entries: &[u32], all: &[u32]) -> Option<Vec<Vec<u32>>> {
-    let mut of_name: WordMap<String, usize> = WordMap::default();
+    let mut of_name: FxHashMap<String, usize> = FxHashMap::default();
     let mut strands: Vec<Vec<u32>> = Vec::new();
     for index in all {
         let strand = part.strand(entries[*index as usize])?;

@@ -14,9 +14,9 @@ use super::just_in_time::{Answer, Budget, Exhausted, Furthest};
 use super::limits::Limits;
 use super::typed::{Decoder, Operations};
 use crate::Error;
-use crate::hash::WordMap;
 use crate::history::{History, OperationIndex, Outcome};
 use crate::model::{NEVER, Shortcut};
+use rustc_hash::FxHashMap;
 
 /// Maximum number of threads, and number of shares of the memory budget.
 const THREADS_MAX: usize = 16;
@@ -73,7 +73,7 @@ type Results = Vec<Option<(Decided, Spent)>>;
 pub(super) fn divide<'a>(decoder: &mut dyn Decoder<'a>, history: &History) -> Result<Vec<Part<'a>>, Error> {
     let mut operations = Vec::with_capacity(history.operations.len());
     // Index of each part, and of each operation's part.
-    let mut places: WordMap<String, usize> = WordMap::default();
+    let mut places: FxHashMap<String, usize> = FxHashMap::default();
     let mut part_of = Vec::with_capacity(history.operations.len());
     for (index, operation) in history.operations.iter().enumerate() {
         let reply = match &operation.outcome {

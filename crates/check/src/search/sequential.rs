@@ -15,9 +15,9 @@ use super::limits::{Limits, OUT_OF_CONFIGURATIONS, OUT_OF_MEMORY, STOPPED};
 use super::typed::{Decoded, Decoder, States};
 use crate::Error;
 use crate::answer::{Answer, Reason};
-use crate::hash::{WordMap, WordSet};
 use crate::history::{History, OperationIndex, Outcome};
 use crate::model::{Model, NEVER};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Number of steps between two calls of the stop callback.
 const STOP_INTERVAL: u64 = 256;
@@ -69,7 +69,7 @@ fn decide_decoded(
         chains,
         states: vec![init; parts.iter().max().map_or(0, |last| last + 1)],
         order: Vec::new(),
-        failed: WordSet::default(),
+        failed: FxHashSet::default(),
         bytes: 0,
         best: 0,
         stuck: Vec::new(),
@@ -115,7 +115,7 @@ fn decode(
         operations.push(OperationIndex(index));
     }
     let divided = (0..operations.len()).all(|at| decoder.part(at).is_some());
-    let mut names: WordMap<String, usize> = WordMap::default();
+    let mut names: FxHashMap<String, usize> = FxHashMap::default();
     let mut parts = Vec::with_capacity(operations.len());
     for at in 0..operations.len() {
         let next = names.len();
@@ -171,7 +171,7 @@ struct Search<'a> {
     /// Current state of each part, as its number in `table`.
     states: Vec<u32>,
     order: Vec<Taken>,
-    failed: WordSet<Box<[u32]>>,
+    failed: FxHashSet<Box<[u32]>>,
     /// Estimated memory in bytes, without the states.
     bytes: usize,
     best: usize,

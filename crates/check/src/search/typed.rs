@@ -7,9 +7,9 @@ use std::hash::BuildHasher;
 use std::rc::Rc;
 
 use super::just_in_time::{self, Answer, Budget, Timed};
-use crate::hash::WordMap;
 use crate::history::Operation;
 use crate::model::{Entry, Model, NEVER, Shortcut};
+use rustc_hash::FxHashMap;
 
 /// Estimated overhead of a hash map entry in bytes.
 pub(super) const MAP_ENTRY_BYTES: usize = 64;
@@ -212,7 +212,7 @@ struct Table<'a, M: Model> {
     model: &'a M,
     entries: &'a [Entry<M>],
     states: Vec<Rc<M::State>>,
-    ids: WordMap<Rc<M::State>, u32>,
+    ids: FxHashMap<Rc<M::State>, u32>,
     /// The last state that each entry led to. Most calls lead to the same state again, for instance after a
     /// write.
     led_to: Vec<u32>,
@@ -222,7 +222,7 @@ struct Table<'a, M: Model> {
 impl<'a, M: Model> Table<'a, M> {
     fn new(model: &'a M, entries: &'a [Entry<M>]) -> Table<'a, M> {
         let led_to = vec![u32::MAX; entries.len()];
-        Table { model, entries, states: Vec::new(), ids: WordMap::default(), led_to, bytes: 0 }
+        Table { model, entries, states: Vec::new(), ids: FxHashMap::default(), led_to, bytes: 0 }
     }
 
     /// Searches for an order of all entries. Between two operations, the state may also change to one of
@@ -230,7 +230,7 @@ impl<'a, M: Model> Table<'a, M> {
     fn search(&mut self, jumps: Vec<M::State>, budget: &mut Budget<'_>) -> Answer {
         self.bytes = self.entries.len() * (size_of::<Entry<M>>() + MAP_ENTRY_BYTES);
         let jumps: Vec<u32> = jumps.into_iter().map(|state| self.intern(state)).collect();
-        let mut kinds = WordMap::default();
+        let mut kinds = FxHashMap::default();
         let timed = |(index, entry): (u32, &Entry<M>)| {
             let read_only = self.model.is_read_only(&entry.op, entry.answer.as_ref());
             let is_optional = entry.ret == NEVER && !read_only;
@@ -242,7 +242,7 @@ impl<'a, M: Model> Table<'a, M> {
     }
 
     /// Returns the first entry with the same call and answer. `kinds` has all such first entries, by hash.
-    fn kind(&self, index: u32, kinds: &mut WordMap<u64, Vec<u32>>) -> u32 {
+    fn kind(&self, index: u32, kinds: &mut FxHashMap<u64, Vec<u32>>) -> u32 {
         let Entry { op, answer, .. } = &self.entries[index as usize];
         let hash = kinds.hasher().hash_one((op, answer));
         let alike = kinds.entry(hash).or_default();

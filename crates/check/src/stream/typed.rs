@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use crate::hash::WordMap;
 use crate::history::{Call, Operation};
 use crate::model::Model;
+use rustc_hash::FxHashMap;
 
 /// Objects of one kind with their possible states, and the operations that are open.
 pub(super) trait Objects {
@@ -45,13 +45,13 @@ pub(super) struct Typed<M: Model> {
     states: Vec<Vec<Rc<M::State>>>,
     /// Numbers of the states of the object that `begin` has named. The searches use the same kind of map, so
     /// its code exists once for each model.
-    numbers: WordMap<Rc<M::State>, u32>,
+    numbers: FxHashMap<Rc<M::State>, u32>,
 }
 
 impl<M: Model + 'static> Typed<M> {
     pub(super) fn boxed(model: M) -> Box<dyn Objects> {
         let (open, free, states) = (Vec::new(), Vec::new(), Vec::new());
-        Box::new(Typed { model, open, free, states, numbers: WordMap::default() })
+        Box::new(Typed { model, open, free, states, numbers: FxHashMap::default() })
     }
 }
 
@@ -91,7 +91,7 @@ impl<M: Model> Objects for Typed<M> {
 
     fn begin(&mut self, object: usize) {
         // A new map: clearing the old one would take as long as it was ever large.
-        self.numbers = WordMap::default();
+        self.numbers = FxHashMap::default();
         for (number, state) in (0..).zip(&self.states[object]) {
             self.numbers.insert(state.clone(), number);
         }
@@ -111,7 +111,7 @@ impl<M: Model> Objects for Typed<M> {
     }
 
     fn keep(&mut self, object: usize, kept: &[u32]) {
-        self.numbers = WordMap::default();
+        self.numbers = FxHashMap::default();
         let states = std::mem::take(&mut self.states[object]);
         let is_kept = |number: &u32| kept.binary_search(number).is_ok();
         let left = (0..).zip(states).filter(|(number, _)| is_kept(number)).map(|(_, state)| state);
@@ -124,6 +124,6 @@ impl<M: Model> Objects for Typed<M> {
 
     fn clear(&mut self) {
         (self.open, self.free, self.states) = (Vec::new(), Vec::new(), Vec::new());
-        self.numbers = WordMap::default();
+        self.numbers = FxHashMap::default();
     }
 }

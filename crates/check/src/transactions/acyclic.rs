@@ -13,8 +13,8 @@
 //!
 //! A *literal* is one of the two sides of a constraint: `2 * constraint + side`.
 
-use crate::hash::WordSet;
 use crate::search::limits::{OUT_OF_MEMORY, STOPPED};
+use rustc_hash::FxHashSet;
 
 /// Literal of edges that are always in the graph.
 const FIXED: u32 = u32::MAX;
@@ -121,7 +121,7 @@ struct Ordered {
     /// Node and literal from which the current search reached a node.
     came_from: Vec<(u32, u32)>,
     /// Edges of all cycles that were found, with their literals.
-    cycles: WordSet<(u32, u32, u32)>,
+    cycles: FxHashSet<(u32, u32, u32)>,
     /// Number of edges that searches have visited.
     visited: u64,
 }
@@ -145,7 +145,7 @@ impl Ordered {
             seen,
             round: 0,
             came_from,
-            cycles: WordSet::default(),
+            cycles: FxHashSet::default(),
             visited: 0,
         }
     }

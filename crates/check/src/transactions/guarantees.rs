@@ -22,9 +22,9 @@ use super::graph::Graph;
 use super::observed::{Micro, Observed, Read, Transaction, micros};
 use crate::answer::explain::{at, client, key_name, numbered};
 use crate::answer::{Answer, Dependency, Link, Reason, anomaly};
-use crate::hash::WordMap;
 use crate::history::{History, Operation, OperationIndex, Outcome};
 use crate::model::NEVER;
+use rustc_hash::FxHashMap;
 
 /// A session guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +147,7 @@ fn shown(observed: &Observed, chain: &[u32], guarantee: Guarantee) -> Result<Vec
 
 /// Finds a cycle among the versions of a key, including the order in which each session wrote them.
 fn circle(history: &History, observed: &Observed, older: &[Older]) -> Option<Reason> {
-    let mut nodes: WordMap<(u32, u32), u32> = WordMap::default();
+    let mut nodes: FxHashMap<(u32, u32), u32> = FxHashMap::default();
     let mut names = Vec::new();
     let mut id = |key: u32, node: u32| {
         *nodes.entry((key, node)).or_insert_with(|| {

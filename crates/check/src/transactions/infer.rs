@@ -21,8 +21,8 @@ use super::graph::Graph;
 use super::observed::{Observed, Read};
 use crate::answer::explain::{key_name, numbered};
 use crate::answer::{Dependency, Link, Reason, anomaly};
-use crate::hash::WordMap;
 use crate::history::History;
+use rustc_hash::FxHashMap;
 
 /// Reason for an inferred constraint between two transactions.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub(crate) enum Readers {
     Of(u32),
 }
 
-pub(crate) type Inferred = WordMap<(u32, u32), Because>;
+pub(crate) type Inferred = FxHashMap<(u32, u32), Because>;
 
 /// Result of one pass.
 pub(crate) enum Pass {
@@ -289,7 +289,7 @@ fn arbitrate(
 }
 
 /// Readers of each version: its writer (`None` for the initial one) and its key.
-pub(super) type ReadersOf = WordMap<(Option<u32>, u32), Vec<u32>>;
+pub(super) type ReadersOf = FxHashMap<(Option<u32>, u32), Vec<u32>>;
 
 pub(super) fn readers(observed: &Observed) -> ReadersOf {
     let mut readers = ReadersOf::default();

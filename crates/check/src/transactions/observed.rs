@@ -16,9 +16,9 @@ use serde_json::Value;
 
 use crate::answer::explain::{at, client};
 use crate::answer::{Reason, anomaly};
-use crate::hash::WordMap;
 use crate::history::{History, Operation, OperationIndex, Outcome};
 use crate::model::NEVER;
+use rustc_hash::FxHashMap;
 
 /// A transaction that took effect.
 #[derive(Clone)]
@@ -237,7 +237,7 @@ impl Observed {
 
 /// Returns the reason why the order of a session is unknown: it has several open operations at once.
 pub(crate) fn overlap(history: &History) -> Option<String> {
-    let mut busy_until: WordMap<&str, u64> = WordMap::default();
+    let mut busy_until: FxHashMap<&str, u64> = FxHashMap::default();
     for operation in &history.operations {
         let name = operation.session.as_deref().unwrap_or(&operation.client);
         let until = operation.returned.map_or(0, |returned| returned.order);
@@ -250,12 +250,12 @@ pub(crate) fn overlap(history: &History) -> Option<String> {
 
 struct Builder<'a> {
     history: &'a History,
-    key_ids: WordMap<&'a str, u32>,
+    key_ids: FxHashMap<&'a str, u32>,
     keys: Vec<String>,
     /// The first writer of each value, usually the only one.
-    writers: WordMap<(u32, &'a Value), Writer>,
+    writers: FxHashMap<(u32, &'a Value), Writer>,
     /// Further writers of the same value.
-    further: WordMap<(u32, &'a Value), Vec<Writer>>,
+    further: FxHashMap<(u32, &'a Value), Vec<Writer>>,
     /// Error text for a repeated value.
     repeats: Option<String>,
     parsed: Vec<Vec<Micro<'a>>>,
@@ -265,10 +265,10 @@ impl<'a> Builder<'a> {
     fn of(history: &'a History) -> Result<Builder<'a>, String> {
         let mut builder = Builder {
             history,
-            key_ids: WordMap::default(),
+            key_ids: FxHashMap::default(),
             keys: Vec::new(),
-            writers: WordMap::default(),
-            further: WordMap::default(),
+            writers: FxHashMap::default(),
+            further: FxHashMap::default(),
             repeats: None,
             parsed: Vec::with_capacity(history.operations.len()),
         };
@@ -405,7 +405,7 @@ impl<'a> Builder<'a> {
             intermediate: None,
             internal: None,
         };
-        let mut sessions: WordMap<&str, Session> = WordMap::default();
+        let mut sessions: FxHashMap<&str, Session> = FxHashMap::default();
         for (index, micros) in parsed.iter().enumerate() {
             let operation = &operations[index];
             let name = operation.session.as_deref().unwrap_or(&operation.client);

@@ -23,10 +23,10 @@ use super::infer::{Because, Inferred, Pass, Readers, Rules, Writers, pass, reaso
 use super::observed::Observed;
 use super::polygraph::{self, Decided};
 use crate::answer::{Answer, Reason};
-use crate::hash::{WordMap, WordSet};
 use crate::history::History;
 use crate::model::{NEVER, sort_by_time};
 use crate::search::limits::{Limits, OUT_OF_CONFIGURATIONS, OUT_OF_MEMORY, STOPPED};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Maximum number of saturation passes.
 const PASSES_MAX: usize = 12;
@@ -230,7 +230,7 @@ struct Search {
     by_return: Vec<u32>,
     earliest: usize,
     real_time: bool,
-    failed: WordSet<Box<[u64]>>,
+    failed: FxHashSet<Box<[u64]>>,
     bytes: usize,
     most_placed: usize,
     furthest: Option<u32>,
@@ -239,7 +239,7 @@ struct Search {
 impl Search {
     fn new(observed: &Observed, wanted: Wanted, inferred: &Inferred) -> Search {
         let count = observed.transactions.len();
-        let mut versions: WordMap<(Option<u32>, u32), Version> = WordMap::default();
+        let mut versions: FxHashMap<(Option<u32>, u32), Version> = FxHashMap::default();
         let mut current = Vec::new();
         for key in 0..observed.keys.len() as u32 {
             versions.insert((None, key), key);
@@ -305,7 +305,7 @@ impl Search {
             by_return,
             earliest: 0,
             real_time: wanted.real_time,
-            failed: WordSet::default(),
+            failed: FxHashSet::default(),
             bytes: 0,
             most_placed: 0,
             furthest: None,

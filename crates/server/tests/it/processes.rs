@@ -36,7 +36,7 @@ fn acknowledged_writes_survive_a_crash_of_all_members(protocol: &str) {
         put_surely(&processes.endpoint(round), &format!("round{round}"), "done");
     }
     let child = processes.children[2].take().expect("it runs");
-    let second = processes.spawn(2).wait_with_output().expect("it ends");
+    let second = processes.run(2);
     let said = String::from_utf8_lossy(&second.stderr);
     assert!(!second.status.success() && said.contains("the port is in use"), "{said}");
     let mut moved = processes.configs[2].clone();

@@ -2,9 +2,6 @@
 
 mod plan;
 
-use crate::arguments::Cluster;
-use crate::client::api::{self, segment};
-use crate::failure::{Done, Failure};
 use crate::ops;
 use clap::{Args, Subcommand};
 use http::Method;
@@ -13,6 +10,9 @@ use std::fmt::Write as _;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use synod_client::api::{self, segment};
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:

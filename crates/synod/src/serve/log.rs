@@ -1,7 +1,6 @@
 //! Log and audit log of `synod serve`.
 
 use super::background::Background;
-use crate::failure::Failure;
 use clap::Args;
 use serde_json::json;
 use std::fs::OpenOptions;
@@ -10,6 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
+use synod_client::failure::Failure;
 use synod_server::{Audit, Level, LogMessage};
 use toml::Table;
 

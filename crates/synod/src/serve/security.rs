@@ -1,7 +1,6 @@
 //! TLS options of `synod serve`, with the names that etcd's options have.
 
-use clap::{Args, Command};
-use std::ffi::OsString;
+use clap::Args;
 use std::path::PathBuf;
 use toml::{Table, Value};
 
@@ -89,15 +88,18 @@ impl Security {
     }
 }
 
-/// Returns the environment variables of all TLS options.
-pub fn variables() -> Vec<OsString> {
-    let command = Security::augment_args(Command::new("serve"));
-    command.get_arguments().filter_map(|argument| argument.get_env()).map(OsString::from).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_members_of_a_demo_inherit_none_of_these_options() {
+        let command = Security::augment_args(clap::Command::new("serve"));
+        for option in command.get_arguments() {
+            let variable = option.get_env().expect("every option has a variable");
+            assert!(synod_tools::supervisor::is_tls_variable(&variable.to_string_lossy()), "{variable:?}");
+        }
+    }
     use synod_server::Config;
 
     #[test]
@@ -116,12 +118,5 @@ mod tests {
         assert_eq!((clients.cert_file, clients.key_file), (Some("a.pem".into()), Some("b.key".into())));
         assert_eq!(config.peer_transport_security.allowed_cn, ["n1", "n2"]);
         assert_eq!(config.peer_secret_file, Some("secret".into()));
-    }
-
-    #[test]
-    fn every_option_has_a_variable() {
-        let variables = variables();
-        assert_eq!(variables.len(), 14);
-        assert!(variables.iter().any(|name| name == "SYNOD_PEER_SECRET_FILE"));
     }
 }

@@ -2,10 +2,10 @@
 
 use super::matrix::{conclude, grid, with_progress};
 use super::{names, save, threads, verdict};
-use crate::failure::{Done, Failure};
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_client::failure::{Done, Failure};
 use synod_sim::bank::{
     Blocking, Cell, FAULTS, Log, Matrix, PARTICIPANTS_MAX, Protocol, Scenario, banks, blocking, cost,
     run as play,

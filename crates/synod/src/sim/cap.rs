@@ -1,9 +1,9 @@
 //! `synod sim cap`: four consistency levels during one partition.
 
 use super::verdict;
-use crate::failure::{Done, Failure};
 use clap::Args;
 use std::time::Duration;
+use synod_client::failure::{Done, Failure};
 use synod_server::parse_duration;
 use synod_sim::weak::{Cap, CapScenario, Level, MEMBERS_MAX, Side, cap};
 

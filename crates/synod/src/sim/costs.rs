@@ -1,10 +1,10 @@
 //! `synod sim costs`: messages, delays and syncs per command of each protocol, without faults.
 
 use super::named_or_all;
-use crate::arguments::protocol;
-use crate::failure::{Done, Failure};
 use clap::Args;
 use serde_json::json;
+use synod_client::arguments::protocol;
+use synod_client::failure::{Done, Failure};
 use synod_sim::costs::{COMMANDS_MAX, Cost, Costs, VALUE_BYTES, costs};
 
 pub const EXAMPLE: &str = "\

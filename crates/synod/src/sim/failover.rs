@@ -1,11 +1,11 @@
 //! `synod sim failover`: time without a leader after each protocol loses its leader.
 
 use super::{named_or_all, page_address, simulate, threads};
-use crate::arguments::protocol;
-use crate::failure::{Done, Failure};
-use crate::progress::Progress;
 use clap::Args;
 use serde_json::{Value, json};
+use synod_client::arguments::protocol;
+use synod_client::failure::{Done, Failure};
+use synod_client::progress::Progress;
 use synod_sim::NoTrace;
 use synod_sim::failover::{Failovers, Loss, failovers, script};
 

@@ -1,14 +1,14 @@
 //! `synod sim matrix`: runs every protocol under every fault.
 
 use super::{named_or_all, save, threads};
-use crate::arguments::protocol;
-use crate::failure::{Done, Failure};
-use crate::progress::Progress;
 use clap::Args;
 use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use synod_client::arguments::protocol;
+use synod_client::failure::{Done, Failure};
+use synod_client::progress::Progress;
 use synod_server::parse_duration;
 use synod_sim::{Cell, Fault, Matrix, Span};
 

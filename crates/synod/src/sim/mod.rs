@@ -7,9 +7,6 @@ mod failover;
 mod matrix;
 mod weak;
 
-use crate::arguments::protocol;
-use crate::failure::{Done, Failure};
-use crate::progress::Progress;
 use clap::{Args, Subcommand};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
@@ -17,6 +14,9 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use synod_client::arguments::protocol;
+use synod_client::failure::{Done, Failure};
+use synod_client::progress::Progress;
 use synod_server::parse_duration;
 use synod_sim::script::{Mix, Progress as Expected, Workload};
 use synod_sim::{

@@ -237,8 +237,12 @@ fn in_help(words: &[&str], found: &mut Vec<Found>) {
     assert_eq!(wide, None, "synod {}: a line of the help is longer than 80 columns", words.join(" "));
     let source = format!("synod {} --help", words.join(" "));
     found.extend(in_block(text.lines(), "  ").into_iter().map(|text| Found { source: source.clone(), text }));
-    let commands = text.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for line in commands.take_while(|line| !line.is_empty()) {
+    // The program lists its commands under several headings, between the synopsis and the options.
+    let lines = text.lines().skip_while(|line| !line.starts_with("Usage: "));
+    let commands = lines.skip_while(|line| !words.is_empty() && *line != "Commands:");
+    for line in
+        commands.take_while(|line| if words.is_empty() { *line != "Options:" } else { !line.is_empty() })
+    {
         let name = line
             .strip_prefix("  ")
             .filter(|line| !line.starts_with(' '))

@@ -7,6 +7,7 @@ mod database;
 mod etcd_process;
 mod support;
 
+mod architecture;
 mod bank;
 mod bench_streams;
 mod bench_transfers;
@@ -16,7 +17,6 @@ mod demos;
 mod deploy;
 mod documents;
 mod figures;
-mod house;
 mod keyspaces;
 mod levels;
 mod live;

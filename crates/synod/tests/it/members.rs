@@ -5,11 +5,12 @@ use crate::support::{TIMEOUT, etcdctl_or_skip};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
+use synod_launcher::{Process, Signal};
 
 /// Generates a test of each function for every protocol. Add new protocols here.
 macro_rules! on_protocols_with_changes {
@@ -48,7 +49,7 @@ struct Cluster {
     founders: Vec<String>,
     joined: Vec<String>,
     tokens: BTreeMap<String, String>,
-    running: BTreeMap<String, Child>,
+    running: BTreeMap<String, Process>,
     /// Client addresses of all members that were ever started.
     clients: Arc<Mutex<Vec<String>>>,
 }
@@ -84,7 +85,6 @@ impl Cluster {
     fn up(&mut self, name: &str) {
         let data = self.folder.join(name);
         std::fs::create_dir_all(&data).expect("a folder");
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log(name)).expect("a file");
         let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
         command.args(["serve", "--segment-size", "64KiB", "--name", name]);
         command.args(["--protocol", &self.protocol]);
@@ -97,7 +97,7 @@ impl Cluster {
         if let Some(token) = self.tokens.get(name) {
             command.args(["--token", token]);
         }
-        let child = command.stdin(Stdio::null()).stderr(log).spawn().expect("it starts");
+        let child = Process::start(&mut command, Some(&self.log(name))).expect("it starts");
         self.running.insert(name.to_owned(), child);
     }
 
@@ -109,10 +109,9 @@ impl Cluster {
         std::fs::read_to_string(self.log(name)).unwrap_or_default().contains(text)
     }
 
-    fn signal(&mut self, name: &str, signal: &str) {
+    fn signal(&mut self, name: &str, signal: Signal) {
         let mut child = self.running.remove(name).expect("it runs");
-        let sent = Command::new("kill").args([signal, &child.id().to_string()]).status();
-        assert!(sent.expect("kill is there").success());
+        child.signal(signal).expect("it runs");
         child.wait().expect("it ends");
     }
 
@@ -206,10 +205,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.running.clear();
         if thread::panicking() {
             let names: Vec<String> = self.founders.iter().chain(&self.joined).cloned().collect();
             for name in names.iter().filter_map(|member| member.split('=').next()) {
@@ -303,7 +299,6 @@ fn a_cluster_grows_from_one_to_five_while_clients_write_and_lets_a_member_go(pro
             break status;
         }
         if begun.elapsed() > TIMEOUT {
-            let _ = first.kill();
             panic!("a member that was removed goes on");
         }
         thread::sleep(Duration::from_millis(50));
@@ -320,7 +315,7 @@ fn a_dead_member_is_replaced_and_all_are_restarted_one_by_one_while_clients_writ
     let mut cluster = Cluster::start(protocol, "replace", 3);
     let writer = Writer::start(&cluster);
     writer.more(30);
-    cluster.signal("n3", "-KILL");
+    cluster.signal("n3", Signal::KILL);
     cluster.eventually("a leader of the others", |cluster| cluster.leader());
     // Invalid changes are refused, and so are those that would leave too few reachable voters.
     for (change, why) in [
@@ -350,7 +345,7 @@ fn a_dead_member_is_replaced_and_all_are_restarted_one_by_one_while_clients_writ
             let leads = cluster.leader()? == name;
             (!leads || cluster.synod(&["move-leader", "--json"]).0 == 0).then_some(())
         });
-        cluster.signal(name, "-TERM");
+        cluster.signal(name, Signal::TERM);
         writer.more(5);
         cluster.up(name);
         cluster.eventually("it is back", |cluster| {
@@ -377,10 +372,10 @@ fn printed_command(text: &str) -> String {
 impl Cluster {
     /// Runs a printed command in a shell.
     fn paste(&mut self, name: &str, text: &str) {
-        let log = std::fs::File::create(self.log(name)).expect("a file");
+        std::fs::write(self.log(name), "").expect("a file");
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(printed_command(text)).current_dir(self.folder.join(name));
-        let child = shell.stdin(Stdio::null()).stderr(log).spawn().expect("there is a shell");
+        let child = Process::start(&mut shell, Some(&self.log(name))).expect("there is a shell");
         self.running.insert(name.to_owned(), child);
     }
 }
@@ -389,7 +384,7 @@ impl Cluster {
 fn after_a_lost_disk_the_printed_commands_replace_the_member() {
     let mut cluster = Cluster::start("raft", "lost-disk", 3);
     cluster.ok(&["put", "a", "1", "--json"]);
-    cluster.signal("n3", "-KILL");
+    cluster.signal("n3", Signal::KILL);
     std::fs::remove_dir_all(cluster.folder.join("n3/data")).expect("removed");
     cluster.up("n3");
     let ended = cluster.running.get_mut("n3").expect("it was started").wait().expect("it ends");
@@ -418,7 +413,7 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
         (code == 0 && out.trim() == "1").then_some(())
     });
     for name in ["n1", "n2", "n3"] {
-        cluster.signal(name, "-KILL");
+        cluster.signal(name, Signal::KILL);
     }
     let (from, to) = (cluster.folder.join("n1/data"), cluster.folder.join("n1/new"));
     let recover = ["recover", from.to_str().expect("text"), "--to", to.to_str().expect("text")];
@@ -464,7 +459,7 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
     assert_eq!(code, 3, "{err}");
     assert!(!cluster.folder.join("c.part").exists() && !cluster.folder.join("c").exists());
 
-    cluster.signal("n1", "-KILL");
+    cluster.signal("n1", Signal::KILL);
     let member = cluster.founders[0].clone();
     let (code, said, err) =
         cluster.synod(&["snapshot", "restore", &file, "--data-dir", &to, "--member", &member]);
@@ -482,7 +477,7 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
 #[test]
 fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     let mut cluster = Cluster::start("raft", "from-etcd", 1);
-    cluster.signal("n1", "-KILL");
+    cluster.signal("n1", Signal::KILL);
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/it/etcd/sample.snapshot");
     let to = cluster.folder.join("n1/new").display().to_string();
     let member = cluster.founders[0].clone();

@@ -1,10 +1,11 @@
 //! `synod probe` against a real etcd and against a Synod cluster: it records a history and judges it.
 
+use crate::etcd_process::Etcd;
 use crate::support::{Demo, TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
 /// Temporary folder, deleted when dropped.
 struct Folder(PathBuf);
@@ -24,37 +25,6 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// A single etcd member with its data in a folder. It may not be ready yet, but a probe waits for it.
-struct Etcd {
-    process: Child,
-    endpoint: String,
-}
-
-impl Etcd {
-    fn start(folder: &Path) -> Etcd {
-        let addresses = synod_server::local_addresses(2).expect("free ports");
-        let (client, peer) = (addresses[0], addresses[1]);
-        let (clients, peers) = (format!("http://{client}"), format!("http://{peer}"));
-        let process = Command::new("etcd")
-            .args(["--name", "one", "--initial-cluster", &format!("one={peers}"), "--data-dir"])
-            .arg(folder.join("etcd"))
-            .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
-            .args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd starts");
-        Etcd { process, endpoint: client.to_string() }
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -119,7 +89,7 @@ fn every_workload_finds_an_etcd_correct() {
         return;
     }
     let folder = Folder::new("etcd");
-    let etcd = Etcd::start(&folder.0);
+    let Some(etcd) = Etcd::start("http", &[]) else { return };
     for (workload, model) in [
         ("register", "linearizable"),
         ("kv", "linearizable"),
@@ -153,7 +123,7 @@ fn unanswered_requests_to_a_paused_etcd_are_unknown_and_the_fault_is_recorded() 
         return;
     }
     let folder = Folder::new("paused");
-    let etcd = Etcd::start(&folder.0);
+    let Some(etcd) = Etcd::start("http", &[]) else { return };
     let (out, page) = (folder.file("history"), folder.file("page.html"));
     let pid = etcd.process.id();
     let nemesis = format!("echo pause; kill -STOP {pid}; sleep 1; kill -CONT {pid}; echo resume");
@@ -243,7 +213,7 @@ fn no_workload_finds_a_cluster_valid_that_stays_down() {
         return;
     }
     let folder = Folder::new("dead");
-    let etcd = Etcd::start(&folder.0);
+    let Some(etcd) = Etcd::start("http", &[]) else { return };
     let workloads = ["register", "kv", "append", "bank", "lock", "watch", "lease"];
     let runs = workloads.map(|workload| {
         let history = folder.file(workload);

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use serde_json::Value;
 
 use super::sort_by_time;
-use crate::hash::WordMap;
 use crate::model::{Entry, NEVER, Sequence, SequenceOp, Shortcut};
+use rustc_hash::FxHashMap;
 
 /// A value, or an answer "empty", with the times of its put and its take.
 #[derive(Clone, Copy)]
@@ -51,7 +51,7 @@ impl Elements {
     /// The error is a contradiction if a value is taken that was never put, or before it was put, or twice.
     /// It is [`Shortcut::None`] if a value is put twice.
     pub(crate) fn of(entries: &[Entry<Sequence>]) -> Result<Elements, Shortcut> {
-        let mut of_value: WordMap<&Value, u32> = WordMap::default();
+        let mut of_value: FxHashMap<&Value, u32> = FxHashMap::default();
         let mut all = Vec::with_capacity(entries.len() / 2 + 1);
         for (index, entry) in (0..).zip(entries) {
             let SequenceOp::Put(_, value) = &entry.op else { continue };

@@ -18,8 +18,8 @@ use std::ops::Range;
 use serde_json::Value;
 
 use super::spans::{Span, Timeline, Timelines};
-use crate::hash::WordMap;
 use crate::model::{EtcdAnswer, EtcdOp, EtcdState, Has};
+use rustc_hash::FxHashMap;
 
 /// Number of gaps that the lookahead schedules.
 const HORIZON: usize = 512;
@@ -41,7 +41,7 @@ pub(super) struct Gaps<'a> {
     keys: Vec<Key<'a>>,
     /// For each gap, the keys with a span that ends there.
     ending: Vec<Vec<usize>>,
-    sources: WordMap<(&'a str, &'a Value), Source>,
+    sources: FxHashMap<(&'a str, &'a Value), Source>,
 }
 
 struct Unanswered<'a> {

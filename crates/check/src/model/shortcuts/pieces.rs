@@ -19,8 +19,8 @@ use serde_json::Value;
 
 use super::sort_by_time;
 use super::zones::{Cluster, arrange};
-use crate::hash::{WordMap, WordSet};
 use crate::model::{Entry, KeyValue, KeyValueOp, NEVER, Shortcut};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Maximum number of different lengths of appended texts.
 const LENGTHS_MAX: usize = 32;
@@ -81,10 +81,10 @@ struct Version<'a> {
 /// Writes by their texts.
 struct Writes<'a> {
     /// Versions that puts made, and the initial one.
-    whole: WordMap<&'a str, u32>,
+    whole: FxHashMap<&'a str, u32>,
     /// Lengths of these texts in bytes.
-    whole_lengths: WordSet<usize>,
-    appends: WordMap<&'a str, u32>,
+    whole_lengths: FxHashSet<usize>,
+    appends: FxHashMap<&'a str, u32>,
     /// Lengths of the appended texts in bytes.
     lengths: Vec<usize>,
 }
@@ -106,7 +106,7 @@ struct Versions<'a> {
     /// The version after each append that was found last.
     latest: Vec<u32>,
     /// Versions by their predecessor and their append.
-    after: WordMap<(u32, u32), u32>,
+    after: FxHashMap<(u32, u32), u32>,
     /// Each read that returned, with the version that it shows. `None` if no writes can have made its value.
     reads: Vec<(u32, Option<u32>)>,
 }
@@ -118,9 +118,9 @@ impl<'a> Versions<'a> {
         let text = if initial.is_null() { "" } else { initial.as_str()? };
         let mut all = vec![Version { before: NONE, write: NONE, text }];
         let mut writes = Writes {
-            whole: WordMap::default(),
-            whole_lengths: WordSet::default(),
-            appends: WordMap::default(),
+            whole: FxHashMap::default(),
+            whole_lengths: FxHashSet::default(),
+            appends: FxHashMap::default(),
             lengths: Vec::new(),
         };
         writes.whole.insert(text, INITIAL);
@@ -150,7 +150,7 @@ impl<'a> Versions<'a> {
             return None;
         }
         let latest = vec![NONE; entries.len()];
-        let mut versions = Versions { all, latest, after: WordMap::default(), reads: Vec::new() };
+        let mut versions = Versions { all, latest, after: FxHashMap::default(), reads: Vec::new() };
         for (index, entry) in (0..).zip(entries).filter(|(_, entry)| entry.ret != NEVER) {
             let Some(Some(seen)) = &entry.answer else { continue };
             let version = match seen {
@@ -167,7 +167,7 @@ impl<'a> Versions<'a> {
     /// Returns the version with this text, and adds it if it is new. `None` if no writes can have made it.
     fn find(&mut self, text: &'a str, writes: &Writes<'a>) -> Result<Option<u32>, Unclear> {
         // The possible last steps for each beginning of the text that may be a value.
-        let mut steps: WordMap<usize, Vec<Last>> = WordMap::default();
+        let mut steps: FxHashMap<usize, Vec<Last>> = FxHashMap::default();
         let mut open = vec![text.len()];
         while let Some(end) = open.pop() {
             if steps.contains_key(&end) {

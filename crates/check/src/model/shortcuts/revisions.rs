@@ -18,8 +18,8 @@ use std::hash::Hasher;
 
 use super::gaps::{Gaps, Optional};
 use super::sort_by_time;
-use crate::hash::WordHasher;
 use crate::model::{Effect, Entry, Etcd, EtcdAnswer, EtcdOp, EtcdState, Held, NEVER, Shortcut};
+use rustc_hash::FxHasher;
 
 /// Maximum number of steps, in the unit of [`Gaps::cost`]. The first success at a revision is not counted.
 const STEPS_MAX: u64 = 1 << 26;
@@ -379,7 +379,7 @@ impl<'a> Walk<'a> {
         let mut candidates: Vec<u32> = (0..self.optional.len() as u32).filter(may).collect();
         if self.effort.round > 0 {
             sort_by_time(&mut candidates, |write| {
-                let mut hasher = WordHasher::default();
+                let mut hasher = FxHasher::default();
                 [write as usize, self.effort.round, 0].into_iter().for_each(|word| hasher.write_usize(word));
                 hasher.finish()
             });

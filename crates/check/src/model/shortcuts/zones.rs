@@ -24,11 +24,11 @@
 use serde_json::Value;
 
 use super::sort_by_time;
-use crate::hash::{WordMap, WordSet};
 use crate::model::{Entry, KeyValue, KeyValueOp, NEVER, Shortcut};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Index of each value's cluster.
-type OfValue<'a> = WordMap<&'a Value, u32>;
+type OfValue<'a> = FxHashMap<&'a Value, u32>;
 
 /// Time and operation. The initial write has time 0 and no operation, so all other times are increased by
 /// one.
@@ -148,7 +148,7 @@ pub(super) fn arrange(clusters: &[Cluster]) -> Result<Vec<Place>, Vec<u32>> {
 /// Checks without search if values repeat: no operation can read, or successfully compare with, a value that
 /// was never written. Does not apply if there is an `append`, which creates new values.
 fn unwritten(initial: &Value, entries: &[Entry<KeyValue>]) -> Shortcut {
-    let mut written: WordSet<&Value> = WordSet::default();
+    let mut written: FxHashSet<&Value> = FxHashSet::default();
     written.insert(initial);
     for entry in entries {
         match &entry.op {
@@ -173,7 +173,7 @@ fn unwritten(initial: &Value, entries: &[Entry<KeyValue>]) -> Shortcut {
 fn writes<'a>(initial: &'a Value, entries: &'a [Entry<KeyValue>]) -> Option<(Vec<Cluster>, OfValue<'a>)> {
     let mut clusters = Vec::with_capacity(entries.len() / 2 + 1);
     clusters.push(Cluster::initial());
-    let mut of_value = WordMap::default();
+    let mut of_value = FxHashMap::default();
     of_value.reserve(entries.len() / 2 + 1);
     of_value.insert(initial, 0);
     for (index, entry) in (0..).zip(entries) {

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::hash::WordMap;
 use crate::history::{Operation, Outcome};
 use crate::transactions::observed::says_what_was_asked;
+use rustc_hash::FxHashMap;
 
 /// One operation of a transaction on a list: the key with the appended element's index, or with the list that
 /// was read.
@@ -51,7 +51,7 @@ const FEW: usize = 32;
 pub(super) struct List<'a> {
     pub(super) all: Vec<Appended<'a>>,
     /// Index of each element, for long lists.
-    places: WordMap<&'a Value, u32>,
+    places: FxHashMap<&'a Value, u32>,
 }
 
 impl<'a> List<'a> {
@@ -83,7 +83,7 @@ impl<'a> List<'a> {
 pub(super) fn micros<'a>(
     operation: &'a Operation,
     index: u32,
-    keys: &mut WordMap<&'a str, u32>,
+    keys: &mut FxHashMap<&'a str, u32>,
     found: &mut Vec<Micro<'a>>,
     lists: &mut Vec<List<'a>>,
 ) -> Result<(), String> {

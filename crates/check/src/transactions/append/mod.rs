@@ -29,10 +29,10 @@ mod versions;
 use super::observed::overlap;
 use super::serial::moments;
 use crate::answer::Reason;
-use crate::hash::WordMap;
 use crate::history::{History, OperationIndex, Outcome};
 use crate::model::NEVER;
 use lists::{List, Micro, Parsed, UNSEEN, micros};
+use rustc_hash::FxHashMap;
 
 const WW: u8 = 1;
 const WR: u8 = 2;
@@ -89,7 +89,7 @@ pub(crate) struct Dependencies<'a> {
 impl<'a> Dependencies<'a> {
     /// Builds the dependency graph. The error says why the history is not a valid list-append history.
     pub(crate) fn of(history: &'a History) -> Result<Dependencies<'a>, String> {
-        let mut keys: WordMap<&str, u32> = WordMap::default();
+        let mut keys: FxHashMap<&str, u32> = FxHashMap::default();
         let count = history.operations.len();
         let mut parsed =
             Parsed { micros: Vec::with_capacity(count * 2), starts: Vec::with_capacity(count + 1) };
@@ -224,7 +224,7 @@ impl<'a> Dependencies<'a> {
 
     fn link_times(&mut self) {
         let operation = |index: &OperationIndex| &self.history.operations[index.0];
-        let mut last: WordMap<&str, (u32, bool)> = WordMap::default();
+        let mut last: FxHashMap<&str, (u32, bool)> = FxHashMap::default();
         for (node, index) in (0..).zip(&self.operations) {
             let operation = operation(index);
             let session = operation.session.as_deref().unwrap_or(&operation.client);

@@ -3,18 +3,15 @@
 use crate::etcd::{Member, STOPPED, api};
 use crate::http::decoded;
 use crate::transport::Caller;
-use crate::transport::grpc::{PREFIX_BYTES, frame};
-use bytes::{Buf, Bytes, BytesMut};
-use h2::RecvStream;
-use http::Request;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use prost_reflect::MethodDescriptor;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::LocalKey;
 use synod_etcd::{Code, Refusal};
-use synod_runtime::base::spawn_local;
+use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Capacity of the connection in each direction, in bytes.
@@ -23,8 +20,6 @@ const CONNECTION_BYTES: usize = 64 << 10;
 const WINDOW_BYTES: u32 = 256 << 10;
 /// The window for streamed responses. They may be many and small, and each has an overhead while it waits.
 const STREAM_WINDOW_BYTES: u32 = 32 << 10;
-/// Overhead of small frames at which h2 closes the connection. It is so high that flow control acts first.
-const FRAME_BUDGET_BYTES: usize = 64 * WINDOW_BYTES as usize;
 /// Size above which a response is large, in bytes.
 const LARGE_BYTES: usize = 256 << 10;
 /// Maximum number of large responses that are received and converted at the same time. Others wait as unread
@@ -54,9 +49,8 @@ pub(super) struct Responses {
     /// Permit for a large response. Streamed responses have small messages, and need none.
     large: Option<OwnedSemaphorePermit>,
     is_stream: bool,
-    headers: HeaderMap,
-    body: RecvStream,
-    received: BytesMut,
+    answers: Answers,
+    _connection: Connection,
 }
 
 impl Responses {
@@ -77,80 +71,41 @@ impl Responses {
         let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
         // As in etcd, calls of the JSON API need a token, also with a certificate.
         api::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
-        let mut builder = h2::client::Builder::new();
-        builder
-            .initial_window_size(if method.is_server_streaming() {
-                STREAM_WINDOW_BYTES
-            } else {
-                WINDOW_BYTES
-            })
-            .initial_connection_window_size(WINDOW_BYTES)
-            .data_frame_budget(FRAME_BUDGET_BYTES);
-        let (client, connection) = builder.handshake::<_, Bytes>(near).await.map_err(stopped)?;
-        spawn_local(async move {
-            // Ignore errors: the call fails too.
-            let _ = connection.await;
-        });
-
-        let uri = format!("http://localhost/{}/{}", method.parent_service().full_name(), method.name());
-        let mut request = Request::post(uri).body(()).expect("names of the schema need no encoding");
+        let is_stream = method.is_server_streaming();
+        let stream_window = if is_stream { STREAM_WINDOW_BYTES } else { WINDOW_BYTES };
+        // The member limits its answers itself.
+        let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };
+        let mut connection =
+            Connection::new(near, "http://localhost".into(), limits).await.map_err(stopped)?;
         let passed_on =
             PASSED_ON.into_iter().filter_map(|name| Some((name.clone(), headers.get(name)?.clone())));
-        request.headers_mut().extend(passed_on);
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
-        let mut client = client.ready().await.map_err(stopped)?;
-        let (response, mut stream) = client.send_request(request, false).map_err(stopped)?;
-        // Ignore send errors: the response may have begun before the last request.
-        for request in requests {
-            let _ = stream.send_data(frame(request.len(), |out| out.extend_from_slice(&request)), false);
-        }
-        let _ = stream.send_data(Bytes::new(), true);
-        let (head, body) = response.await.map_err(stopped)?.into_parts();
+        connection.metadata.extend(passed_on);
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let frames = requests.into_iter().map(|request| frame_encoded(&request));
+        let (_, answers) = connection.send(&path, frames, true).await.map_err(stopped)?;
         Ok(Responses {
             _room: room,
             _long_room: long_room,
             large: None,
-            is_stream: method.is_server_streaming(),
-            headers: head.headers,
-            body,
-            received: BytesMut::new(),
+            is_stream,
+            answers,
+            _connection: connection,
         })
     }
 
     /// Returns the next encoded response, or `None` after the last one.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
-        loop {
-            if let Some(message) = self.complete() {
-                return Ok(Some(message));
-            }
-            if self.received.len() > LARGE_BYTES && !self.is_stream && self.large.is_none() {
-                let permits = LARGE.with(Arc::clone);
-                self.large = Some(permits.acquire_owned().await.map_err(|_| STOPPED)?);
-            }
-            match self.body.data().await {
-                Some(Ok(data)) => {
-                    // Ignore errors: the next read reports them.
-                    let _ = self.body.flow_control().release_capacity(data.len());
-                    self.received.extend_from_slice(&data);
-                }
-                Some(Err(error)) => return Err(stopped(error)),
-                None => break,
-            }
+        if !self.is_stream
+            && self.large.is_none()
+            && self.answers.next_len().await.map_err(stopped)? > LARGE_BYTES
+        {
+            let permits = LARGE.with(Arc::clone);
+            self.large = Some(permits.acquire_owned().await.map_err(|_| STOPPED)?);
         }
-        let trailers = self.body.trailers().await.map_err(stopped)?;
-        // An error without any response is in the headers.
-        outcome(trailers.as_ref().unwrap_or(&self.headers)).map(|()| None)
-    }
-
-    fn complete(&mut self) -> Option<Bytes> {
-        let prefix = self.received.get(..PREFIX_BYTES)?;
-        let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-        if self.received.len() < PREFIX_BYTES + len {
-            return None;
+        match self.answers.next_encoded().await.map_err(stopped)? {
+            Some(message) => Ok(Some(message)),
+            None => outcome(self.answers.headers()).map(|()| None),
         }
-        self.received.advance(PREFIX_BYTES);
-        Some(self.received.split_to(len).freeze())
     }
 }
 
@@ -170,7 +125,7 @@ fn is_long(method: &MethodDescriptor) -> bool {
 }
 
 /// Converts an error of the connection, which breaks only when the member stops.
-fn stopped(_: h2::Error) -> Refusal {
+fn stopped(_: NoAnswer) -> Refusal {
     STOPPED
 }
 

@@ -7,6 +7,8 @@ pub mod keyspaces;
 pub mod processes;
 pub mod streams;
 
+pub use synod_http::grpc::frame as framed;
+
 use crate::client::{exchange, page};
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
@@ -14,6 +16,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_etcd::proto::etcdserverpb as pb;
+use synod_http::grpc::{Connection, Limits, frame_encoded};
 use synod_server::{Config, Error, MemberAddress, Server, local_addresses};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -242,15 +245,6 @@ pub fn call<Request: Message, Response: Message + Default>(
     Ok(Response::decode(message).expect("a response"))
 }
 
-/// Returns a message with its gRPC prefix.
-pub fn framed(request: &impl Message) -> Bytes {
-    let mut framed = BytesMut::new();
-    framed.extend_from_slice(&[0]);
-    framed.extend_from_slice(&(request.encoded_len() as u32).to_be_bytes());
-    request.encode(&mut framed).expect("room");
-    framed.freeze()
-}
-
 /// Makes a call whose response has several messages.
 pub fn stream<Request: Message, Response: Message + Default>(
     endpoint: &str,
@@ -296,7 +290,7 @@ async fn call_once(
     call_on(tokio::net::TcpStream::connect(address).await?, method, body, wait).await
 }
 
-/// Connects to a member, for gRPC calls.
+/// Connects to a member, for tests that misuse HTTP/2.
 pub async fn connected(endpoint: &str) -> h2::client::SendRequest<Bytes> {
     let stream = tokio::net::TcpStream::connect(endpoint).await.expect("the member listens");
     let (client, connection) = h2::client::handshake(stream).await.expect("it speaks HTTP/2");
@@ -323,30 +317,18 @@ pub async fn call_with_metadata(
     body: Bytes,
     wait: Duration,
 ) -> Result<Answer<(http::HeaderMap, Bytes)>, Box<dyn std::error::Error>> {
-    let (client, connection) = h2::client::handshake(stream).await?;
-    tokio::spawn(connection);
-    let mut head = http::Request::post(format!("http://localhost{method}"))
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .header("grpc-timeout", format!("{}m", wait.as_millis()));
-    for (name, value) in metadata {
-        head = head.header(*name, *value);
+    let limits = Limits { message_max: usize::MAX, ..Limits::default() };
+    let mut connection = Connection::new(stream, "http://localhost".into(), limits).await?;
+    let timeout = format!("{}m", wait.as_millis());
+    for (name, value) in [("grpc-timeout", timeout.as_str())].iter().chain(metadata) {
+        connection.metadata.append(name.parse::<http::HeaderName>()?, value.parse()?);
     }
-    let (response, mut stream) = client.ready().await?.send_request(head.body(())?, false)?;
-    // Ignore send errors: a refusal may arrive before the whole body was sent.
-    let _ = stream.send_data(body, true);
-    let response = response.await?;
-    let mut trailers = response.headers().clone();
+    let (_, mut answers) = connection.send(method, [body], true).await?;
     let mut received = BytesMut::new();
-    let mut body = response.into_body();
-    while let Some(data) = body.data().await {
-        let data = data?;
-        body.flow_control().release_capacity(data.len())?;
-        received.extend_from_slice(&data);
+    while let Some(message) = answers.next_encoded().await? {
+        received.extend_from_slice(&frame_encoded(&message));
     }
-    if let Some(more) = body.trailers().await? {
-        trailers.extend(more);
-    }
+    let trailers = answers.headers().clone();
     let text =
         |name: &str| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     match text("grpc-status").parse()? {

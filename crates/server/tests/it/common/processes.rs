@@ -4,8 +4,8 @@
 //! member.
 
 use super::*;
-use rustix::process::{Pid, Signal, kill_process};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Output};
+use synod_launcher::{Process, Signal};
 
 const ROLE: &str = "SYNOD_TEST_MEMBER";
 
@@ -28,9 +28,10 @@ pub fn be_a_member() {
 }
 
 pub struct Processes {
+    /// First, so that the members end before their directory is removed.
+    pub children: Vec<Option<Process>>,
     pub directory: tempfile::TempDir,
     pub configs: Vec<Config>,
-    pub children: Vec<Option<Child>>,
 }
 
 impl Processes {
@@ -51,9 +52,9 @@ impl Processes {
         processes
     }
 
-    /// Starts a member whose standard error can be read.
-    pub fn spawn(&self, i: usize) -> Child {
-        self.command(i).stderr(Stdio::piped()).spawn().expect("a process")
+    /// Runs a member that is expected to end by itself.
+    pub fn run(&self, i: usize) -> Output {
+        self.command(i).output().expect("a process")
     }
 
     fn command(&self, i: usize) -> Command {
@@ -68,20 +69,17 @@ impl Processes {
         let Config { cluster, protocol, name, data_dir, .. } = config;
         let role = format!("{cluster} {protocol} {name} {} {}", data_dir.display(), members.join(" "));
         let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.args(["--exact", "be_a_member", "--nocapture"]).env(ROLE, role).stdout(Stdio::null());
+        command.args(["--exact", "be_a_member", "--nocapture"]).env(ROLE, role);
         command
     }
 
     pub fn up(&mut self, i: usize) {
-        // Nothing reads this member's standard error, and a full pipe would block it.
-        let child = self.command(i).stderr(Stdio::null()).spawn();
+        let child = Process::start(&mut self.command(i), None);
         self.children[i] = Some(child.expect("a process"));
     }
 
     pub fn kill(&mut self, i: usize) {
-        let mut child = self.children[i].take().expect("it runs");
-        child.kill().expect("killed");
-        child.wait().expect("gone");
+        drop(self.children[i].take().expect("it runs"));
     }
 
     /// Returns the indices of the running members.
@@ -96,8 +94,8 @@ impl Processes {
 
     pub fn kill_all(&mut self) {
         // Kills all members before it waits for any of them.
-        for child in self.children.iter_mut().flatten() {
-            child.kill().expect("killed");
+        for child in self.children.iter().flatten() {
+            child.signal(Signal::KILL).expect("killed");
         }
         self.running().into_iter().for_each(|i| self.kill(i));
     }
@@ -116,9 +114,7 @@ impl Processes {
     }
 
     pub fn signal(&self, i: usize, signal: Signal) {
-        let pid = self.children[i].as_ref().expect("it runs").id();
-        let pid = Pid::from_raw(i32::try_from(pid).expect("a small number")).expect("not zero");
-        kill_process(pid, signal).expect("signalled");
+        self.children[i].as_ref().expect("it runs").signal(signal).expect("signalled");
     }
 
     pub fn endpoint(&self, i: usize) -> String {
@@ -133,14 +129,5 @@ impl Processes {
             (names.len() == among.len() && names.iter().all(|name| *name == first) && runs).then_some(first)
         });
         self.configs.iter().position(|config| config.name == name).expect("a member")
-    }
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }

@@ -1,20 +1,20 @@
 //! Streamed gRPC calls.
 
-use super::{TIMEOUT, connected, framed};
-use bytes::{Buf, Bytes, BytesMut};
+use super::TIMEOUT;
 use prost::Message;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use synod_http::grpc::{Answers, Connection, Limits, Requests};
 use tokio::runtime::{Builder, Runtime};
 
 /// A streamed call on a connection of its own. The connection is served only while a test waits for a
 /// message.
 pub struct Stream {
+    requests: Requests,
+    answers: Answers,
+    _connection: Connection,
     runtime: Runtime,
-    requests: h2::SendStream<Bytes>,
-    responses: h2::RecvStream,
-    received: BytesMut,
 }
 
 impl Stream {
@@ -26,46 +26,27 @@ impl Stream {
     /// Opens a call that may end when the member has no leader.
     pub fn open_with(endpoint: &str, method: &str, needs_leader: bool) -> Stream {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let (requests, responses) = runtime.block_on(async {
-            let client = connected(endpoint).await;
-            let head = http::Request::post(format!("http://{endpoint}{method}"))
-                .header("content-type", "application/grpc")
-                .header("te", "trailers")
-                .header("hasleader", needs_leader.to_string())
-                .body(())
-                .expect("a request");
-            let mut client = client.ready().await.expect("a connection");
-            let (response, requests) = client.send_request(head, false).expect("a stream");
-            (requests, response.await.expect("headers").into_body())
+        let (connection, (requests, answers)) = runtime.block_on(async {
+            let stream = tokio::net::TcpStream::connect(endpoint).await.expect("the member listens");
+            // Small windows, so that a test that does not read soon blocks the member's stream.
+            let limits = Limits { stream_window: 65_535, connection_window: 65_535, ..Limits::default() };
+            let connection = Connection::new(stream, format!("http://{endpoint}"), limits).await;
+            let mut connection = connection.expect("it speaks HTTP/2");
+            connection.metadata.insert("hasleader", needs_leader.to_string().parse().expect("text"));
+            let call = connection.send(method, [], false).await.expect("headers");
+            (connection, call)
         });
-        Stream { runtime, requests, responses, received: BytesMut::new() }
+        Stream { requests, answers, _connection: connection, runtime }
     }
 
     pub fn send(&mut self, message: &impl Message) {
-        self.requests.send_data(framed(message), false).expect("the call is open");
+        self.requests.send(message).expect("the call is open");
     }
 
     /// Returns the next message, or `None` if none arrives in time or the call has ended.
     pub fn next_within<M: Message + Default>(&mut self, wait: Duration) -> Option<M> {
-        let Stream { runtime, responses, received, .. } = self;
-        runtime.block_on(async {
-            let message = async {
-                loop {
-                    if let Some(length) = received.get(1..5) {
-                        let length = u32::from_be_bytes(length.try_into().expect("four bytes")) as usize;
-                        if received.len() >= 5 + length {
-                            let mut message = received.split_to(5 + length);
-                            message.advance(5);
-                            return Some(M::decode(message.freeze()).expect("a response"));
-                        }
-                    }
-                    let data = responses.data().await?.ok()?;
-                    let _ = responses.flow_control().release_capacity(data.len());
-                    received.extend_from_slice(&data);
-                }
-            };
-            tokio::time::timeout(wait, message).await.ok().flatten()
-        })
+        let next = async { tokio::time::timeout(wait, self.answers.next_encoded()).await };
+        Some(M::decode(self.runtime.block_on(next).ok()?.ok()??).expect("a response"))
     }
 
     pub fn next<M: Message + Default>(&mut self) -> M {
@@ -74,11 +55,10 @@ impl Stream {
 
     /// Waits until the member ends the call. Returns its status.
     pub fn status(&mut self) -> String {
-        let Stream { runtime, responses, .. } = self;
+        let Stream { runtime, answers, .. } = self;
         let ended = async {
-            while let Some(Ok(_)) = responses.data().await {}
-            let trailers = responses.trailers().await.expect("the connection works").expect("trailers");
-            trailers["grpc-status"].to_str().expect("a number").to_owned()
+            while answers.next_encoded().await.expect("the connection works").is_some() {}
+            answers.headers()["grpc-status"].to_str().expect("a number").to_owned()
         };
         runtime.block_on(async { tokio::time::timeout(TIMEOUT, ended).await.expect("it ends") })
     }

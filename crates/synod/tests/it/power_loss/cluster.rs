@@ -4,16 +4,15 @@ use super::trace;
 use crate::support::{TIMEOUT, exchange};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::Method;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
+use synod_launcher::{Process, Signal};
 use synod_protocols::Rng;
 use tempfile::TempDir;
 
@@ -61,7 +60,7 @@ pub(super) struct Cluster {
 /// Members in one process group.
 pub(super) struct Running<'a> {
     cluster: &'a Cluster,
-    group: Child,
+    group: Process,
     members: Vec<usize>,
 }
 
@@ -100,8 +99,8 @@ impl Cluster {
         }
         let names: Vec<String> = members.iter().map(|n| format!("n{n}")).collect();
         command.env("NAMES", names.join(" ")).env("ROOT", self.root()).env_remove("SYNOD_SEED");
-        let log = File::create(self.file("log")).expect("a file");
-        let group = command.stdin(Stdio::null()).stderr(log).process_group(0).spawn().expect("it starts");
+        fs::write(self.file("log"), "").expect("the log is empty");
+        let group = Process::start_group(&mut command, Some(&self.file("log"))).expect("it starts");
         Running { cluster: self, group, members }
     }
 
@@ -200,7 +199,7 @@ impl Running<'_> {
 
     /// Stops the members in order, and returns the trace.
     pub(super) fn stop(&mut self) -> String {
-        kill_process_group(Pid::from_child(&self.group), Signal::TERM).expect("the members run");
+        self.group.signal(Signal::TERM).expect("the members run");
         self.group.wait().expect("the members end");
         fs::read_to_string(self.cluster.file("trace")).expect("there is a trace")
     }
@@ -240,16 +239,6 @@ impl Running<'_> {
             (self.trace_len(), Acknowledged::Count { member, count })
         };
         (self.count(member) + 1..).take(PUTS).map(put).collect()
-    }
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        if matches!(self.group.try_wait(), Ok(None)) {
-            // Ignore errors: the members have just ended.
-            let _ = kill_process_group(Pid::from_child(&self.group), Signal::KILL);
-            let _ = self.group.wait();
-        }
     }
 }
 

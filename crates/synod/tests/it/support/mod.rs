@@ -1,17 +1,14 @@
 //! Starts the demo on free ports in a folder of its own, and stops it at the end.
 #![allow(dead_code, unreachable_pub)] // Each test file uses only a part of this module.
 
-#[path = "../../../src/client/http.rs"]
-mod http_client;
-
 use http::Method;
-pub use http_client::redirect;
-use http_client::{Answer, HttpClient};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+pub use synod_client::http::redirect;
+use synod_client::http::{Answer, HttpClient};
 
 /// Timeout of every step. It is long enough for a machine that is busy with other tests.
 pub const TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,0 +1,102 @@
+//! HTTP client of one server, over a persistent connection.
+
+use bytes::Bytes;
+use http::header::LOCATION;
+use http::{Method, StatusCode};
+use synod_http::client::{Connection, Lines, Request};
+use synod_server::tls::{Client, Protocol, dial};
+
+pub use synod_http::client::{Answer, NoAnswer};
+
+/// Maximum size in bytes of an answer, or of one line of a streaming answer.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// A client of one server.
+#[derive(Debug)]
+pub struct HttpClient {
+    address: String,
+    /// TLS client, or the reason why there is none.
+    tls: Result<Client, String>,
+    connection: Option<Connection>,
+}
+
+impl HttpClient {
+    /// Creates a client of the server at `address`, an [`endpoint`]. The first request connects.
+    pub fn new(address: &str) -> HttpClient {
+        HttpClient { address: address.to_owned(), tls: Err("TLS is not set up".to_owned()), connection: None }
+    }
+
+    /// Sets the TLS client for an address with `https://`. An error is reported by the first request.
+    pub fn with_tls(self, tls: Result<Client, String>) -> HttpClient {
+        HttpClient { tls, ..self }
+    }
+
+    /// Address of the server, as given to [`HttpClient::new`].
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Connects unless there is a connection.
+    pub async fn connect(&mut self) -> Result<(), String> {
+        if self.connection.is_none() {
+            let tls = match is_secure(&self.address) {
+                true => Some(self.tls.as_ref().map_err(String::clone)?),
+                false => None,
+            };
+            let host = authority(&self.address);
+            let stream = dial(host, tls, Protocol::Http1).await.map_err(|error| error.to_string())?;
+            let connection = Connection::new(stream, host).await.map_err(|error| error.to_string())?;
+            self.connection = Some(connection);
+        }
+        Ok(())
+    }
+
+    /// Sends a request with a JSON body or an empty one, and reads the whole answer. Dropping the future
+    /// closes the connection.
+    pub async fn ask(
+        &mut self,
+        method: &Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> Result<Answer, NoAnswer> {
+        let request = Request { method, path, headers, body: &Bytes::from(body) };
+        let (answer, connection) = self.connected().await?.ask(&request, ANSWER_BYTES_MAX).await?;
+        self.connection = Some(connection);
+        Ok(answer)
+    }
+
+    /// Requests a streaming answer and returns its lines.
+    pub async fn lines(mut self, path: &str) -> Result<Lines, NoAnswer> {
+        let request = Request { method: &Method::GET, path, headers: &[], body: &Bytes::new() };
+        self.connected().await?.lines(&request, ANSWER_BYTES_MAX).await
+    }
+
+    async fn connected(&mut self) -> Result<Connection, NoAnswer> {
+        self.connect().await.map_err(NoAnswer::NotSent)?;
+        Ok(self.connection.take().expect("it has just connected"))
+    }
+}
+
+/// Returns the [`endpoint`] to which an answer redirects.
+pub fn redirect(answer: &Answer) -> Option<String> {
+    let location =
+        answer.header(LOCATION.as_str()).filter(|_| answer.status == StatusCode::TEMPORARY_REDIRECT);
+    location.filter(|location| !authority(location).is_empty()).map(endpoint)
+}
+
+/// Returns `host:port` of an address with or without a scheme and a path, after `https://` if it uses TLS.
+pub fn endpoint(address: &str) -> String {
+    format!("{}{}", if is_secure(address) { "https://" } else { "" }, authority(address))
+}
+
+/// True if an address uses TLS.
+pub fn is_secure(address: &str) -> bool {
+    address.starts_with("https://")
+}
+
+/// Returns `host:port` of an address with or without a scheme and a path.
+pub fn authority(address: &str) -> &str {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.split('/').next().unwrap_or_default()
+}

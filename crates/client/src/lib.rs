@@ -1,0 +1,41 @@
+//! Clients of the members' APIs, and everything else that the commands of `synod` share.
+//!
+//! [`grpc`] calls etcd's API, and [`api`] Synod's own over HTTP/1.1. Both try one endpoint after the other, and
+//! never repeat a write whose outcome is unknown. The crate has no stable interface.
+
+#![allow(missing_docs, reason = "only the commands use these items, and they have clear names")]
+
+#[macro_use]
+mod out;
+
+pub mod api;
+pub mod arguments;
+pub mod delete;
+pub mod failure;
+pub mod grpc;
+pub mod http;
+pub mod progress;
+pub mod running_demos;
+pub mod runtime;
+pub mod state_folder;
+pub mod tls;
+
+use std::fmt::{Formatter, Result};
+
+/// Writes the error of a request that may or may not have been carried out.
+fn write_unknown(f: &mut Formatter<'_>, why: &str) -> Result {
+    write!(
+        f,
+        "The outcome is unknown ({why}). Check whether the request was carried out before you repeat it."
+    )
+}
+
+/// Writes the error of a request that no member has carried out.
+fn write_unreachable(f: &mut Formatter<'_>, tried: &[(String, String)]) -> Result {
+    write!(f, "No member could serve the request, and nothing was changed:")?;
+    tried.iter().try_for_each(|(endpoint, why)| write!(f, "\n  {endpoint}: {why}"))?;
+    write!(
+        f,
+        "\nIs the cluster running? `synod` starts a demo. Set --endpoints or SYNOD_ENDPOINTS for another one."
+    )
+}

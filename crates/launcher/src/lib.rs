@@ -1,0 +1,149 @@
+//! Child processes of demos, benchmarks and tests: the members of a cluster, and other servers.
+
+use rustix::process::{Pid, kill_process, kill_process_group};
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use tokio::signal::unix::{self, SignalKind};
+
+pub use rustix::process::Signal;
+
+/// A child process. Dropping it kills the process.
+///
+/// Its standard input stays open until then. So `synod serve --until-stdin-closes` also ends if the parent
+/// crashes.
+#[derive(Debug)]
+pub struct Process {
+    child: Child,
+    /// Separate, because `Child::wait` would close it.
+    _input: Option<ChildStdin>,
+    is_group: bool,
+}
+
+impl Process {
+    /// Starts a command. Its standard output and error are appended to the file `log`, or discarded.
+    ///
+    /// # Errors
+    /// The log cannot be opened, or the program cannot be started.
+    pub fn start(command: &mut Command, log: Option<&Path>) -> io::Result<Process> {
+        match log {
+            Some(path) => {
+                let log = File::options().create(true).append(true).open(path);
+                let log = log.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))?;
+                command.stdout(log.try_clone()?).stderr(log)
+            }
+            None => command.stdout(Stdio::null()).stderr(Stdio::null()),
+        };
+        let mut child = command.stdin(Stdio::piped()).spawn()?;
+        Ok(Process { _input: child.stdin.take(), child, is_group: false })
+    }
+
+    /// Same as [`Process::start`], in a new process group. Signals also reach the children of the process.
+    ///
+    /// # Errors
+    /// As [`Process::start`].
+    pub fn start_group(command: &mut Command, log: Option<&Path>) -> io::Result<Process> {
+        let mut process = Process::start(command.process_group(0), log)?;
+        process.is_group = true;
+        Ok(process)
+    }
+
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Sends a signal. Call it only before an exit status was returned: afterwards the id may be reused.
+    ///
+    /// # Errors
+    /// The process does not exist.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        match self.is_group {
+            true => Ok(kill_process_group(Pid::from_child(&self.child), signal)?),
+            false => send_signal(self.id(), signal),
+        }
+    }
+
+    /// Returns the exit status, or `None` while the process runs.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
+        self.child.try_wait()
+    }
+
+    /// Blocks until the process has ended.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.child.wait()
+    }
+
+    /// Same as [`Process::wait`], in a task of `tokio`.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub async fn ended(&mut self) -> io::Result<ExitStatus> {
+        // Subscribe first, so that no signal between the check and the wait is missed.
+        let mut children = unix::signal(SignalKind::child())?;
+        loop {
+            if let Some(status) = self.try_wait()? {
+                return Ok(status);
+            }
+            children.recv().await;
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if matches!(self.try_wait(), Ok(None)) {
+            // Ignore errors: the process has just ended.
+            let _ = self.signal(Signal::KILL);
+            let _ = self.wait();
+        }
+    }
+}
+
+/// Sends a signal to the process with this id.
+///
+/// # Errors
+/// The process does not exist.
+pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
+    let id = i32::try_from(id).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(kill_process(id, signal)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(script: &str, log: Option<&Path>) -> Process {
+        Process::start(Command::new("sh").args(["-c", script]), log).expect("there is a shell")
+    }
+
+    #[test]
+    fn both_outputs_are_appended_to_the_log() {
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        for script in ["echo one", "echo two >&2"] {
+            assert!(shell(script, Some(log.path())).wait().expect("it ends").success());
+        }
+        assert_eq!(std::fs::read_to_string(log.path()).expect("text"), "one\ntwo\n");
+    }
+
+    #[test]
+    fn a_dropped_process_is_killed() {
+        let id = shell("exec sleep 1000", None).id();
+        assert!(send_signal(id, Signal::CONT).is_err());
+    }
+
+    #[test]
+    fn a_task_learns_the_exit_code() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let status = runtime.block_on(shell("sleep 0.1; exit 7", None).ended());
+        assert_eq!(status.expect("it ends").code(), Some(7));
+    }
+}

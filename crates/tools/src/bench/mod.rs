@@ -1,0 +1,300 @@
+//! `synod bench`: the load generator on the command line.
+
+mod leases;
+mod levels;
+mod processes;
+mod transfers;
+mod watchers;
+
+use crate::prefix::random_prefix;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use prost::Message;
+use std::num::NonZeroU32;
+use std::time::Duration;
+use synod_bench::{Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
+use synod_client::arguments::{Endpoints, Login};
+use synod_client::failure::{Done, Failure};
+use synod_client::grpc::{CallError, Connection, NoAnswer, Status};
+use synod_client::http::is_secure;
+use synod_client::progress::Progress;
+use synod_client::runtime::{asked_to_stop, block_on};
+use synod_client::{delete, tls};
+use synod_etcd::prefix_end;
+use synod_etcd::proto::etcdserverpb::DeleteRangeRequest;
+use synod_server::parse_duration;
+use synod_server::tls::Protocol;
+use tokio::time::timeout;
+
+pub const EXAMPLE: &str = "\
+Examples:
+  synod bench
+  synod bench --endpoints 127.0.0.1:2379 --clients 64 --outstanding 16 --for 10s
+  # With the processor time of the members
+  synod bench --server-pid $(pgrep -d, -x synod) --json
+  synod bench watchers
+  synod bench leases
+  synod bench levels --quick
+
+With https:// endpoints and the options for TLS, all requests use TLS.
+All keys begin with `sb-`, a random number and `/`. They are deleted at the end,
+unless --keep is given.";
+
+/// Beginning of all keys. [`random_prefix`] adds 9 bytes.
+const KEY_BEGINNING: &str = "sb-";
+
+/// Minimum length of a key: a prefix of 12 bytes, and 5 digits for 100,000 keys.
+const KEY_BYTES_MIN: u16 = 17;
+
+/// Number of keys if there are reads, and number of puts to random ones of them before the measurement. The
+/// puts reach 99 % of the keys, so nearly all reads find a value.
+const READ_KEYS: u64 = 1_000;
+const READ_KEYS_PUTS: u64 = 5_000;
+
+/// Timeout for the deletion of the keys.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of the keys and values that are deleted at a time, in bytes, counted as for `delete-buffer`.
+const DELETE_BATCH_BYTES: usize = 32 << 20;
+
+/// Timeout of a call on a connection that stays open.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Exit code after an interruption, as shells report it for SIGINT.
+const INTERRUPTED: i32 = 130;
+
+/// Options of `synod bench`.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Bench {
+    #[command(subcommand)]
+    pub command: Option<BenchCommand>,
+    #[command(flatten)]
+    pub at: Endpoints,
+    /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
+    #[arg(long, value_name = "NUMBER")]
+    pub clients: Option<usize>,
+    /// Concurrent requests on each connection
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    pub outstanding: usize,
+    /// Duration of each row
+    #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
+    pub span: Duration,
+    /// Warm-up time before each row
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
+    pub warmup: Duration,
+    /// Length of a key in bytes, at least 17
+    #[arg(long, value_name = "NUMBER", default_value_t = KEY_BYTES_MIN,
+          value_parser = clap::value_parser!(u16).range(i64::from(KEY_BYTES_MIN)..))]
+    pub key_bytes: u16,
+    /// Length of a value in bytes
+    #[arg(long, value_name = "NUMBER", default_value_t = 256)]
+    pub value_bytes: usize,
+    /// Number of different keys [default: 100000]
+    #[arg(long, value_name = "NUMBER", conflicts_with = "reads",
+          value_parser = clap::value_parser!(u64).range(1..))]
+    pub keys: Option<u64>,
+    /// Keep the keys at the end, to fill a cluster with data
+    #[arg(long)]
+    pub keep: bool,
+    /// Percentage of linearizable reads, of 1,000 keys that exist; the other requests are puts
+    #[arg(long, value_name = "PERCENT", default_value_t = 0,
+          value_parser = clap::value_parser!(u8).range(..=100))]
+    pub reads: u8,
+    /// Process ids of the servers, whose processor time per request is reported
+    #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
+    pub server_pids: Vec<u32>,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Other benchmarks.
+#[derive(Subcommand, Debug)]
+pub enum BenchCommand {
+    /// Measure how changes reach many watchers of one prefix, and how that affects writes
+    #[command(after_help = watchers::EXAMPLE)]
+    Watchers(watchers::BenchWatchers),
+    /// Measure the cost of many leases that clients keep alive
+    #[command(after_help = leases::EXAMPLE)]
+    Leases(leases::BenchLeases),
+    /// Measure transfers between keyspaces, clusters and databases, with and without a commit protocol
+    #[command(after_help = transfers::EXAMPLE)]
+    Transfers(transfers::BenchTransfers),
+    /// Measure the four consistency levels, with and without a partition
+    #[command(after_help = levels::EXAMPLE)]
+    Levels(levels::Levels),
+}
+
+pub fn run(options: &Bench) -> Done {
+    match &options.command {
+        Some(BenchCommand::Watchers(options)) => watchers::run(options),
+        Some(BenchCommand::Leases(options)) => leases::run(options),
+        Some(BenchCommand::Transfers(options)) => transfers::run(options),
+        Some(BenchCommand::Levels(options)) => levels::run(options),
+        None => measure(options),
+    }
+}
+
+fn measure(options: &Bench) -> Done {
+    let base = Options {
+        endpoints: options.at.endpoints.clone(),
+        tls: tls_of(&options.at.endpoints)?,
+        key_bytes: options.key_bytes.into(),
+        key_prefix: random_prefix(KEY_BEGINNING),
+        value_bytes: options.value_bytes,
+        key_space: match options.reads {
+            0 => options.keys.unwrap_or(Options::default().key_space),
+            _ => READ_KEYS,
+        },
+        mix: Mix { put: 100 - u32::from(options.reads), get: u32::from(options.reads), serializable_get: 0 },
+        limit: Limit::Time(options.span),
+        warmup: options.warmup,
+        server_pids: options.server_pids.clone(),
+        ..Options::default()
+    };
+    let rows = match options.clients {
+        Some(clients) => vec![Row { clients, outstanding_per_connection: options.outstanding }],
+        None => standard_rows().to_vec(),
+    };
+    name_keys_if_interrupted(base.key_prefix.clone());
+    if options.reads > 0 {
+        write_keys(&base)?;
+    }
+    let mut reports = Vec::new();
+    for row in rows {
+        match measure_row(&base.with_row(row)) {
+            Ok(report) => reports.push(report),
+            Err(failure) if reports.is_empty() => return Err(failure),
+            Err(failure) => {
+                if !options.keep {
+                    delete_keys(&base);
+                }
+                return Err(failure);
+            }
+        }
+        if let (true, Some(report)) = (options.json, reports.last()) {
+            println!("{}", serde_json::to_string(report).expect("a report is plain data"));
+        }
+    }
+    if !options.keep {
+        delete_keys(&base);
+    }
+    if !options.json {
+        print!("{}", Table(&reports));
+    }
+    match reports.iter().any(|report| report.operations == 0) {
+        true => Err(Failure::Unreachable("No request of a row succeeded.".into())),
+        false => Ok(()),
+    }
+}
+
+/// Writes the keys for the reads, as fast as possible.
+fn write_keys(options: &Options) -> Result<(), Failure> {
+    let [.., row] = standard_rows();
+    let puts = Options {
+        mix: Mix::default(),
+        limit: Limit::Operations(READ_KEYS_PUTS),
+        warmup: Duration::ZERO,
+        server_pids: Vec::new(),
+        ..options.with_row(row)
+    };
+    measure_row(&puts).map(drop)
+}
+
+/// Returns the load generator's TLS configuration, if an endpoint needs one.
+fn tls_of(endpoints: &[String]) -> Result<Option<Tls>, Failure> {
+    if !endpoints.iter().any(|endpoint| is_secure(endpoint)) {
+        return Ok(None);
+    }
+    let client = tls::client().map_err(Failure::Usage)?;
+    Ok(Some(Tls(client.config(Protocol::Http2))))
+}
+
+/// Deletes the keys of the benchmark. Prints a warning if that fails.
+fn delete_keys(options: &Options) {
+    let prefix = Bytes::from(options.key_prefix.clone());
+    let request =
+        DeleteRangeRequest { range_end: prefix_end(&prefix), key: prefix, ..DeleteRangeRequest::default() };
+    let keys = DELETE_BATCH_BYTES / (1024 + 10 * options.key_bytes + options.value_bytes);
+    let batch = NonZeroU32::new(keys as u32).unwrap_or(NonZeroU32::MIN);
+    let deleted = block_on(delete::in_batches(
+        &Login { user: None },
+        &options.endpoints,
+        DELETE_TIMEOUT,
+        request,
+        batch,
+    ));
+    if let Err(failure) = deleted {
+        eprintln!("{}\n{}", failure.text(), remaining_keys(&options.key_prefix));
+    }
+}
+
+/// Ends the program after SIGINT or SIGTERM, and prints how to delete the keys.
+fn name_keys_if_interrupted(prefix: String) {
+    std::thread::spawn(move || {
+        block_on(asked_to_stop());
+        eprintln!("\nThe benchmark was interrupted. {}", remaining_keys(&prefix));
+        std::process::exit(INTERRUPTED);
+    });
+}
+
+fn remaining_keys(prefix: &str) -> String {
+    format!("The benchmark's keys may remain. Delete them with `synod del --prefix {prefix} --batch 20000`.")
+}
+
+/// Measures one row, and shows the progress.
+fn measure_row(options: &Options) -> Result<Report, Failure> {
+    let bar = Progress::new(100, "%");
+    let row = format!("{} clients, {} requests each", options.clients, options.outstanding_per_connection);
+    let report = synod_bench::run(options, &mut |progress| {
+        bar.set_position((progress.share * 100.0) as u64);
+        let phase = if matches!(progress.phase, Phase::Warmup) { "warm-up" } else { "measurement" };
+        bar.set_message(format!(
+            "{row}, {phase}: {} done, {} failed",
+            progress.operations, progress.failures
+        ));
+    });
+    drop(bar);
+    report.map_err(not_run)
+}
+
+/// Converts the error of a load that did not start.
+fn not_run(error: Error) -> Failure {
+    match error {
+        Error::NoEndpoint { .. } => Failure::Unreachable(error.to_string()),
+        other => Failure::Usage(other.to_string()),
+    }
+}
+
+/// Makes a unary call with a timeout.
+async fn call<Request: Message, Answer: Message + Default>(
+    connection: &mut Connection,
+    method: &str,
+    request: &Request,
+) -> Result<Result<Answer, Status>, NoAnswer> {
+    match timeout(CALL_TIMEOUT, connection.call(method, request)).await {
+        Ok(answer) => answer,
+        Err(_) => Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs()).into()),
+    }
+}
+
+/// Converts the status of a refused call, for benchmarks that end with the first refusal.
+fn refused((code, message): Status) -> NoAnswer {
+    CallError::refused(code, message).to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shortest_keys_have_room_for_the_prefix_and_all_digits() {
+        let options = Options {
+            endpoints: vec!["127.0.0.1:2379".into()],
+            key_bytes: KEY_BYTES_MIN.into(),
+            key_prefix: random_prefix(KEY_BEGINNING),
+            ..Options::default()
+        };
+        options.check().expect("the options are valid");
+    }
+}

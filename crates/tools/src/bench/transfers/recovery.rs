@@ -1,0 +1,113 @@
+//! Recovery time after a coordinator crash.
+//!
+//! Clients transfer without a pause until the leader is killed with `kill -9`, and then stop. The recovery
+//! time ends when a transaction that reads every account at both banks commits. It includes the leader
+//! election. While a transaction in doubt holds a lock on an account, that read is refused.
+
+use super::places::Place;
+use super::{ABORTED, BenchTransfers, Client, TIMEOUT, commit, steps};
+use crate::supervisor::Supervisor;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+use synod_client::api::{CallError, Session};
+use synod_client::failure::{Done, Failure};
+use synod_lab::LiveVerb;
+use synod_protocols::rng::Rng;
+use tokio::sync::watch;
+
+/// Duration of the load before the kill.
+const BEFORE: Duration = Duration::from_secs(1);
+/// Timeout of the recovery.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between attempts to read, which limits the resolution of the result.
+const READ_EVERY: Duration = Duration::from_millis(2);
+/// Pause between runs, in which the killed member restarts and catches up.
+const REST: Duration = Duration::from_secs(2);
+
+/// Result of one run.
+struct Recovery {
+    took: Duration,
+    /// Reads refused because transactions of the crashed coordinator still held locks.
+    locked: usize,
+}
+
+/// Measures the recovery time in several runs and prints the distribution.
+pub async fn measure(options: &BenchTransfers, cluster: &Supervisor) -> Done {
+    let mut runs = Vec::new();
+    for run in 0..options.runs {
+        runs.push(once(options, cluster, run).await?);
+        tokio::time::sleep(REST).await;
+    }
+    let mut took: Vec<f64> = runs.iter().map(|run| run.took.as_secs_f64() * 1e3).collect();
+    took.sort_by(f64::total_cmp);
+    let (least, median, most) = (took[0], took[took.len() / 2], took[took.len() - 1]);
+    let locked = runs.iter().filter(|run| run.locked > 0).count();
+    if options.json {
+        println!(
+            "{}",
+            json!({"row": "recovery after kill -9 of the coordinator", "protocol": options.protocol,
+                "runs": took.len(), "runs-with-locks": locked, "ms": took})
+        );
+    } else {
+        println!(
+            "\ntime from kill -9 of the coordinator until no account is locked: median {median:.0} ms, \
+             {least:.0} to {most:.0} ({} runs; in {locked} of them the next leader found locked accounts)",
+            took.len()
+        );
+    }
+    Ok(())
+}
+
+async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Result<Recovery, Failure> {
+    let (tell_stop, stop) = watch::channel(false);
+    let clients = (0..usize::from(options.clients)).map(|number| {
+        let mut client = Client::new(cluster, number);
+        let mut rng = Rng::new(run * 1_000 + number as u64);
+        let (mut stop, accounts) = (stop.clone(), options.accounts);
+        tokio::task::spawn_local(async move {
+            let (from, to) = (Place::Keyspace("bank1".into()), Place::Keyspace("bank2".into()));
+            while !*stop.borrow() {
+                let steps = steps(&from, &to, true, &mut rng, accounts);
+                tokio::select! {
+                    _ = client.take(&steps[0]) => {}
+                    _ = stop.wait_for(|stop| *stop) => {}
+                }
+            }
+        })
+    });
+    let clients: Vec<_> = clients.collect();
+    tokio::time::sleep(BEFORE).await;
+    let leader = cluster.leader().await?;
+    cluster.act_on(&leader, LiveVerb::Kill).map_err(Failure::No)?;
+    let killed = Instant::now();
+    tell_stop.send_replace(true);
+    for client in clients {
+        client.await.map_err(|error| Failure::No(error.to_string()))?;
+    }
+    let read = read(options.accounts);
+    let mut session = Session::new(&cluster.endpoints(), 0, TIMEOUT);
+    let mut locked = 0;
+    let took = loop {
+        match commit(&mut session, &read).await {
+            Ok(_) => break killed.elapsed(),
+            Err(CallError::Refused { code, .. }) if code == ABORTED => locked += 1,
+            Err(_) => {}
+        }
+        if killed.elapsed() > RECOVERY_TIMEOUT {
+            return Err(Failure::No(format!(
+                "The accounts could not be read within {RECOVERY_TIMEOUT:?} after the crash."
+            )));
+        }
+        tokio::time::sleep(READ_EVERY).await;
+    };
+    cluster.act_on(&leader, LiveVerb::Start).map_err(Failure::No)?;
+    Ok(Recovery { took, locked })
+}
+
+/// Returns a transaction that reads every account at both banks.
+fn read(accounts: u32) -> Value {
+    let gets: Vec<Value> =
+        (0..accounts).map(|account| json!({"get": {"key": format!("a{account}")}})).collect();
+    let branch = |bank: &str| json!({"participant": bank, "work": gets});
+    json!({"branches": [branch("bank1"), branch("bank2")], "timeout-ms": 1_000})
+}

@@ -1,0 +1,271 @@
+//! Two banks, each a keyspace of the cluster: requests to them, and the meaning of the answers.
+
+use http::Method;
+use serde_json::{Map, Value, json};
+use std::time::{Duration, Instant};
+use synod_check::history::{Call, Header, Outcome, Reply};
+use synod_client::api::{CallError, Session, insist};
+use synod_protocols::rng::Rng;
+
+/// Keyspaces of the banks.
+pub const BANKS: [&str; 2] = ["bank1", "bank2"];
+/// Initial balance of every account.
+pub const BALANCE: i64 = 1_000;
+/// Maximum amount of a transfer.
+const AMOUNT_MAX: u64 = 200;
+/// Timeout of a transaction within the cluster.
+const TRY: Duration = Duration::from_secs(3);
+
+/// The accounts of both banks.
+#[derive(Clone, Debug)]
+pub struct Banks {
+    accounts: u16,
+}
+
+/// A transfer from an account at one bank to an account at the other.
+#[derive(Clone, Debug)]
+pub struct Transfer {
+    from: (usize, u16),
+    to: (usize, u16),
+    amount: i64,
+}
+
+/// Outcome of a request, as its client sees it.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Ended {
+    /// Carried out, with this answer.
+    Done(Value),
+    /// Not carried out, because another transaction held a lock.
+    InTheWay(String),
+    /// Not carried out, for this reason.
+    Refused(String),
+    /// Not carried out: no member served it in time.
+    Unserved(String),
+    /// It is unknown whether the request was carried out.
+    Unknown(String),
+}
+
+impl Banks {
+    /// Creates banks with this number of accounts each.
+    pub fn new(accounts: u16) -> Banks {
+        Banks { accounts }
+    }
+
+    /// Sum of all balances. Transfers do not change it.
+    pub fn total(&self) -> i64 {
+        i64::from(self.accounts) * BALANCE * BANKS.len() as i64
+    }
+
+    fn names(&self) -> impl Iterator<Item = String> + use<> {
+        (0..self.accounts).map(account)
+    }
+
+    /// Header of the history, with the initial balances.
+    pub fn header(&self) -> Header {
+        let mut header = Header::new("bank");
+        let both = BANKS.iter().flat_map(|bank| self.names().map(move |name| format!("{bank}/{name}")));
+        header.initial = both.map(|name| (name, Value::from(BALANCE))).collect::<Map<_, _>>().into();
+        header.more.insert("overdraft".into(), false.into());
+        header
+    }
+
+    /// Creates the keyspaces and sets the initial balances. Fails if a request is refused, or not answered
+    /// within `timeout`.
+    pub async fn open(&self, session: &mut Session, timeout: Duration) -> Result<(), CallError> {
+        let until = Instant::now() + timeout;
+        for bank in BANKS {
+            let path = format!("/v1/keyspaces/{bank}");
+            let model = json!({"model": "linearizable"});
+            insist(until, async || session.call(Method::PUT, &path, Some(&model)).await).await?;
+            let writes = self.names().map(|name| json!({"key": name, "value": BALANCE.to_string()}));
+            let work = writes.map(|put| json!({"put": put}));
+            let request = transaction([(bank, work.collect())]);
+            insist(until, async || session.call(Method::POST, "/v1/transactions", Some(&request)).await)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Draws a random transfer to the other bank.
+    pub fn draw(&self, rng: &mut Rng) -> Transfer {
+        let bank = rng.below(BANKS.len() as u64) as usize;
+        let mut account = || rng.below(u64::from(self.accounts)) as u16;
+        let (from, to) = ((bank, account()), ((bank + 1) % BANKS.len(), account()));
+        Transfer { from, to, amount: rng.between(1, AMOUNT_MAX) as i64 }
+    }
+
+    /// Returns the transaction that reads every account.
+    pub fn read(&self) -> Value {
+        let gets = |_| self.names().map(|name| json!({"get": {"key": name}})).collect();
+        transaction(BANKS.map(|bank| (bank, gets(bank))))
+    }
+
+    /// Returns the balances in the answer to [`Banks::read`], in the format of a history, and their sum.
+    /// Fails if a balance is missing.
+    pub fn balances(&self, answer: &Value) -> Result<(Value, i64), String> {
+        let (mut all, mut sum) = (Map::new(), 0);
+        for bank in BANKS {
+            let found = answer["answers"][bank].as_array().map(Vec::as_slice).unwrap_or_default();
+            if found.len() != usize::from(self.accounts) {
+                return Err(format!("{} of {} accounts of {bank} were read", found.len(), self.accounts));
+            }
+            for (name, value) in self.names().zip(found) {
+                let balance: Option<i64> = value.as_str().and_then(|text| text.parse().ok());
+                let balance = balance
+                    .ok_or_else(|| format!("the balance of {bank}/{name} is not a number: {value}"))?;
+                sum += balance;
+                all.insert(format!("{bank}/{name}"), balance.into());
+            }
+        }
+        Ok((all.into(), sum))
+    }
+}
+
+impl Transfer {
+    /// Returns the transfer as an operation of a history.
+    pub fn call(&self) -> Call {
+        let mut call = Call::new("transfer");
+        let at = |(bank, number): (usize, u16)| Value::from(format!("{}/{}", BANKS[bank], account(number)));
+        call.more.insert("from".into(), at(self.from));
+        call.more.insert("to".into(), at(self.to));
+        call.more.insert("amount".into(), self.amount.into());
+        call
+    }
+
+    fn work(&self) -> (Value, Value) {
+        let (from, to) = (account(self.from.1), account(self.to.1));
+        (
+            json!({"add": {"key": from, "by": -self.amount, "at-least": 0}}),
+            json!({"add": {"key": to, "by": self.amount}}),
+        )
+    }
+
+    /// Returns the transfer as one transaction.
+    pub fn transaction(&self) -> Value {
+        let (take, give) = self.work();
+        transaction([(BANKS[self.from.0], vec![take]), (BANKS[self.to.0], vec![give])])
+    }
+
+    /// Returns the transfer as a saga of two steps.
+    pub fn saga(&self) -> Value {
+        let (take, give) = self.work();
+        let mut undo = take.clone();
+        undo["add"] = json!({"key": take["add"]["key"], "by": self.amount});
+        let mut back = give.clone();
+        back["add"]["by"] = (-self.amount).into();
+        json!({"name": "transfer", "steps": [
+            {"name": "take", "service": BANKS[self.from.0], "action": {"ops": [take]},
+                "compensation": {"ops": [undo]}, "after": [], "pivot": false, "waits-for-person": false},
+            {"name": "give", "service": BANKS[self.to.0], "action": {"ops": [give]},
+                "compensation": {"ops": [back]}, "after": ["take"], "pivot": false, "waits-for-person": false},
+        ]})
+    }
+}
+
+impl Ended {
+    /// Interprets the result of a transaction request.
+    pub fn of(answer: Result<Value, CallError>) -> Ended {
+        match answer {
+            Ok(answer) if answer["decision"] == "commit" => Ended::Done(answer),
+            Ok(answer) => Ended::aborted(answer["why"].as_str().unwrap_or("no reason was given")),
+            Err(error) => Ended::failed(error),
+        }
+    }
+
+    /// Returns the outcome of a transaction that aborted for this reason.
+    pub fn aborted(why: &str) -> Ended {
+        match why.contains("lock") || why.contains("busy") {
+            true => Ended::InTheWay(why.into()),
+            false => Ended::Refused(why.into()),
+        }
+    }
+
+    /// Returns the outcome of a call that failed.
+    pub fn failed(error: CallError) -> Ended {
+        match error {
+            CallError::Refused { code, message, .. } if code == "locked" => Ended::InTheWay(message),
+            CallError::Refused { status: 400..=499, message, .. } => Ended::Refused(message),
+            CallError::Refused { message, .. } | CallError::Unknown(message) => Ended::Unknown(message),
+            CallError::Unreachable(tried) => {
+                Ended::Unserved(tried.into_iter().next_back().map(|(_, why)| why).unwrap_or_default())
+            }
+        }
+    }
+
+    /// Returns the outcome in the format of a history. `reply` is the result of a read.
+    pub fn outcome(&self, reply: Option<Value>) -> Outcome {
+        match self {
+            Ended::Done(_) => Outcome::Ok(Reply::value(reply.unwrap_or(true.into()))),
+            Ended::InTheWay(why) | Ended::Refused(why) | Ended::Unserved(why) => Outcome::fail(why),
+            Ended::Unknown(why) => Outcome::unknown(why),
+        }
+    }
+}
+
+/// Returns the API request for a transaction.
+fn transaction<const N: usize>(branches: [(&str, Vec<Value>); N]) -> Value {
+    let branches = branches.map(|(participant, work)| json!({"participant": participant, "work": work}));
+    json!({"branches": branches.to_vec(), "route": "auto", "timeout-ms": TRY.as_millis() as u64})
+}
+
+fn account(number: u16) -> String {
+    format!("a{number}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn money_always_goes_to_the_other_bank() {
+        let banks = Banks::new(3);
+        let mut rng = Rng::new(7);
+        for _ in 0..200 {
+            let transfer = banks.draw(&mut rng);
+            assert_ne!(transfer.from.0, transfer.to.0);
+            let request = transfer.transaction();
+            assert_eq!(request["branches"][0]["work"][0]["add"]["by"], -transfer.amount);
+            assert_eq!(request["branches"][1]["work"][0]["add"]["by"], transfer.amount);
+            assert!((1..=AMOUNT_MAX as i64).contains(&transfer.amount));
+        }
+    }
+
+    #[test]
+    fn a_sagas_compensations_take_back_what_its_actions_did() {
+        let transfer = Banks::new(3).draw(&mut Rng::new(7));
+        for step in transfer.saga()["steps"].as_array().expect("steps") {
+            let (action, undo) = (&step["action"]["ops"][0]["add"], &step["compensation"]["ops"][0]["add"]);
+            assert_eq!(action["key"], undo["key"]);
+            assert_eq!(action["by"].as_i64().map(|by| -by), undo["by"].as_i64());
+        }
+    }
+
+    #[test]
+    fn balances_are_those_of_every_account_or_none() {
+        let banks = Banks::new(2);
+        let answer = json!({"answers": {"bank1": ["900", "1000"], "bank2": ["1100", "1000"]}});
+        let (all, sum) = banks.balances(&answer).expect("all");
+        assert_eq!((sum, &all["bank2/a0"]), (4_000, &json!(1_100)));
+        assert_eq!(banks.total(), 4_000);
+        assert_eq!(banks.header().initial["bank1/a1"], 1_000);
+        for wrong in [json!({}), json!({"answers": {"bank1": ["1", "1"], "bank2": ["1", null]}})] {
+            assert!(banks.balances(&wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_transfers_without_effect_count_as_failed() {
+        let refused = |status| CallError::Refused { status, code: String::new(), message: "no".into() };
+        for (answer, outcome) in [
+            (Ok(json!({"decision": "commit"})), Outcome::Ok(Reply::value(true))),
+            (Ok(json!({"decision": "abort", "why": "a1 is locked"})), Outcome::fail("a1 is locked")),
+            (Err(refused(409)), Outcome::fail("no")),
+            (Err(refused(500)), Outcome::unknown("no")),
+            (Err(CallError::Unknown("silence".into())), Outcome::unknown("silence")),
+            (Err(CallError::Unreachable(vec![("h".into(), "gone".into())])), Outcome::fail("gone")),
+        ] {
+            assert_eq!(Ended::of(answer).outcome(None), outcome);
+        }
+        assert!(matches!(Ended::aborted("a1 is locked by 1.2.3"), Ended::InTheWay(_)));
+    }
+}

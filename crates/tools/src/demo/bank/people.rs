@@ -1,0 +1,204 @@
+//! Tasks of the demo: clients that transfer money, a reader of the total, a monitor of transactions in doubt,
+//! and fault injection that kills members.
+
+use super::Kill;
+use super::banks::{Banks, Ended};
+use super::summary::Summary;
+use crate::probe::log::Log;
+use crate::supervisor::Supervisor;
+use http::Method;
+use serde_json::Value;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use synod_check::history::{Call, Outcome, Reply};
+use synod_client::api::{CallError, Session, segment};
+use synod_lab::LiveVerb;
+use synod_protocols::rng::Rng;
+use tokio::sync::watch;
+
+/// Timeout of a client's request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between two reads of the total.
+const COUNT_EVERY: Duration = Duration::from_millis(40);
+/// Pause after a failed read of the total.
+const COUNT_AGAIN: Duration = Duration::from_millis(5);
+/// Interval between queries for transactions in doubt.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Polling interval of a saga.
+const SAGA_EVERY: Duration = Duration::from_millis(20);
+/// Maximum downtime of a killed member.
+const AWAY_MAX: Duration = Duration::from_millis(1_500);
+
+/// State that all tasks share.
+#[derive(Clone)]
+pub struct Scene {
+    pub endpoints: Vec<String>,
+    pub banks: Banks,
+    pub summary: Rc<RefCell<Summary>>,
+    pub log: Rc<RefCell<Log>>,
+    pub started: Instant,
+    /// Becomes true when the tasks must end.
+    pub stop: watch::Receiver<bool>,
+}
+
+impl Scene {
+    /// Creates a session. `number` selects its first member.
+    pub fn session(&self, number: usize) -> Session {
+        Session::new(&self.endpoints, number, TIMEOUT)
+    }
+
+    fn is_over(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    /// Waits until `then`, or until the tasks must end.
+    async fn until(&mut self, then: Instant) {
+        let _ = tokio::time::timeout_at(then.into(), self.stop.wait_for(|stop| *stop)).await;
+    }
+}
+
+/// Client task: transfers money, one transfer at a time, every `pause`.
+pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration, by_saga: bool) {
+    let mut session = scene.session(number);
+    let mut next = Instant::now() + pause.mul_f64(rng.below(1_000) as f64 / 1e3);
+    scene.until(next).await;
+    while !scene.is_over() {
+        let transfer = scene.banks.draw(&mut rng);
+        let ticket = scene.log.borrow_mut().invoke(&format!("c{number}"), session.target(), transfer.call());
+        let begun = Instant::now();
+        let ended = match by_saga {
+            false => {
+                let request = transfer.transaction();
+                Ended::of(session.call(Method::POST, "/v1/transactions", Some(&request)).await)
+            }
+            true => carry_out(&mut session, &transfer.saga()).await,
+        };
+        scene.log.borrow_mut().complete(ticket, ended.outcome(None));
+        scene.summary.borrow_mut().count(&ended, begun.elapsed());
+        // A client that is late does not catch up on missed transfers.
+        next = (next + pause).max(Instant::now());
+        scene.until(next).await;
+    }
+}
+
+/// Starts a saga and waits until it ends.
+async fn carry_out(session: &mut Session, request: &Value) -> Ended {
+    let begun = match session.call(Method::POST, "/v1/sagas", Some(request)).await {
+        Ok(begun) => begun,
+        Err(error) => return Ended::failed(error),
+    };
+    let Some(path) = begun["saga"].as_str().map(|id| format!("/v1/sagas/{}", segment(id))) else {
+        return Ended::Unknown(format!("the answer names no saga: {begun}"));
+    };
+    // The saga continues in the cluster, so the wait is longer than the timeout of a request.
+    let until = Instant::now() + 6 * TIMEOUT;
+    loop {
+        let why = match session.read(&path).await {
+            Ok(saga) => match saga["state"].as_str() {
+                Some("done") => return Ended::Done(saga),
+                Some("compensated") => return Ended::aborted(saga["why"].as_str().unwrap_or("undone")),
+                state => format!("it is {}", state.unwrap_or("in no known state")),
+            },
+            // The saga has ended, but a new leader does not know how: members keep the results of the latest
+            // sagas only.
+            Err(CallError::Refused { status: 404, message, .. }) => return Ended::Unknown(message),
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() >= until {
+            return Ended::Unknown(why);
+        }
+        tokio::time::sleep(SAGA_EVERY).await;
+    }
+}
+
+/// Task: reads the total repeatedly.
+pub async fn count(mut scene: Scene) {
+    let mut session = scene.session(0);
+    while !scene.is_over() {
+        let served = count_once(&scene, &mut session).await.is_ok();
+        let pause = if served { COUNT_EVERY } else { COUNT_AGAIN };
+        scene.until(Instant::now() + pause).await;
+    }
+}
+
+/// Reads the total in one transaction. Fails if the read was not served.
+pub async fn count_once(scene: &Scene, session: &mut Session) -> Result<i64, String> {
+    let ticket = scene.log.borrow_mut().invoke("reader", session.target(), Call::new("read"));
+    let ended = Ended::of(session.call(Method::POST, "/v1/transactions", Some(&scene.banks.read())).await);
+    let read = match &ended {
+        Ended::Done(answer) => scene.banks.balances(answer),
+        Ended::InTheWay(why) | Ended::Refused(why) | Ended::Unserved(why) | Ended::Unknown(why) => {
+            Err(why.clone())
+        }
+    };
+    let money = &mut scene.summary.borrow_mut().money;
+    let (outcome, sum) = match read {
+        Ok((all, sum)) => {
+            money.seen(scene.started.elapsed(), sum);
+            (Outcome::Ok(Reply::value(all)), Ok(sum))
+        }
+        Err(why) => {
+            money.unserved += 1;
+            // A read has no effect, so one without an answer is recorded as failed.
+            (Outcome::fail(&why), Err(why))
+        }
+    };
+    scene.log.borrow_mut().complete(ticket, outcome);
+    sum
+}
+
+/// Task: counts the transactions in doubt repeatedly.
+pub async fn look(mut scene: Scene) {
+    let mut session = scene.session(0);
+    while !scene.is_over() {
+        if let Ok(open) = open(&mut session).await {
+            let count = open.iter().filter(|one| one["in-doubt"] == true).count();
+            scene.summary.borrow_mut().doubt(count as u64);
+        }
+        scene.until(Instant::now() + LOOK_EVERY).await;
+    }
+}
+
+/// Returns the open transactions.
+pub async fn open(session: &mut Session) -> Result<Vec<Value>, CallError> {
+    let answer = session.read("/v1/transactions?state=open").await?;
+    Ok(answer["transactions"].as_array().cloned().unwrap_or_default())
+}
+
+/// Task: kills a member at every interval, and restarts it.
+pub async fn kill(mut scene: Scene, supervisor: Supervisor, mut rng: Rng, whom: Kill, every: Duration) {
+    let away = AWAY_MAX.min(every / 2);
+    let mut turn = 0;
+    loop {
+        scene.until(Instant::now() + every).await;
+        if scene.is_over() || whom == Kill::Nobody {
+            return;
+        }
+        let leader = supervisor.leader().await.ok();
+        let names = supervisor.names();
+        let drawn = names[rng.below(names.len() as u64) as usize].clone();
+        let victim = match (whom, leader.clone()) {
+            (Kill::Coordinator, None) => continue,
+            (Kill::Coordinator, Some(leader)) => leader,
+            (Kill::Any, Some(leader)) if turn % 2 == 0 => leader,
+            _ => drawn,
+        };
+        turn += 1;
+        let led = leader.as_ref() == Some(&victim);
+        if supervisor.act_on(&victim, LiveVerb::Kill).is_err() {
+            continue;
+        }
+        {
+            let mut summary = scene.summary.borrow_mut();
+            summary.kills += 1;
+            summary.coordinators_killed += u64::from(led);
+        }
+        let what = if led { ", the coordinator" } else { "" };
+        scene.log.borrow_mut().note(&format!("kill -9 {victim}{what}"));
+        scene.until(Instant::now() + away).await;
+        // If the member cannot start now, the end of the demo tries again.
+        let _ = supervisor.act_on(&victim, LiveVerb::Start);
+        scene.log.borrow_mut().note(&format!("{victim} starts again"));
+    }
+}

@@ -1,0 +1,148 @@
+//! `synod demo`: a cluster of processes, and the laboratory page.
+
+mod bank;
+
+use crate::supervisor::{MEMBERS_MAX, Ports, Supervisor};
+use clap::{Args, Subcommand};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use synod_client::arguments::protocol;
+use synod_client::failure::{Done, Failure};
+use synod_client::running_demos;
+use synod_client::runtime::{asked_to_stop, block_on};
+use synod_lab::{BoundLab, Lab};
+
+pub const EXAMPLE: &str = "\
+Examples:
+  synod demo
+  synod demo --nodes 5 --protocol zab --data-dir zab-data
+  synod demo bank
+
+The client commands, such as `synod status` and `synod put`, use the latest
+demo that runs, unless --endpoints or SYNOD_ENDPOINTS names another cluster.";
+
+/// Options of `synod demo`.
+#[derive(Args, Debug, Clone)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Demo {
+    #[command(subcommand)]
+    pub command: Option<DemoCommand>,
+    /// Folder for the members' data, which is kept between runs
+    #[arg(long, value_name = "DIR", env = "SYNOD_DEMO_DATA_DIR", default_value = "synod-data")]
+    pub data_dir: PathBuf,
+    /// Address of the page; if the default port is in use, another one is chosen
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
+    pub page: SocketAddr,
+    /// Number of members, from 1 to 9
+    #[arg(long, value_name = "NUMBER", default_value_t = 3,
+          value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
+    pub nodes: u64,
+    /// Consensus protocol: raft, multi-paxos, zab or viewstamped. Each needs a data folder of its own
+    #[arg(long, value_name = "NAME", default_value = "raft", value_parser = protocol)]
+    pub protocol: String,
+    /// Let the members listen on any free ports, for tests
+    #[arg(long, hide = true)]
+    pub any_ports: bool,
+    /// Print the addresses as one line of JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl Default for Demo {
+    fn default() -> Self {
+        Demo {
+            command: None,
+            data_dir: "synod-data".into(),
+            page: SocketAddr::from(([127, 0, 0, 1], 8411)),
+            nodes: 3,
+            protocol: "raft".into(),
+            any_ports: false,
+            json: false,
+        }
+    }
+}
+
+/// Other demos.
+#[derive(Subcommand, Debug, Clone)]
+pub enum DemoCommand {
+    /// Transfer money between two banks while members are killed, and check that none is lost
+    #[command(after_help = bank::EXAMPLE)]
+    Bank(bank::DemoBank),
+}
+
+pub fn run(options: &Demo) -> Done {
+    match &options.command {
+        Some(DemoCommand::Bank(options)) => bank::run(options),
+        None => block_on(start(options)),
+    }
+}
+
+async fn start(options: &Demo) -> Done {
+    std::fs::create_dir_all(&options.data_dir).map_err(|e| {
+        let folder = options.data_dir.display();
+        Failure::Storage(format!("Cannot create {folder}: {e}. Choose another folder with --data-dir."))
+    })?;
+    let folder = options.data_dir.canonicalize().unwrap_or_else(|_| options.data_dir.clone());
+    let ports = if options.any_ports { Ports::Any } else { Ports::Usual };
+    let started = Supervisor::start_majority(&folder, &options.protocol, options.nodes, ports).await;
+    let (supervisor, absent) = started.map_err(Failure::Storage)?;
+    for why in absent {
+        eprintln!("{why}\nThe others run without it.");
+    }
+    let page = match bind(options.page, &supervisor).await {
+        Ok(page) => page,
+        Err(why) => {
+            supervisor.stop().await;
+            return Err(Failure::Usage(why));
+        }
+    };
+    // A signal is handled from now on, also if it follows the announcement at once.
+    let stop = tokio::spawn(asked_to_stop());
+    tokio::task::yield_now().await;
+    let earlier = running_demos::latest();
+    let saved = running_demos::save(&supervisor.endpoints());
+    announce(options, &page.url(), &supervisor.endpoints(), &folder.display().to_string());
+    match (&saved, earlier) {
+        (Err(why), _) => eprintln!(
+            "The endpoints cannot be saved for the client commands ({why}). Set them: export \
+             SYNOD_ENDPOINTS={}",
+            supervisor.endpoints().join(",")
+        ),
+        (Ok(_), Some(earlier)) => eprintln!(
+            "Another demo runs at {earlier}. Until this one stops, `synod status` and the other client \
+             commands use this one."
+        ),
+        (Ok(_), None) => {}
+    }
+    let served = page.serve(async { drop(stop.await) }).await;
+    supervisor.stop().await;
+    served.map_err(|e| Failure::No(e.to_string()))
+}
+
+/// Binds the page to the wanted address. If that is the default and not free, binds it to any free port.
+async fn bind(wanted: SocketAddr, supervisor: &Supervisor) -> Result<BoundLab, String> {
+    let lab = |address| Lab::new(address).with_live(Arc::new(supervisor.clone()));
+    match lab(wanted).bind().await {
+        Err(_) if wanted == Demo::default().page => {
+            lab(SocketAddr::new(wanted.ip(), 0)).bind().await.map_err(|e| e.to_string())
+        }
+        other => other.map_err(|e| e.to_string()),
+    }
+}
+
+/// Prints the page's address, the endpoints, the data directory and how to stop.
+fn announce(options: &Demo, page: &str, endpoints: &[String], folder: &str) {
+    let endpoints = endpoints.join(",");
+    if options.json {
+        println!("{}", serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": folder}));
+    } else {
+        println!("page       {page}");
+        println!("endpoints  {endpoints}");
+        println!("data       {folder}");
+        println!("stop       Ctrl-C");
+    }
+    // A program that reads this through a pipe waits for it.
+    let _ = std::io::stdout().flush();
+}

@@ -1,0 +1,19 @@
+//! The commands of `synod` that run or test a cluster: demos, benchmarks, fault tests, and checks of
+//! histories.
+//!
+//! Each public module is one command, with its options, its `EXAMPLE` and `run`. The crate has no stable
+//! interface.
+
+#![allow(missing_docs, unreachable_pub, reason = "only the command line uses these items")]
+
+#[macro_use]
+extern crate synod_client;
+
+pub mod bench;
+pub mod check;
+pub mod crash_test;
+pub mod demo;
+pub mod failover;
+mod prefix;
+pub mod probe;
+pub mod supervisor;
