@@ -4,7 +4,6 @@ use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde_json::Value;
-use std::hash::Hasher;
 use synod_client::api::{Session, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::Failure;
