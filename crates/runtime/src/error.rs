@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use synod_replica::identity::replace_command;
+use synod_storage::{Directory, DirectoryError};
 
 /// An error that prevents a member from starting, or stops it. The message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -18,45 +19,9 @@ pub enum Error {
         /// The reason, and what to do.
         why: String,
     },
-    /// Another process uses the data directory.
-    #[error("the data directory {} is in use by {owner}: stop that process, or choose another directory for \
-        this member", path.display())]
-    InUse {
-        /// The data directory.
-        path: PathBuf,
-        /// The process that holds the lock.
-        owner: String,
-    },
-    /// The data directory belongs to another cluster, member or protocol.
-    #[error("the data directory {} belongs to {what}: correct the option, or choose another \
-        directory", path.display())]
-    Foreign {
-        /// The data directory.
-        path: PathBuf,
-        /// The owner found, and the one that was expected.
-        what: String,
-    },
-    /// The data directory has a format that this version cannot read.
-    #[error("the data directory {} has format {found}, but this version of Synod reads format {read}. Start \
-        the version that wrote it, or replace the member: run `synod member replace NAME`, then the command \
-        that it prints", path.display())]
-    Format {
-        /// The data directory.
-        path: PathBuf,
-        /// The format found.
-        found: String,
-        /// The format that this program reads.
-        read: &'static str,
-    },
-    /// The directory is empty, but the member has started before.
-    #[error("the data directory {} has no log, although this member has started before: its disk was lost. \
-        If the original directory still exists, start the member with it. Otherwise replace the member: run \
-        `synod member replace NAME`, then the command that it prints. If a majority of the members is lost, \
-        see `synod recover --help`", path.display())]
-    Blank {
-        /// The data directory.
-        path: PathBuf,
-    },
+    /// The data directory is locked, blank, or belongs to another member or version.
+    #[error(transparent)]
+    Storage(DirectoryError),
     /// At an earlier start, a peer proved that the data directory had lost data.
     #[error("another member has proved that the data directory {} lost data, so the member cannot start with \
         it. If a newer directory exists, start the member with that one. Otherwise replace the member: run \
@@ -152,4 +117,20 @@ pub enum Error {
         /// The operating system's error.
         error: std::io::Error,
     },
+}
+
+impl Error {
+    /// Creates the error for a failure of the state in `directory`, with the remedy that its log allows.
+    pub fn of_state(directory: &Directory, why: String) -> Error {
+        Error::State { path: directory.state(), why, remedy: directory.state_remedy() }
+    }
+}
+
+impl From<DirectoryError> for Error {
+    fn from(error: DirectoryError) -> Error {
+        match error {
+            DirectoryError::Unusable { path, why } => Error::Directory { path, why },
+            other => Error::Storage(other),
+        }
+    }
 }

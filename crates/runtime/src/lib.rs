@@ -1,10 +1,20 @@
 //! The event loop of a member, with its connections to other members.
 //!
 //! A [`Runtime`](runtime::Runtime) hosts one replica. Front ends use it only through its methods.
+//!
+//! A member logs with `tracing`. Its thread uses the subscriber of the thread that starts it, and stays in a
+//! span `member` with the field `name`.
 
-#![allow(missing_docs, reason = "most items are public only for synod-server, and have clear names")]
+#![expect(missing_docs, reason = "most items are public only for synod-server, and have clear names")]
 
-pub mod base;
-pub mod disk;
+pub mod config;
+mod error;
+pub mod keys;
+pub mod metrics;
+pub mod os;
 pub mod runtime;
+pub mod task;
+pub mod tls;
 pub mod transport;
+
+pub use error::Error;

@@ -1,66 +1,57 @@
-//! Log messages of a member.
+//! The audit log: `tracing` events with the target [`AUDIT_TARGET`], and their rate limit.
 
 use std::cell::Cell;
 use std::fmt;
 use std::time::Duration;
 
+/// Target of audit events. Their fields are `client`, `action`, `target`, and if present `user` and `error`.
+pub const AUDIT_TARGET: &str = "audit";
 /// Period of the limits on audit messages.
-pub const AUDIT_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const AUDIT_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of audit messages in a period, for each [`AuditKind`]. Further ones are only counted.
 const AUDITS_MAX: [(u64, &str); 3] = [(5_000, "successful"), (100, "failed"), (100, "refused")];
 /// Action of the message that counts omitted ones.
 const OMITTED: &str = "Omitted";
 
-/// Severity of a log message. The most severe is the least.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Level {
-    /// The member stops.
-    Error,
-    /// A problem that the member survives.
-    Warn,
-    /// Normal operation.
-    Info,
-}
-
-/// A log message of a member. `Display` writes its text.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct LogMessage<'a> {
-    /// Severity.
-    pub level: Level,
-    /// Text in one line, without the member's name.
-    pub text: &'a str,
-    /// The administrative or refused request that the message is about, for audit logs.
-    pub audit: Option<&'a Audit>,
-}
-
-impl<'a> LogMessage<'a> {
-    pub fn new(level: Level, text: &'a str) -> LogMessage<'a> {
-        LogMessage { level, text, audit: None }
-    }
-}
-
-impl fmt::Display for LogMessage<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.text)
-    }
+thread_local! {
+    /// Budget of the member on this thread.
+    static BUDGET: AuditBudget = AuditBudget::default();
 }
 
 /// A request that has ended, and that was administrative or lacked a permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Audit {
+pub(crate) struct Audit {
     /// Address of the client.
-    pub client: String,
+    pub(crate) client: String,
     /// User of the request, or the common name of the client's certificate. `None` without a valid token,
     /// password or certificate.
-    pub user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Name of the call, such as `MemberRemove` or `PUT /v1/keyspaces/{keyspace}`. `Omitted` for the number
     /// of messages that exceeded the limit.
-    pub action: &'static str,
+    pub(crate) action: &'static str,
     /// Subject of the request, such as a member, a user or a path. May be empty.
-    pub target: String,
+    pub(crate) target: String,
     /// Error that the client received. `None` if the change is complete.
-    pub error: Option<String>,
+    pub(crate) error: Option<String>,
+}
+
+impl Audit {
+    /// Emits the event, unless its kind has exceeded its limit in this period.
+    pub(crate) fn report(&self, kind: AuditKind) {
+        if BUDGET.with(|budget| budget.take(kind)) {
+            self.emit();
+        }
+    }
+
+    /// Begins a new period, and reports the number of omitted events.
+    pub(crate) fn renew_budget() {
+        BUDGET.with(|budget| budget.renew().for_each(|summary| summary.emit()));
+    }
+
+    fn emit(&self) {
+        let Audit { client, user, action, target, error } = self;
+        tracing::info!(target: AUDIT_TARGET, client, user, action, target, error, "{self}");
+    }
 }
 
 impl fmt::Display for Audit {
@@ -83,7 +74,7 @@ impl fmt::Display for Audit {
 
 /// Result of an audited request. Each has its own limit, so that refused clients cannot hide a change.
 #[derive(Clone, Copy, Debug)]
-pub enum AuditKind {
+pub(crate) enum AuditKind {
     Done,
     Failed,
     Refused,
@@ -91,18 +82,18 @@ pub enum AuditKind {
 
 /// Number of audit messages of each kind in the current period.
 #[derive(Debug, Default)]
-pub struct AuditBudget([Cell<u64>; 3]);
+struct AuditBudget([Cell<u64>; 3]);
 
 impl AuditBudget {
     /// Counts a message. Returns true if it may be written.
-    pub fn take(&self, kind: AuditKind) -> bool {
+    fn take(&self, kind: AuditKind) -> bool {
         let count = &self.0[kind as usize];
         count.set(count.get() + 1);
         count.get() <= AUDITS_MAX[kind as usize].0
     }
 
     /// Begins a new period. Returns a summary for each kind that has exceeded its limit.
-    pub fn renew(&self) -> impl Iterator<Item = Audit> {
+    fn renew(&self) -> impl Iterator<Item = Audit> {
         self.0
             .each_ref()
             .map(Cell::take)

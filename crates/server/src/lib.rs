@@ -1,5 +1,7 @@
 #![doc = include_str!("../README.md")]
 
+mod audit;
+mod config;
 #[doc(hidden)]
 pub mod decoders;
 mod embed;
@@ -9,18 +11,12 @@ mod listener;
 pub mod outputs;
 pub mod participants;
 mod server;
+mod text;
 mod transactions;
 mod transport;
 
-use synod_runtime::{base, runtime};
-
-pub use base::clock;
-pub use base::keys::new_token;
-pub use base::tls;
-pub use base::{
-    Audit, CompactionMode, Config, Error, Level, LogMessage, MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX,
-    PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start, local_addresses, parse_duration, parse_size,
-};
+pub use audit::AUDIT_TARGET;
+pub use config::{CompactionMode, Config, parse_duration, parse_size};
 pub use embed::{
     Builder, Handle, Pending, Replica, RequestError, SNAPSHOT_BYTES_MAX, StateMachine, Status, Watch,
 };
@@ -28,8 +24,15 @@ pub use etcd::{
     Access, PERMISSIONS, Remains, Restored, RestoredEtcd, RevisionBump, SnapshotInfo, basic_authorization,
     recover, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
 };
-pub use runtime::{MemberInfo, Stop};
 pub use server::Server;
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
 pub use synod_replica::disk_space::Reserve;
+pub use synod_runtime::Error;
+pub use synod_runtime::config::{
+    MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start,
+};
+pub use synod_runtime::keys::new_token;
+pub use synod_runtime::os::{clock, local_addresses};
+pub use synod_runtime::runtime::{MemberInfo, Stop};
+pub use synod_runtime::tls;

@@ -2,6 +2,7 @@
 
 mod secure;
 
+use crate::config::Config;
 use crate::etcd::{Calls, Member, api, audit, auto_compaction, disk_alarm, stall, sweep};
 use crate::http;
 use crate::transactions::Transactions;
@@ -9,9 +10,11 @@ use crate::transport::{Caller, ClientConnection};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_runtime::base::tls::{PortTls, Stream, client_port};
-use synod_runtime::base::{Config, Error, close_when_silent, spawn_local};
-use synod_runtime::runtime::{Listener, Waits, listen};
+use synod_runtime::Error;
+use synod_runtime::os::close_when_silent;
+use synod_runtime::runtime::{Listener, Waits, is_public, listen};
+use synod_runtime::task::spawn_local;
+use synod_runtime::tls::{PortTls, Stream, client_port, outgoing};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -40,6 +43,13 @@ impl Listener<Calls> for ClientPort {
         let tls = client_port(&config.client_transport_security)
             .map_err(|why| Error::Config(vec![format!("clients: {why}")]))?;
         let (listener, address) = listen(config.client_address(), "clients").await?;
+        outgoing::configure(&config.client_transport_security);
+        if is_public(address) && config.client_transport_security.trusted_ca_file.is_none() {
+            tracing::warn!(
+                "other machines can reach the client port, and every client can read and change everything. \
+                 To require certificates, see `synod cert --help`"
+            );
+        }
         Ok((OpenPort { listener, tls: tls.map(Rc::new) }, Some(address)))
     }
 

@@ -23,11 +23,11 @@
 //! the output of a step that was given up without a response: only the service knows it. They should rely on
 //! idempotency keys instead.
 
+use crate::text;
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::Value;
 use synod_protocols::saga::Given;
-use synod_runtime::base::text;
 
 /// Maximum size of all strings in a piece of work after outputs are inserted, in bytes. A larger step is
 /// refused.

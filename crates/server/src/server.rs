@@ -1,11 +1,12 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
+use crate::config::Config;
 use crate::etcd::Calls;
 use crate::listener::ClientPort;
-use std::io::{self, Write};
 use std::net::SocketAddr;
-use synod_runtime::base::{Config, Error, LogMessage, raise_file_limit};
-use synod_runtime::runtime::{Log, Running, Stop};
+use synod_runtime::Error;
+use synod_runtime::runtime::{Running, Stop};
+use synod_storage::files::raise_file_limit;
 
 /// A running member that serves the etcd v3 API. Dropping it stops the member like [`Server::stop`].
 #[derive(Debug)]
@@ -15,33 +16,17 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a member on its own thread. It writes its log messages to standard error, and waits while that
-    /// is blocked. [`Server::start_with_log`] can avoid this.
+    /// Starts a member on its own thread. It logs to the `tracing` subscriber of the calling thread, which
+    /// must not block. Audit events have the target [`AUDIT_TARGET`](crate::AUDIT_TARGET).
     ///
     /// Raises this process's limit of open files, as far as the system allows.
     ///
     /// # Errors
     /// The reason why the member did not start, with a recommendation.
     pub fn start(config: Config) -> Result<Server, Error> {
-        let name = config.name.clone();
-        // Unlike `eprintln`, this does not panic if standard error was closed.
-        Self::start_with_log(config, move |message| drop(writeln!(io::stderr(), "{name}: {message}")))
-    }
-
-    /// Starts a member like [`Server::start`], and sends its log messages to `log`.
-    ///
-    /// # Errors
-    /// As [`Server::start`].
-    pub fn start_with_log(
-        config: Config,
-        log: impl Fn(&LogMessage<'_>) + Send + 'static,
-    ) -> Result<Server, Error> {
-        Self::begin(config, Box::new(log))
-    }
-
-    fn begin(config: Config, log: Log) -> Result<Server, Error> {
+        config.validate().map_err(Error::Config)?;
         raise_file_limit(config.client_connections_max);
-        let running = Running::begin(config, log, |config| (Calls::new(config), ClientPort))?;
+        let running = Running::begin(config.to_runtime(), config, |config| (Calls::new(config), ClientPort))?;
         let clients = running.addresses.clients.expect("the API has an address");
         Ok(Server { running, clients })
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 /// Converts bytes to JSON: a string if they are UTF-8, otherwise `{"base64": "..."}`.
-pub fn shown(bytes: &[u8]) -> Value {
+pub(crate) fn shown(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),
         Err(_) => encoded(bytes),
@@ -14,7 +14,7 @@ pub fn shown(bytes: &[u8]) -> Value {
 }
 
 /// Converts bytes to `{"base64": "..."}`, even if they are UTF-8.
-pub fn encoded(bytes: &[u8]) -> Value {
+pub(crate) fn encoded(bytes: &[u8]) -> Value {
     json!({"base64": STANDARD.encode(bytes)})
 }
 
@@ -22,7 +22,7 @@ pub fn encoded(bytes: &[u8]) -> Value {
 ///
 /// # Errors
 /// A message with the problem and the accepted forms.
-pub fn bytes(value: &Value, what: &str) -> Result<Bytes, String> {
+pub(crate) fn bytes(value: &Value, what: &str) -> Result<Bytes, String> {
     if let Value::String(text) = value {
         return Ok(Bytes::from(text.clone()));
     }

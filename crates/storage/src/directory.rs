@@ -11,8 +11,8 @@
 //! DIR/state/             files of the state engine; can be rebuilt while the log is complete
 //! ```
 
-use crate::base::keys::DirectoryKey;
-use crate::base::{Config, Error, Start};
+use crate::DirectoryError;
+use crate::key::DirectoryKey;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -24,6 +24,19 @@ use synod_replica::identity::{Admission, DATA_FORMAT, Identity, IdentityError, L
 /// Maximum number of levels of directories below `DIR/state`.
 const DEPTH_MAX: usize = 3;
 
+/// The member that opens a data directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Owner<'a> {
+    /// Name of the cluster.
+    pub cluster: &'a str,
+    /// Name of the consensus protocol.
+    pub protocol: &'a str,
+    /// Name of the member.
+    pub member: &'a str,
+    /// True if the member has started before. A blank directory is then refused.
+    pub has_started: bool,
+}
+
 /// A data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
 pub struct Directory {
@@ -34,11 +47,10 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Locks the configured directory, creating it if it does not exist. Checks that it belongs to this
-    /// member.
-    pub fn open(config: &Config) -> Result<Directory, Error> {
-        let path = config.data_dir.clone();
-        let refused = |why: String| Error::Directory { path: path.clone(), why };
+    /// Locks a directory, creating it if it does not exist. Checks that it is blank or belongs to `owner`.
+    pub fn open(path: &Path, owner: Owner<'_>) -> Result<Directory, DirectoryError> {
+        let path = path.to_owned();
+        let refused = |why: String| DirectoryError::Unusable { path: path.clone(), why };
         let unwritable = |error: io::Error| {
             refused(format!(
                 "cannot be created or written ({error}): correct its permissions, or choose another \
@@ -58,10 +70,10 @@ impl Directory {
         let key = DirectoryKey::read(&path.join("KEY"))
             .map_err(|error| refused(format!("its file KEY cannot be read: {error}. {REPLACE}")))?;
         if let Some(identity) = &identity {
-            check(&path, identity, config)?;
+            check(&path, identity, owner)?;
         }
-        let owner = identity.as_ref().and_then(Identity::record).map(|record| record.admission);
-        if key.as_ref().is_some_and(|key| owner.is_some_and(|owner| owner != Admission::Key(key.public()))) {
+        let admitted = identity.as_ref().and_then(Identity::record).map(|record| record.admission);
+        if key.as_ref().is_some_and(|key| admitted.is_some_and(|by| by != Admission::Key(key.public()))) {
             return Err(refused(format!("its file KEY belongs to another data directory. {REPLACE}")));
         }
         // Such a directory is also the rest of an interrupted `synod recover` or `synod snapshot restore`.
@@ -71,7 +83,7 @@ impl Directory {
         let key = match (key, &identity) {
             (Some(key), _) => key,
             (None, Some(_)) => return Err(refused(format!("its file KEY is missing. {REPLACE}"))),
-            (None, None) if config.start == Start::Existing => return Err(Error::Blank { path }),
+            (None, None) if owner.has_started => return Err(DirectoryError::Blank { path }),
             (None, None) => DirectoryKey::create(&path.join("KEY"))
                 .and_then(|key| sync_directory(&path).map(|()| key))
                 .map_err(unwritable)?,
@@ -84,35 +96,38 @@ impl Directory {
         self.identity.as_ref()
     }
 
-    pub(crate) fn key(&self) -> &DirectoryKey {
+    /// Returns the key pair of this directory.
+    pub fn key(&self) -> &DirectoryKey {
         &self.key
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// Returns the path of this directory.
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn log(&self) -> PathBuf {
+    /// Returns the folder of the log's segments.
+    pub fn log(&self) -> PathBuf {
         self.path.join("log")
     }
 
+    /// Returns the folder of the state.
     pub fn state(&self) -> PathBuf {
         self.path.join("state")
     }
 
-    /// Creates an error for a failure of the state engine. It recommends rebuilding the state if the log may
-    /// be complete, and replacing the member otherwise.
-    pub fn state_error(&self, why: String) -> Error {
+    /// Returns the advice for a failure of the state: to rebuild it if the log may be complete, and to
+    /// replace the member otherwise.
+    pub fn state_remedy(&self) -> &'static str {
         // A member that joined later usually began with a snapshot.
         let is_founder = self.identity.as_ref().is_none_or(Identity::is_founder);
         let is_whole = is_founder && self.log().join("00000001.log").exists();
-        let remedy = if is_whole { REBUILD } else { REPLACE };
-        Error::State { path: self.state(), why, remedy }
+        if is_whole { REBUILD } else { REPLACE }
     }
 
     /// Assigns the directory to a member, durably.
-    pub(crate) fn adopt(&mut self, identity: Identity) -> Result<(), Error> {
-        write_identity(&self.path, &identity).map_err(|error| Error::Directory {
+    pub fn adopt(&mut self, identity: Identity) -> Result<(), DirectoryError> {
+        write_identity(&self.path, &identity).map_err(|error| DirectoryError::Unusable {
             path: self.path.clone(),
             why: format!("its file IDENTITY cannot be written: {error}"),
         })?;
@@ -122,21 +137,21 @@ impl Directory {
 
     /// Records durably that the member has started and written to its log. From now on an empty log means
     /// data loss.
-    pub(crate) fn mark_started(&mut self) -> Result<(), Error> {
+    pub fn mark_started(&mut self) -> Result<(), DirectoryError> {
         self.mark(LogState::Started)
     }
 
     /// Records durably that a peer proved data loss in this directory. The member never starts on it again.
-    pub(crate) fn mark_refused(&mut self) -> Result<(), Error> {
+    pub fn mark_refused(&mut self) -> Result<(), DirectoryError> {
         self.mark(LogState::Refused)
     }
 
     /// Records durably that the member was removed. It never starts on this directory again.
-    pub(crate) fn mark_removed(&mut self) -> Result<(), Error> {
+    pub fn mark_removed(&mut self) -> Result<(), DirectoryError> {
         self.mark(LogState::Removed)
     }
 
-    fn mark(&mut self, log: LogState) -> Result<(), Error> {
+    fn mark(&mut self, log: LogState) -> Result<(), DirectoryError> {
         match &self.identity {
             Some(identity) if identity.log != log => self.adopt(Identity { log, ..identity.clone() }),
             _ => Ok(()),
@@ -145,8 +160,8 @@ impl Directory {
 }
 
 /// Locks a member's data directory without checking it against a configuration.
-pub fn hold(path: &Path) -> Result<(Lock, Identity), Error> {
-    let bytes = fs::read(path.join("IDENTITY")).map_err(|error| Error::Directory {
+pub fn hold(path: &Path) -> Result<(Lock, Identity), DirectoryError> {
+    let bytes = fs::read(path.join("IDENTITY")).map_err(|error| DirectoryError::Unusable {
         path: path.to_owned(),
         why: format!("is not the data directory of a member: its file IDENTITY cannot be read ({error})"),
     })?;
@@ -254,8 +269,8 @@ impl Drop for Lock {
     }
 }
 
-fn lock(path: &Path) -> Result<Lock, Error> {
-    let refused = |error: io::Error| Error::Directory {
+fn lock(path: &Path) -> Result<Lock, DirectoryError> {
+    let refused = |error: io::Error| DirectoryError::Unusable {
         path: path.to_owned(),
         why: format!(
             "cannot be written ({error}): correct its permissions, or choose another directory with data-dir"
@@ -277,7 +292,7 @@ fn lock(path: &Path) -> Result<Lock, Error> {
                 Ok(pid) => format!("process {pid}"),
                 Err(_) => "another process".to_owned(),
             };
-            return Err(Error::InUse { path: path.to_owned(), owner });
+            return Err(DirectoryError::InUse { path: path.to_owned(), owner });
         }
         Err(error) => return Err(refused(error.into())),
     }
@@ -290,14 +305,14 @@ fn lock(path: &Path) -> Result<Lock, Error> {
     Ok(Lock(file))
 }
 
-fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, Error> {
+fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, DirectoryError> {
     Identity::parse(&String::from_utf8_lossy(bytes)).map_err(|error| match error {
-        IdentityError::Format(found) => Error::Format {
+        IdentityError::Format(found) => DirectoryError::Format {
             path: path.to_owned(),
             found: found.trim_start_matches("synod-data ").to_owned(),
             read: DATA_FORMAT.trim_start_matches("synod-data "),
         },
-        IdentityError::Damaged => Error::Directory {
+        IdentityError::Damaged => DirectoryError::Unusable {
             path: path.to_owned(),
             why: format!("its file IDENTITY is damaged. {REPLACE}"),
         },
@@ -305,15 +320,15 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, Error> {
 }
 
 /// Refuses a directory that belongs to another cluster, protocol or member.
-fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), Error> {
+fn check(path: &Path, identity: &Identity, owner: Owner<'_>) -> Result<(), DirectoryError> {
     let name = identity.record().map(|record| record.name.as_str()).unwrap_or_default();
     let pairs = [
-        ("cluster", identity.charter.name.as_str(), config.cluster.as_str()),
-        ("protocol", &identity.charter.protocol, &config.protocol),
-        ("member", name, &config.name),
+        ("cluster", identity.charter.name.as_str(), owner.cluster),
+        ("protocol", &identity.charter.protocol, owner.protocol),
+        ("member", name, owner.member),
     ];
     match pairs.into_iter().find(|(_, there, here)| there != here) {
-        Some((what, there, here)) => Err(Error::Foreign {
+        Some((what, there, here)) => Err(DirectoryError::Foreign {
             path: path.to_owned(),
             what: format!("{what} {there}, but this member is configured as {what} {here}"),
         }),
@@ -330,7 +345,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let first = lock(directory.path()).expect("it is free");
         let _inherited = first.0.try_clone().expect("a descriptor");
-        assert!(matches!(lock(directory.path()), Err(Error::InUse { .. })));
+        assert!(matches!(lock(directory.path()), Err(DirectoryError::InUse { .. })));
         drop(first);
         lock(directory.path()).expect("it is free again");
     }

@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Apple's systems may refuse a higher one.
 const FILES: u64 = if cfg!(target_vendor = "apple") { 10_240 } else { 16_384 };
 
-/// Raises the limit of open files to [`FILES`], or to what `connections` need if that is more. The hard limit
+/// Raises the limit of open files to 16,384, or to what `connections` need if that is more. The hard limit
 /// remains. Many systems start programs with a limit of 1024 or even 256, for programs that still use
 /// `select`.
 pub fn raise_file_limit(connections: usize) {

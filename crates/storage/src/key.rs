@@ -1,8 +1,6 @@
 //! Key pairs of data directories, and signatures that authenticate members.
 
-use super::Error;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
-use sha2::{Digest, Sha256};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -10,7 +8,7 @@ use std::path::Path;
 use synod_replica::identity::Digits;
 
 /// Length of a signature, in bytes.
-pub(crate) const SIGNATURE_BYTES: usize = 64;
+pub const SIGNATURE_BYTES: usize = 64;
 /// Prefix of all signed data (domain separation): a signature is not valid in another protocol.
 const CONTEXT: &[u8] = b"synod peer 4\0";
 
@@ -19,26 +17,6 @@ pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes)
-}
-
-/// Returns a random number from the operating system.
-pub(crate) fn random_number() -> Result<u64, Error> {
-    random().map(u64::from_le_bytes).map_err(|error| Error::System { what: "random numbers", error })
-}
-
-/// Creates a join token, which admits one data directory to a cluster. Returns its text and its SHA-256
-/// digest; the cluster stores only the digest.
-///
-/// # Errors
-/// The operating system cannot provide random numbers.
-pub fn new_token() -> io::Result<(String, [u8; 32])> {
-    let token = Digits(random()?);
-    Ok((token.to_string(), digest(&token).0))
-}
-
-/// SHA-256 digest of a token.
-pub(crate) fn digest(token: &Digits) -> Digits {
-    Digits(Sha256::digest(token.0).into())
 }
 
 /// Key pair of a data directory. The private key never leaves the directory.
@@ -52,7 +30,7 @@ impl std::fmt::Debug for DirectoryKey {
 
 impl DirectoryKey {
     /// Reads the key file. Returns `None` if it does not exist.
-    pub(crate) fn read(path: &Path) -> io::Result<Option<DirectoryKey>> {
+    pub fn read(path: &Path) -> io::Result<Option<DirectoryKey>> {
         match fs::read_to_string(path) {
             Ok(text) => match Digits::parse(text.trim_end()) {
                 Some(secret) => Ok(Some(DirectoryKey(SigningKey::from_bytes(&secret.0)))),
@@ -78,18 +56,19 @@ impl DirectoryKey {
         Ok(DirectoryKey(SigningKey::from_bytes(&secret)))
     }
 
+    /// Returns the public key.
     pub fn public(&self) -> Digits {
         Digits(self.0.verifying_key().to_bytes())
     }
 
     /// Signs a list of byte strings.
-    pub(crate) fn sign(&self, parts: &[&[u8]]) -> [u8; SIGNATURE_BYTES] {
+    pub fn sign(&self, parts: &[&[u8]]) -> [u8; SIGNATURE_BYTES] {
         self.0.sign(&message(parts)).to_bytes()
     }
 }
 
 /// True if `signature` is the key owner's signature of `parts`.
-pub(crate) fn verify(key: &Digits, parts: &[&[u8]], signature: &[u8]) -> bool {
+pub fn verify(key: &Digits, parts: &[&[u8]], signature: &[u8]) -> bool {
     let Ok(signature) = Signature::from_slice(signature) else { return false };
     VerifyingKey::from_bytes(&key.0).is_ok_and(|key| key.verify_strict(&message(parts), &signature).is_ok())
 }

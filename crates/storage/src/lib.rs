@@ -1,14 +1,34 @@
-//! Storage of a member: data directory, log files, state files, free space, flight recorder.
+//! Files of a member: data directory, log, flight recorder and state engine.
+//!
+//! The replica decides what is written and when. This crate executes its commands on real files, so that a
+//! crash at any time leaves a directory that the replica can recover. `docs/formats.md` describes the files.
+//!
+//! | item | files |
+//! |---|---|
+//! | [`Directory`], [`key`] | lock, identity and key pair of a data directory |
+//! | [`FileDisk`], [`DiskThread`] | segments of a log |
+//! | [`Recorder`] | recording of a member's inputs |
+//! | `state` (a feature) | the state engine, an ordered map |
 
 mod directory;
+mod error;
+pub mod files;
+pub mod key;
 mod log;
 mod recorder;
 mod space;
-mod state;
+#[cfg(feature = "state")]
+pub mod state;
 
-pub use directory::{Directory, create_private, hold, sync_directory, sync_parents, write_identity};
-pub use log::FileDisk;
-pub(crate) use log::{DiskThread, TimedReply, fault};
-pub(crate) use recorder::Recorder;
+pub use directory::{
+    Directory, Lock, Owner, create_private, hold, sync_directory, sync_parents, write_identity,
+};
+pub use error::DirectoryError;
+pub use log::{DiskThread, FileDisk, TimedReply, fault};
+pub use recorder::Recorder;
 pub use space::{free_and_total, measure};
-pub use state::{FileMap, InFiles, Turn};
+
+/// Name of the thread that writes the log.
+pub const LOG_THREAD: &str = "synod-log";
+/// Name of the thread that writes the state.
+pub const STATE_THREAD: &str = "synod-state";

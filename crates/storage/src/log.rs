@@ -6,7 +6,7 @@
 
 mod segments;
 
-use crate::base::LOG_THREAD;
+use crate::LOG_THREAD;
 use bytes::{Bytes, BytesMut};
 use litemap::LiteMap;
 use std::fs::{self, File, OpenOptions};
@@ -120,7 +120,7 @@ impl FileDisk {
     }
 
     /// Keeps several removed segments for reuse, for a log whose segments are removed many at a time.
-    pub(crate) fn with_spares(mut self) -> FileDisk {
+    pub fn with_spares(mut self) -> FileDisk {
         self.spares = segments::SPARES_MAX;
         self
     }
@@ -231,7 +231,8 @@ impl Drop for FileDisk {
     }
 }
 
-pub(crate) fn fault(doing: &str) -> impl Fn(io::Error) -> DiskFault {
+/// Returns a conversion of I/O errors for the replica. `doing` describes the operation, as in `writing`.
+pub fn fault(doing: &str) -> impl Fn(io::Error) -> DiskFault {
     move |error| match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskFault::Full,
         _ => DiskFault::Failed(format!("{doing} the log: {error}")),
@@ -280,20 +281,18 @@ impl Disk for FileDisk {
 }
 
 /// The reply to a disk command, and its execution time if it was a write with a sync.
-pub(crate) type TimedReply = (DiskReply, Option<Duration>);
+pub type TimedReply = (DiskReply, Option<Duration>);
 
 /// The thread that executes disk commands in order.
 #[derive(Debug)]
-pub(crate) struct DiskThread {
+pub struct DiskThread {
     commands: Option<mpsc::Sender<DiskCommand>>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl DiskThread {
     /// Starts the thread. Replies arrive in the order of the commands.
-    pub(crate) fn start(
-        mut disk: FileDisk,
-    ) -> io::Result<(DiskThread, async_mpsc::UnboundedReceiver<TimedReply>)> {
+    pub fn start(mut disk: FileDisk) -> io::Result<(DiskThread, async_mpsc::UnboundedReceiver<TimedReply>)> {
         let (commands, incoming) = mpsc::channel::<DiskCommand>();
         let (replies, outgoing) = async_mpsc::unbounded_channel();
         let work = move || {
@@ -311,7 +310,7 @@ impl DiskThread {
     }
 
     /// Sends a command to the thread. The queue stays short, because at most one append is in flight.
-    pub(crate) fn submit(&self, command: DiskCommand) {
+    pub fn submit(&self, command: DiskCommand) {
         if let Some(commands) = &self.commands {
             // Ignore send errors: if the thread has panicked, its reply channel has closed and the member
             // stops.

@@ -1,7 +1,7 @@
 //! Flight recorder: writes a member's inputs to a file.
 //!
-//! A recording is one line of JSON with the member's configuration, followed by the node's tape unchanged. A
-//! separate thread writes it, so the member never waits for the file. If the thread cannot keep up, the
+//! A recording is one line of JSON with the member's configuration, followed by the replica's tape unchanged.
+//! A separate thread writes it, so the member never waits for the file. If the thread cannot keep up, the
 //! recording ends: it never has a gap.
 //!
 //! The member hands over the tape at the end of every turn. If it is killed, it loses what the thread has not
@@ -22,7 +22,7 @@ const GATHERED_BYTES: usize = 64 << 10;
 
 /// A recording in progress.
 #[derive(Debug)]
-pub(crate) struct Recorder {
+pub struct Recorder {
     path: PathBuf,
     pieces: Option<mpsc::Sender<Vec<u8>>>,
     writer: Option<thread::JoinHandle<io::Result<()>>>,
@@ -32,7 +32,7 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     /// Starts a recording with `header`, one line of JSON.
-    pub(crate) fn start(path: &Path, header: &str, bytes_max: u64) -> io::Result<Recorder> {
+    pub fn start(path: &Path, header: &str, bytes_max: u64) -> io::Result<Recorder> {
         // It contains everything that clients write.
         let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(path)?;
         let mut file = BufWriter::with_capacity(GATHERED_BYTES, file);
@@ -60,12 +60,12 @@ impl Recorder {
     }
 
     /// Returns true unless the recording has ended, and the number of bytes that it has accepted.
-    pub(crate) fn status(&self) -> (bool, u64) {
+    pub fn status(&self) -> (bool, u64) {
         (self.pieces.as_ref().is_some_and(|pieces| !pieces.is_closed()), self.written)
     }
 
     /// Records a piece of tape. Returns a log message if the recording ends here.
-    pub(crate) fn record(&mut self, tape: &mut Vec<u8>) -> Option<String> {
+    pub fn record(&mut self, tape: &mut Vec<u8>) -> Option<String> {
         let pieces = self.pieces.as_ref()?;
         if tape.is_empty() {
             return None;

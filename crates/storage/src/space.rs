@@ -1,8 +1,8 @@
 //! Measurement of free disk space.
 
-use super::state::allocated;
 use rustix::fs::statvfs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use synod_replica::disk_space::DiskSpace;
 
@@ -28,6 +28,21 @@ pub fn free_and_total(directory: &Path) -> io::Result<(u64, u64)> {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "the file system does not report its size"));
     }
     Ok((found.f_bavail.saturating_mul(found.f_frsize), found.f_blocks.saturating_mul(found.f_frsize)))
+}
+
+/// Returns the disk space allocated to the files below `path`, in bytes. Ignores files that disappear
+/// meanwhile.
+pub(crate) fn allocated(path: &Path) -> u64 {
+    const BLOCK_BYTES: u64 = 512;
+    let Ok(entries) = std::fs::read_dir(path) else { return 0 };
+    entries
+        .flatten()
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => allocated(&entry.path()),
+            Ok(metadata) => metadata.blocks() * BLOCK_BYTES,
+            Err(_) => 0,
+        })
+        .sum()
 }
 
 #[cfg(test)]

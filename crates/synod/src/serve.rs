@@ -14,7 +14,7 @@ use std::time::Duration;
 use synod_client::arguments::protocol;
 use synod_client::failure::{Done, Failure};
 use synod_client::runtime::{asked_to_stop, block_on};
-use synod_server::{Config, Error, Level, MemberAddress, Server};
+use synod_server::{Config, Error, MemberAddress, Server};
 use tokio::sync::oneshot;
 use toml::{Table, Value};
 
@@ -137,22 +137,22 @@ pub struct Serve {
 pub fn run(options: &Serve) -> Done {
     let config = configuration(options)?;
     let logger = Arc::new(Logger::open(&config.name, &options.log.take_from(&mut file(options)?)?)?);
+    logger.install();
     let done = serve(config, options.until_stdin_closes, &logger);
     logger.finish();
     done
 }
 
 /// Runs the member until it stops.
-fn serve(config: Config, until_stdin_closes: bool, logger: &Arc<Logger>) -> Done {
-    let log = Arc::clone(logger);
-    let started = Server::start_with_log(config, move |message| log.write(message));
+fn serve(config: Config, until_stdin_closes: bool, logger: &Logger) -> Done {
+    let started = Server::start(config);
     // A person reads the reason more easily without a time before it.
     let server = started.map_err(failure).map_err(|why| match logger.is_json() {
         true => logger.report(why),
         false => why,
     })?;
     let (clients, peers) = (server.client_address(), server.peer_address());
-    logger.say(Level::Info, &format!("clients at {clients}, peers at {peers}"));
+    tracing::info!("clients at {clients}, peers at {peers}");
     block_on(async {
         tokio::select! {
             () = asked_to_stop() => {}

@@ -52,7 +52,7 @@ impl Cluster {
                 fault_injection: true,
                 ..Config::default()
             };
-            Server::start_with_log(config, |_| {}).map_err(|error| Error::Broken(error.to_string()))
+            Server::start(config).map_err(|error| Error::Broken(error.to_string()))
         };
         let servers = [N1, N2, N3].into_iter().map(start).collect::<Result<_, _>>()?;
         let cluster = Cluster { servers, _folder: folder };

@@ -1,32 +1,32 @@
 //! A member's configuration together with its identity.
 
-use super::config::Config;
-use super::tls::PeerTls;
+use super::Config;
+use crate::tls::PeerTls;
 use std::ops::Deref;
 use std::sync::Arc;
 use synod_protocols::NodeId;
 use synod_replica::ClusterId;
 use synod_replica::identity::Identity;
 
-/// Configuration and identity of a member. The identity comes from the data directory, so it is not in
-/// [`Config`].
+/// The configuration of the runtime or of a service, and the identity that the data directory gives the
+/// member.
 #[derive(Clone, Debug)]
-pub struct Settings {
-    config: Config,
+pub struct Settings<C = Config> {
+    config: C,
     identity: Identity,
     peer_tls: Arc<PeerTls>,
 }
 
-impl Deref for Settings {
-    type Target = Config;
+impl<C> Deref for Settings<C> {
+    type Target = C;
 
-    fn deref(&self) -> &Config {
+    fn deref(&self) -> &C {
         &self.config
     }
 }
 
-impl Settings {
-    pub(crate) fn new(config: Config, identity: Identity, peer_tls: Arc<PeerTls>) -> Settings {
+impl<C> Settings<C> {
+    pub(crate) fn new(config: C, identity: Identity, peer_tls: Arc<PeerTls>) -> Settings<C> {
         Settings { config, identity, peer_tls }
     }
 
@@ -34,10 +34,12 @@ impl Settings {
         &self.peer_tls
     }
 
+    /// Returns the identity of the member.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
+    /// Returns the id of the member.
     pub fn id(&self) -> NodeId {
         self.identity.member
     }

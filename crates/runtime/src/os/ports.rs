@@ -33,7 +33,7 @@ struct Reserved {
 /// # Errors
 /// Fails if too few ports are free.
 pub fn local_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
-    let mut reserved = super::lock(&RESERVED);
+    let mut reserved = crate::task::lock(&RESERVED);
     (0..count).map(|_| reserved.next(&usable_ports()).map(on_loopback)).collect()
 }
 

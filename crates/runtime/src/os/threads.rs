@@ -2,11 +2,8 @@
 
 use std::fs;
 use std::time::Duration;
+use synod_storage::{LOG_THREAD, STATE_THREAD};
 
-/// Name of the thread that writes the log.
-pub(crate) const LOG_THREAD: &str = "synod-log";
-/// Name of the thread that stores the state.
-pub(crate) const STATE_THREAD: &str = "synod-state";
 /// Labels and names of the measured threads, apart from the event loop. They run as long as the member.
 const THREADS: [(&str, &str); 3] = [("log", LOG_THREAD), ("state", STATE_THREAD), ("merge", "fjall:worker")];
 

@@ -1,11 +1,10 @@
 //! Admission of a blank data directory: runs [`synod_replica::founding`] until the directory belongs to a
 //! member.
 
-use super::Log;
-use crate::base::tls::PeerTls;
-use crate::base::{Config, Error, Level, LogMessage, keys};
-use crate::disk::Directory;
+use crate::config::Config;
+use crate::tls::PeerTls;
 use crate::transport::{HELLO_TIMEOUT, Hello, Strangers, answer_as, apply};
+use crate::{Error, keys};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::cell::RefCell;
@@ -15,6 +14,7 @@ use synod_protocols::NodeId;
 use synod_replica::ClusterId;
 use synod_replica::founding::{Answer, Applicant, Decision, answer_blank, decide, founding_order};
 use synod_replica::identity::{Admission, Digits, Identity, LogState, MemberRecord};
+use synod_storage::Directory;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
@@ -56,7 +56,6 @@ pub(crate) async fn seek(
     config: &Config,
     directory: &mut Directory,
     (peers, tls): (&TcpListener, &PeerTls),
-    log: &Log,
     waits: &Waits,
 ) -> Result<(), Error> {
     let me = applicant(config, directory);
@@ -72,7 +71,7 @@ pub(crate) async fn seek(
                     Ok((stream, _)) => {
                         let stranger = strangers.add();
                         let answered =
-                            answer_as((tls, stream), log, |other| answer_blank(&me, &other), called);
+                            answer_as((tls, stream), |other| answer_blank(&me, &other), called);
                         answers.push(async move {
                             tokio::select! {
                                 // Ignore the result: a peer that disconnected or sent something else will
@@ -89,7 +88,7 @@ pub(crate) async fn seek(
         }
     };
     tokio::select! {
-        found = ask((config, tls), directory, &me, &claim, log, waits) => directory.adopt(found?),
+        found = ask((config, tls), directory, &me, &claim, waits) => Ok(directory.adopt(found?)?),
         () = answering => unreachable!("applicants are answered for ever"),
     }
 }
@@ -99,14 +98,13 @@ async fn ask(
     directory: &Directory,
     me: &Applicant,
     claim: &RefCell<Option<String>>,
-    log: &Log,
     waits: &Waits,
 ) -> Result<Identity, Error> {
     let random = |error| Error::System { what: "random numbers", error };
     let others: Vec<_> = config.known().filter(|member| member.name != config.name).collect();
     loop {
         let asked = others.iter().map(|member| async {
-            let answer = timeout(HELLO_TIMEOUT, apply(tls, &member.peers, me, log)).await.unwrap_or(None);
+            let answer = timeout(HELLO_TIMEOUT, apply(tls, &member.peers, me)).await.unwrap_or(None);
             (member.name.clone(), answer)
         });
         let answers: Vec<(String, Option<Answer>)> = join_all(asked).await;
@@ -121,8 +119,7 @@ async fn ask(
                 if let Some(why) = claim.take() {
                     return Err(Error::NotAdmitted { path: directory.path().to_owned(), why });
                 }
-                let line = format!("founds the cluster {} [{:x}]", charter.name, charter.cluster.0);
-                log(&LogMessage::new(Level::Info, &line));
+                tracing::info!("founds the cluster {} [{:x}]", charter.name, charter.cluster.0);
                 let place = me.founders.iter().position(|name| *name == me.record.name).unwrap_or_default();
                 let member = NodeId(place as u64 + 1);
                 return Ok(Identity { charter, member, members: Vec::new(), log: LogState::New });
@@ -137,7 +134,7 @@ async fn ask(
                     false => format!("waits for all founding members: {}", missing.join("; ")),
                 };
                 if *waits.borrow() != line {
-                    log(&LogMessage::new(Level::Info, &line));
+                    tracing::info!("{line}");
                     *waits.borrow_mut() = line;
                 }
             }

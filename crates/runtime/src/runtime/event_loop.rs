@@ -1,8 +1,9 @@
 //! The event loop. Each turn handles everything that has happened since the last one.
 
 use super::{Core, Event, Persisted, Runtime, Service, add, raise, weak};
-use crate::base::{Error, clock, run_others};
-use crate::disk::TimedReply;
+use crate::Error;
+use crate::os::clock;
+use crate::task::run_others;
 use crate::transport::{FrameError, Kind, Link};
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use synod_protocols::log::Role;
 use synod_protocols::{LinkSession, NodeId, Time};
 use synod_replica::identity::replace_command;
 use synod_replica::{DiskReply, Input, Notice, PeerMessage};
+use synod_storage::TimedReply;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
@@ -116,7 +118,7 @@ impl<S: Service> Runtime<S> {
     /// for the next turn, or only a part of it has arrived.
     fn hears_leader(&self, core: &Core<S>, now: Time) -> bool {
         let Some(leader) = core.node.log_status().leader else { return false };
-        let timeout = self.config.election_timeout;
+        let timeout = self.settings.election_timeout;
         let is_from_leader = |event: &Event<S>| matches!(event, Event::Peer { peer, .. } if *peer == leader);
         core.links.get(&leader).is_some_and(|link| link.is_frame_arriving(now, timeout))
             || self.inbox.borrow().iter().any(is_from_leader)
@@ -139,11 +141,11 @@ impl<S: Service> Runtime<S> {
         add(&self.counters.disk_micros, micros);
         raise(&self.counters.disk_micros_max, micros);
         self.counters.disk_times.observe(took);
-        if took > self.config.election_timeout {
+        if took > self.settings.election_timeout {
             self.log_once(self.id, format!(
                 "a write to the disk took longer than the election timeout of {:?}. A leader can then lose \
                  its leadership. If this happens again, use a faster disk or a longer election-timeout",
-                self.config.election_timeout
+                self.settings.election_timeout
             ));
         }
     }
@@ -154,7 +156,7 @@ impl<S: Service> Runtime<S> {
         let own = [
             core.node.deadline().map(|due| match due <= now && self.hears_leader(&core, now) {
                 // The timeout waits for a message from the leader. Try again after a heartbeat.
-                true => now + self.config.heartbeat,
+                true => now + self.settings.heartbeat,
                 false => due,
             }),
             self.calls.borrow().deadline(),
@@ -195,7 +197,7 @@ impl<S: Service> Runtime<S> {
             core.step(now, Input::Timeout);
         }
         // Reads under a lease may be answered only if the lease is still valid now.
-        let flushed = if self.config.lease_reads { clock::now() } else { now };
+        let flushed = if self.settings.lease_reads { clock::now() } else { now };
         core.node.flush(flushed, &mut core.outbox);
         self.end_leaving(core, now);
         if core.members.is_gone(now) {
@@ -221,11 +223,11 @@ impl<S: Service> Runtime<S> {
     /// Handles the end of a long step.
     fn resume(&self, core: &mut Core<S>, now: Time, after: Duration) {
         core.step(now, Input::Resumed { after });
-        if after > self.config.election_timeout {
-            self.warn(&format!(
+        if after > self.settings.election_timeout {
+            tracing::warn!(
                 "answered no requests for more than {after:.1?}, because one step took that long. Check \
                  if the disk is slow. If not, divide large commands, such as deletions of many keys"
-            ));
+            );
         }
     }
 
@@ -294,7 +296,7 @@ impl<S: Service> Runtime<S> {
         if let PeerMessage::Busy { .. } = message
             && let Some(link) = core.links.get(&from)
         {
-            link.sender().keep_open(now + self.config.election_timeout);
+            link.sender().keep_open(now + self.settings.election_timeout);
         }
         core.step(now, Input::Peer { from, message });
     }
@@ -348,7 +350,7 @@ impl<S: Service> Runtime<S> {
         if let Some(recorder) = &mut core.recorder
             && let Some(line) = recorder.record(tape)
         {
-            self.log(&line);
+            tracing::info!("{line}");
         }
         tape.clear();
         core.events.state::<S>(now, &core.node);
@@ -380,16 +382,16 @@ impl<S: Service> Runtime<S> {
                 match role {
                     Role::Leader => {
                         add(&self.counters.leader_changes, 1);
-                        self.log(&format!("is the leader in term {}", epoch.0));
+                        tracing::info!("is the leader in term {}", epoch.0);
                     }
                     Role::Candidate => add(&self.counters.elections, 1),
                     Role::Follower => {
                         if let Some(leader) = leader {
                             add(&self.counters.leader_changes, 1);
-                            self.log(&format!("follows {} in term {}", core.members.name(leader), epoch.0));
+                            tracing::info!("follows {} in term {}", core.members.name(leader), epoch.0);
                         }
                     }
-                    Role::Learner | Role::Abstaining => self.log(&format!("has the role {role:?}")),
+                    Role::Learner | Role::Abstaining => tracing::info!("has the role {role:?}"),
                 }
                 Ok(())
             }
@@ -404,7 +406,7 @@ impl<S: Service> Runtime<S> {
             Notice::Installed { from, point } => {
                 let from = core.members.name(from);
                 let line = format!("fetched the state from {from}: it covers the log up to {}", point.index);
-                self.log(&line);
+                tracing::info!("{line}");
                 core.events.note(now, &line);
                 Ok(())
             }
@@ -419,7 +421,7 @@ impl<S: Service> Runtime<S> {
                 Ok(())
             }
             Notice::Damaged(what) => {
-                self.warn(&format!(
+                tracing::warn!(
                     "{what}. This member does not vote until it has fetched the lost entries from the \
                      others. If it keeps abstaining, its vote may be lost too: {}. Replace the disk in any \
                      case",
@@ -427,19 +429,20 @@ impl<S: Service> Runtime<S> {
                         true => "stop it, and create a new cluster from its data (see `synod recover \
                             --help`)"
                             .to_owned(),
-                        false => format!("replace the member with `{}`", replace_command(&self.config.name)),
+                        false =>
+                            format!("replace the member with `{}`", replace_command(&self.settings.name)),
                     }
-                ));
+                );
                 core.events.note(now, "log records are damaged");
                 Ok(())
             }
             Notice::DiskFull => {
-                self.warn("the disk is full, so writes are refused: free some space on its file system");
+                tracing::warn!("the disk is full, so writes are refused: free some space on its file system");
                 core.events.disk(now, "full");
                 Ok(())
             }
             Notice::DiskCleared => {
-                self.log("the disk has free space again, so writes are accepted");
+                tracing::info!("the disk has free space again, so writes are accepted");
                 core.events.disk(now, "clear");
                 Ok(())
             }

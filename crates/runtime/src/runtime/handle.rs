@@ -6,7 +6,7 @@
 use super::applied::NotReached;
 use super::weak::Weak;
 use super::{Core, Event, Events, MemberInfo, QueryOf, Runtime, Service};
-use crate::base::Error;
+use crate::Error;
 use crate::transport::Link;
 use litemap::LiteMap;
 use std::cell::{Cell, Ref, RefCell, RefMut};
@@ -65,7 +65,7 @@ impl<S: Service> Runtime<S> {
         if self.applied_index() >= index {
             return Ok(());
         }
-        self.applied.wait(index, span, self.config.requests_max).await
+        self.applied.wait(index, span, self.settings.requests_max).await
     }
 
     /// Returns the applied state of this member. It may be stale: a linearizable read is a request.

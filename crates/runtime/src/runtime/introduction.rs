@@ -5,8 +5,8 @@
 //! directory lost data is told so, and stops. The verdict is signed, so nobody else can stop a member.
 
 use super::{Runtime, Service};
-use crate::base::keys;
-use crate::base::tls::Stream;
+use crate::keys;
+use crate::tls::Stream;
 use crate::transport::{
     CHALLENGE_BYTES, FrameBuffer, Hello, Kind, MAGIC, Met, Purpose, Refused, Transcript, Verdict,
     connection_key, expect, first_frame, printable, put_frame, refuse, send,
@@ -104,10 +104,10 @@ fn hello<S: Service>(member: &Runtime<S>, to: NodeId, connection: u64) -> Result
     let introduction = member.core.borrow().node.introduction().ok_or(Refused::Unreachable)?;
     let challenge = keys::random::<CHALLENGE_BYTES>()?;
     Ok(Hello {
-        cluster: member.config.cluster_id().0,
-        cluster_name: member.config.cluster.clone(),
+        cluster: member.settings.cluster_id().0,
+        cluster_name: member.settings.cluster.clone(),
         from: member.id,
-        name: member.config.name.clone(),
+        name: member.settings.name.clone(),
         to,
         introduction,
         connection,

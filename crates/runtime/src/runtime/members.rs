@@ -1,8 +1,8 @@
 //! Membership: the current members, their records, and the links to keep.
 
 use super::{Core, Runtime, Service};
-use crate::base::spawn_local;
-use crate::base::{Config, Settings};
+use crate::config::{Config, Settings};
+use crate::task::spawn_local;
 use crate::transport::Link;
 use litemap::LiteMap;
 use std::rc::Rc;
@@ -215,7 +215,7 @@ impl<S: Service> Runtime<S> {
         core.members.take(now, members, core.node.log_status().last);
         let after = named(&core.members);
         if before != after {
-            self.log(&format!("members: {after}"));
+            tracing::info!("members: {after}");
             core.events.note(now, &format!("members: {after}"));
         }
         let present: Vec<NodeId> = core.members.present().collect();

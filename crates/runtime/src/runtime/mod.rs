@@ -38,13 +38,14 @@ pub use applied::NotReached;
 pub use events::{WATCHERS_MAX, role_name};
 pub use handle::RequestError;
 pub use members::MemberInfo;
-pub use running::{Running, Stop, listen};
+pub use running::{Running, Stop, is_public, listen};
 pub use service::{Listener, Service};
 
-use crate::base::keys::{self, SIGNATURE_BYTES};
-use crate::base::{Audit, AuditBudget, Error, Histogram, Level, LogMessage, Settings, clock};
-use crate::disk::{Directory, DiskThread, Recorder};
+use crate::config::Settings;
+use crate::metrics::Histogram;
+use crate::os::clock;
 use crate::transport::{Connection, FaultChange, Hello, Link};
+use crate::{Error, keys};
 use applied::Applied;
 use bytes::Bytes;
 use events::Events;
@@ -61,12 +62,11 @@ use synod_protocols::{NodeId, Time};
 use synod_replica::founding::{self, AdmissionDecision, Answer, Applicant};
 use synod_replica::spaces::SpaceId;
 use synod_replica::{Change, Input, Outbox, Replica, Request, StateMachine};
+use synod_storage::key::SIGNATURE_BYTES;
+use synod_storage::{Directory, DiskThread, Recorder};
 use tokio::sync::{Notify, watch};
 use watchdog::Watchdog;
 use weak::Weak;
-
-/// Receives a member's log messages.
-pub type Log = Box<dyn Fn(&LogMessage<'_>) + Send>;
 
 /// A read-only request of a service's clients.
 type QueryOf<S> = <<S as Service>::Machine as StateMachine>::Query;
@@ -165,7 +165,10 @@ fn raise(most: &Cell<u64>, value: u64) {
 
 /// A member, shared by all of its tasks.
 pub struct Runtime<S: Service> {
-    pub config: Settings,
+    /// Configuration of the service.
+    pub config: Settings<S::Config>,
+    /// Configuration of the runtime.
+    settings: Settings,
     pub id: NodeId,
     /// Name of the consensus protocol.
     pub protocol: &'static str,
@@ -190,8 +193,6 @@ pub struct Runtime<S: Service> {
     /// Error found between two turns. The next turn stops the member with it.
     failure: RefCell<Option<Error>>,
     said: RefCell<LiteMap<(NodeId, String), Time>>,
-    log: Log,
-    pub audit_budget: AuditBudget,
     stopping: Cell<bool>,
     /// Dropped last, so that the directory stays locked while the state and the log are closed.
     directory: Rc<RefCell<Directory>>,
@@ -219,22 +220,22 @@ impl<S: Service> Core<S> {
 
 impl<S: Service> Runtime<S> {
     pub(crate) fn new(
-        (config, directory): (Settings, Rc<RefCell<Directory>>),
-        calls: S,
+        (settings, directory): (Settings, Rc<RefCell<Directory>>),
+        (config, calls): (Settings<S::Config>, S),
         (node, outbox): (Replica<S::Machine>, Outbox<S::Machine>),
         (disk, watchdog): (DiskThread, Watchdog),
         weak: Weak,
         recorder: Option<Recorder>,
-        log: Log,
     ) -> Rc<Self> {
         let (id, protocol) = (config.id(), node.protocol().name());
         let events = Events::new(id);
-        let members = Members::new(&config);
+        let members = Members::new(&settings);
         let core =
             Core { node, outbox, links: LiteMap::new(), members, events, weak, disk, recorder, sessions: 0 };
         Rc::new(Runtime {
             calls: RefCell::new(calls),
             config,
+            settings,
             id,
             protocol,
             directory,
@@ -251,8 +252,6 @@ impl<S: Service> Runtime<S> {
             takes_part: watch::Sender::new(false),
             failure: RefCell::default(),
             said: RefCell::default(),
-            log,
-            audit_budget: AuditBudget::default(),
             stopping: Cell::new(false),
         })
     }
@@ -283,27 +282,6 @@ impl<S: Service> Runtime<S> {
         self.wake.notify_one();
     }
 
-    /// Writes a message to the log.
-    pub fn log_message(&self, message: &LogMessage<'_>) {
-        (self.log)(message);
-    }
-
-    /// Writes a line to the log.
-    pub fn log(&self, line: &str) {
-        self.log_message(&LogMessage::new(Level::Info, line));
-    }
-
-    /// Writes a line about a problem to the log.
-    pub fn warn(&self, line: &str) {
-        self.log_message(&LogMessage::new(Level::Warn, line));
-    }
-
-    /// Writes an audit message to the log.
-    pub fn audit(&self, audit: &Audit) {
-        let text = audit.to_string();
-        self.log_message(&LogMessage { audit: Some(audit), ..LogMessage::new(Level::Info, &text) });
-    }
-
     /// Writes a line about a problem with a peer to the log, unless the same line was written within
     /// [`LOG_AGAIN_AFTER`].
     pub fn log_once(&self, peer: NodeId, line: String) {
@@ -313,7 +291,7 @@ impl<S: Service> Runtime<S> {
         let key = (peer, line);
         // Bounded, because a peer could send ever new texts.
         if said.len() < 1000 && !said.contains_key(&key) {
-            self.warn(&key.1);
+            tracing::warn!("{}", key.1);
             said.insert(key, now);
         }
     }
@@ -340,9 +318,9 @@ impl<S: Service> Runtime<S> {
     /// Records in the data directory that this member was removed. Returns the error to stop with.
     fn removed(&self) -> Error {
         if let Err(error) = self.directory.borrow_mut().mark_removed() {
-            self.warn(&error.to_string());
+            tracing::warn!("{error}");
         }
-        Error::Removed { name: self.config.name.clone(), path: self.config.data_dir.clone() }
+        Error::Removed { name: self.settings.name.clone(), path: self.settings.data_dir.clone() }
     }
 
     /// Stops this member, because a peer proved that it was removed or that its data directory lost data.
@@ -350,9 +328,9 @@ impl<S: Service> Runtime<S> {
         if why == WAS_REMOVED {
             return self.fail(self.removed());
         }
-        let (name, path) = (self.config.name.clone(), self.config.data_dir.clone());
+        let (name, path) = (self.settings.name.clone(), self.settings.data_dir.clone());
         if let Err(error) = self.directory.borrow_mut().mark_refused() {
-            self.warn(&error.to_string());
+            tracing::warn!("{error}");
         }
         self.fail(Error::Distrusted { name, path, peer: peer.to_owned(), why: why.to_owned() });
     }
@@ -367,7 +345,7 @@ impl<S: Service> Runtime<S> {
     pub(crate) async fn begin(&self) {
         self.begun.notified().await;
         if let Err(error) = self.directory.borrow_mut().mark_started() {
-            self.fail(error);
+            self.fail(error.into());
         }
     }
 
@@ -376,12 +354,12 @@ impl<S: Service> Runtime<S> {
     pub(crate) async fn answer_applicant(&self, mut applicant: Applicant) -> Answer {
         applicant.token = applicant.token.map(|token| keys::digest(&token));
         let members = self.core.borrow().node.process().members();
-        match founding::decide_admission(&self.config.identity().charter, &members, &applicant) {
+        match founding::decide_admission(&self.settings.identity().charter, &members, &applicant) {
             AdmissionDecision::Answer(answer) => answer,
             AdmissionDecision::Record { id, before, record } => {
                 let change = MembershipChange::Update { id, before, context: record.to_context() };
                 self.submit(Request::Change(Change::Members(change)));
-                Answer::Later(format!("{} stores its key in the membership", self.config.name))
+                Answer::Later(format!("{} stores its key in the membership", self.settings.name))
             }
         }
     }

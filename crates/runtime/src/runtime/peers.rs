@@ -7,9 +7,9 @@
 //! wake-ups. Both directions also end together, so both sides agree on when the link is down. The dialling
 //! side is fixed, because simultaneous dialling would need a tie-break.
 
-use super::introduction;
-use super::{Event, Runtime, Service};
-use crate::base::{clock, spawn_local};
+use super::{Event, Runtime, Service, introduction};
+use crate::os::clock;
+use crate::task::spawn_local;
 use crate::transport::{
     Arriving, Connection, FrameBuffer, FrameError, HELLO_TIMEOUT, Kind, ReadHalf, Refused, Strangers, accept,
     connect, tune,
@@ -18,8 +18,7 @@ use futures_util::future::join_all;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_protocols::weak;
-use synod_protocols::{NodeId, Reader, Wire};
+use synod_protocols::{NodeId, Reader, Wire, weak};
 use synod_replica::spaces::SpaceId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -106,7 +105,7 @@ impl<S: Service> Runtime<S> {
         let mut pause = DIAL_PAUSE_MIN;
         let mut tries = 0;
         while self.knows(peer) {
-            let addresses = self.core.borrow().members.peer_addresses(peer, &self.config);
+            let addresses = self.core.borrow().members.peer_addresses(peer, &self.settings);
             if !self.is_blocked(peer)
                 && !addresses.is_empty()
                 && let address = &addresses[tries % addresses.len()]
@@ -152,7 +151,7 @@ impl<S: Service> Runtime<S> {
     async fn introduce_to(&self, is_meant: impl Fn(NodeId) -> bool) {
         let addresses: Vec<(NodeId, Vec<String>)> = {
             let core = self.core.borrow();
-            let address = |peer: NodeId| (peer, core.members.peer_addresses(peer, &self.config));
+            let address = |peer: NodeId| (peer, core.members.peer_addresses(peer, &self.settings));
             let is_met = |peer: &NodeId| core.links.get(peer).is_some_and(|link| link.connection.is_some());
             let peers = self.peers(&core).into_iter().filter(|peer| is_meant(*peer) && !is_met(peer));
             peers.map(address).collect()
@@ -165,14 +164,13 @@ impl<S: Service> Runtime<S> {
                 }
             }
         });
-        let _ = timeout(self.config.election_timeout, join_all(introduced)).await;
+        let _ = timeout(self.settings.election_timeout, join_all(introduced)).await;
     }
 
     async fn dial(&self, peer: NodeId, address: &str) -> Result<Connection, Refused> {
         let stream = TcpStream::connect(address).await?;
         tune(&stream)?;
-        let stream =
-            connect(self.config.peer_tls(), stream, address, |message| self.log_message(message)).await?;
+        let stream = connect(self.settings.peer_tls(), stream, address).await?;
         introduction::dial(self, stream, peer).await.map(Connection::new)
     }
 
@@ -222,7 +220,7 @@ impl<S: Service> Runtime<S> {
     ) -> Result<Option<(NodeId, Connection)>, Option<String>> {
         tune(&stream).map_err(|_| None)?;
         let welcomed = async {
-            let stream = accept(self.config.peer_tls(), stream, |message| self.log_message(message)).await?;
+            let stream = accept(self.settings.peer_tls(), stream).await?;
             introduction::welcome(self, stream).await
         };
         match welcomed.await {

@@ -3,11 +3,13 @@
 use super::admission::{self, Waits};
 use super::watchdog::Watchdog;
 use super::weak::Weak;
-use super::{Listener, Log, Runtime, Service};
-use crate::base::keys::random_number;
-use crate::base::tls::{PeerTls, outgoing};
-use crate::base::{Config, Error, Level, LogMessage, Settings, clock, spawn_local};
-use crate::disk::{Directory, DiskThread, FileDisk, Recorder};
+use super::{Listener, Runtime, Service};
+use crate::Error;
+use crate::config::{Config, Settings};
+use crate::keys::random_number;
+use crate::os::clock;
+use crate::task::spawn_local;
+use crate::tls::PeerTls;
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
@@ -19,10 +21,13 @@ use synod_protocols::Incarnation;
 use synod_protocols::log::{Lease, LogLimits, Timing};
 use synod_replica::identity::LogState;
 use synod_replica::{LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError, StateMachine};
+use synod_storage::{Directory, DirectoryError, DiskThread, FileDisk, Recorder};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{Notify, mpsc as mpsc_async};
 use tokio::time::sleep;
+use tracing::dispatcher;
+use tracing::subscriber::NoSubscriber;
 
 /// Allowance for log entries that are larger than a client's request, in bytes. Transactions and sagas record
 /// more than the request.
@@ -32,10 +37,6 @@ const PROCESS_BYTES_MAX: usize = 4 << 20;
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a stopping member continues to send completed responses.
 const FAREWELL: Duration = Duration::from_millis(50);
-
-/// Warning about a client port that requires no certificates.
-const OPEN_TO_EVERYBODY: &str = "other machines can reach the client port, and every client can read and \
-                                 change everything. To require certificates, see `synod cert --help`";
 
 /// A running member. Dropping it stops the member.
 #[derive(Debug)]
@@ -64,20 +65,28 @@ impl Stop {
 }
 
 impl Running {
-    /// Starts a member with the service and the door that `service` creates. Returns when the member has
-    /// started, or with the error that prevented it.
+    /// Starts a member with the service and the listener that `service` creates from `service_config`.
+    /// Returns when the member has started, or with the error that prevented it.
     pub fn begin<S: Service, D: Listener<S>>(
         config: Config,
-        log: Log,
-        service: impl FnOnce(&Config) -> (S, D) + Send + 'static,
+        service_config: S::Config,
+        service: impl FnOnce(&S::Config) -> (S, D) + Send + 'static,
     ) -> Result<Running, Error> {
-        config.validate().map_err(Error::Config)?;
+        let problems = config.problems();
+        if !problems.is_empty() {
+            return Err(Error::Config(problems));
+        }
         let stop = Stop(Arc::new(Notify::new()));
         let asked = Arc::clone(&stop.0);
         let (ready, started) = mpsc::channel();
+        // Without a subscriber, the thread follows the global one, which the program may install later.
+        let subscriber = dispatcher::get_default(|own| (!own.is::<NoSubscriber>()).then(|| own.clone()));
         let body = move || {
-            let service = service(&config);
-            run(config, service, log, &asked, &ready)
+            let _subscriber = subscriber.as_ref().map(dispatcher::set_default);
+            // With the highest level, so that no filter removes the name from a message.
+            let _span = tracing::error_span!("member", name = config.name).entered();
+            let service = service(&service_config);
+            run(config, service_config, service, &asked, &ready)
         };
         let thread = thread::Builder::new()
             .name("synod".to_owned())
@@ -124,8 +133,8 @@ impl Drop for Running {
 /// Runs a member on this thread, from start to stop.
 fn run<S: Service, D: Listener<S>>(
     config: Config,
-    (mut service, door): (S, D),
-    log: Log,
+    service_config: S::Config,
+    (mut service, listener): (S, D),
     stop: &Notify,
     ready: &mpsc::Sender<Addresses>,
 ) -> Result<(), Error> {
@@ -137,16 +146,12 @@ fn run<S: Service, D: Listener<S>>(
     runtime
         .block_on(async {
             // Open the ports first: if one is taken, the start must not touch the disk.
-            let (door, clients) = door.open(&config).await?;
+            let (listener, clients) = listener.open(&service_config).await?;
             let (peers, address) = listen(config.peer_address(), "peers").await?;
             let tls = Arc::new(protect(&config, address)?);
-            outgoing::configure(&config.client_transport_security);
-            if clients.is_some_and(is_public) && config.client_transport_security.trusted_ca_file.is_none() {
-                log(&LogMessage::new(Level::Warn, OPEN_TO_EVERYBODY));
-            }
             let addresses = Addresses { clients, peers: address };
 
-            let mut directory = Directory::open(&config)?;
+            let mut directory = Directory::open(&config.data_dir, config.owner())?;
             if directory.identity().is_none() {
                 // Report the start now: the caller may have to start other members before this one is
                 // admitted.
@@ -154,18 +159,19 @@ fn run<S: Service, D: Listener<S>>(
                 let waits = Waits::default();
                 tokio::select! {
                     biased;
-                    sought = admission::seek(&config, &mut directory, (&peers, &*tls), &log, &waits) => {
+                    sought = admission::seek(&config, &mut directory, (&peers, &*tls), &waits) => {
                         sought?
                     }
-                    () = D::reject(&door, &waits) => unreachable!("clients are turned away for ever"),
+                    () = D::reject(&listener, &waits) => unreachable!("clients are turned away for ever"),
                     () = stop.notified() => return Ok(Rc::new(RefCell::new(directory))),
                 }
             }
             let identity = directory.identity().expect("it belongs to a member now").clone();
+            let service_config = Settings::new(service_config, identity.clone(), Arc::clone(&tls));
             let settings = Settings::new(config, identity, tls);
             let mut disk = FileDisk::open(directory.log()).with_spares();
             let (persisted, done) = mpsc_async::unbounded_channel();
-            let machine = service.machine(&settings, &directory, persisted)?;
+            let machine = service.machine(&service_config, &directory, persisted)?;
             let (node, outbox) = start_node(&settings, &directory, &mut disk, machine)?;
             let recorder = start_recorder(&settings, node.protocol().name(), node.status().incarnation)?;
             let (disk, replies) = DiskThread::start(disk).map_err(system("a thread"))?;
@@ -174,7 +180,14 @@ fn run<S: Service, D: Listener<S>>(
             let (weak, weak_replies) = Weak::open(&settings)?;
             let directory = Rc::new(RefCell::new(directory));
             let holds = (settings, Rc::clone(&directory));
-            let member = Runtime::new(holds, service, (node, outbox), (disk, watchdog), weak, recorder, log);
+            let member = Runtime::new(
+                holds,
+                (service_config, service),
+                (node, outbox),
+                (disk, watchdog),
+                weak,
+                recorder,
+            );
             let begun = Rc::clone(&member);
             spawn_local(async move {
                 begun.begin().await;
@@ -187,11 +200,11 @@ fn run<S: Service, D: Listener<S>>(
                 }
             });
             spawn_local(Rc::clone(&member).measure_lag());
-            D::serve(&member, door);
+            D::serve(&member, listener);
             let _ = ready.send(addresses);
             let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {
                 Error::Fatal(why) if S::is_damaged(member.core.borrow().node.machine()) => {
-                    directory.borrow().state_error(why)
+                    Error::of_state(&directory.borrow(), why)
                 }
                 other => other,
             });
@@ -230,7 +243,7 @@ pub async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, S
 }
 
 /// True if other machines can reach a listen address.
-fn is_public(address: SocketAddr) -> bool {
+pub fn is_public(address: SocketAddr) -> bool {
     !address.ip().to_canonical().is_loopback()
 }
 
@@ -300,7 +313,7 @@ fn start_error(directory: &Directory, error: StartError) -> Error {
     let path = directory.path().to_owned();
     match error {
         StartError::Foreign { what } => Error::Directory { path, why: what },
-        StartError::Blank => Error::Blank { path },
+        StartError::Blank => DirectoryError::Blank { path }.into(),
         StartError::Refused => match directory.identity() {
             Some(identity) if identity.log == LogState::Removed => {
                 let name = identity.record().map(|record| record.name.clone()).unwrap_or_default();
@@ -310,7 +323,7 @@ fn start_error(directory: &Directory, error: StartError) -> Error {
         },
         StartError::Damaged { what } => Error::Damaged { path: directory.log(), what },
         StartError::Disk(fault) => Error::Directory { path, why: fault.to_string() },
-        StartError::Machine(why) => directory.state_error(why),
+        StartError::Machine(why) => Error::of_state(directory, why),
     }
 }
 

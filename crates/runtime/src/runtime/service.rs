@@ -4,14 +4,15 @@
 //! own threads as clients. The rest of a member depends on neither.
 
 use super::{Core, Persisted, Runtime, Waits};
-use crate::base::{Config, Error, Settings};
-use crate::disk::Directory;
+use crate::Error;
+use crate::config::Settings;
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use synod_protocols::log::{Epoch, Role};
 use synod_protocols::{NodeId, Time};
 use synod_replica::{Reply, StateMachine};
+use synod_storage::Directory;
 use tokio::sync::mpsc::UnboundedSender;
 
 /// Entry point for a service's clients.
@@ -22,7 +23,7 @@ pub trait Listener<S: Service>: 'static {
 
     /// Opens the entry point without accepting clients yet. Returns its address if it has one. Called before
     /// the disk is touched, so that a start fails early if the port is taken.
-    async fn open(self, config: &Config) -> Result<(Self::Open, Option<SocketAddr>), Error>;
+    async fn open(self, config: &S::Config) -> Result<(Self::Open, Option<SocketAddr>), Error>;
 
     /// Tells clients why the member cannot start yet. Never returns.
     async fn reject(_open: &Self::Open, _waits: &Waits) {
@@ -35,13 +36,15 @@ pub trait Listener<S: Service>: 'static {
 
 /// A replicated service. The value itself holds the pending client calls.
 pub trait Service: Sized + 'static {
+    /// Configuration of the service.
+    type Config: Send + 'static;
     /// The replicated state machine.
     type Machine: StateMachine + 'static;
 
     /// Opens the state on this member's disk. `persisted` receives the answers to [`StateMachine::persist`].
     fn machine(
         &mut self,
-        config: &Settings,
+        config: &Settings<Self::Config>,
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Self::Machine, Error>;
@@ -52,7 +55,7 @@ pub trait Service: Sized + 'static {
     }
 
     /// Returns the address for clients, which other members show in the member list.
-    fn clients_at(config: &Config) -> Option<String>;
+    fn clients_at(config: &Self::Config) -> Option<String>;
 
     /// Passes the node's replies to the waiting clients.
     fn answer(member: &Runtime<Self>, core: &Core<Self>, replies: Vec<Reply<Self::Machine>>);

@@ -2,7 +2,8 @@
 //!
 //! [`synod_replica::long_steps`] has the rules.
 
-use crate::base::{clock, lock};
+use crate::os::clock;
+use crate::task::lock;
 use crate::transport::{Kind, LinkSender};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -21,7 +21,7 @@ thread_local! {
 
 /// Sets the options of the member on this thread, which are those of its client port. Servers are verified
 /// with its trusted authorities and those of the operating system.
-pub(crate) fn configure(security: &Security) {
+pub fn configure(security: &Security) {
     OPTIONS.set(security.clone());
     LOADED.set([None, None]);
 }
@@ -39,8 +39,7 @@ pub fn client(shows_certificate: bool) -> Result<Arc<Client>, String> {
             *loaded = Some(Reloading::new(files(&security), move || load(&security, shows_certificate))?);
         }
         let reloading = loaded.as_ref().expect("just loaded");
-        // The client port reports the same changes.
-        Ok(reloading.current(|_| ()))
+        Ok(reloading.current())
     })
 }
 

@@ -6,7 +6,6 @@ use super::port::{AllowedNames, PortTls, accepting, files, unusable};
 use super::provider;
 use super::reload::Reloading;
 use super::secret::SharedKey;
-use crate::base::LogMessage;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -52,13 +51,13 @@ impl PeerTls {
     }
 
     /// Returns the configuration for an incoming connection. Returns `None` without TLS.
-    pub(crate) fn accepting(&self, log: impl FnOnce(&LogMessage<'_>)) -> Option<Arc<ServerConfig>> {
-        self.0.as_ref().map(|both| both.accepting.current(log))
+    pub(crate) fn accepting(&self) -> Option<Arc<ServerConfig>> {
+        self.0.as_ref().map(|both| both.accepting.current())
     }
 
     /// Returns the configuration for an outgoing connection. Returns `None` without TLS.
-    pub(crate) fn dialling(&self, log: impl FnOnce(&LogMessage<'_>)) -> Option<Arc<ClientConfig>> {
-        self.0.as_ref().map(|both| both.dialling.current(log))
+    pub(crate) fn dialling(&self) -> Option<Arc<ClientConfig>> {
+        self.0.as_ref().map(|both| both.dialling.current())
     }
 }
 

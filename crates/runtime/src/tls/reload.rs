@@ -1,6 +1,5 @@
 //! Configurations that follow changes of their files, without a restart.
 
-use crate::base::{Level, LogMessage};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -48,9 +47,9 @@ impl<T> Reloading<T> {
     }
 
     /// Returns the configuration for a new connection. If its files have changed, loads them first. If that
-    /// fails, the previous configuration stays in use. `log` receives both results.
-    pub fn current(&self, log: impl FnOnce(&LogMessage<'_>)) -> Arc<T> {
-        let mut state = crate::base::lock(&self.state);
+    /// fails, the previous configuration stays in use. Both results are logged.
+    pub fn current(&self) -> Arc<T> {
+        let mut state = crate::task::lock(&self.state);
         if state.checked.elapsed() >= CHECK_INTERVAL {
             state.checked = Instant::now();
             let stamps: Vec<Stamp> = self.files.iter().map(|path| stamp(path)).collect();
@@ -59,15 +58,11 @@ impl<T> Reloading<T> {
                 match (self.load)() {
                     Ok(loaded) => {
                         state.current = Arc::new(loaded);
-                        let text = "uses the changed TLS files for new connections";
-                        log(&LogMessage::new(Level::Info, text));
+                        tracing::info!("uses the changed TLS files for new connections");
                     }
-                    Err(why) => {
-                        let text = format!(
-                            "cannot use the changed TLS files, and continues with the previous ones: {why}"
-                        );
-                        log(&LogMessage::new(Level::Warn, &text));
-                    }
+                    Err(why) => tracing::warn!(
+                        "cannot use the changed TLS files, and continues with the previous ones: {why}"
+                    ),
                 }
             }
         }
@@ -105,9 +100,10 @@ mod tests {
             // The next call has to look at the file.
             let long_ago = Instant::now().checked_sub(CHECK_INTERVAL).expect("the machine runs for a second");
             reloading.state.lock().expect("no panic").checked = long_ago;
-            let mut said = String::new();
-            let current = *reloading.current(|message| said = message.to_string());
-            (current, said)
+            let log = folder.path().join("log");
+            let subscriber = tracing_subscriber::fmt().with_writer(fs::File::create(&log).expect("created"));
+            let current = tracing::subscriber::with_default(subscriber.finish(), || *reloading.current());
+            (current, fs::read_to_string(log).expect("readable"))
         };
         assert_eq!(look(), (1, String::new()));
         fs::write(&path, "22").expect("written");

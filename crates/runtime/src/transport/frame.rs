@@ -20,8 +20,8 @@
 //! operator, can replace any of these frames. A blank data directory sends an application instead of a hello,
 //! and gets an answer.
 //!
-//! The body of a message is an encoded `synod_replica::PeerMessage`. For a weak keyspace, it is the keyspace's
-//! number followed by a `synod_protocols::weak::Message`.
+//! The body of a message is an encoded `synod_replica::PeerMessage`. For a weak keyspace, it is the
+//! keyspace's number followed by a `synod_protocols::weak::Message`.
 
 use bytes::{Buf, Bytes, BytesMut};
 use synod_protocols::wire::{put_bytes, put_varint};

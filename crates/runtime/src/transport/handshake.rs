@@ -4,9 +4,7 @@
 //! The caller decides which members to accept. Each side signs both hellos, see [`Transcript`].
 
 use super::frame::{FrameBuffer, Hello, Kind, MAGIC, Verdict, put_frame};
-use crate::base::LogMessage;
-use crate::base::keys::{SIGNATURE_BYTES, verify};
-use crate::base::tls::{self, PeerTls, Stream, server_name};
+use crate::tls::{self, PeerTls, Stream, server_name};
 use bytes::Bytes;
 use rustls::{CertificateError, Error, InvalidMessage};
 use std::collections::VecDeque;
@@ -16,6 +14,7 @@ use std::time::Duration;
 use synod_protocols::Wire;
 use synod_replica::founding::{Answer, Applicant};
 use synod_replica::identity::Digits;
+use synod_storage::key::{SIGNATURE_BYTES, verify};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -146,12 +145,8 @@ impl Transcript {
 }
 
 /// Begins an incoming connection: performs the TLS handshake, if peers use TLS.
-pub async fn accept(
-    tls: &PeerTls,
-    socket: TcpStream,
-    log: impl FnOnce(&LogMessage<'_>),
-) -> Result<Stream, Refused> {
-    let Some(config) = tls.accepting(log) else { return Ok(Stream::Plain(socket)) };
+pub async fn accept(tls: &PeerTls, socket: TcpStream) -> Result<Stream, Refused> {
+    let Some(config) = tls.accepting() else { return Ok(Stream::Plain(socket)) };
     let mut first = [0];
     if socket.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
         let mut stream = Stream::Plain(socket);
@@ -164,13 +159,8 @@ pub async fn accept(
 }
 
 /// Begins an outgoing connection to `address`: performs the TLS handshake, if peers use TLS.
-pub(crate) async fn connect(
-    tls: &PeerTls,
-    socket: TcpStream,
-    address: &str,
-    log: impl FnOnce(&LogMessage<'_>),
-) -> Result<Stream, Refused> {
-    let Some(config) = tls.dialling(log) else { return Ok(Stream::Plain(socket)) };
+pub(crate) async fn connect(tls: &PeerTls, socket: TcpStream, address: &str) -> Result<Stream, Refused> {
+    let Some(config) = tls.dialling() else { return Ok(Stream::Plain(socket)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = server_name(host).map_err(|error| Refused::Because(error.to_string()))?;
     let connected = TlsConnector::from(config).connect(name, socket).await.map_err(failed)?;
@@ -196,14 +186,9 @@ fn failed(error: io::Error) -> Refused {
 
 /// Sends the application of a blank data directory to the member at `address`. Returns `None` if it is
 /// unreachable.
-pub(crate) async fn apply(
-    tls: &PeerTls,
-    address: &str,
-    applicant: &Applicant,
-    log: impl FnOnce(&LogMessage<'_>),
-) -> Option<Answer> {
+pub(crate) async fn apply(tls: &PeerTls, address: &str, applicant: &Applicant) -> Option<Answer> {
     let asked = async {
-        let mut stream = connect(tls, TcpStream::connect(address).await?, address, log).await?;
+        let mut stream = connect(tls, TcpStream::connect(address).await?, address).await?;
         let mut bytes = MAGIC.to_vec();
         put_frame(&mut bytes, Kind::Application, |out| applicant.encode(out));
         stream.send_all(&bytes).await?;
@@ -221,11 +206,10 @@ pub(crate) async fn apply(
 /// retry.
 pub(crate) async fn answer_as(
     (tls, socket): (&PeerTls, TcpStream),
-    log: impl FnOnce(&LogMessage<'_>),
     answer: impl FnOnce(Applicant) -> Answer,
     called: impl FnOnce(&Hello),
 ) -> Result<(), Refused> {
-    let mut stream = accept(tls, socket, log).await?;
+    let mut stream = accept(tls, socket).await?;
     let mut buffer = FrameBuffer::default();
     match first_frame(&mut stream, &mut buffer).await? {
         (Kind::Application, body) => {

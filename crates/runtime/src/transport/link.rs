@@ -9,7 +9,8 @@ use super::frame::{FrameBuffer, Kind, put_frame};
 use super::handshake::Met;
 use super::queue::SendQueue;
 use super::secure::{ReadHalf, WriteHalf, split};
-use crate::base::{close_when_silent, close_when_stuck, lock};
+use crate::os::{close_when_silent, close_when_stuck};
+use crate::task::lock;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
@@ -354,7 +355,7 @@ pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::tls::Stream;
+    use crate::tls::Stream;
     use std::io::Read;
 
     /// Returns a link, and the peer's socket.

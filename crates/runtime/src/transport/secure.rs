@@ -3,8 +3,8 @@
 //! A turn of the member writes to its peers without waiting, while a task reads. So the TLS session of a
 //! connection is shared by both directions, instead of being one stream.
 
-use crate::base::lock;
-use crate::base::tls::Stream;
+use crate::task::lock;
+use crate::tls::Stream;
 use bytes::BytesMut;
 use rustls::Connection;
 use std::io::{self, BufRead, IoSlice, Write};

@@ -17,7 +17,7 @@ pub enum CompactionMode {
 
 /// History that automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retention {
+pub(crate) enum Retention {
     Period(Duration),
     Revisions(i64),
 }
@@ -25,7 +25,7 @@ pub enum Retention {
 impl Retention {
     /// Parses the retention. `0` means that there is no automatic compaction. A period without a unit is in
     /// hours.
-    pub fn parse(mode: CompactionMode, text: &str) -> Result<Option<Retention>, String> {
+    pub(crate) fn parse(mode: CompactionMode, text: &str) -> Result<Option<Retention>, String> {
         let number = text.parse::<u32>();
         if number == Ok(0) {
             return Ok(None);

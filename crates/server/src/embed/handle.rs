@@ -14,7 +14,7 @@ use synod_protocols::NodeId;
 use synod_protocols::log::{Epoch, MembershipChange, Role};
 use synod_replica::identity::{Admission, MemberRecord};
 use synod_replica::{Change, ClientError, Request};
-use synod_runtime::base::{Config, check_advertised};
+use synod_runtime::config::{Config, check_advertised};
 use synod_runtime::runtime::MemberInfo;
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -16,7 +16,7 @@ use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::wire::put_bytes;
 use synod_replica::{Part, Stored};
-use synod_runtime::disk::sync_directory;
+use synod_storage::sync_directory;
 
 /// Maximum size of a snapshot, in bytes: 1 GiB. If a state machine creates a larger one, the replica stops
 /// with an error.

@@ -36,12 +36,11 @@ pub use machine::SNAPSHOT_BYTES_MAX;
 pub use synod_protocols::state_machine::StateMachine;
 
 use service::Waiting;
-use std::fmt;
-use std::io::{self, Write};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use synod_runtime::base::{Config, Error, LogMessage, MemberAddress};
+use synod_runtime::Error;
+use synod_runtime::config::{Config, MemberAddress};
 use synod_runtime::runtime::{Running, Stop};
 
 /// Prefix of the cluster names of embedded replicas. It prevents them from mixing with members and data of
@@ -54,16 +53,7 @@ const CLUSTER_PREFIX: &str = "program/";
 #[derive(Debug)]
 pub struct Builder<M> {
     config: Config,
-    log: Logger,
     machine: PhantomData<fn(M)>,
-}
-
-struct Logger(Box<dyn Fn(&LogMessage<'_>) + Send>);
-
-impl fmt::Debug for Logger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a function")
-    }
 }
 
 impl<M: StateMachine> Builder<M> {
@@ -104,21 +94,14 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # fn patient<M: synod_server::StateMachine>(builder: synod_server::Builder<M>) -> synod_server::Builder<M> {
-    /// builder.configure(|config| config.election_timeout = Duration::from_secs(2))
+    /// # fn patient<M: synod_server::StateMachine>(builder: synod_server::Builder<M>) ->
+    /// synod_server::Builder<M> { builder.configure(|config| config.election_timeout =
+    /// Duration::from_secs(2))
     /// # }
     /// ```
     #[must_use]
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(&mut self.config);
-        self
-    }
-
-    /// Sets the receiver of the member's log messages. Default: standard error, prefixed with
-    /// the member's name.
-    #[must_use]
-    pub fn log(mut self, log: impl Fn(&LogMessage<'_>) + Send + 'static) -> Self {
-        self.log = Logger(Box::new(log));
         self
     }
 
@@ -129,10 +112,14 @@ impl<M: StateMachine> Builder<M> {
     /// The reason why the member did not start, with a recommendation.
     pub fn start(mut self, machine: M) -> Result<Replica<M>, Error> {
         // Validate before the prefix is added, which would hide an empty name.
-        self.config.validate().map_err(Error::Config)?;
+        let problems = self.config.problems();
+        if !problems.is_empty() {
+            return Err(Error::Config(problems));
+        }
         self.config.cluster.insert_str(0, CLUSTER_PREFIX);
         let (handle, inlet) = handle::open(&self.config);
-        let running = Running::begin(self.config, self.log.0, move |_| Waiting::new(machine, inlet))?;
+        let running =
+            Running::begin(self.config.clone(), self.config, move |_| Waiting::new(machine, inlet))?;
         Ok(Replica { running, handle })
     }
 }
@@ -151,7 +138,6 @@ pub struct Replica<M: StateMachine> {
 impl<M: StateMachine> Replica<M> {
     /// Creates a builder for the member `name` of the cluster `cluster`.
     pub fn builder(cluster: &str, name: &str) -> Builder<M> {
-        let said_by = name.to_owned();
         Builder {
             config: Config {
                 cluster: cluster.to_owned(),
@@ -159,7 +145,6 @@ impl<M: StateMachine> Replica<M> {
                 data_dir: format!("{name}.data").into(),
                 ..Config::default()
             },
-            log: Logger(Box::new(move |message| drop(writeln!(io::stderr(), "{said_by}: {message}")))),
             machine: PhantomData,
         }
     }

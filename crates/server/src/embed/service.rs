@@ -11,9 +11,11 @@ use synod_protocols::log::{Epoch, Member as LogMember, MembershipChange, Role, T
 use synod_protocols::{NodeId, Time};
 use synod_replica::identity::MemberRecord;
 use synod_replica::{Change, Outcome, Reply, Request};
-use synod_runtime::base::{Config, Error, Settings, spawn_local};
-use synod_runtime::disk::Directory;
+use synod_runtime::Error;
+use synod_runtime::config::{Config, Settings};
 use synod_runtime::runtime::{Core, Listener, MemberInfo, Persisted, Runtime, Service};
+use synod_runtime::task::spawn_local;
+use synod_storage::Directory;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{oneshot, watch};
 
@@ -69,6 +71,7 @@ impl<M: StateMachine> Listener<Waiting<M>> for Asks<M> {
 }
 
 impl<M: StateMachine> Service for Waiting<M> {
+    type Config = Config;
     type Machine = InMemory<M>;
 
     fn machine(
@@ -82,12 +85,12 @@ impl<M: StateMachine> Service for Waiting<M> {
             // Ignore send errors: the member has stopped.
             let _ = persisted.send((ticket, result));
         };
-        InMemory::open(&directory.state(), machine, tell).map_err(|why| directory.state_error(why))
+        InMemory::open(&directory.state(), machine, tell).map_err(|why| Error::of_state(directory, why))
     }
 
     /// Returns the configured address, for the program's own use.
     fn clients_at(config: &Config) -> Option<String> {
-        config.known().find(|member| member.name == config.name)?.clients.clone()
+        config.me()?.clients.clone()
     }
 
     fn answer(member: &Runtime<Self>, core: &Core<Self>, replies: Vec<Reply<InMemory<M>>>) {

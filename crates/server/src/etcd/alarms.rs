@@ -17,7 +17,7 @@ use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
 use synod_replica::Request;
 use synod_replica::spaces::Command;
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 
 /// True if a request only lists alarms. Every user may do that.
 pub(super) fn is_list(message: &Bytes) -> bool {

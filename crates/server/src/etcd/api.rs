@@ -26,8 +26,9 @@ use synod_protocols::weak::TokenError;
 use synod_protocols::{NodeId, Time};
 use synod_replica::spaces::{self, Query};
 use synod_replica::{Change, ClientError, Readiness, Request, kv};
-use synod_runtime::base::{clock, spawn_local};
-use synod_runtime::disk::InFiles;
+use synod_runtime::os::clock;
+use synod_runtime::task::spawn_local;
+use synod_storage::state::InFiles;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix. From this

@@ -3,9 +3,10 @@
 use super::auth::{ChangeCall, Credentials, is_access_refusal};
 use super::calls::ResponseKind;
 use super::{Client, Member};
+use crate::audit::{AUDIT_PERIOD, Audit, AuditKind};
 use bytes::Bytes;
 use prost::Message;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use synod_etcd::Refusal;
 use synod_etcd::proto::authpb::Scope;
 use synod_etcd::proto::etcdserverpb::{
@@ -16,7 +17,6 @@ use synod_etcd::proto::etcdserverpb::{
     MoveLeaderRequest,
 };
 use synod_protocols::commit::one_line;
-use synod_runtime::base::{AUDIT_PERIOD, Audit, AuditKind};
 use tokio::time::sleep;
 
 /// Maximum length of a key in an audit message, in bytes.
@@ -25,8 +25,6 @@ const KEY_BYTES_MAX: usize = 100;
 /// A request in progress. It is reported if it is administrative, or if access is refused. An administrative
 /// request that is dropped before its end is reported too, because it may take effect.
 pub(crate) struct Audited {
-    /// Weak, because the member holds a call's responder until the call has ended.
-    member: Weak<Member>,
     credentials: Credentials,
     route: &'static str,
     target: String,
@@ -37,8 +35,7 @@ pub(crate) struct Audited {
 impl Audited {
     /// Begins to follow a request. `route` is its name in the table of permissions.
     pub(crate) fn begin(client: &Client, route: &'static str, is_admin: bool, target: String) -> Audited {
-        let (member, credentials) = (Rc::downgrade(&client.member), client.credentials.clone());
-        Audited { member, credentials, route, target, is_due: is_admin }
+        Audited { credentials: client.credentials.clone(), route, target, is_due: is_admin }
     }
 
     /// Ends a request that was permitted, with the error that the client received, if any.
@@ -69,7 +66,6 @@ impl Audited {
 
     fn report(&mut self, kind: AuditKind, error: Option<&str>) {
         self.is_due = false;
-        let Some(member) = self.member.upgrade() else { return };
         let audit = Audit {
             client: self.credentials.address().map_or_else(|| "unknown".to_owned(), |at| at.to_string()),
             user: self.credentials.name().map(|user| one_line(&user)),
@@ -82,9 +78,7 @@ impl Audited {
             target: one_line(&self.target),
             error: error.map(one_line),
         };
-        if member.audit_budget.take(kind) {
-            member.audit(&audit);
-        }
+        audit.report(kind);
     }
 }
 
@@ -108,7 +102,7 @@ pub(super) fn refused(client: &Client, route: &'static str, refusal: &Refusal) {
 pub(crate) async fn renew_budget(member: Rc<Member>) {
     while !member.is_stopping() {
         sleep(AUDIT_PERIOD).await;
-        member.audit_budget.renew().for_each(|summary| member.audit(&summary));
+        Audit::renew_budget();
     }
 }
 

@@ -4,6 +4,7 @@
 //! the compactions.
 
 use super::Member;
+use crate::config::Retention;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use synod_etcd::Command;
 use synod_etcd::proto::etcdserverpb::CompactionRequest;
 use synod_protocols::Time;
 use synod_replica::Request;
-use synod_runtime::base::{Retention, clock};
+use synod_runtime::os::clock;
 use tokio::time::sleep;
 
 /// Number of observations in the period that is kept.

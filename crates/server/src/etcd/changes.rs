@@ -1,5 +1,6 @@
 //! Membership changes of the etcd API: validation, conversion and errors.
 
+use crate::config::Config;
 use synod_etcd::proto::etcdserverpb::{Member as EtcdMember, MemberAddRequest, MemberUpdateRequest};
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
@@ -7,7 +8,7 @@ use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, Membe
 use synod_replica::Change;
 use synod_replica::founding::record_of;
 use synod_replica::identity::{Admission, Charter, Digits, MemberRecord, is_name, replace_command};
-use synod_runtime::base::{Config, check_advertised};
+use synod_runtime::config::check_advertised;
 use synod_runtime::runtime::MemberInfo;
 
 /// True until a member's promotion to voter is complete. Before that, losing another member may cost the

@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::DefragmentResponse;
 use synod_etcd::{Code, Refusal};
-use synod_runtime::base::spawn_local;
-use synod_runtime::disk::InFiles;
+use synod_runtime::task::spawn_local;
+use synod_storage::state::InFiles;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::sleep;
 

@@ -19,8 +19,8 @@ use synod_protocols::log::MemberPart;
 use synod_replica::disk_space::{DiskSpace, must_refuse_writes};
 use synod_replica::spaces::Command;
 use synod_replica::{Readiness, Request};
-use synod_runtime::base::spawn_local;
-use synod_runtime::disk::{self, InFiles, Turn};
+use synod_runtime::task::spawn_local;
+use synod_storage::state::{FlushSlot, InFiles};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -58,13 +58,13 @@ pub(crate) async fn watch(member: Rc<Member>) {
         let in_memory = {
             let state = member.state();
             let voters = member.members().into_iter().filter(votes).map(|member| member.id);
-            state.store().files().set_turn(Turn::of(member.id, voters.collect()));
+            state.store().files().set_flush_slot(FlushSlot::of(member.id, voters.collect()));
             state.store().files().memory_bytes().0 as u64
         };
         let unstored = 2 * (in_memory + member.config.segment_size);
         let directory = member.config.data_dir.clone();
         // If the directory cannot be read, writing the log will report it.
-        if let Ok(Ok(space)) = spawn_blocking(move || disk::measure(&directory, unstored)).await {
+        if let Ok(Ok(space)) = spawn_blocking(move || synod_storage::measure(&directory, unstored)).await {
             let is_near = space.free / 2 < space.limit(member.config.disk_reserve);
             {
                 let alarm = &mut member.service_mut().disk_alarm;
@@ -89,12 +89,12 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
     if is_low != was_low {
         let (free, limit) = (space.free >> 20, space.limit(reserve) >> 20);
         match is_low {
-            true => member.warn(&format!(
+            true => tracing::warn!(
                 "the disk is almost full: {free} MiB are free, but {limit} MiB are needed. The cluster \
                  refuses writes unless a majority of its members has more. Free some space, or delete keys \
                  and compact"
-            )),
-            false => member.log(&format!("the disk has free space again: {free} MiB")),
+            ),
+            false => tracing::info!("the disk has free space again: {free} MiB"),
         }
     }
     let exceeded = exceeded_quota(member);
@@ -153,10 +153,10 @@ fn exceeded_quota(member: &Member) -> Option<u64> {
     let (what, setting, used, quota) =
         quotas.into_iter().find(|(.., used, quota)| *quota > 0 && used > quota)?;
     if !has_alarm && !member.service().disk_alarm.is_telling {
-        member.warn(&format!(
+        tracing::warn!(
             "{what} has {used} bytes, but its quota is {quota}. The cluster refuses writes. Delete some \
              keys, compact and defragment, or raise {setting}. Then run `etcdctl alarm disarm`"
-        ));
+        );
     }
     Some(quota)
 }
@@ -202,7 +202,7 @@ fn has_low_space(member: &Member) -> bool {
     if alarm.is_low || !alarm.is_near {
         return alarm.is_low;
     }
-    let Ok((free, _)) = disk::free_and_total(&member.config.data_dir) else { return false };
+    let Ok((free, _)) = synod_storage::free_and_total(&member.config.data_dir) else { return false };
     let in_memory = member.state().store().files().memory_bytes().0 as u64;
     let mut space = alarm.space.with_free(free);
     space.needed = space.needed.saturating_add(2 * in_memory.saturating_sub(alarm.in_memory));

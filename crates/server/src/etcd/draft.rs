@@ -10,9 +10,10 @@ use synod_replica::identity::Identity;
 use synod_replica::kv::AnyMap;
 use synod_replica::spaces::SpacesMachine;
 use synod_replica::{Salvaged, StateMachine};
-use synod_runtime::base::keys::DirectoryKey;
-use synod_runtime::base::{Config, Error};
-use synod_runtime::disk::{FileMap, sync_directory, sync_parents, write_identity};
+use synod_runtime::Error;
+use synod_storage::key::DirectoryKey;
+use synod_storage::state::{FileMap, StateOptions};
+use synod_storage::{sync_directory, sync_parents, write_identity};
 
 /// Interval at which a state that is being stored is asked to continue.
 const POLL: Duration = Duration::from_millis(20);
@@ -108,7 +109,7 @@ pub(super) fn open_map(path: &Path) -> Result<(AnyMap, Persisted), String> {
         // Ignore send errors: the draft was given up.
         let _ = tell.send(ticket);
     };
-    let map = FileMap::open(path, &Config::default(), persisted);
+    let map = FileMap::open(path, StateOptions::default(), persisted);
     Ok((AnyMap::new(map.map_err(|error| error.to_string())?), told))
 }
 

@@ -18,7 +18,7 @@ use synod_etcd::proto::etcdserverpb::{
 use synod_etcd::{Code, Command, LEASE_TTL_MAX, Refusal, Response};
 use synod_replica::spaces::Query;
 use synod_replica::{LeaseTime, Outcome, Request, kv};
-use synod_runtime::base::keys;
+use synod_runtime::keys;
 
 /// Maximum number of unanswered renewals of one stream. Further ones wait.
 const RENEWALS_MAX: usize = 1_024;

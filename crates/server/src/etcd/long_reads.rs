@@ -16,7 +16,9 @@ use synod_protocols::Time;
 use synod_replica::kv::AnyMap;
 use synod_replica::spaces::Query;
 use synod_replica::{ClientError, Request, StateMachine};
-use synod_runtime::base::{Error, clock, spawn_local};
+use synod_runtime::Error;
+use synod_runtime::os::clock;
+use synod_runtime::task::spawn_local;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 

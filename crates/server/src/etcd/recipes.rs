@@ -30,7 +30,7 @@ use synod_etcd::proto::v3electionpb::{
 };
 use synod_etcd::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use synod_etcd::{Code, Command, Refusal};
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 
 /// Time to live in seconds of a lease that a request did not name, as in etcd.
 const TTL: i64 = 60;

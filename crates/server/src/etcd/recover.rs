@@ -8,9 +8,9 @@ use std::{fs, io};
 use synod_protocols::log::{Epoch, Index, LogLimits, Timing};
 use synod_replica::identity::{Admission, Charter, Identity, LogState, MemberRecord};
 use synod_replica::{Bootstrap, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError, salvage};
-use synod_runtime::base::Error;
-use synod_runtime::disk::{FileDisk, create_private, hold, sync_directory};
+use synod_runtime::Error;
 use synod_runtime::runtime::weak::recover_logs;
+use synod_storage::{FileDisk, create_private, hold, sync_directory};
 
 /// Files that are not copied: they identify the old directory, or hold no part of the log.
 const OWN_FILES: [&str; 6] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "new", "retired"];

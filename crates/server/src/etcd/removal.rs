@@ -14,8 +14,8 @@ use synod_etcd::proto::etcdserverpb::MemberRemoveRequest;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::{NodeId, Time};
 use synod_replica::{Change, Loss, Request};
-use synod_runtime::base::spawn_local;
 use synod_runtime::runtime::weak::{self, Unkept};
+use synod_runtime::task::spawn_local;
 
 /// True if the member to remove may hold data of weak keyspaces, and the request is not forced.
 pub(super) fn needs_check(member: &Member, leaving: NodeId, request: Bytes) -> bool {

@@ -1,6 +1,7 @@
 //! [`Service`] implementation of the store.
 
 use super::{Calls, Core, Machine, Member, label, watch};
+use crate::config::Config;
 use bytes::Bytes;
 use std::rc::Rc;
 use synod_protocols::log::{Epoch, Role};
@@ -8,33 +9,38 @@ use synod_protocols::{NodeId, Time};
 use synod_replica::Reply;
 use synod_replica::kv::AnyMap;
 use synod_replica::spaces::SpacesMachine;
-use synod_runtime::base::{Config, Error, Settings};
-use synod_runtime::disk::{Directory, FileMap, InFiles};
+use synod_runtime::Error;
+use synod_runtime::config::Settings;
 use synod_runtime::runtime::{Persisted, Service};
+use synod_storage::Directory;
+use synod_storage::state::{FileMap, InFiles};
 use tokio::sync::mpsc::UnboundedSender;
 
 const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
     disk has space, and start the member again";
 
 impl Service for Calls {
+    type Config = Config;
     type Machine = Machine;
 
     fn machine(
         &mut self,
-        config: &Settings,
+        config: &Settings<Config>,
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Machine, Error> {
         self.belong_to(config.cluster_id(), config.id());
-        let refused = |why: String| directory.state_error(why);
+        let refused = |why: String| Error::of_state(directory, why);
         let tell = move |ticket| {
             // Ignore send errors: the member has stopped.
             let _ = persisted.send((ticket, Ok(())));
         };
         let map =
-            FileMap::open(&directory.state(), config, tell).map_err(|error| match error.is_denial() {
-                true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
-                false => refused(error.to_string()),
+            FileMap::open(&directory.state(), config.state_options(), tell).map_err(|error| {
+                match error.is_denial() {
+                    true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
+                    false => refused(error.to_string()),
+                }
             })?;
         SpacesMachine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
     }

@@ -6,7 +6,7 @@
 use super::Member;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_runtime::disk::InFiles;
+use synod_storage::state::InFiles;
 use tokio::time::sleep;
 
 /// Interval between two checks.
@@ -21,8 +21,8 @@ pub(crate) async fn watch(member: Rc<Member>) {
         sleep(INTERVAL).await;
         let problem = stall(&member);
         match &problem {
-            Some(why) if !was_stalled => member.warn(why),
-            None if was_stalled => member.log("the state is stored again"),
+            Some(why) if !was_stalled => tracing::warn!("{why}"),
+            None if was_stalled => tracing::info!("the state is stored again"),
             _ => {}
         }
         was_stalled = problem.is_some();

@@ -16,7 +16,8 @@ use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::Time;
 use synod_replica::ClientError;
-use synod_runtime::base::{clock, spawn_local};
+use synod_runtime::os::clock;
+use synod_runtime::task::spawn_local;
 use tokio::time::sleep;
 
 /// Pause between two looks for a leader, and number of failed looks after which a call ends.

@@ -1,13 +1,13 @@
 //! Removal of compacted history and deleted keyspaces while clients write little or nothing.
 //!
-//! Under load, commits advance the store's sweep, and full layers take its removals to the disk. Without this
-//! task, an idle member would never free the space.
+//! Under load, commits advance the store's sweep, and full memtables take its removals to the disk. Without
+//! this task, an idle member would never free the space.
 
 use super::Member;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_runtime::base::Error;
-use synod_runtime::disk::InFiles;
+use synod_runtime::Error;
+use synod_storage::state::InFiles;
 use tokio::time::sleep;
 
 /// Pause between two steps. An idle member then checks about 20,000 old versions a second.

@@ -19,7 +19,7 @@ use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::{Code, HistoryReader, KEY_BYTES_MAX, Refusal, Revision, Watched, WatcherId, Watchers};
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 use super::openapi::{answer, body, operation, page};
+use crate::config::parse_duration;
 use crate::etcd::Member;
 use crate::transport::http1::{Content, json_response, text};
 use http::{Response, StatusCode};
@@ -11,7 +12,6 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 use synod_protocols::NodeId;
-use synod_runtime::base::parse_duration;
 use synod_runtime::runtime::Event;
 use synod_runtime::transport::FaultChange;
 

@@ -1,9 +1,9 @@
 //! The HTTP API of a member, on the client port.
 //!
-//! [`routes`] maps each path to its handler. The OpenAPI document at `/openapi.json` ([`openapi`]) defines all
-//! paths, except those of etcd's JSON API ([`gateway`]). Requests that it does not contain are refused early.
-//! Each area has its own file, with its handlers and with `paths()` for the document. [`access`] checks
-//! permissions.
+//! [`routes`] maps each path to its handler. The OpenAPI document at `/openapi.json` ([`openapi`]) defines
+//! all paths, except those of etcd's JSON API ([`gateway`]). Requests that it does not contain are refused
+//! early. Each area has its own file, with its handlers and with `paths()` for the document. [`access`]
+//! checks permissions.
 
 mod access;
 #[cfg(test)]
@@ -26,6 +26,7 @@ mod routes;
 mod sagas;
 mod transactions;
 
+use crate::config::Config;
 use crate::etcd::{Access, AskError, Audited, Client, Credentials, Member, Route, session as session_text};
 use crate::transactions::Transactions;
 use crate::transport::http1::{self, ApiError, Content, body};
@@ -42,8 +43,7 @@ use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::rc::Rc;
 use synod_replica::{ClientError, Readiness};
-use synod_runtime::base::Config;
-use synod_runtime::base::tls::Stream;
+use synod_runtime::tls::Stream;
 
 /// Maximum body size of a fault injection request, in bytes.
 const FAULT_BYTES_MAX: usize = 64 << 10;

@@ -10,8 +10,9 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use serde_json::json;
 use synod_replica::Readiness;
-use synod_runtime::base::{clock, spawn_local};
+use synod_runtime::os::clock;
 use synod_runtime::runtime::{WATCHERS_MAX, role_name};
+use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc;
 
 pub(super) fn status(member: &Member) -> serde_json::Value {

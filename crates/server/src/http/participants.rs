@@ -16,7 +16,7 @@ use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_replica::processes::coordinator_of;
 use synod_replica::spaces::{Command, Done, NAME_BYTES_MAX, Outside};
-use synod_runtime::base::keys::new_token;
+use synod_runtime::keys::new_token;
 
 /// Timeout of a request for another cluster's identity.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,8 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
-use synod_runtime::base::LogMessage;
-use synod_runtime::base::tls::{self, PortTls, Stream};
+use synod_runtime::tls::{self, PortTls, Stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -26,12 +25,8 @@ const TLS_HANDSHAKE: u8 = 22;
 const USE_TLS: &str = "this member accepts only TLS connections: use https:// in its address";
 
 /// Performs the handshake with a client. Returns the connection, and true if the client speaks HTTP/2.
-async fn accept(
-    tls: &PortTls,
-    socket: TcpStream,
-    log: impl FnOnce(&LogMessage<'_>),
-) -> io::Result<(Stream, bool)> {
-    let accepted = tls::accept(tls.current(log), socket).await?;
+async fn accept(tls: &PortTls, socket: TcpStream) -> io::Result<(Stream, bool)> {
+    let accepted = tls::accept(tls.current(), socket).await?;
     let is_http2 = accepted.get_ref().1.alpn_protocol().is_some_and(|name| name == b"h2");
     Ok((Stream::Tls(Box::new(accepted.into())), is_http2))
 }
@@ -52,7 +47,7 @@ pub(super) async fn begin(
             let _ = timeout(EXPLAIN_TIMEOUT, explaining).await;
             return Ok(None);
         }
-        accept(tls, socket, |message| member.log_message(message)).await.map(Some)
+        accept(tls, socket).await.map(Some)
     };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(accepted)) => accepted,
@@ -73,7 +68,7 @@ pub(super) async fn begin_before_start(tls: &PortTls, socket: TcpStream) -> Opti
         refuse_http1(socket).await;
         return None;
     }
-    accept(tls, socket, |_| ()).await.ok().map(|(stream, _)| stream)
+    accept(tls, socket).await.ok().map(|(stream, _)| stream)
 }
 
 /// True if a client begins without TLS.

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use synod_http::client::{Answer, Connection, Request};
 use synod_protocols::commit::one_line;
-use synod_runtime::base::tls::{Protocol, dial, outgoing};
+use synod_runtime::tls::{Protocol, dial, outgoing};
 
 /// Maximum number of idle connections kept per address.
 const IDLE_MAX: usize = 8;

@@ -46,7 +46,7 @@ pub(crate) fn database(
     participant: synod_protocols::NodeId,
     shows_certificate: bool,
 ) -> Result<Postgres, CannotUrl> {
-    use synod_runtime::base::tls::outgoing::client;
+    use synod_runtime::tls::outgoing::client;
     let adapter = Postgres::new(url, participant, Timing::default())?;
     Ok(match shows_certificate {
         true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),

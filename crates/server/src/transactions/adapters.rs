@@ -11,7 +11,7 @@ use synod_protocols::commit::{HeuristicDecision, Message, Outcome, Refusal, TxnI
 use synod_protocols::{NodeId, Time};
 use synod_replica::processes::ProcessMessage;
 use synod_replica::spaces::Registry;
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::task::JoinSet;
 
 /// Interval at which databases are checked for transactions in doubt. The first check is when this member

@@ -13,7 +13,7 @@ use std::time::Duration;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
 use synod_replica::processes::ProcessMessage;
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc::UnboundedSender;
 
 /// Timeout of a request. It is longer than the time that a member waits for the addressed process.

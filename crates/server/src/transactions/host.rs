@@ -20,7 +20,9 @@ use synod_replica::processes::{
     HostConfig, Input, Notice, Outbox, ProcessHost, ProcessMessage, Proposal, coordinator_of,
 };
 use synod_replica::spaces::Command;
-use synod_runtime::base::{Settings, clock, spawn_local};
+use synod_runtime::config::Settings;
+use synod_runtime::os::clock;
+use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -114,7 +116,7 @@ pub(super) struct Host {
 }
 
 /// Returns the configuration of the coordinator.
-fn coordinator(config: &Settings) -> commit::Config {
+fn coordinator(config: &Settings<crate::Config>) -> commit::Config {
     let wait = super::TIMEOUT_MAX + VOTE_MARGIN;
     let timing = Timing { retry: RETRY, vote: wait, open: wait };
     let mut coordinator =
@@ -243,10 +245,10 @@ impl Host {
             match notice {
                 Notice::Participant(space, event) => self.on_told(space, event),
                 Notice::Saga(saga::Event::Paused { saga, step, .. }) => {
-                    self.member.warn(&format!("the step {step} of the saga {saga} waits for a person"));
+                    tracing::warn!("the step {step} of the saga {saga} waits for a person");
                 }
                 Notice::Saga(_) => {}
-                Notice::Unreadable(why) => self.member.warn(&why),
+                Notice::Unreadable(why) => tracing::warn!("{why}"),
             }
         }
         if !out.replies.is_empty() {

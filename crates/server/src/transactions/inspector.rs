@@ -13,7 +13,7 @@ use std::time::Duration;
 use synod_protocols::commit::{Coordinator, Decision, HeuristicDecision, OpenTxn, Phase, TxnId};
 use synod_protocols::{NodeId, Time};
 use synod_replica::spaces::SpaceId;
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

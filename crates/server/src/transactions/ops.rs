@@ -1,10 +1,10 @@
 //! Operations of transactions and sagas on keyspaces, in JSON.
 
 use super::BadRequest;
+use crate::text;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use synod_protocols::commit::KeyOp;
-use synod_runtime::base::text;
 
 /// Syntax of all operations, for error messages.
 const FORMS: &str = r#"{"put":{"key":"k","value":"v"}}, {"delete":{"key":"k"}}, {"get":{"key":"k"}}, {"expect":{"key":"k","value":"v"}} (null if the key must not exist), {"add":{"key":"k","by":-100,"at-least":0}}"#;

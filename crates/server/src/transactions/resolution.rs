@@ -10,8 +10,8 @@ use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 use synod_replica::processes::Input;
 use synod_replica::spaces::SpaceId;
-use synod_runtime::base::spawn_local;
 use synod_runtime::runtime::add;
+use synod_runtime::task::spawn_local;
 use tokio::sync::oneshot;
 
 /// A request for a manual resolution.
@@ -93,7 +93,7 @@ impl Host {
         spawn_local(async move {
             let outcome = match database.resolve(txn, decision).await {
                 Ok(Ok(())) => {
-                    member.log(&format!("{txn} was resolved manually in {}: {decision}", database.url()));
+                    tracing::info!("{txn} was resolved manually in {}: {decision}", database.url());
                     Ok(())
                 }
                 Ok(Err(why)) => Err(refused(format!("{txn}: {why}"))),
@@ -112,7 +112,7 @@ impl Host {
         };
         match event {
             ParticipantEvent::Resolved { ticket, txn, decision } => {
-                self.member.log(&format!("{} was resolved manually: {decision}", name(txn)));
+                tracing::info!("{} was resolved manually: {decision}", name(txn));
                 self.resolutions.answer(ticket, Ok(()));
             }
             ParticipantEvent::NotResolved { ticket, txn, why } => {
@@ -135,9 +135,9 @@ impl Host {
             Some(here) => format!("ended differently at `{place}` ({here})"),
             None => format!("is neither prepared nor marked at `{place}`"),
         };
-        self.member.warn(&format!(
+        tracing::warn!(
             "HEURISTIC DAMAGE: {txn} {how}, and its coordinator has decided {decided}: it is not atomic any \
              more. Compare the data of its participants, and repair them manually"
-        ));
+        );
     }
 }

@@ -16,7 +16,7 @@ use synod_protocols::saga::{
 use synod_protocols::{NodeId, Time, Wire};
 use synod_replica::processes::Input;
 use synod_replica::spaces::{ProcessId, Space, SpaceId};
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::sync::oneshot;
 
 /// Maximum time to wait until a saga has begun durably.

@@ -16,7 +16,7 @@
 
 use super::plan::{Planned, Route, check_key};
 use super::{HostedError, Transactions, ops};
-use crate::outputs;
+use crate::{outputs, text};
 use bytes::Bytes;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -26,7 +26,6 @@ use synod_protocols::commit::{Decision, KeyOp, READ_BYTES_MAX, Refusal};
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 use synod_protocols::{NodeId, Wire};
 use synod_replica::spaces::{Space, SpaceId};
-use synod_runtime::base::text;
 
 /// Key of the stored floor.
 const FLOOR: &str = "\0saga-floor";

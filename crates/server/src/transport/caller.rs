@@ -3,7 +3,7 @@
 use super::limits::ClientConnection;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use synod_runtime::base::tls::Stream;
+use synod_runtime::tls::Stream;
 
 /// A client, as identified by its connection.
 pub(crate) struct Caller {

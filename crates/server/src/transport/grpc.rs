@@ -28,7 +28,7 @@ use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use synod_http::origin::{Policy, Refused};
 use synod_protocols::Time;
-use synod_runtime::base::clock;
+use synod_runtime::os::clock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 

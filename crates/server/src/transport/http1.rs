@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_http::origin::Policy;
-use synod_runtime::base::tls::Stream;
+use synod_runtime::tls::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 

@@ -5,6 +5,7 @@
 //! connections and of the requests, except loopback.
 
 use super::call_counts::{CallCounts, CountedCall};
+use crate::config::Config;
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use std::cell::{Cell, RefCell};
@@ -17,7 +18,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::Time;
-use synod_runtime::base::{Config, clock, file_limit};
+use synod_runtime::os::clock;
+use synod_storage::files::file_limit;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 

@@ -1,9 +1,9 @@
 //! Origin policy: refuses requests from web pages of other sites, unless `allow-origin` lists them.
 
 use super::http1::ApiError;
+use crate::config::Config;
 use http::StatusCode;
 use synod_http::origin::{Policy, Refused, parse_origin};
-use synod_runtime::base::Config;
 
 /// Creates the origin policy of a member.
 pub(crate) fn policy(config: &Config) -> Policy {

@@ -92,11 +92,10 @@ impl Cluster {
     }
 
     fn builder(&self, i: usize) -> Builder<Words> {
-        let (lines, request_timeout) = (Arc::clone(&self.lines), self.request_timeout);
+        let request_timeout = self.request_timeout;
         let mut builder = Replica::builder("words", &format!("n{}", i + 1))
             .protocol(&self.protocol)
             .data_dir(self.directory.path().join(format!("n{}", i + 1)))
-            .log(move |message| lines.lock().expect("no test panics here").push(message.to_string()))
             .configure(|config| {
                 config.segment_size = 1 << 20;
                 // Short, because many tests wait for elections.
@@ -113,7 +112,9 @@ impl Cluster {
     }
 
     fn up(&mut self, i: usize) {
-        let started = once_ports_are_free(|| self.builder(i).start(Words::default()));
+        let started = once_ports_are_free(|| {
+            crate::common::log::logging_to(&self.lines, "", || self.builder(i).start(Words::default()))
+        });
         self.replicas[i] = Some(started.expect("the replica starts"));
     }
 

@@ -30,7 +30,7 @@ fn foreign_or_lost_data_directories_are_refused() {
         said.to_string().contains("belongs to cluster synod, but this member is configured as cluster other"),
         "{said}"
     );
-    assert!(matches!(said, Error::Foreign { .. }));
+    assert!(matches!(said, Error::Storage(synod_storage::DirectoryError::Foreign { .. })));
     let mut renamed = config.clone();
     renamed.name = "n2".into();
     renamed.members[0].name = "n2".into();

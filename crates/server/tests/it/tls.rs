@@ -7,7 +7,6 @@ use http::{Method, StatusCode};
 use prost::Message;
 use rcgen::date_time_ymd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
 use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_http::client::{Connection, Request};
@@ -326,10 +325,7 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
     std::fs::write(&secret, "5e".repeat(32)).expect("written");
     config.peer_secret_file = Some(secret);
     config.listen_clients = Some("0.0.0.0:0".to_owned());
-    let said = Arc::new(Mutex::new(String::new()));
-    let log = Arc::clone(&said);
-    let server =
-        Server::start_with_log(config, move |line| log.lock().expect("no panic").push_str(line.text));
+    let server = crate::common::log::logging_to(&cluster.lines, "n1", || Server::start(config));
     server.expect("peers authenticate").stop().expect("it stops");
-    assert!(said.lock().expect("no panic").contains("every client can read and change everything"));
+    assert!(cluster.said("every client can read and change everything"));
 }

@@ -17,8 +17,8 @@
 //! log needs the segment earlier, the rest of the file is only allocated. Syncs there take longer, because
 //! the file system has to record which blocks are in use.
 
-use crate::base::evict_from_cache;
-use crate::disk::sync_directory;
+use crate::files::evict_from_cache;
+use crate::sync_directory;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};

@@ -13,9 +13,16 @@ pub enum StateError {
     Tables(String),
     /// A file that refers to others is missing or wrong. Its name is relative to the state's directory.
     #[error("`{name}` {problem}. No data was deleted")]
-    File { name: String, problem: String },
+    File {
+        /// Name of the file.
+        name: String,
+        /// The defect, beginning with a verb.
+        problem: String,
+    },
+    /// Another process has opened the state.
     #[error("another process uses its files")]
     Locked,
+    /// fjall refuses writes after a failed one.
     #[error("an earlier write to its files has failed")]
     Poisoned,
 }
@@ -26,7 +33,7 @@ impl StateError {
     }
 
     /// True if stored bytes are wrong or missing, so that another attempt would fail too.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         match self {
             StateError::Io(error) => {
                 matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)

@@ -1,24 +1,24 @@
-//! The thread that stores layers.
+//! The thread that flushes memtables.
 //!
 //! fjall merges tables on a thread of its own. That thread attempts one merge for each stored run, which may
 //! be too few, and it ends after an error. A thread that only waits for it could wait forever. While the tree
-//! has too many runs, the storing thread therefore merges too: it either makes progress or gets the error.
+//! has too many runs, the flush thread therefore merges too: it either makes progress or gets the error.
 //!
 //! A compaction of the history deletes pairs all over the tree. fjall would move them from level to level,
 //! and rewrite each level many times before they reach the pairs that they delete. So a tree with many of
 //! them is merged as a whole, by a helper thread.
 //!
-//! After a layer has failed, the thread stores no later one, but stays until the map is dropped. The member
-//! learns the cause from [`FileMap::check`](super::FileMap::check).
+//! After a memtable has failed, the thread stores no later one, but stays until the map is dropped. The
+//! member learns the cause from [`FileMap::check`](super::FileMap::check).
 
+use super::flush_schedule::FlushSlot;
+use super::incremental_sync::IncrementalSync;
 use super::merges::Merges;
-use super::pieces::Pieces;
 use super::progress::{Progress, Stored};
 use super::tables::{Published, TableList, Tree};
 use super::trash::Trash;
-use super::turns::Turn;
-use super::{Layer, RUNS_MAX, RUNS_MERGED, StateError, TABLE_BYTES};
-use crate::disk::space::free_and_total;
+use super::{Memtable, RUNS_MAX, RUNS_MERGED, StateError, TABLE_BYTES};
+use crate::space::free_and_total;
 use fjall::{Database, Keyspace};
 use lsm_tree::AbstractTree;
 use std::any::Any;
@@ -50,20 +50,20 @@ const CLEANING_PAUSE_FACTOR: u32 = 50;
 const CLEANED_BYTES_MAX: u64 = 256 << 20;
 /// Number of deleted pairs that are worth it, if they are also a large enough part of all pairs.
 const DELETED_PAIRS_MIN: u64 = 10_000;
-/// Divisor of that part: for an idle member, and for one that stores layers.
+/// Divisor of that part: for an idle member, and for one that stores memtables.
 const DELETED_DIVISOR_IDLE: u64 = 16;
 const DELETED_DIVISOR_BUSY: u64 = 8;
 
-/// A command for the storing thread.
+/// A command for the flush thread.
 pub(super) enum Work {
-    /// Stores a layer in this member's turn. If there is a ticket, reports that the state is durable up to
-    /// this layer.
-    Store { tree: Tree, layer: Arc<Layer>, ticket: Option<Ticket>, turn: Option<Turn> },
+    /// Stores a memtable in this member's slot. If there is a ticket, reports that the state is durable up to
+    /// this memtable.
+    Flush { tree: Tree, memtable: Arc<Memtable>, ticket: Option<Ticket>, slot: Option<FlushSlot> },
     /// Reports that everything is already stored.
     Nothing(Ticket),
     /// Stores a part of a state received from another member.
-    Stage(Tree, Layer, mpsc::Sender<Stored>),
-    /// Drops something. A layer consists of thousands of allocations, and a list of tables may be the last
+    Stage(Tree, Memtable, mpsc::Sender<Stored>),
+    /// Drops something. A memtable consists of thousands of allocations, and a list of tables may be the last
     /// user of many files. Both would delay the member.
     Free(Box<dyn Any + Send>),
     /// Frees the space of deleted pairs, in a tree of any size.
@@ -73,22 +73,22 @@ pub(super) enum Work {
 }
 
 /// State of the thread.
-pub(super) struct Storer {
+pub(super) struct Flusher {
     pub(super) database: Database,
-    pub(super) pieces: Pieces,
+    pub(super) incremental_sync: IncrementalSync,
     pub(super) trash: Trash,
     pub(super) published: Published,
     pub(super) progress: Arc<Progress>,
     pub(super) merges: Arc<Merges>,
-    /// True if the thread must not wait for its turn.
+    /// True if the thread must not wait for its slot.
     pub(super) hurry: Arc<AtomicBool>,
     /// True if the member has removed large values since the thread last looked. With few writes, a sweep of
-    /// the history takes longer than [`IDLE`] to fill a layer.
+    /// the history takes longer than [`IDLE`] to fill a memtable.
     pub(super) has_removals: Arc<AtomicBool>,
     pub(super) persisted: Box<dyn Fn(Ticket) + Send>,
-    /// Reports each stored layer. `None` after one has failed.
+    /// Reports each stored memtable. `None` after one has failed.
     pub(super) stored: Option<mpsc::Sender<Stored>>,
-    /// Takes the first error of a layer or a garbage collection. `None` after one.
+    /// Takes the first error of a memtable or a garbage collection. `None` after one.
     pub(super) failed: Option<mpsc::Sender<StateError>>,
     /// Old lists that the member may still read. This thread drops them, because that may remove files.
     pub(super) retired: Vec<Arc<TableList>>,
@@ -96,13 +96,13 @@ pub(super) struct Storer {
     pub(super) cleaning: Option<JoinHandle<Stored>>,
 }
 
-impl Storer {
+impl Flusher {
     /// Does the incoming work until it ends.
     pub(super) fn run(mut self, incoming: mpsc::Receiver<Work>) {
         self.serve(&incoming);
         // Nothing may write to the directory after its lock is released.
         self.progress.begin();
-        self.pieces.wake();
+        self.incremental_sync.wake();
         self.end_cleaning();
     }
 
@@ -127,10 +127,10 @@ impl Storer {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    // Otherwise this thread would copy values and pairs that the next layer removes.
+                    // Otherwise this thread would copy values and pairs that the next memtable removes.
                     let is_idle = is_quiet && !self.has_removals.swap(false, Ordering::Relaxed);
                     if is_idle {
-                        self.published.list().tree.values().begin_layer();
+                        self.published.list().tree.values().begin_memtable();
                     }
                     self.progress.begin();
                     let has_collected = self.collect_garbage().is_some();
@@ -164,17 +164,17 @@ impl Storer {
 
     fn perform(&mut self, work: Work) -> ControlFlow<()> {
         match work {
-            // Without the failed layer, no later one may be stored.
-            Work::Store { .. } | Work::Nothing(_) if self.stored.is_none() => {}
-            Work::Store { tree, layer, ticket, turn } => {
-                if let Some(turn) = turn {
-                    turn.wait(&self.hurry);
+            // Without the failed memtable, no later one may be stored.
+            Work::Flush { .. } | Work::Nothing(_) if self.stored.is_none() => {}
+            Work::Flush { tree, memtable, ticket, slot } => {
+                if let Some(slot) = slot {
+                    slot.wait(&self.hurry);
                 }
                 self.has_removals.store(false, Ordering::Relaxed);
-                tree.values().begin_layer();
-                let result = self.store(&tree, &layer);
+                tree.values().begin_memtable();
+                let result = self.store(&tree, &memtable);
                 // Drop this reference first, so that the map holds the last one.
-                drop(layer);
+                drop(memtable);
                 let mut bytes = match result {
                     Ok(bytes) => bytes,
                     Err(error) => {
@@ -191,7 +191,7 @@ impl Storer {
                     return ControlFlow::Break(());
                 }
                 self.maybe_begin_cleaning(&tree.keyspace);
-                // Frees at least as much as the layer added, so that garbage cannot pile up under load.
+                // Frees at least as much as the memtable added, so that garbage cannot pile up under load.
                 while let Some(freed) = self.collect_garbage()
                     && freed < bytes
                 {
@@ -199,9 +199,9 @@ impl Storer {
                 }
             }
             Work::Nothing(ticket) => (self.persisted)(ticket),
-            Work::Stage(tree, layer, stored) => {
+            Work::Stage(tree, memtable, stored) => {
                 // Ignore send errors: the staging may have been cancelled.
-                let _ = stored.send(self.store(&tree, &layer).map(drop));
+                let _ = stored.send(self.store(&tree, &memtable).map(drop));
             }
             Work::Free(garbage) => drop(garbage),
             Work::Defragment(done) if done.is_closed() => {}
@@ -220,7 +220,7 @@ impl Storer {
     fn defragment(&mut self) -> Stored {
         self.end_cleaning();
         let tree = self.published.list().tree.clone();
-        tree.values().begin_layer();
+        tree.values().begin_memtable();
         while self.collect_garbage().is_some() {}
         if self.failed.is_some() && tree.keyspace.tree.tombstone_count() > 0 {
             if !has_room_for_copy(&tree.keyspace) {
@@ -228,7 +228,7 @@ impl Storer {
                 let why = format!("it needs {needed} MiB of free disk space. Free some, or raise the quota");
                 return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
             }
-            self.pieces.wake();
+            self.incremental_sync.wake();
             // A merge writes nothing while it reads deleted pairs, which would look like a stall.
             self.progress.end();
             clean(&self.database, &tree.keyspace, &self.merges)?;
@@ -268,7 +268,7 @@ impl Storer {
             let _ = failed.send(error);
         }
         if !is_damage {
-            // After a failed sync, the next layer could overwrite the list of tables that the disk names.
+            // After a failed sync, the next memtable could overwrite the list of tables that the disk names.
             self.stored = None;
         }
     }
@@ -280,27 +280,27 @@ impl Storer {
         self.retired.push(old);
     }
 
-    /// Adds a layer to the tree as its newest run, atomically. Returns the size of its values, in bytes.
-    fn store(&self, tree: &Tree, layer: &Layer) -> Result<u64, StateError> {
-        if layer.is_empty() {
+    /// Adds a memtable to the tree as its newest run, atomically. Returns the size of its values, in bytes.
+    fn store(&self, tree: &Tree, memtable: &Memtable) -> Result<u64, StateError> {
+        if memtable.is_empty() {
             return Ok(0);
         }
-        make_room(&self.database, &tree.keyspace, &self.merges, || self.pieces.wake())?;
-        tree.values().store(&tree.keyspace, layer, &|| self.progress.advance())
+        make_room(&self.database, &tree.keyspace, &self.merges, || self.incremental_sync.wake())?;
+        tree.values().store(&tree.keyspace, memtable, &|| self.progress.advance())
     }
 
     /// Collects the garbage of some value files. Returns the number of freed bytes, or `None` if it did
     /// nothing.
     ///
-    /// The values are the newest ones in the tree, because only this thread adds runs. Layers in memory are
-    /// stored later, so their changes still take precedence.
+    /// The values are the newest ones in the tree, because only this thread adds runs. Memtables in memory
+    /// are stored later, so their changes still take precedence.
     fn collect_garbage(&mut self) -> Option<u64> {
         self.failed.as_ref()?;
         let tree = self.published.list().tree.clone();
         // A collection must not fill the disk: the log and merges need space too.
         let room = free_and_total(tree.keyspace.path()).map_or(u64::MAX, |(free, _)| free / 4);
         let survivors = tree.values().survivors(&tree.keyspace, room).transpose()?;
-        match survivors.and_then(|(layer, freed)| self.store(&tree, &layer).map(|_| freed)) {
+        match survivors.and_then(|(memtable, freed)| self.store(&tree, &memtable).map(|_| freed)) {
             Ok(freed) => {
                 self.publish();
                 Some(freed)

@@ -1,43 +1,43 @@
-//! Turns in which the members of a cluster store their layers.
+//! Time slots in which the members of a cluster store their memtables.
 //!
-//! All members apply the same entries, so their layers fill up at the same moment. If all of them stored
-//! their layers at once, every sync of the log would wait behind that work, and no quorum would stay fast.
-//! Each member therefore waits for its turn, which only its rank among the voters and the wall clock
-//! determine. At most a minority of the voters has the same turn. A wrong clock costs speed, not safety.
+//! All members apply the same entries, so their memtables fill up at the same moment. If all of them stored
+//! their memtables at once, every sync of the log would wait behind that work, and no quorum would stay fast.
+//! Each member therefore waits for its slot, which only its rank among the voters and the wall clock
+//! determine. At most a minority of the voters has the same slot. A wrong clock costs speed, not safety.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_protocols::NodeId;
 
-/// Length of a turn, in milliseconds. Storing begins in the first half.
-const TURN_MILLIS: u64 = 500;
+/// Length of a slot, in milliseconds. Storing begins in the first half.
+const SLOT_MILLIS: u64 = 500;
 /// Interval at which a waiting thread checks if it must hurry.
 const POLL: Duration = Duration::from_millis(10);
 
-/// The turn of one member.
+/// The slot of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
-    /// Number of this turn in a round, from 0.
+pub struct FlushSlot {
+    /// Number of this slot in a round, from 0.
     pub(super) number: u64,
-    /// Number of turns in a round.
+    /// Number of slots in a round.
     pub(super) round: u64,
 }
 
-impl Turn {
-    /// Returns the turn of `member`. `None` if it does not vote, or if the cluster tolerates no slow voter.
-    pub fn of(member: NodeId, mut voters: Vec<NodeId>) -> Option<Turn> {
+impl FlushSlot {
+    /// Returns the slot of `member`. `None` if it does not vote, or if the cluster tolerates no slow voter.
+    pub fn of(member: NodeId, mut voters: Vec<NodeId>) -> Option<FlushSlot> {
         voters.sort_unstable();
         let rank = voters.iter().position(|voter| *voter == member)? as u64;
         let voters = voters.len() as u64;
         let minority = (voters - 1) / 2;
         (minority > 0).then(|| {
             let round = voters.div_ceil(minority);
-            Turn { number: rank % round, round }
+            FlushSlot { number: rank % round, round }
         })
     }
 
-    /// Waits until the turn begins, at most one round. Returns at once if `hurry` is set.
+    /// Waits until the slot begins, at most one round. Returns at once if `hurry` is set.
     pub(super) fn wait(self, hurry: &AtomicBool) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut left = self.begins_in(since_1970);
@@ -48,12 +48,12 @@ impl Turn {
         }
     }
 
-    /// Returns the time until the turn begins. It is zero in the first half of the turn.
+    /// Returns the time until the slot begins. It is zero in the first half of the slot.
     fn begins_in(self, since_1970: Duration) -> Duration {
-        let round_millis = self.round * TURN_MILLIS;
+        let round_millis = self.round * SLOT_MILLIS;
         let now = since_1970.as_millis() as u64 % round_millis;
-        let since = (now + round_millis - self.number * TURN_MILLIS) % round_millis;
-        match since < TURN_MILLIS / 2 {
+        let since = (now + round_millis - self.number * SLOT_MILLIS) % round_millis;
+        match since < SLOT_MILLIS / 2 {
             true => Duration::ZERO,
             false => Duration::from_millis(round_millis - since),
         }
@@ -68,35 +68,35 @@ mod tests {
     fn at_any_time_only_a_minority_of_the_voters_stores() {
         for count in 3..=9 {
             let voters: Vec<_> = (0..count).map(|i| NodeId(10 * i + 7)).collect();
-            let turns: Vec<_> =
-                voters.iter().map(|id| Turn::of(*id, voters.clone()).expect("it votes")).collect();
+            let slots: Vec<_> =
+                voters.iter().map(|id| FlushSlot::of(*id, voters.clone()).expect("it votes")).collect();
             for now in (0..10_000).map(Duration::from_millis) {
-                let storing = turns.iter().filter(|turn| turn.begins_in(now).is_zero()).count();
+                let storing = slots.iter().filter(|slot| slot.begins_in(now).is_zero()).count();
                 assert!(storing <= (voters.len() - 1) / 2, "{storing} of {count} at {now:?}");
-                for turn in &turns {
-                    let wait = turn.begins_in(now);
-                    assert!(wait <= Duration::from_millis(TURN_MILLIS * turn.round));
-                    assert!(turn.begins_in(now + wait).is_zero(), "its turn comes after the wait");
+                for slot in &slots {
+                    let wait = slot.begins_in(now);
+                    assert!(wait <= Duration::from_millis(SLOT_MILLIS * slot.round));
+                    assert!(slot.begins_in(now + wait).is_zero(), "its slot comes after the wait");
                 }
             }
         }
     }
 
     #[test]
-    fn only_voters_of_a_cluster_that_tolerates_a_slow_one_have_turns() {
+    fn only_voters_of_a_cluster_that_tolerates_a_slow_one_have_slots() {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-        assert_eq!(Turn::of(NodeId(1), ids(&[1])), None);
-        assert_eq!(Turn::of(NodeId(1), ids(&[1, 2])), None);
-        assert_eq!(Turn::of(NodeId(4), ids(&[1, 2, 3])), None);
-        assert_eq!(Turn::of(NodeId(3), ids(&[3, 1, 2])), Some(Turn { number: 2, round: 3 }));
+        assert_eq!(FlushSlot::of(NodeId(1), ids(&[1])), None);
+        assert_eq!(FlushSlot::of(NodeId(1), ids(&[1, 2])), None);
+        assert_eq!(FlushSlot::of(NodeId(4), ids(&[1, 2, 3])), None);
+        assert_eq!(FlushSlot::of(NodeId(3), ids(&[3, 1, 2])), Some(FlushSlot { number: 2, round: 3 }));
     }
 
     #[test]
     fn a_thread_that_must_hurry_does_not_wait() {
         let begun = std::time::Instant::now();
-        // At any time, one of the two turns is minutes away.
+        // At any time, one of the two slots is minutes away.
         for number in [0, 500] {
-            Turn { number, round: 1000 }.wait(&AtomicBool::new(true));
+            FlushSlot { number, round: 1000 }.wait(&AtomicBool::new(true));
         }
         assert!(begun.elapsed() < Duration::from_secs(60));
     }

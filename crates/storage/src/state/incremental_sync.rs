@@ -16,24 +16,24 @@ use std::time::Duration;
 const PIECE_BYTES: u64 = 1 << 20;
 /// Interval between two searches for tables that have grown.
 const POLL: Duration = Duration::from_millis(25);
-/// Number of searches without a result after which the thread waits for the next layer.
+/// Number of searches without a result after which the thread waits for the next memtable.
 const POLLS_QUIET: u32 = 40;
 /// Number of the newest tables of a tree that are examined. Older ones are almost always complete.
 const NEWEST_TABLES: usize = 4;
 
 /// Handle of the thread. Dropping it ends the thread.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(super) struct IncrementalSync {
     wake: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Pieces {
+impl IncrementalSync {
     /// Starts the thread for the tree files in `path`. A table that grows is `progress`.
-    pub(super) fn start(path: &Path, progress: Arc<Progress>) -> std::io::Result<Pieces> {
+    pub(super) fn start(path: &Path, progress: Arc<Progress>) -> std::io::Result<IncrementalSync> {
         let (wake, woken) = mpsc::channel();
         let mut tables = Tables::new(path);
-        let thread = thread::Builder::new().name("synod-pieces".to_owned()).spawn(move || {
+        let thread = thread::Builder::new().name("synod-sync".to_owned()).spawn(move || {
             let mut quiet = 0;
             loop {
                 let report = match quiet < POLLS_QUIET {
@@ -42,7 +42,7 @@ impl Pieces {
                 };
                 quiet = match report {
                     Err(RecvTimeoutError::Disconnected) => return,
-                    // A merge on the storing thread can pause, and nobody reports when it continues.
+                    // A merge on the flush thread can pause, and nobody reports when it continues.
                     Err(RecvTimeoutError::Timeout) if !tables.sync_grown() => match progress.is_busy() {
                         true => 0,
                         false => quiet + 1,
@@ -55,7 +55,7 @@ impl Pieces {
                 };
             }
         })?;
-        Ok(Pieces { wake: Some(wake), thread: Some(thread) })
+        Ok(IncrementalSync { wake: Some(wake), thread: Some(thread) })
     }
 
     /// Reports that tables will be written now. Merges follow without a further report.
@@ -67,7 +67,7 @@ impl Pieces {
     }
 }
 
-impl Drop for Pieces {
+impl Drop for IncrementalSync {
     fn drop(&mut self) {
         self.wake = None;
         if let Some(thread) = self.thread.take() {
@@ -160,9 +160,9 @@ mod tests {
         let folder = directory.path().join("keyspaces/1/tables");
         fs::create_dir_all(&folder).expect("created");
         let progress = Arc::new(Progress::new());
-        let pieces = Pieces::start(directory.path(), Arc::clone(&progress)).expect("a thread");
+        let sync = IncrementalSync::start(directory.path(), Arc::clone(&progress)).expect("a thread");
         progress.begin();
-        pieces.wake();
+        sync.wake();
         let pause = POLL * POLLS_QUIET * 3 / 2;
         thread::sleep(pause);
         assert!(progress.stalled() >= pause);

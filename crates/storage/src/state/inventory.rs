@@ -11,7 +11,7 @@
 //! If they are intact, everything else is the rest of an interrupted write, merge or installation.
 
 use super::StateError;
-use crate::disk::sync_directory;
+use crate::sync_directory;
 use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::{AbstractTree, AnyTree, SeqNo};
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! Recent writes in memory, in order of their keys.
 //!
-//! A layer only grows, and is freed as a whole. So its writes follow each other in large chunks, and a B+
+//! A memtable only grows, and is freed as a whole. So its writes follow each other in large chunks, and a B+
 //! tree has 24 bytes for each key. A `BTreeMap` of shared slices needs 144, and reference counts for each
 //! write.
 //!
@@ -9,14 +9,11 @@
 //! is enough to tell the versions of a key apart.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use std::hint::black_box;
 
 /// Size of a chunk, in bytes. A larger write gets a chunk of its own size.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Number of entries at which a node is split.
 const ENTRIES_MAX: usize = 32;
-/// Number of keys whose nodes are prefetched together. These nodes fit into the processor's first cache.
-const GROUP_KEYS: usize = 32;
 /// Number of a key's bytes in an entry.
 const HEAD_BYTES: usize = 15;
 /// Size of a record's header, in bytes: the lengths of its key and its value.
@@ -33,7 +30,7 @@ pub(super) type Write<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Writes in order of their keys, with the last one for each key.
 #[derive(Clone, Default)]
-pub(super) struct Layer {
+pub(super) struct Memtable {
     records: Records,
     /// Unused rest of the last chunk.
     spare: BytesMut,
@@ -77,7 +74,7 @@ type Bounds = (Option<Place>, Option<Place>);
 /// Keys with the positions of their records.
 type Keys<'a> = &'a [(&'a [u8], Place)];
 
-/// A write in a layer.
+/// A write in a memtable.
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a> {
     part: &'a Bytes,
@@ -86,7 +83,7 @@ pub(super) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Returns the key and the value. They share the memory of the layer.
+    /// Returns the key and the value. They share the memory of the memtable.
     pub(super) fn shared(self) -> (Bytes, Option<Bytes>) {
         (self.part.slice_ref(self.key), self.shared_value())
     }
@@ -116,7 +113,7 @@ impl Records {
     }
 }
 
-impl Layer {
+impl Memtable {
     pub(super) fn is_empty(&self) -> bool {
         self.root.entries.is_empty()
     }
@@ -162,9 +159,7 @@ impl Layer {
             place.offset += record.len() as u32;
         }
         let mut tree = Insertion { records: &self.records, added: 0 };
-        let runs = keys.chunk_by(|(one, _), (next, _)| one < next);
-        for mut ascending in runs.flat_map(|run| run.chunks(GROUP_KEYS)) {
-            self.root.prefetch(&self.records, ascending);
+        for mut ascending in keys.chunk_by(|(one, _), (next, _)| one < next) {
             while let Some((first, right)) = tree.insert(&mut self.root, &mut ascending, (None, None)) {
                 let entries = vec![Entry { head: head(self.records.at(first).key, 0), place: first }];
                 self.root =
@@ -279,31 +274,6 @@ impl Node {
         self.search(records, key).map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Reads the nodes on the paths to at most [`GROUP_KEYS`] ascending keys into the processor's cache.
-    ///
-    /// An insertion waits for memory at each of the lower levels. Here all keys descend one level at a time,
-    /// so these waits overlap (Chen et al., "Improving hash join performance through prefetching", 2004).
-    fn prefetch(&self, records: &Records, keys: Keys<'_>) {
-        let mut level = [(self, keys); GROUP_KEYS];
-        let mut len = usize::from(keys.len() > 1);
-        while len > 0 && !level[0].0.children.is_empty() {
-            for &(node, mut keys) in &{ level }[..std::mem::take(&mut len)] {
-                while let Some((key, _)) = keys.first() {
-                    let at = node.child_for(records, key);
-                    let own;
-                    (own, keys) = keys.split_at(node.count_for(records, at, keys));
-                    level[len] = (&node.children[at], own);
-                    len += 1;
-                }
-            }
-            // Two loops, because the address of the entries is in the node.
-            black_box(level[..len].iter().fold(0, |sum, (node, _)| sum ^ node.entries.len()));
-            for (node, _) in &level[..len] {
-                black_box(node.entries.iter().step_by(2).fold(0, |sum, entry| sum ^ entry.place.part));
-            }
-        }
-    }
-
     /// Returns the number of keys that belong to the child `at`. The keys ascend, and the first one does.
     fn count_for(&self, records: &Records, at: usize, keys: Keys<'_>) -> usize {
         let Some(end) = self.entries.get(at) else { return keys.len() };
@@ -346,7 +316,7 @@ impl Node {
     }
 }
 
-/// Writes of a [`Layer`] in order of their keys.
+/// Writes of a [`Memtable`] in order of their keys.
 pub(super) struct Writes<'a> {
     records: &'a Records,
     leaf: std::slice::Iter<'a, Entry>,
@@ -394,8 +364,8 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_behaves_like_an_ordered_map() {
-        let (mut layer, mut model, mut rng) = (Layer::default(), BTreeMap::new(), Rng::new(1));
+    fn a_memtable_behaves_like_an_ordered_map() {
+        let (mut memtable, mut model, mut rng) = (Memtable::default(), BTreeMap::new(), Rng::new(1));
         let owned = |record: Record<'_>| (record.key.to_vec(), record.value.map(<[u8]>::to_vec));
         for round in 0..1000 {
             let mut write = |number| {
@@ -406,28 +376,31 @@ mod tests {
             if round % 3 > 0 {
                 writes.sort();
             }
-            layer.write(&mut writes.iter().map(|(key, value)| (&key[..], value.as_deref())));
+            memtable.write(&mut writes.iter().map(|(key, value)| (&key[..], value.as_deref())));
             model.extend(writes);
             for _ in 0..10 {
                 let (from, to) = (key(&mut rng, round * 50), key(&mut rng, round * 60));
-                assert_eq!(layer.get(&from).map(|record| owned(record).1).as_ref(), model.get(&from));
+                assert_eq!(memtable.get(&from).map(|record| owned(record).1).as_ref(), model.get(&from));
                 let expected = model.range(from.clone()..).take_while(|(key, _)| **key < to).take(100);
                 let expected: Vec<_> = expected.map(|(key, value)| (key.clone(), value.clone())).collect();
-                assert_eq!(layer.range(&from, Some(&to)).take(100).map(owned).collect::<Vec<_>>(), expected);
+                assert_eq!(
+                    memtable.range(&from, Some(&to)).take(100).map(owned).collect::<Vec<_>>(),
+                    expected
+                );
             }
         }
-        assert!(!layer.root.children[0].children.is_empty(), "inner nodes were split too");
+        assert!(!memtable.root.children[0].children.is_empty(), "inner nodes were split too");
         assert!(
-            model.iter().all(|(key, value)| layer.get(key).is_some_and(|found| owned(found).1 == *value))
+            model.iter().all(|(key, value)| memtable.get(key).is_some_and(|found| owned(found).1 == *value))
         );
-        assert!(layer.range(&[], None).map(owned).eq(model));
+        assert!(memtable.range(&[], None).map(owned).eq(model));
     }
 
     #[test]
     fn overwritten_values_count_towards_the_size() {
-        let mut layer = Layer::default();
-        layer.write(&mut [(&b"key"[..], Some(&b"12345"[..])), (b"key", None)].into_iter());
-        assert_eq!(layer.bytes(), 2 * (HEADER_BYTES + 3) + 5 + ENTRY_BYTES + size_of::<Bytes>());
-        assert_eq!(layer.get(b"key").map(|record| record.value), Some(None));
+        let mut memtable = Memtable::default();
+        memtable.write(&mut [(&b"key"[..], Some(&b"12345"[..])), (b"key", None)].into_iter());
+        assert_eq!(memtable.bytes(), 2 * (HEADER_BYTES + 3) + 5 + ENTRY_BYTES + size_of::<Bytes>());
+        assert_eq!(memtable.get(b"key").map(|record| record.value), Some(None));
     }
 }

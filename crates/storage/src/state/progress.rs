@@ -1,4 +1,4 @@
-//! Detects a storing thread that has stopped.
+//! Detects a flush thread that has stopped.
 //!
 //! A disk that does not answer, and faults of fjall, can stop the thread for good. A member that waits for it
 //! would then hang without a message.
@@ -17,10 +17,10 @@ const STALL_POLL: Duration = Duration::from_millis(100);
 /// between them.
 const STALL_POLLS: u32 = 10;
 
-/// Result of storing a layer.
+/// Result of storing a memtable.
 pub(super) type Stored = Result<(), StateError>;
 
-/// Progress of the storing thread, including the merges for which it waits.
+/// Progress of the flush thread, including the merges for which it waits.
 #[derive(Debug)]
 pub(super) struct Progress {
     created: Instant,
@@ -68,7 +68,7 @@ impl Progress {
         self.stalled() >= STALL_MAX
     }
 
-    /// Waits for a result of the storing thread, as long as the thread makes progress.
+    /// Waits for a result of the flush thread, as long as the thread makes progress.
     pub(super) fn wait_for(&self, stored: &mpsc::Receiver<Stored>) -> Stored {
         let mut stalls = 0;
         loop {
@@ -90,7 +90,7 @@ impl Progress {
     }
 }
 
-/// The error if the storing thread has ended.
+/// The error if the flush thread has ended.
 pub(super) fn ended() -> StateError {
     io::Error::other("the thread that writes the state has ended").into()
 }

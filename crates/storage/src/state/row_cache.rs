@@ -1,7 +1,8 @@
-//! A cache of the records of recently used keys.
+//! The row cache: a cache of the records of recently used keys.
 //!
-//! Every put reads its key's record. Without this cache, that searches the layers, a filter of each run, and
-//! a block. Here it reads one bucket: a few neighbouring cache lines, which the write then changes in place.
+//! Every put reads its key's record. Without this cache, that searches the memtables, a filter of each run,
+//! and a block. Here it reads one bucket: a few neighbouring cache lines, which the write then changes in
+//! place.
 
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
 use std::ops::Range;
@@ -15,20 +16,20 @@ const HEADER_BYTES: usize = 2;
 type Bucket = [u8; BUCKET_BYTES];
 
 /// Some pairs of a map, in a fixed amount of memory. Keys must not be empty.
-pub(super) struct Recent {
+pub(super) struct RowCache {
     /// The buckets. The operating system provides their memory when they are first written.
     bytes: Vec<u8>,
 }
 
-impl Recent {
+impl RowCache {
     /// Creates an empty cache of at most `bytes` bytes, but with at least one bucket.
-    pub(super) fn new(bytes: usize) -> Recent {
-        Recent { bytes: vec![0; (bytes / BUCKET_BYTES).max(1) * BUCKET_BYTES] }
+    pub(super) fn new(bytes: usize) -> RowCache {
+        RowCache { bytes: vec![0; (bytes / BUCKET_BYTES).max(1) * BUCKET_BYTES] }
     }
 
     /// Forgets all pairs.
     pub(super) fn clear(&mut self) {
-        *self = Recent::new(self.bytes.len());
+        *self = RowCache::new(self.bytes.len());
     }
 
     /// Returns the value of a key, if it is cached.
@@ -92,24 +93,28 @@ mod tests {
 
     #[test]
     fn a_cached_value_is_the_last_one_that_was_set() {
-        let (mut recent, mut model, mut rng) = (Recent::new(3 * BUCKET_BYTES), HashMap::new(), Rng::new(1));
+        let (mut row_cache, mut model, mut rng) =
+            (RowCache::new(3 * BUCKET_BYTES), HashMap::new(), Rng::new(1));
         let key = |rng: &mut Rng| vec![rng.below(4) as u8; [1, 2, 30, 253, 256, 257][rng.below(6) as usize]];
         for round in 0..100_000_u32 {
             let (written, len_max) = (key(&mut rng), [3, 40, 300][rng.below(3) as usize]);
             let value = rng.chance(9, 10).then(|| vec![round as u8; rng.below(len_max) as usize]);
-            recent.set(&written, value.as_deref());
+            row_cache.set(&written, value.as_deref());
             let fits = |value: &&[u8]| HEADER_BYTES + written.len() + value.len() < BUCKET_BYTES;
-            assert_eq!(recent.get(&written), value.as_deref().filter(fits));
+            assert_eq!(row_cache.get(&written), value.as_deref().filter(fits));
             model.insert(written, value);
             let read = key(&mut rng);
-            assert!(recent.get(&read).is_none_or(|found| model[&read].as_deref() == Some(found)));
+            assert!(row_cache.get(&read).is_none_or(|found| model[&read].as_deref() == Some(found)));
         }
     }
 
     #[test]
     fn a_full_bucket_loses_the_pair_that_was_written_first() {
-        let mut recent = Recent::new(0);
-        [b"a", b"b", b"c", b"a", b"d"].into_iter().for_each(|key| recent.set(key, Some(&[0; 80])));
-        assert_eq!([b"a", b"b", b"c", b"d"].map(|key| recent.get(key).is_some()), [true, false, true, true]);
+        let mut row_cache = RowCache::new(0);
+        [b"a", b"b", b"c", b"a", b"d"].into_iter().for_each(|key| row_cache.set(key, Some(&[0; 80])));
+        assert_eq!(
+            [b"a", b"b", b"c", b"d"].map(|key| row_cache.get(key).is_some()),
+            [true, false, true, true]
+        );
     }
 }

@@ -3,14 +3,13 @@
 //! A received state is staged in a second tree. Installing it makes that tree the current one. A pointer
 //! file, replaced by a rename, names the current tree. Opening the map removes all others.
 
-use super::StateError;
+use super::flush::Work;
 use super::inventory::{Inventory, point_at};
 use super::progress::{Progress, Stored, ended};
 use super::read_ahead::ReadAhead;
-use super::storer::Work;
 use super::tables::{TableList, Tree};
-use super::{FileMap, Layer, RUNS_MERGED, TABLE_BYTES, borrowed, merged};
-use crate::disk::sync_directory;
+use super::{FileMap, Memtable, RUNS_MERGED, StateError, TABLE_BYTES, borrowed, merged};
+use crate::sync_directory;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
@@ -30,8 +29,8 @@ const FIRST_TREE: &str = "pairs";
 /// Size of the runs in which staged pairs are stored, in bytes. Each run becomes a table that is not merged
 /// later, and a start reads the end of every table.
 const STAGE_BYTES: usize = 16 << 20;
-/// Size of the newest layer up to which a view copies it, in bytes. A larger one is sealed, because copying
-/// it would delay the member.
+/// Size of the newest memtable up to which a view copies it, in bytes. A larger one is sealed, because
+/// copying it would delay the member.
 const VIEW_COPY_BYTES_MAX: usize = 1 << 20;
 
 /// An immutable view of the pairs after a commit.
@@ -44,19 +43,19 @@ pub struct FileView {
 /// The pairs of a view.
 struct Frozen {
     /// Changes that are not in `tables` yet, newest first.
-    layers: Vec<Arc<Layer>>,
+    memtables: Vec<Arc<Memtable>>,
     tables: Arc<TableList>,
 }
 
 impl Frozen {
     fn scan(&self, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
-        let layers = &mut self.layers.iter().map(|layer| &**layer);
-        merged(layers, &self.tables, (from, None), visit)
+        let memtables = &mut self.memtables.iter().map(|memtable| &**memtable);
+        merged(memtables, &self.tables, (from, None), visit)
     }
 }
 
 impl Drop for FileView {
-    /// Drops the pairs on the storing thread. If that has ended, drops them here.
+    /// Drops the pairs on the flush thread. If that has ended, drops them here.
     fn drop(&mut self) {
         if let Some(pairs) = self.pairs.take() {
             let _ = self.work.send(Work::Free(Box::new(pairs)));
@@ -68,7 +67,7 @@ impl Drop for FileView {
 pub(super) struct Staging {
     name: String,
     tree: Tree,
-    layer: Layer,
+    memtable: Memtable,
     /// The run that is being stored.
     storing: Option<mpsc::Receiver<Stored>>,
     /// True if all parts have arrived. The state is then installed or discarded as soon as the disk allows.
@@ -94,12 +93,12 @@ impl Staging {
         Ok(false)
     }
 
-    /// Starts to store `layer` as the next run, after the current one.
-    fn store(&mut self, layer: Layer, progress: &Progress, work: &mpsc::Sender<Work>) -> Stored {
+    /// Starts to store `memtable` as the next run, after the current one.
+    fn store(&mut self, memtable: Memtable, progress: &Progress, work: &mpsc::Sender<Work>) -> Stored {
         self.settle(progress)?;
         let (tell, stored) = mpsc::channel();
         self.storing = Some(stored);
-        work.send(Work::Stage(self.tree.clone(), layer, tell)).map_err(|_| ended())
+        work.send(Work::Stage(self.tree.clone(), memtable, tell)).map_err(|_| ended())
     }
 }
 
@@ -154,13 +153,13 @@ impl StateMap for FileMap {
 
     fn view(&mut self) -> Result<FileView, StateError> {
         self.settle(false)?;
-        if self.layer.bytes() > VIEW_COPY_BYTES_MAX {
+        if self.memtable.bytes() > VIEW_COPY_BYTES_MAX {
             self.seal(None);
         }
         let sealed = self.sealed.iter().rev().cloned();
-        // The tables may already contain the sealed layers. That does no harm: layers take precedence.
-        let layers = std::iter::once(Arc::new(self.layer.clone())).chain(sealed).collect();
-        let pairs = Arc::new(Frozen { layers, tables: self.tables.list() });
+        // The tables may already contain the sealed memtables. That does no harm: memtables take precedence.
+        let memtables = std::iter::once(Arc::new(self.memtable.clone())).chain(sealed).collect();
+        let pairs = Arc::new(Frozen { memtables, tables: self.tables.list() });
         let same = Arc::clone(&pairs);
         // Ignore errors: the member meets them when it reads the same pairs.
         let ahead = ReadAhead::start(move |visit| drop(same.scan(b"", visit)));
@@ -182,11 +181,11 @@ impl StateMap for FileMap {
 
     fn room_bytes(&self) -> usize {
         if self.sealed.is_empty() {
-            // The newest layer can be sealed when it is full.
+            // The newest memtable can be sealed when it is full.
             return usize::MAX;
         }
         let (bytes, bytes_max) = self.memory_bytes();
-        self.layer_bytes_max().saturating_sub(self.layer.bytes()).min(bytes_max.saturating_sub(bytes))
+        self.memtable_bytes_max().saturating_sub(self.memtable.bytes()).min(bytes_max.saturating_sub(bytes))
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), StateError> {
@@ -206,12 +205,17 @@ impl StateMap for FileMap {
             let number = (1..).find(unused).unwrap_or_default();
             let name = format!("{FIRST_TREE}-{number}");
             let tree = Tree::open(&self.database, self.database.keyspace(&name, options)?)?;
-            self.staging =
-                Some(Staging { name, tree, layer: Layer::default(), storing: None, is_complete: false });
+            self.staging = Some(Staging {
+                name,
+                tree,
+                memtable: Memtable::default(),
+                storing: None,
+                is_complete: false,
+            });
             self.hurry.store(true, Ordering::Relaxed);
         }
         let Some(staging) = &mut self.staging else { return Ok(()) };
-        staging.layer.write(&mut pairs.iter().map(|(key, value)| (&key[..], Some(&value[..]))));
+        staging.memtable.write(&mut pairs.iter().map(|(key, value)| (&key[..], Some(&value[..]))));
         Ok(())
     }
 
@@ -220,19 +224,19 @@ impl StateMap for FileMap {
         staging.is_complete = next == StagingStep::Install;
         let has_run = match next {
             // One run is gathered while the previous one is stored.
-            StagingStep::Stage if staging.layer.bytes() < STAGE_BYTES => return Ok(true),
-            StagingStep::Stage | StagingStep::Install => !staging.layer.is_empty(),
+            StagingStep::Stage if staging.memtable.bytes() < STAGE_BYTES => return Ok(true),
+            StagingStep::Stage | StagingStep::Install => !staging.memtable.is_empty(),
             StagingStep::Unstage => false,
         };
         if staging.is_storing(&self.progress)? {
             return Ok(false);
         }
         if has_run {
-            let layer = std::mem::take(&mut staging.layer);
-            staging.store(layer, &self.progress, &self.work)?;
+            let memtable = std::mem::take(&mut staging.memtable);
+            staging.store(memtable, &self.progress, &self.work)?;
             return Ok(next == StagingStep::Stage);
         }
-        // An installation also waits for the layers of the old state.
+        // An installation also waits for the memtables of the old state.
         self.settle(false)?;
         Ok(next != StagingStep::Install || self.sealed.is_empty())
     }
@@ -251,19 +255,19 @@ impl StateMap for FileMap {
         let Some(mut staging) = self.staging.take() else {
             return Err(io::Error::other("there is no received state to install").into());
         };
-        let layer = std::mem::take(&mut staging.layer);
-        staging.store(layer, &self.progress, &self.work)?;
-        let mut layer = Layer::default();
-        layer.write(&mut borrowed(&writes));
-        staging.store(layer, &self.progress, &self.work)?;
+        let memtable = std::mem::take(&mut staging.memtable);
+        staging.store(memtable, &self.progress, &self.work)?;
+        let mut memtable = Memtable::default();
+        memtable.write(&mut borrowed(&writes));
+        staging.store(memtable, &self.progress, &self.work)?;
         staging.settle(&self.progress)?;
         self.database.persist(PersistMode::SyncAll)?;
         // No write to the old state may still be in progress.
         self.persisting = None;
         self.settle(true)?;
         point_at(&self.path, &staging.name)?;
-        self.layer = Layer::default();
-        self.recent.get_mut().clear();
+        self.memtable = Memtable::default();
+        self.row_cache.get_mut().clear();
         let old = std::mem::replace(&mut self.tree, staging.tree);
         let old_tables = self.tables.replace(&self.tree);
         self.database.delete_keyspace(old.keyspace.clone())?;
@@ -315,7 +319,7 @@ mod tests {
         let mut map = open(directory.path());
         map.stage(true, Vec::new()).expect("stages");
         let tree = map.staging.as_ref().expect("it is staged").tree.clone();
-        // The storing thread waits for this lock.
+        // The flush thread waits for this lock.
         let stall = tree.values();
         let theirs = ["k1", "k2"].map(|key| (Bytes::from(key), Bytes::from(vec![b'.'; STAGE_BYTES])));
         for pair in &theirs {
@@ -333,13 +337,13 @@ mod tests {
     }
 
     #[test]
-    fn an_installation_is_postponed_while_a_layer_of_the_old_state_is_stored() {
+    fn an_installation_is_postponed_while_a_memtable_of_the_old_state_is_stored() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut map = open(directory.path());
         map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
         wait_until_ready(&mut map, StagingStep::Install);
         let old = map.tree.clone();
-        // The storing thread waits for this lock.
+        // The flush thread waits for this lock.
         let stall = old.values();
         map.commit(batch(0, 10, "mine")).expect("commits");
         map.seal(None);
@@ -395,7 +399,7 @@ mod tests {
         map.store_all().expect("stores");
         map.commit(batch(100, 200, "sealed")).expect("commits");
         map.seal(None);
-        let mut removal = batch(150, 400, "layer");
+        let mut removal = batch(150, 400, "memtable");
         removal.remove("k00000".into());
         map.commit(removal).expect("commits");
         let expected = pairs(&map, None);
@@ -408,15 +412,15 @@ mod tests {
     }
 
     #[test]
-    fn room_for_changes_is_limited_only_while_a_layer_is_being_stored() {
+    fn room_for_changes_is_limited_only_while_a_memtable_is_being_stored() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut map = open(directory.path());
         map.commit(batch(0, 10, "stored")).expect("commits");
         assert_eq!(map.room_bytes(), usize::MAX);
         map.seal(None);
-        assert_eq!(map.room_bytes(), map.layer_bytes_max());
-        map.layer.write(&mut borrowed(&batch(0, 10, "new")));
-        assert_eq!(map.room_bytes(), map.layer_bytes_max() - map.layer.bytes());
+        assert_eq!(map.room_bytes(), map.memtable_bytes_max());
+        map.memtable.write(&mut borrowed(&batch(0, 10, "new")));
+        assert_eq!(map.room_bytes(), map.memtable_bytes_max() - map.memtable.bytes());
         map.settle(true).expect("stores");
         assert_eq!(map.room_bytes(), usize::MAX);
     }
@@ -468,8 +472,8 @@ mod tests {
         map.store_all().expect("stores");
         map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
         let mut staging = map.staging.take().expect("it is staged");
-        let layer = std::mem::take(&mut staging.layer);
-        staging.store(layer, &map.progress, &map.work).expect("begins");
+        let memtable = std::mem::take(&mut staging.memtable);
+        staging.store(memtable, &map.progress, &map.work).expect("begins");
         staging.settle(&map.progress).expect("stores");
         drop(staging);
         drop(map);
@@ -514,11 +518,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let told = Arc::new(AtomicU64::new(0));
         let tell = Arc::clone(&told);
-        let mut map =
-            FileMap::open(directory.path(), &crate::base::Config::default(), move |ticket: Ticket| {
-                tell.store(ticket.0, Ordering::SeqCst)
-            })
-            .expect("opens");
+        let mut map = FileMap::open(directory.path(), Default::default(), move |ticket: Ticket| {
+            tell.store(ticket.0, Ordering::SeqCst)
+        })
+        .expect("opens");
         let wait_for = |map: &mut FileMap, ticket| {
             let begun = Instant::now();
             while told.load(Ordering::SeqCst) < ticket {
@@ -531,7 +534,7 @@ mod tests {
         wait_for(&mut map, 1);
         map.commit(batch(0, 10, "sealed")).expect("commits");
         map.seal(None);
-        map.commit(batch(10, 20, "layer")).expect("commits");
+        map.commit(batch(10, 20, "memtable")).expect("commits");
         map.persist(Ticket(2)).expect("begins");
         wait_for(&mut map, 2);
         assert_eq!(map.tree.keyspace.len().expect("counts"), 20);

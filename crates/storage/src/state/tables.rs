@@ -1,13 +1,13 @@
 //! Reads of a tree that do not wait for its lock.
 //!
 //! When the tables of a tree change, fjall syncs several files, and holds the lock that reads need meanwhile.
-//! On a busy disk this takes hundreds of milliseconds, for each stored layer and each merge. The member
-//! therefore reads a list of tables that the storing thread has published. An older list has the same pairs,
-//! because a layer stays in memory until the list with its tables is published.
+//! On a busy disk this takes hundreds of milliseconds, for each stored memtable and each merge. The member
+//! therefore reads a list of tables that the flush thread has published. An older list has the same pairs,
+//! because a memtable stays in memory until the list with its tables is published.
 
 use super::StateError;
 use super::values::{LARGE_KEYS, RESERVED, ValueFiles, is_large};
-use crate::disk::sync_directory;
+use crate::sync_directory;
 use bytes::Bytes;
 use fjall::{Database, Keyspace, Slice};
 use lsm_tree::merge::Merger;
@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// Pairs in order of the keys. A removed key has no value.
 pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<(Bytes, Option<Bytes>), StateError>> + 'a>;
 
-/// A tree with its value files. Only the storing thread changes it.
+/// A tree with its value files. Only the flush thread changes it.
 #[derive(Clone)]
 pub(super) struct Tree {
     pub(super) keyspace: Keyspace,
@@ -158,7 +158,7 @@ impl Published {
 
     /// Returns the value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        // Locked meanwhile, so that the storing thread drops an old list, and not the member.
+        // Locked meanwhile, so that the flush thread drops an old list, and not the member.
         self.lock().get(key)
     }
 
@@ -227,8 +227,8 @@ mod tests {
         // Long keys make the index large, and many keys the filter.
         for (keys, len) in [(2_000, 1_000), (150_000, 6)] {
             let directory = tempfile::tempdir().expect("a directory");
-            let config = crate::base::Config { state_cache: 1 << 20, ..Default::default() };
-            let mut map = super::super::FileMap::open(directory.path(), &config, |_| {}).expect("opens");
+            let config = crate::state::StateOptions { cache_bytes: 1 << 20, ..Default::default() };
+            let mut map = super::super::FileMap::open(directory.path(), config, |_| {}).expect("opens");
             let key = |number: usize| Bytes::from(format!("{number:.<len$}"));
             let mut writes = WriteBatch::default();
             (0..keys).for_each(|number| writes.put(key(number), "value".into()));

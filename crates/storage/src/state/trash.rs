@@ -4,14 +4,13 @@
 //! blocks, syncs of the log wait. A thread therefore keeps these files open, and truncates them slowly after
 //! their last user has removed them. If the process ends, the file system frees the rest.
 
-use crate::base::file_limit;
+use crate::files::file_limit;
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::mpsc::{self, TryRecvError};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 /// Number of bytes that are freed at once, and the pause after that: 200 MB a second.
 const PIECE_BYTES: u64 = 2 << 20;

@@ -1,37 +1,36 @@
 //! Files for large values, beside the tree.
 //!
 //! A tree writes each pair again in every merge. So large values are kept apart, as in WiscKey (Lu et al.,
-//! FAST 2016, section 3). The values of a layer follow each other in a new file, which never changes. Their
-//! keys ascend, so the tree needs no pointer for each value. It has an [index] of each file instead, with one
-//! pair for hundreds of values.
+//! FAST 2016, section 3). The values of a memtable follow each other in a new file, which never changes.
+//! Their keys ascend, so the tree needs no pointer for each value. It has an [index] of each file instead,
+//! with one pair for hundreds of values.
 //!
 //! # Crashes
 //! A file is synced before the run that refers to it. Indexes change atomically with all other pairs of a
-//! layer, in one run. A file is removed after the run that removes its index, once nobody reads it. So a
+//! memtable, in one run. A file is removed after the run that removes its index, once nobody reads it. So a
 //! crash can only leave files without an index, and the next start removes them.
 //!
 //! # Garbage collection
-//! The remaining values of sparse or small files are stored again, like a layer. That removes them from those
-//! files.
+//! The remaining values of sparse or small files are stored again, like a memtable. That removes them from
+//! those files.
 
 mod file;
 mod garbage;
 mod index;
 mod pointers;
 
+use super::flush::make_room;
 use super::merges::Merges;
-use super::storer::make_room;
 use super::tables::Runs;
-use super::{Layer, StateError};
-use crate::disk::sync_directory;
+use super::{Memtable, StateError};
+use crate::sync_directory;
 use bytes::Bytes;
 use file::{ValueFile, Writer, damaged};
 use fjall::{Database, Keyspace};
 use index::{Cursor, DESCRIPTORS, Descriptor, descriptor_key, page_key};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 use synod_etcd::LARGE_VALUES;
 
 /// First byte of the tree's keys for the indexes. The map has no such keys.
@@ -40,7 +39,7 @@ pub(super) const RESERVED: u8 = 0xff;
 pub(super) const LARGE_KEYS: (&[u8], &[u8]) = (&[LARGE_VALUES], &[LARGE_VALUES + 1]);
 /// Name of the folder with the files. It is in the tree's folder, so fjall removes it with the tree.
 const FOLDER: &str = "large-values";
-/// Size at which a file is complete, in bytes. Further values of the same layer begin another one.
+/// Size at which a file is complete, in bytes. Further values of the same memtable begin another one.
 const FILE_BYTES: u64 = 32 << 20;
 
 /// True if the value of this key is in a file, and not in the tree.
@@ -184,29 +183,29 @@ impl ValueFiles {
         std::iter::from_fn(move || next().transpose())
     }
 
-    /// Forgets which files lost values. Call it before each layer of the member.
-    pub(super) fn begin_layer(&mut self) {
+    /// Forgets which files lost values. Call it before each memtable of the member.
+    pub(super) fn begin_memtable(&mut self) {
         for Indexed { descriptor, .. } in &mut self.files {
             descriptor.earlier_bytes = descriptor.live_bytes;
         }
     }
 
-    /// Adds a layer to the tree as its newest run, atomically. Calls `advance` from time to time. Returns the
-    /// size of the layer's values, in bytes.
+    /// Adds a memtable to the tree as its newest run, atomically. Calls `advance` from time to time. Returns
+    /// the size of the memtable's values, in bytes.
     ///
     /// # Errors
     /// Errors of the disk. The list then has the same files as before.
     pub(super) fn store(
         &mut self,
         tree: &Keyspace,
-        layer: &Layer,
+        memtable: &Memtable,
         advance: &dyn Fn(),
     ) -> Result<u64, StateError> {
-        let mut changed = self.release(&Runs::of(tree), layer, advance)?;
+        let mut changed = self.release(&Runs::of(tree), memtable, advance)?;
         let mut writers: Vec<Writer> = Vec::new();
         let mut bytes = 0;
         let mut run = tree.start_ingestion()?;
-        for (count, record) in layer.range(&[], None).enumerate() {
+        for (count, record) in memtable.range(&[], None).enumerate() {
             if record.key.first() == Some(&RESERVED) {
                 return Err(io::Error::other("a key of the state begins with the reserved byte 0xff").into());
             }
@@ -255,31 +254,35 @@ impl ValueFiles {
         Ok(bytes)
     }
 
-    /// Selects files for garbage collection. Returns their remaining values as a layer, and the number of
+    /// Selects files for garbage collection. Returns their remaining values as a memtable, and the number of
     /// bytes that storing it frees. `None` if no file is worth it. The values have at most `room` bytes.
-    pub(super) fn survivors(&self, tree: &Keyspace, room: u64) -> Result<Option<(Layer, u64)>, StateError> {
+    pub(super) fn survivors(
+        &self,
+        tree: &Keyspace,
+        room: u64,
+    ) -> Result<Option<(Memtable, u64)>, StateError> {
         let descriptors: Vec<&Descriptor> = self.files.iter().map(|file| &file.descriptor).collect();
         let files = &self.files[garbage::select(&descriptors, room)];
         if files.is_empty() {
             return Ok(None);
         }
-        let (runs, mut layer, mut freed) = (Runs::of(tree), Layer::default(), 0);
+        let (runs, mut memtable, mut freed) = (Runs::of(tree), Memtable::default(), 0);
         for file in files {
             freed += file.descriptor.bytes - file.descriptor.live_bytes;
             let mut cursor = Cursor::new(&runs, file);
             while cursor.next()? {
-                layer.write(&mut [(&cursor.key[..], Some(&cursor.value()?[..]))].into_iter());
+                memtable.write(&mut [(&cursor.key[..], Some(&cursor.value()?[..]))].into_iter());
             }
         }
-        Ok((!layer.is_empty()).then_some((layer, freed)))
+        Ok((!memtable.is_empty()).then_some((memtable, freed)))
     }
 
-    /// Returns the files that have values which a layer replaces or removes, with those values removed.
-    fn release(&self, runs: &Runs, layer: &Layer, advance: &dyn Fn()) -> Result<Changed, StateError> {
+    /// Returns the files that have values which a memtable replaces or removes, with those values removed.
+    fn release(&self, runs: &Runs, memtable: &Memtable, advance: &dyn Fn()) -> Result<Changed, StateError> {
         let mut changed = Vec::new();
         for file in &self.files {
             let (mut cursor, mut after) = (Cursor::new(runs, file), None);
-            let records = layer.range(file.descriptor.first(), None);
+            let records = memtable.range(file.descriptor.first(), None);
             for record in records.take_while(|record| *record.key <= *file.descriptor.last) {
                 if cursor.find(record.key)? {
                     let descriptor = &mut after.get_or_insert_with(|| file.clone()).descriptor;
@@ -309,7 +312,7 @@ impl ValueFiles {
     }
 }
 
-/// Files that a layer adds or changes. A new one comes with the pages of its index.
+/// Files that a memtable adds or changes. A new one comes with the pages of its index.
 type Changed = Vec<(Indexed, Vec<Vec<u8>>)>;
 
 #[cfg(test)]

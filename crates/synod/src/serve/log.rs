@@ -1,17 +1,25 @@
-//! Log and audit log of `synod serve`.
+//! Log and audit log of `synod serve`: the subscriber for the `tracing` events of its member.
 
 use super::background::Background;
 use clap::Args;
 use serde_json::json;
+use std::collections::BTreeMap;
+use std::fmt;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use synod_client::failure::Failure;
-use synod_server::{Audit, Level, LogMessage};
+use synod_server::AUDIT_TARGET;
 use toml::Table;
+use tracing::field::{Field, Visit};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
 
 /// Options about the log. They can also be set in the member's file.
 #[derive(Args, Debug, Default)]
@@ -32,7 +40,7 @@ const LEVEL: &str = "log-level";
 const AUDIT: &str = "audit-log";
 
 /// Names of the severities.
-const LEVELS: [(Level, &str); 3] = [(Level::Error, "error"), (Level::Warn, "warn"), (Level::Info, "info")];
+const LEVELS: [(Level, &str); 3] = [(Level::ERROR, "error"), (Level::WARN, "warn"), (Level::INFO, "info")];
 
 impl LogOptions {
     /// Moves the options of the file that are about the log out of its table. Those given here override them.
@@ -74,7 +82,7 @@ impl Logger {
             }
         };
         let level = match options.log_level.as_deref() {
-            None => Level::Info,
+            None => Level::INFO,
             Some(text) => match LEVELS.iter().find(|(_, name)| *name == text) {
                 Some((level, _)) => *level,
                 None => {
@@ -94,20 +102,37 @@ impl Logger {
         })
     }
 
-    /// Writes a message. The severity filters only the log, not the audit log.
-    pub fn write(&self, message: &LogMessage<'_>) {
-        if let (Some(audit), Some(file)) = (message.audit, &self.audit) {
-            let line = self.audit_line(audit);
-            let written = file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
-            if let Err(error) = written {
-                self.say(Level::Error, &format!("cannot write the audit log: {error}"));
-            }
-        }
-        self.say(message.level, message.text);
+    /// Makes this the log of the process, also for the state engine's libraries, which use the crate `log`.
+    ///
+    /// Nothing else of any dependency is logged, because such messages can contain requests and passwords.
+    pub fn install(self: &Arc<Self>) {
+        let targets = Targets::new()
+            .with_targets([("synod", Level::INFO), (AUDIT_TARGET, Level::INFO)])
+            .with_targets([("fjall", Level::WARN), ("lsm_tree", Level::WARN)])
+            // The events of `log` pass this filter twice: with their own target, and then with this one.
+            .with_target("log", Level::WARN);
+        tracing_subscriber::registry().with(targets).with(Events(Arc::clone(self))).init();
     }
 
-    /// Writes a line of this program, rather than of the member.
-    pub fn say(&self, level: Level, text: &str) {
+    /// Writes an event. The severity filters only the log, not the audit log.
+    fn write(&self, event: &Event<'_>) {
+        let mut fields = Fields::default();
+        event.record(&mut fields);
+        if let Some(file) = self.audit.as_ref().filter(|_| event.metadata().target() == AUDIT_TARGET) {
+            let line = self.audit_line(&fields);
+            let written = file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
+            if let Err(error) = written {
+                self.say(Level::ERROR, &format!("cannot write the audit log: {error}"));
+            }
+        }
+        let (level, text) = (*event.metadata().level(), fields.get("message").unwrap_or_default());
+        match fields.get("log.target") {
+            Some(module) => self.say(level, &format!("{module}: {text}")),
+            None => self.say(level, text),
+        }
+    }
+
+    fn say(&self, level: Level, text: &str) {
         if level > self.level {
             return;
         }
@@ -116,7 +141,7 @@ impl Logger {
         let lost = self.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let why = format!("{lost} log messages were lost, because standard error was blocked");
-            lines.insert_str(0, &self.line(Level::Warn, &why));
+            lines.insert_str(0, &self.line(Level::WARN, &why));
         }
         if self.output.send(lines.into_bytes()).is_err() {
             self.lost.fetch_add(lost + 1, Ordering::Relaxed);
@@ -133,7 +158,7 @@ impl Logger {
 
     /// Returns a failure without its text if the text was written to the log.
     pub fn report(&self, failure: Failure) -> Failure {
-        self.say(Level::Error, failure.text());
+        self.say(Level::ERROR, failure.text());
         failure.without_text()
     }
 
@@ -153,11 +178,41 @@ impl Logger {
         format!("{} {:5} {member}: {text}\n", now(), name.to_uppercase())
     }
 
-    fn audit_line(&self, audit: &Audit) -> String {
-        let result = audit.error.as_deref().unwrap_or("ok");
-        let line = json!({"time": now(), "member": self.member, "client": audit.client,
-            "user": audit.user, "action": audit.action, "target": audit.target, "result": result});
+    fn audit_line(&self, audit: &Fields) -> String {
+        let [client, user, action, target, error] =
+            ["client", "user", "action", "target", "error"].map(|name| audit.get(name));
+        let line = json!({"time": now(), "member": self.member, "client": client,
+            "user": user, "action": action, "target": target, "result": error.unwrap_or("ok")});
         format!("{line}\n")
+    }
+}
+
+/// Passes events to the log.
+struct Events(Arc<Logger>);
+
+impl<S: Subscriber> Layer<S> for Events {
+    fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
+        self.0.write(event);
+    }
+}
+
+/// The fields of an event, as text.
+#[derive(Default)]
+struct Fields(BTreeMap<&'static str, String>);
+
+impl Fields {
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+}
+
+impl Visit for Fields {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.0.insert(field.name(), value.to_owned());
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.0.insert(field.name(), format!("{value:?}"));
     }
 }
 
@@ -195,11 +250,11 @@ mod tests {
 
     #[test]
     fn a_line_has_time_severity_and_member() {
-        let line = logger("text", "info").expect("valid").line(Level::Warn, "two\nlines \x1b[31m");
+        let line = logger("text", "info").expect("valid").line(Level::WARN, "two\nlines \x1b[31m");
         let (time, rest) = line.split_once(' ').expect("a time");
         assert!(humantime::parse_rfc3339(time).is_ok() && time.len() == 24, "{line}");
         assert_eq!(rest, "WARN  n1: two lines  [31m\n");
-        let line = logger("json", "info").expect("valid").line(Level::Info, "two\nlines");
+        let line = logger("json", "info").expect("valid").line(Level::INFO, "two\nlines");
         let parsed: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!((&parsed["level"], &parsed["message"]), (&json!("info"), &json!("two\nlines")));
         assert_eq!(line.lines().count(), 1);

@@ -4,11 +4,11 @@
 //! start from scratch, because it would forget acknowledged updates. The first line names the format. Each
 //! further line is a keyspace's id.
 
-use crate::disk::sync_directory;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use synod_replica::spaces::SpaceId;
+use synod_storage::sync_directory;
 
 const FORMAT: &str = "synod-keyspaces 1";
 pub(super) const FILE: &str = "KEYSPACES";

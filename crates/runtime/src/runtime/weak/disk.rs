@@ -1,13 +1,11 @@
 //! The thread that writes and syncs the logs of all weak keyspaces.
 
-use crate::disk::{FileDisk, sync_directory};
 use litemap::LiteMap;
-use std::fs;
-use std::io;
 use std::path::PathBuf;
-use std::thread;
+use std::{fs, io, thread};
 use synod_replica::spaces::SpaceId;
 use synod_replica::{DiskCommand, DiskReply};
+use synod_storage::{FileDisk, sync_directory};
 use tokio::sync::mpsc;
 
 /// Reply to a disk command of a keyspace's log.

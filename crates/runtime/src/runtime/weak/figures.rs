@@ -1,7 +1,7 @@
 //! Metrics of weak keyspaces, for `GET /status` and `GET /metrics`.
 
 use super::host::{Hosted, Weak};
-use crate::base::{MetricType, Metrics};
+use crate::metrics::{MetricType, Metrics};
 use serde_json::{Map, Value, json};
 use synod_protocols::weak::ReplicaStatus;
 use synod_replica::spaces::SpaceId;

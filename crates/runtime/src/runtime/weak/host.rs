@@ -6,9 +6,9 @@ use super::queues::Queues;
 use super::replica::{Happening, Replica, told_ticket};
 use super::wall::Wall;
 use super::{TIMING, WeakError};
-use crate::base::keys::random_number;
-use crate::base::{Error, Settings};
-use crate::disk::{FileDisk, sync_directory};
+use crate::Error;
+use crate::config::Settings;
+use crate::keys::random_number;
 use crate::runtime::events::Events;
 use crate::transport::Link;
 use litemap::LiteMap;
@@ -24,6 +24,7 @@ use synod_replica::spaces::{Registry, Space, SpaceId};
 use synod_replica::{
     Blank, DiskFault, Report, StartError, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes,
 };
+use synod_storage::{FileDisk, sync_directory};
 use tokio::sync::{mpsc, oneshot};
 
 /// Ticket of the member's own requests, whose answers nobody waits for.
@@ -264,7 +265,7 @@ impl Weak {
         });
         let mut disk = FileDisk::open(directory.clone());
         let mut out = WeakOutbox::default();
-        let fault = |error: io::Error| StartError::Disk(crate::disk::fault("allocating space for")(error));
+        let fault = |error: io::Error| StartError::Disk(synod_storage::fault("allocating space for")(error));
         let started =
             made.map_err(fault).and_then(|()| Replica::start(space, config, &mut disk, now, &mut out));
         let replica = match started {

@@ -120,13 +120,13 @@ async fn ask<S: Service>(
         if !weak.hosted.contains_key(&space.id) {
             return Err(WeakError::NotHere);
         }
-        if weak.waiting.len() >= member.config.requests_max {
+        if weak.waiting.len() >= member.settings.requests_max {
             return Err(WeakError::Refused(Refusal::Busy));
         }
         weak.wait(Waiting { space: space.id, tell })
     };
     member.tell(Event::Weak { space: space.id, request: request(ticket) });
-    match timeout(member.config.request_timeout, told).await {
+    match timeout(member.settings.request_timeout, told).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) => Err(WeakError::TimedOut),
         Err(_) => {

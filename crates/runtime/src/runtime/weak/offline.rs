@@ -1,9 +1,8 @@
 //! Logs of weak keyspaces in the data directory of a new cluster's only member, before its first start.
 
 use super::begun::{self, BegunKeyspaces};
-use crate::base::Error;
-use crate::base::keys::random_number;
-use crate::disk::{FileDisk, sync_directory};
+use crate::Error;
+use crate::keys::random_number;
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -12,6 +11,7 @@ use synod_protocols::NodeId;
 use synod_protocols::weak::Contents;
 use synod_replica::spaces::{Registry, Space};
 use synod_replica::{ClusterId, WeakLog};
+use synod_storage::{FileDisk, sync_directory};
 
 /// Writes the log of a complete replica into a data directory, durably.
 pub fn create_log(

@@ -1,10 +1,10 @@
 //! Replica of a weak keyspace, causal or eventual.
 
-use crate::disk::FileDisk;
 use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Refusal, Request, WeakReplica};
 use synod_protocols::{Input, LinkSession, NodeId, Time};
 use synod_replica::spaces::{Model, Space};
 use synod_replica::{DiskReply, StartError, WeakFigures, WeakNode, WeakNodeConfig, WeakOutbox};
+use synod_storage::FileDisk;
 
 /// A causal or eventual replica.
 #[derive(Debug)]

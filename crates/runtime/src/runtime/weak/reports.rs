@@ -3,7 +3,7 @@
 //! No further messages are needed: each replica sends its digest to all others in every round of gossip.
 
 use super::host::{Hosted, Weak};
-use crate::base::clock;
+use crate::os::clock;
 use crate::runtime::{Core, Runtime, Service};
 use std::time::Duration;
 use synod_protocols::weak::{CausalContext, ReplicaStatus};

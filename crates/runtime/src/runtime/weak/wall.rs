@@ -1,6 +1,6 @@
 //! Wall clock for weak replicas, as an offset: the wall time at which the monotonic clock was zero.
 
-use crate::base::clock;
+use crate::os::clock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_protocols::Time;
 use synod_protocols::weak::WallTime;

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use synod_etcd::Refusal;
-use synod_runtime::base::clock;
+use synod_runtime::os::clock;
 
 /// Maximum number of passwords that a member remembers. It forgets all of them at this number.
 const VERIFIED_MAX: usize = 100_000;

@@ -32,7 +32,8 @@ use synod_replica::identity::Digits;
 use synod_replica::kv::{AnyMap, MemoryState};
 use synod_replica::metadata::Metadata;
 use synod_replica::spaces::SpacesMachine;
-use synod_runtime::base::{Error, MemberAddress, PROTOCOLS};
+use synod_runtime::Error;
+use synod_runtime::config::{MemberAddress, PROTOCOLS};
 
 const SECTOR_BYTES: u64 = 512;
 pub(super) const HASH_BYTES: u64 = 32;

@@ -1,5 +1,6 @@
 //! Data directory of a new cluster's first member, with the state from a backup.
 
+use crate::config::Config;
 use crate::etcd::Machine;
 use crate::etcd::draft::{Draft, Persisted, close_state};
 use std::path::{Path, PathBuf};
@@ -9,9 +10,10 @@ use synod_replica::identity::{Admission, Charter, Identity, LogState, MemberReco
 use synod_replica::metadata::Metadata;
 use synod_replica::spaces::Space;
 use synod_replica::{ClusterId, LogProtocol, found_alone};
-use synod_runtime::base::{Config, Error, MemberAddress, keys};
-use synod_runtime::disk::create_private;
+use synod_runtime::config::MemberAddress;
 use synod_runtime::runtime::weak;
+use synod_runtime::{Error, keys};
+use synod_storage::create_private;
 
 /// Id of the new cluster's first member.
 pub(super) const MEMBER: NodeId = NodeId(1);

@@ -12,7 +12,8 @@ use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::processes::{Unfinished, detach};
 use synod_replica::spaces::SpacesMachine;
 use synod_replica::{LogProtocol, StateMachine, Stored, skip_member_ids};
-use synod_runtime::base::{Error, MemberAddress};
+use synod_runtime::Error;
+use synod_runtime::config::MemberAddress;
 
 /// Description of a snapshot file that is intact.
 #[derive(Clone, Debug, PartialEq, Eq)]

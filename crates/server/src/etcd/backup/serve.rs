@@ -25,9 +25,9 @@ use synod_etcd::{Code, Refusal};
 use synod_replica::disk_space::Reserve;
 use synod_replica::spaces::Query;
 use synod_replica::{Part, Request, StateMachine};
-use synod_runtime::base::spawn_local;
-use synod_runtime::disk::{self, InFiles};
 use synod_runtime::runtime::weak;
+use synod_runtime::task::spawn_local;
+use synod_storage::state::InFiles;
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant, interval_at, timeout};
@@ -39,7 +39,7 @@ const BLOBS_MAX: usize = 2;
 /// Interval of messages while the file is being written. They show the client that the member works.
 const PULSE: Duration = Duration::from_millis(500);
 /// Maximum number of snapshots that a member sends at a time. More are refused. Each keeps old data on disk,
-/// and up to two layers of the state in memory.
+/// and up to two memtables of the state in memory.
 const SNAPSHOTS_MAX: usize = 2;
 
 thread_local! {
@@ -240,7 +240,7 @@ fn write_and_send(
         }
         // A backup may use half of the reserve, so that it is possible before keys are deleted. If the space
         // cannot be measured, a full disk is noticed by the next write.
-        match disk::measure(directory, 0) {
+        match synod_storage::measure(directory, 0) {
             Ok(space) if space.free < space.limit(reserve) / 2 => {
                 Err(io::Error::new(ErrorKind::StorageFull, "the disk is almost full"))
             }

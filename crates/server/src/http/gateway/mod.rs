@@ -19,7 +19,7 @@ use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
 use std::rc::Rc;
 use synod_etcd::{Code, Refusal};
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc;
 
 /// Maximum number of lines of a streamed response that wait for the client. The gRPC call waits when it is

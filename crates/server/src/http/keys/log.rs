@@ -7,6 +7,7 @@ use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
 use crate::etcd::session::{SessionError, WAIT};
 use crate::etcd::{AskError, Member};
+use crate::text;
 use crate::transactions::{Branch, HostedError, RouteChoice, TIMEOUT_MAX, Transactions, Work};
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
@@ -21,7 +22,6 @@ use synod_replica::ClientError;
 use synod_replica::kv::KvError;
 use synod_replica::processes::coordinator_of;
 use synod_replica::spaces::{Model, Space, SpacesMachine, Visible};
-use synod_runtime::base::text;
 use tokio::time::Instant;
 
 /// The keys that a read covers.

@@ -23,7 +23,7 @@ use http::StatusCode;
 use synod_etcd::proto::authpb::permission::Type;
 use synod_protocols::weak::Kind;
 use synod_replica::spaces::{LIST_BYTES_MAX, Model, Space};
-use synod_runtime::base::clock;
+use synod_runtime::os::clock;
 use watched::Does;
 
 /// Maximum length of a key, in bytes.

@@ -4,6 +4,7 @@
 use super::super::{Call, leader, level};
 use super::write::{Change, KeyWrite};
 use crate::etcd::Member;
+use crate::text;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
 use synod_protocols::weak::Kind;
 use synod_replica::spaces::{Model, Space};
-use synod_runtime::base::{clock, text};
+use synod_runtime::os::clock;
 
 /// Maximum length of a key or value in an event, in bytes. Longer ones are shown as their beginning and a
 /// hash.

@@ -6,6 +6,7 @@ use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List};
 use crate::etcd::Member;
 use crate::etcd::session::{Seal, SessionError};
+use crate::text;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -15,7 +16,6 @@ use synod_protocols::Wire;
 use synod_protocols::weak::token::open;
 use synod_protocols::weak::{Content as Held, KeyspaceId, Kind, Name, Refusal, Write};
 use synod_replica::spaces::{Model, Space};
-use synod_runtime::base::text;
 use synod_runtime::runtime::weak::{self, WeakError};
 
 /// A request's session, if its keyspace has sessions.

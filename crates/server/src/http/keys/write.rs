@@ -4,6 +4,7 @@ use super::super::level::bad_request;
 use super::super::{Call, session_text};
 use super::{BATCH_MAX, checked_key};
 use crate::etcd::Member;
+use crate::text;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
 use http::StatusCode;
@@ -11,7 +12,6 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use synod_protocols::Wire;
 use synod_protocols::weak::{Dot, Kind};
-use synod_runtime::base::text;
 
 /// A write to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]

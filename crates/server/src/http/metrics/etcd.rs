@@ -4,7 +4,8 @@
 use crate::etcd::Member;
 use crate::etcd::api::{VERSION, is_learning};
 use crate::transport::Clients;
-use synod_runtime::base::{MetricType, Metrics, resident_bytes};
+use synod_runtime::metrics::{MetricType, Metrics};
+use synod_runtime::os::resident_bytes;
 
 /// Adds the metrics. `disk_bytes` are the size of the state's files, and the part of it that holds data.
 pub(super) fn write(member: &Member, disk_bytes: (u64, u64), out: &mut Metrics) {

@@ -2,7 +2,8 @@
 
 use crate::etcd::Member;
 use std::time::Duration;
-use synod_runtime::base::{MetricType, Metrics, ThreadTimes, thread_times};
+use synod_runtime::metrics::{MetricType, Metrics};
+use synod_runtime::os::{ThreadTimes, thread_times};
 
 pub(super) fn write(member: &Member, out: &mut Metrics) {
     let counters = &member.counters;

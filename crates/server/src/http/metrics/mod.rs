@@ -7,9 +7,9 @@ use crate::etcd::Member;
 use crate::etcd::api::disk_bytes;
 use synod_etcd::RECENT_BYTES_MAX;
 use synod_protocols::log::LogLimits;
-use synod_runtime::base::{MetricType, Metrics};
-use synod_runtime::disk::InFiles;
+use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::transport::Link;
+use synod_storage::state::InFiles;
 
 /// Returns all metrics in Prometheus' text format.
 pub(super) fn text(member: &Member) -> String {

@@ -13,7 +13,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_etcd::Refusal;
-use synod_runtime::base::spawn_local;
+use synod_runtime::task::spawn_local;
 use tokio::time::sleep;
 
 /// Time between two attempts to add a message to the unread answers, while there are too many of them.

@@ -4,6 +4,7 @@
 
 pub mod certificates;
 pub mod keyspaces;
+pub mod log;
 pub mod processes;
 pub mod streams;
 
@@ -139,10 +140,7 @@ impl Cluster {
 
     pub fn try_up(&mut self, i: usize) -> Result<(), Error> {
         let server = once_ports_are_free(|| {
-            let (lines, name) = (Arc::clone(&self.lines), self.configs[i].name.clone());
-            Server::start_with_log(self.configs[i].clone(), move |message| {
-                lines.lock().expect("no test panics here").push(format!("{name}: {message}"));
-            })
+            log::logging_to(&self.lines, &self.configs[i].name, || Server::start(self.configs[i].clone()))
         });
         self.servers[i] = Some(server?);
         Ok(())

@@ -79,7 +79,7 @@ impl ValueFile {
         let file = File::open(&self.path)?;
         file.read_exact_at(value, offset)?;
         // Clients may use three quarters of the limit.
-        let open_max = OPEN_FILES_MAX.min(crate::base::file_limit() / 16);
+        let open_max = OPEN_FILES_MAX.min(crate::files::file_limit() / 16);
         if OPEN_FILES.load(Ordering::Relaxed) < open_max && self.open.set(file).is_ok() {
             OPEN_FILES.fetch_add(1, Ordering::Relaxed);
         }

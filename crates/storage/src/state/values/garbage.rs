@@ -37,8 +37,8 @@ pub(super) fn select(files: &[&Descriptor], room: u64) -> Range<usize> {
 }
 
 fn is_candidate(file: &Descriptor) -> bool {
-    // A compaction of the history removes values from all files, over several layers. Values that are copied
-    // meanwhile would soon be garbage too.
+    // A compaction of the history removes values from all files, over several memtables. Values that are
+    // copied meanwhile would soon be garbage too.
     let is_shrinking = file.earlier_bytes - file.live_bytes > file.bytes / 64;
     !is_shrinking && (file.live_bytes <= file.bytes / 2 || file.bytes < SMALL_BYTES)
 }
@@ -47,7 +47,7 @@ fn is_candidate(file: &Descriptor) -> bool {
 mod tests {
     use super::*;
 
-    /// Selects among files with these sizes in KiB: in all, before the latest layer, and now.
+    /// Selects among files with these sizes in KiB: in all, before the latest memtable, and now.
     fn selected(sizes: &[[u64; 3]]) -> Vec<usize> {
         let describe = |sizes: &[u64; 3]| {
             let [bytes, earlier_bytes, live_bytes] = sizes.map(|size| size << 10);

@@ -41,7 +41,7 @@ pub(super) struct Descriptor {
     pub(super) last: Bytes,
     /// A bit for each value, which is set if it is removed. Zeros at the end are left out.
     pub(super) removed: Arc<Vec<u8>>,
-    /// `live_bytes` before the latest layer. It is not stored.
+    /// `live_bytes` before the latest memtable. It is not stored.
     pub(super) earlier_bytes: u64,
 }
 

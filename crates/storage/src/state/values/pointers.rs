@@ -1,9 +1,9 @@
 //! Conversion of value files from the first format, in which the tree had a pointer for each value.
 //!
-//! The values of each file are stored again, like a layer. Then a second run removes its pointers and its
+//! The values of each file are stored again, like a memtable. Then a second run removes its pointers and its
 //! descriptor. After a crash between the two, the same values are stored once more.
 
-use super::super::{Layer, StateError};
+use super::super::{Memtable, StateError};
 use super::file::{Pointer, ValueFile, damaged};
 use super::{RESERVED, ValueFiles};
 use bytes::Bytes;
@@ -48,20 +48,20 @@ pub(super) fn convert(old: OldFile, tree: &Keyspace, files: &mut ValueFiles) -> 
             (reader.varint("a file")?, reader.varint("an offset")?, reader.varint("a length")?);
         Ok((file, Pointer { offset, len, checksum: u32::from_le_bytes(reader.array("a checksum")?) }))
     };
-    let mut layer = Layer::default();
+    let mut memtable = Memtable::default();
     for pair in tree.range(&old.keys.0[..]..=&old.keys.1[..]) {
         let (key, pointer) = pair.into_inner()?;
         match decode(pointer.into()) {
             Ok((file, _)) if file != old.number => {}
             Ok((_, pointer)) if pointer.offset.saturating_add(pointer.len) <= old.bytes => {
-                layer.write(&mut [(&key[..], Some(&old.file.read(&key, pointer)?[..]))].into_iter());
+                memtable.write(&mut [(&key[..], Some(&old.file.read(&key, pointer)?[..]))].into_iter());
             }
             _ => return Err(damaged(&old.file.path, "a pointer to it is invalid").into()),
         }
     }
-    files.store(tree, &layer, &|| {})?;
+    files.store(tree, &memtable, &|| {})?;
     let mut run = tree.start_ingestion()?;
-    layer.range(&[], None).try_for_each(|record| run.write_tombstone(record.key))?;
+    memtable.range(&[], None).try_for_each(|record| run.write_tombstone(record.key))?;
     run.write_tombstone([&[RESERVED][..], &old.number.to_be_bytes()].concat())?;
     run.finish()?;
     old.file.set_needed(false);

@@ -18,7 +18,7 @@ fn value(number: u64) -> Bytes {
     number.to_be_bytes().repeat(VALUE_BYTES as usize / 8).into()
 }
 
-/// Stores one layer.
+/// Stores one memtable.
 fn store(map: &mut FileMap, put: Range<u64>, removed: Range<u64>) {
     let mut writes = WriteBatch::default();
     writes.put("m".into(), "1".into());
@@ -70,7 +70,7 @@ fn merges_do_not_copy_large_values() {
 }
 
 #[test]
-fn a_large_layer_has_several_files() {
+fn a_large_memtable_has_several_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path()).expect("opens");
     let count = FILE_BYTES / VALUE_BYTES + 10;
@@ -102,7 +102,7 @@ fn values_are_not_copied_while_a_slow_sweep_removes_them() {
     let mut map = open(directory.path()).expect("opens");
     store(&mut map, 0..100, 0..0);
     store(&mut map, 0..0, 0..60);
-    // Without a layer for twelve seconds, the storing thread checks if the member is idle.
+    // Without a memtable for twelve seconds, the flush thread checks if the member is idle.
     for number in 60..90 {
         let mut writes = WriteBatch::default();
         writes.remove(key(number));
@@ -188,7 +188,7 @@ fn a_damaged_value_is_neither_returned_nor_copied() {
     let error = map.get(&key(9)).expect_err("damaged").to_string();
     assert_eq!(error, format!("{} is damaged: the value at byte 9000 has a wrong checksum", file.display()));
     store(&mut map, 0..0, 0..8);
-    // The collection after this layer finds the damage. It ends before the next layer is stored.
+    // The collection after this memtable finds the damage. It ends before the next memtable is stored.
     store(&mut map, 0..0, 0..0);
     store(&mut map, 0..0, 0..0);
     assert_eq!(map.check().expect_err("damaged").to_string(), error);

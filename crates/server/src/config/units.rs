@@ -1,0 +1,91 @@
+//! Durations and sizes with units, as in flags and configuration files.
+
+use serde::{Deserialize, Deserializer};
+use std::fmt;
+use std::time::Duration;
+use synod_replica::disk_space::Reserve;
+
+/// Parses a duration: a number and `ns`, `us`, `ms`, `s`, `m` or `h`, as in `200ms` or `1.5s`.
+///
+/// # Errors
+/// A message with the expected syntax.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    const UNITS: [(&str, f64); 6] =
+        [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    let (number, unit) = split_unit(text);
+    UNITS
+        .iter()
+        .find(|(name, _)| *name == unit)
+        .and_then(|(_, factor)| Duration::try_from_secs_f64(number? * factor).ok())
+        .ok_or_else(|| format!("{text:?} is not a duration: write a number and a unit, such as 200ms or 5s"))
+}
+
+/// Parses a size in bytes: a number, alone or with `B`, `KiB`, `MiB`, `GiB`, `kB`, `MB` or `GB`, as in
+/// `64MiB`.
+///
+/// # Errors
+/// A message with the expected syntax.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    const UNITS: [(&str, u64); 8] = [
+        ("", 1),
+        ("B", 1),
+        ("KiB", 1 << 10),
+        ("MiB", 1 << 20),
+        ("GiB", 1 << 30),
+        ("kB", 1_000),
+        ("MB", 1_000_000),
+        ("GB", 1_000_000_000),
+    ];
+    let (number, unit) = split_unit(text);
+    UNITS
+        .iter()
+        .find(|(name, _)| *name == unit)
+        .zip(number)
+        .map(|((_, factor), number)| number * *factor as f64)
+        .filter(|bytes| *bytes >= 0.0 && *bytes < u64::MAX as f64)
+        .map(|bytes| bytes as u64)
+        .ok_or_else(|| format!("{text:?} is not a size: write a number and a unit, such as 64MiB"))
+}
+
+/// Parses a reserve: a size, as in `2GiB`, or a percentage of at most 50, as in `5%`.
+pub(super) fn parse_reserve(text: &str) -> Result<Reserve, String> {
+    let Some(percent) = text.trim().strip_suffix('%') else { return parse_size(text).map(Reserve::Bytes) };
+    let percent = percent.trim().parse::<u8>().ok().filter(|percent| *percent <= 50);
+    percent
+        .map(Reserve::Percent)
+        .ok_or_else(|| format!("{text:?} is not a reserve: write a size such as 2GiB, or 0% to 50%"))
+}
+
+fn split_unit(text: &str) -> (Option<f64>, &str) {
+    let text = text.trim();
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    (text[..end].parse().ok(), text[end..].trim())
+}
+
+pub(super) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    parse_duration(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+pub(super) fn reserve<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Reserve, D::Error> {
+    parse_reserve(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+pub(super) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    struct Size;
+    impl serde::de::Visitor<'_> for Size {
+        type Value = u64;
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a size, such as \"64MiB\" or a number of bytes")
+        }
+        fn visit_u64<E: serde::de::Error>(self, bytes: u64) -> Result<u64, E> {
+            Ok(bytes)
+        }
+        fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<u64, E> {
+            u64::try_from(bytes).map_err(|_| E::custom(format!("{bytes} is not a size")))
+        }
+        fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<u64, E> {
+            parse_size(text).map_err(E::custom)
+        }
+    }
+    deserializer.deserialize_any(Size)
+}
