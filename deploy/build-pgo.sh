@@ -3,7 +3,7 @@
 #
 #   bash deploy/build-pgo.sh [TARGET]
 #
-# It builds the profile `dist` with counters, runs typical work for about two minutes, and builds it again with the
+# It builds the program with counters, runs typical work for about two minutes, and builds it again with the
 # counts. TARGET must run on this machine, and is the compiler's own by default. The script needs
 # `llvm-profdata` of the compiler's LLVM version: `rustup component add llvm-tools` installs it.
 set -euo pipefail
@@ -25,7 +25,7 @@ read -r c1 c2 c3 p1 p2 p3 <<< "${PORTS:-12571 12572 12573 12581 12582 12583}"
 unset "${!SYNOD_@}"
 
 build() { # option of the compiler
-  CARGO_PROFILE_DIST_LTO=thin RUSTFLAGS=$1 \
+  CARGO_PROFILE_RELEASE_LTO=thin RUSTFLAGS=$1 \
     cargo build --release --locked --target "$target" --target-dir "$out"
 }
 

@@ -11,36 +11,41 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Allowed dependencies between the crates below the binary. All others are forbidden.
+/// Allowed dependencies of each crate on others of the workspace, without the prefix `synod-`. All others are
+/// forbidden. Only the command line may use any crate.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("synod-protocols", &[]),
-    ("synod-check", &[]),
-    ("synod-etcd", &[]),
-    ("synod-bench", &[]),
-    ("synod-origin", &[]),
-    ("synod-allocator", &[]),
-    ("synod-http", &[]),
-    ("synod-gateway", &["synod-etcd"]),
-    ("synod-postgres", &["synod-protocols"]),
-    ("synod-replica", &["synod-protocols", "synod-etcd"]),
-    ("synod-sim", &["synod-protocols", "synod-etcd", "synod-replica", "synod-check"]),
-    ("synod-runtime", &["synod-protocols", "synod-etcd", "synod-replica", "synod-origin", "synod-http"]),
+    ("protocols", &[]),
+    ("replica", &["protocols"]),
+    ("etcd", &["protocols", "replica"]),
+    ("keyspaces", &["protocols", "replica"]),
+    ("service", &["protocols", "replica", "etcd", "keyspaces"]),
+    ("storage", &["protocols", "replica"]),
+    ("runtime", &["protocols", "replica", "keyspaces", "storage"]),
+    ("embed", &["protocols", "replica", "storage", "runtime"]),
+    ("http", &[]),
+    ("postgres", &["protocols"]),
     (
-        "synod-server",
-        &[
-            "synod-runtime",
-            "synod-protocols",
-            "synod-etcd",
-            "synod-replica",
-            "synod-http",
-            "synod-gateway",
-            "synod-postgres",
-        ],
+        "server",
+        &["protocols", "replica", "etcd", "keyspaces", "service", "storage", "runtime", "http", "postgres"],
     ),
-    ("synod-lab", &["synod-sim", "synod-check", "synod-mutants", "synod-origin", "synod-http"]),
-    ("synod-mutants", &["synod-protocols"]),
-    ("synod-site", &["synod-lab"]),
+    ("check", &[]),
+    ("sim", &["protocols", "replica", "etcd", "keyspaces", "service", "check"]),
+    ("mutants", &["protocols"]),
+    ("lab", &["sim", "check", "mutants", "http"]),
+    ("site", &["lab"]),
+    ("bench", &[]),
+    ("launcher", &[]),
+    ("client", &["protocols", "etcd", "http", "server"]),
+    ("tools", &["protocols", "replica", "etcd", "server", "check", "lab", "bench", "launcher", "client"]),
+    ("skip", &[]),
+    ("browser", &["skip"]),
 ];
+
+/// Crates without I/O. The simulator links all of them.
+const PURE: [&str; 5] = ["protocols", "replica", "etcd", "keyspaces", "service"];
+
+/// Packages that a program with an embedded state machine does not need.
+const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "fjall"];
 
 /// Names that pure crates must not use outside their tests: clocks, sockets, files, threads, the environment,
 /// loggers, unordered collections and entropy.
@@ -84,15 +89,16 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the workspace exists")
 }
 
+fn cargo(arguments: &[&str]) -> String {
+    let output =
+        Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "cargo {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("cargo prints text")
+}
+
 fn metadata(arguments: &[&str]) -> Value {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--locked"])
-        .args(arguments)
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).expect("cargo prints JSON")
+    let text = cargo(&[&["metadata", "--format-version", "1", "--locked"], arguments].concat());
+    serde_json::from_str(&text).expect("cargo prints JSON")
 }
 
 fn text<'a>(value: &'a Value, field: &str) -> &'a str {
@@ -104,17 +110,40 @@ fn arrows_point_downwards_only() {
     let metadata = metadata(&["--no-deps"]);
     let allowed: BTreeMap<_, _> = ARROWS.iter().copied().collect();
     for package in metadata["packages"].as_array().expect("packages") {
-        let Some(allowed) = allowed.get(text(package, "name")) else { continue };
-        for dependency in package["dependencies"].as_array().expect("dependencies") {
-            let (name, production) = (text(dependency, "name"), dependency["kind"].as_str() != Some("dev"));
-            let ours = name == "synod" || name.starts_with("synod-");
-            assert!(
-                !(ours && production) || allowed.contains(&name),
-                "{} must not use {name}: see Crates in ARCHITECTURE.md",
-                text(package, "name")
-            );
+        let Some(own) = text(package, "name").strip_prefix("synod-") else { continue };
+        let allowed =
+            allowed.get(own).unwrap_or_else(|| panic!("add {own} to ARROWS and to ARCHITECTURE.md"));
+        let dependencies = package["dependencies"].as_array().expect("dependencies").iter();
+        let used: Vec<&str> = dependencies
+            .filter(|dependency| dependency["kind"].as_str() != Some("dev"))
+            .filter_map(|dependency| text(dependency, "name").strip_prefix("synod-"))
+            .collect();
+        for name in &used {
+            assert!(allowed.contains(name), "{own} must not use {name}: see Map in ARCHITECTURE.md");
         }
+        assert!(own != "sim" || PURE.iter().all(|name| used.contains(name)), "sim must run all of {PURE:?}");
     }
+}
+
+#[test]
+fn the_library_links_no_etcd_no_grpc_and_no_storage_engine() {
+    let tree =
+        cargo(&["tree", "--locked", "--package", "synod-embed", "--edges", "normal", "--prefix", "none"]);
+    let linked: Vec<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert!(linked.contains(&"synod-replica"), "{tree}");
+    for name in NOT_EMBEDDED {
+        assert!(!linked.contains(&name), "synod-embed links {name}: see `cargo tree --invert {name}`");
+    }
+}
+
+#[test]
+fn every_path_in_the_architecture_document_exists() {
+    let document = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the document");
+    let quoted = document.split('`').skip(1).step_by(2);
+    let paths: Vec<&str> = quoted.filter(|text| text.contains("/src/") && !text.contains(' ')).collect();
+    assert!(paths.len() > 30, "{paths:?}");
+    let missing: Vec<_> = paths.iter().filter(|path| !root().join("crates").join(path).exists()).collect();
+    assert!(missing.is_empty(), "{missing:?} are not below crates/");
 }
 
 /// Returns the lines of a source file without comments, and without the tests at its end.
@@ -168,7 +197,7 @@ fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
 
 #[test]
 fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
-    for name in ["protocols", "etcd", "replica"] {
+    for name in PURE {
         sources(&root().join("crates").join(name).join("src"), &mut |path, source| {
             if path.file_name().is_some_and(|f| f == "tests.rs") {
                 return;
@@ -188,12 +217,9 @@ fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
 }
 
 #[test]
-fn protocols_and_store_do_not_link_the_standard_library() {
-    for name in ["protocols"] {
-        let source =
-            std::fs::read_to_string(root().join("crates").join(name).join("src/lib.rs")).expect("lib.rs");
-        assert!(source.contains("#![no_std]"), "crates/{name} must be no_std");
-    }
+fn protocols_do_not_link_the_standard_library() {
+    let source = std::fs::read_to_string(root().join("crates/protocols/src/lib.rs")).expect("lib.rs");
+    assert!(source.contains("#![no_std]"), "crates/protocols must be no_std");
 }
 
 #[test]
