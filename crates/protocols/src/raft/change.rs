@@ -123,7 +123,7 @@ impl Raft {
 
     /// Handles a change of the configuration in effect.
     pub(super) fn note_membership(&mut self) {
-        (self.members_changed, self.steady) = (true, false);
+        self.members_changed = true;
         self.sync_progress();
     }
 }

@@ -96,7 +96,6 @@ impl Raft {
     /// Follows `leader`, if known, in `term`, which must not be below its own.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>, out: &mut Effects<Self>) {
         assert!(term >= self.hard.term, "a term never goes back");
-        self.steady = false;
         if term > self.hard.term {
             self.hard.term = term;
             self.hard.voted_for = None;

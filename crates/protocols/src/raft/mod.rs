@@ -53,7 +53,6 @@
 //! | `read`, `lease` | linearizable reads, by a round of messages or by a lease |
 //! | `leadership_transfer` | leadership transfer |
 //! | `recovery`, `repair` | recovery from the records on disk, and repair of a log that lost some |
-//! | `steady` | the checks that a step skips while nothing but the log changes |
 //! | `state` | state of leaders and candidates |
 //! | `disk`, `delivery` | appends to the disk, and delivery to the host |
 //! | `message`, `record` | encodings |
@@ -122,7 +121,6 @@ mod repair;
 mod replication;
 mod snapshot;
 mod state;
-mod steady;
 mod view;
 
 pub use message::{
@@ -206,8 +204,6 @@ pub struct Raft {
     transfer: Option<LeadershipTransfer>,
     /// Reads forwarded to the leader.
     forwarding: Forwarding,
-    /// Cached result of [`Raft::is_steady`]. Everything that may end the steady state clears it.
-    steady: bool,
     reported: Option<(Role, Term, Option<NodeId>)>,
     ignored: u64,
 }
@@ -256,22 +252,18 @@ impl Process for Raft {
         raft
     }
 
-    // Inlining saves a copy of each message.
-    #[inline(always)]
     fn step(&mut self, now: Time, input: Input<Self>, out: &mut Effects<Self>) {
         self.now = self.now.max(now);
         match input {
-            Input::Message { from, mut message } => {
-                if !self.steady || !self.on_steady_message(from, &mut message, out) {
-                    return self.on_input(Input::Message { from, message }, out);
-                }
-            }
-            Input::Request(LogRequest::Propose { ticket, commands }) => {
-                self.on_propose(ticket, commands, out)
-            }
-            input => return self.on_input(input, out),
+            Input::Message { from, message } => self.on_message(from, message, out),
+            Input::LinkUp { peer, .. } => self.on_link_up(peer, out),
+            Input::LinkDown { peer } => self.on_link_down(peer),
+            Input::Request(request) => self.on_request(request, out),
+            Input::Answer(answer) => self.on_answer(answer, out),
+            Input::StorageFault(fault) => self.on_storage_fault(fault, out),
+            Input::Timeout => self.on_timeout(out),
         }
-        self.end_step(out);
+        self.settle(out);
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -328,7 +320,6 @@ impl Raft {
             fetched_for: None,
             transfer: None,
             forwarding: Forwarding::default(),
-            steady: false,
             reported: None,
             ignored: 0,
             config,
@@ -364,21 +355,6 @@ impl Raft {
 
 /// Inputs.
 impl Raft {
-    /// Runs a step with all checks.
-    fn on_input(&mut self, input: Input<Self>, out: &mut Effects<Self>) {
-        self.steady = false;
-        match input {
-            Input::Message { from, message } => self.on_message(from, message, out),
-            Input::LinkUp { peer, .. } => self.on_link_up(peer, out),
-            Input::LinkDown { peer } => self.on_link_down(peer),
-            Input::Request(request) => self.on_request(request, out),
-            Input::Answer(answer) => self.on_answer(answer, out),
-            Input::StorageFault(fault) => self.on_storage_fault(fault, out),
-            Input::Timeout => self.on_timeout(out),
-        }
-        self.settle(out);
-    }
-
     fn on_message(&mut self, from: NodeId, message: Message, out: &mut Effects<Self>) {
         let to_itself = from == self.config.id;
         if to_itself {
@@ -507,7 +483,8 @@ impl Raft {
     /// changed.
     fn settle(&mut self, out: &mut Effects<Self>) {
         self.maybe_end_repair();
-        self.settle_log(out);
+        self.deliver(out);
+        self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
         if let State::Leader(leader) = &mut self.state {
             if core::mem::take(&mut leader.progress_stale) {
                 self.sync_progress();
@@ -534,12 +511,6 @@ impl Raft {
             // disks. A candidate's are not, but a crash ends its candidacy.
             out.event_early(LogEvent::Role { role, epoch: term.epoch(), leader });
         }
-        self.steady = self.is_steady();
-    }
-
-    fn settle_log(&mut self, out: &mut Effects<Self>) {
-        self.deliver(out);
-        self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
         assert!(
             self.delivery.delivered() <= self.log.committed() || self.hard.repairing,
             "only what is committed is delivered"
@@ -547,11 +518,9 @@ impl Raft {
     }
 
     /// Raises the commit index.
-    #[inline(always)]
     fn commit_to(&mut self, index: Index) {
         self.log.commit_to(index);
-        if !self.steady
-            && self.membership.commit_to(index)
+        if self.membership.commit_to(index)
             && let State::Leader(leader) = &mut self.state
         {
             // Peers that are only in an older configuration learn the new commit index before they are

@@ -74,7 +74,7 @@ impl Raft {
                 }
                 Sending::Pipeline if next > self.log.last() => return,
                 Sending::Pipeline if next < self.log.first_in_memory() => {
-                    (leader.catch_up_wanted, self.steady) = (true, false);
+                    leader.catch_up_wanted = true;
                     return;
                 }
                 Sending::Pipeline => {
@@ -254,10 +254,8 @@ impl Raft {
             self.maybe_renew_lease();
             self.maybe_confirm_round(out);
         }
-        if !self.steady {
-            self.maybe_advance_change(out);
-            self.maybe_hand_over(out);
-        }
+        self.maybe_advance_change(out);
+        self.maybe_hand_over(out);
     }
 
     /// Handles a failed consistency check: entries were lost, or the logs differ at `prev_index`.
@@ -299,10 +297,8 @@ impl Raft {
         for i in 0..self.progress().len() {
             self.maybe_push_commit(i, out);
         }
-        if !self.steady {
-            self.maybe_begin_round(out);
-            self.maybe_advance_change(out);
-        }
+        self.maybe_begin_round(out);
+        self.maybe_advance_change(out);
     }
 
     /// Returns the largest value that a quorum has reached, given this server's own value and a function for
@@ -412,12 +408,6 @@ impl Raft {
         self.become_follower(term, Some(leader), out);
         // The leader may change the log with which the fetched entries were compared.
         self.fetch = None;
-        self.note_contact();
-    }
-
-    /// Restarts the timers that wait for the leader.
-    #[inline]
-    pub(super) fn note_contact(&mut self) {
         self.loyalty.contact = Some(self.now);
         let promised_until = self.now + self.config.timing.election;
         self.loyalty.promised_until = self.loyalty.promised_until.max(promised_until);
