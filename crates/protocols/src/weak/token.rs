@@ -17,6 +17,7 @@ use crate::wire::{Reader, Wire, put_varint};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
+use siphasher::sip::SipHasher24;
 
 /// Maximum length of a token in bytes. A longer one is refused.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -147,41 +148,8 @@ pub fn open_as<T: Wire>(
     }
 }
 
-/// SipHash-2-4: a keyed hash with two rounds for each word and four at the end.
-fn siphash_2_4(key: [u64; 2], data: &[u8]) -> u64 {
-    let mut v = [
-        key[0] ^ 0x736f_6d65_7073_6575,
-        key[1] ^ 0x646f_7261_6e64_6f6d,
-        key[0] ^ 0x6c79_6765_6e65_7261,
-        key[1] ^ 0x7465_6462_7974_6573,
-    ];
-    let (words, rest) = data.as_chunks::<8>();
-    let mut last: Vec<u8> = rest.to_vec();
-    last.resize(7, 0);
-    last.push(data.len() as u8);
-    let last = last.as_chunks::<8>().0;
-    for word in words.iter().chain(last) {
-        let word = u64::from_le_bytes(*word);
-        v[3] ^= word;
-        (0..2).for_each(|_| round(&mut v));
-        v[0] ^= word;
-    }
-    v[2] ^= 0xFF;
-    (0..4).for_each(|_| round(&mut v));
-    v[0] ^ v[1] ^ v[2] ^ v[3]
-}
-
-fn round(v: &mut [u64; 4]) {
-    v[0] = v[0].wrapping_add(v[1]);
-    v[1] = v[1].rotate_left(13) ^ v[0];
-    v[0] = v[0].rotate_left(32);
-    v[2] = v[2].wrapping_add(v[3]);
-    v[3] = v[3].rotate_left(16) ^ v[2];
-    v[0] = v[0].wrapping_add(v[3]);
-    v[3] = v[3].rotate_left(21) ^ v[0];
-    v[2] = v[2].wrapping_add(v[1]);
-    v[1] = v[1].rotate_left(17) ^ v[2];
-    v[2] = v[2].rotate_left(32);
+fn siphash_2_4([first, second]: [u64; 2], data: &[u8]) -> u64 {
+    SipHasher24::new_with_keys(first, second).hash(data)
 }
 
 #[cfg(test)]
