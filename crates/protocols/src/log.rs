@@ -375,7 +375,8 @@ pub enum ChangeRefusal {
     WouldLoseQuorum,
     /// The member's current context is not the expected one.
     Changed(NodeId),
-    /// The change would leave no voter, or more members than the limit.
+    /// The change would leave no voter, or more members than the limit. Multi-Paxos also refuses ids from
+    /// [`ID_BOUND`](crate::ballot::ID_BOUND) on.
     Size,
     /// The transferee does not vote, is unreachable, or did not take over within an election timeout.
     CannotLead(NodeId),
@@ -402,9 +403,9 @@ impl fmt::Display for ChangeRefusal {
                  first",
             ),
             ChangeRefusal::Changed(id) => write!(f, "{id} was changed at the same time: try again"),
-            ChangeRefusal::Size => {
-                f.write_str("the cluster would have no voter, or more members than allowed")
-            }
+            ChangeRefusal::Size => f.write_str(
+                "the cluster would have no voter, or more members than allowed, or an id that is too high",
+            ),
             ChangeRefusal::CannotLead(id) => {
                 write!(
                     f,

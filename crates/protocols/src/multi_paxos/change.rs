@@ -30,7 +30,7 @@ use super::message::Message;
 use super::progress::Progress;
 use super::record::Value;
 use super::state::{Leader, State};
-use crate::ballot::Ballot;
+use crate::ballot::{Ballot, ID_BOUND};
 use crate::contract::Effects;
 use crate::fingerprint::Fingerprint;
 use crate::log::{ChangeRefusal, Index, LogEvent, MembershipChange, Payload, Refusal, Ticket};
@@ -72,6 +72,10 @@ impl MultiPaxos {
         }
         if self.transfer.is_some() || self.is_change_under_way() {
             return self.refuse(ticket, Refusal::Change(ChangeRefusal::InProgress), out);
+        }
+        if matches!(change, MembershipChange::Add { id, .. } if id.0 >= ID_BOUND) {
+            // This member could never start, because its ballots would not fit into an epoch.
+            return self.refuse(ticket, Refusal::Change(ChangeRefusal::Size), out);
         }
         match self.membership.current().plan(change, self.config.limits.members_max, self) {
             Plan::Append(next) => self.propose_configuration(&next, Some(ticket)),
