@@ -106,6 +106,17 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
         self.uncommitted_bytes
     }
 
+    /// Checks the order of the log's positions. A protocol calls it at the end of each step.
+    ///
+    /// # Panics
+    /// If the protocol has a bug. No message or record can cause that.
+    pub fn assert_invariants(&self) {
+        let log = self.base_index..=self.last();
+        assert!(log.contains(&self.committed), "the commit index is in the log");
+        assert!(log.contains(&self.stored), "the stored entries are in the log");
+        assert!(self.first_in_memory() > self.base_index, "no entry before the base is in memory");
+    }
+
     /// Records that this member's disk holds the log up to `index`. Returns true if that is new.
     pub fn store_to(&mut self, index: Index) -> bool {
         let news = index > self.stored && index <= self.last();

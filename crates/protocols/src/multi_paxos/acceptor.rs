@@ -159,6 +159,7 @@ impl MultiPaxos {
         assert!(!values.is_empty(), "something is accepted");
         let ballot = self.pledge.ballot;
         let first = self.upto.next();
+        assert!(first > self.log.chosen(), "a chosen value is never replaced");
         self.upto = Index(self.upto.0 + values.len() as u64);
         // Values at later slots were accepted under lower ballots and may have been chosen, so they stay.
         let kept = match self.upto < self.log.last() {

@@ -475,6 +475,8 @@ impl MultiPaxos {
         self.deliver(out);
         self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
         self.ask_for_catch_up(out);
+        assert!(self.pledge.ballot >= self.pledge_recorded.ballot, "the promised ballot never decreases");
+        assert!(self.log.base() <= self.log.chosen(), "a snapshot covers only chosen values");
         if self.pledge != self.pledge_recorded {
             // In the same step as the values that were accepted under it, so that they become durable
             // together.

@@ -491,6 +491,7 @@ impl Raft {
             }
             self.ask_for_catch_up(out);
         }
+        self.assert_invariants();
         if self.hard != self.hard_recorded {
             // In the same step as the votes and entries that depend on it, so that they become durable
             // together.
@@ -511,10 +512,27 @@ impl Raft {
             // disks. A candidate's are not, but a crash ends its candidacy.
             out.event_early(LogEvent::Role { role, epoch: term.epoch(), leader });
         }
+    }
+
+    /// Checks the state after a step, before any of its effects leaves. No message or record can violate
+    /// these invariants: only a bug can.
+    fn assert_invariants(&self) {
+        self.log.assert_invariants();
         assert!(
             self.delivery.delivered() <= self.log.committed() || self.hard.repairing,
-            "only what is committed is delivered"
+            "only committed entries are delivered"
         );
+        let (now, before) = (self.hard, self.hard_recorded);
+        assert!(now.term >= before.term, "the term never decreases");
+        if let (Some(vote), Some(recorded)) = (now.voted_for, before.voted_for) {
+            assert!(vote == recorded || now.term > before.term, "a server votes once in a term");
+        }
+        if let State::Leader(leader) = &self.state {
+            assert_eq!(self.leader, Some(self.config.id), "a leader follows nobody else");
+            assert_eq!(self.log.last_epoch(), now.term, "a leader's log ends with an entry of its term");
+            let is_in_log = leader.progress.iter().all(|peer| peer.matched <= self.log.last());
+            assert!(is_in_log, "peers have matched only entries that the leader has");
+        }
     }
 
     /// Raises the commit index.

@@ -44,6 +44,7 @@ impl Raft {
         payloads: impl Iterator<Item = Payload>,
         out: &mut Effects<Self>,
     ) {
+        assert!(self.is_leader(), "only a leader creates entries");
         let epoch = self.hard.term.epoch();
         self.append(payloads.map(|payload| Entry { epoch, payload }).collect(), out);
         for i in 0..self.progress().len() {
@@ -472,6 +473,7 @@ impl Raft {
 
     /// Removes `first` and all later entries, and reverts their configurations (section 4.1).
     pub(super) fn truncate(&mut self, first: Index) {
+        assert!(!self.is_leader(), "a leader never removes entries from its log");
         self.log.truncate(first);
         self.truncations += 1;
         if self.membership.truncate(first) {

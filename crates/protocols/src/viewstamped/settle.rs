@@ -19,6 +19,8 @@ impl Viewstamped {
         self.deliver(out);
         self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
         self.ask_for_catch_up(out);
+        self.log.assert_invariants();
+        assert!(self.views.view >= self.views_recorded.view, "the view-number never decreases");
         if self.views != self.views_recorded {
             // In the same step as the preceding entries and the messages that depend on it.
             out.record(Record::Views(self.views));

@@ -22,6 +22,8 @@ impl Zab {
         }
         self.maybe_end_transfer(out);
         self.ask_for_catch_up(out);
+        self.history.assert_invariants();
+        assert!(self.epochs.accepted >= self.epochs_recorded.accepted, "the accepted epoch never decreases");
         if self.epochs != self.epochs_recorded {
             // In the same step as everything that depends on it, so that they become durable together. It
             // comes after the entries of the step, so that not even a torn write contains a currentEpoch
