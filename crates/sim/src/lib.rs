@@ -11,7 +11,7 @@
 
 mod campaign;
 mod engine;
-mod judge;
+mod invariants;
 mod report;
 pub mod script;
 mod worlds;
@@ -20,7 +20,7 @@ pub use campaign::matrix::{Cell, Matrix};
 pub use campaign::{Campaign, CampaignReport, FAILURES_MAX, Failure, Progress, Shard, replay_command};
 pub use campaign::{costs, failover};
 pub use engine::MARKS_MAX;
-pub use judge::invariants::VIOLATIONS_MAX;
+pub use invariants::log::VIOLATIONS_MAX;
 pub use report::event::{Event, LOG_SHOWN, Lines, Mark, NoTrace, NodeState, Sink};
 pub use report::outcome::{Counts, Linearizable, Outcome, Verdict, Violation};
 pub use report::shrink::{Shrunk, broken, shrink};

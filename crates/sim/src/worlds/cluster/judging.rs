@@ -3,7 +3,7 @@
 use super::asking::Progress;
 use super::{World, coordination, watching};
 use crate::engine::Machines;
-use crate::judge::histories::{miscounted_put, outcome};
+use crate::invariants::histories::{miscounted_put, outcome};
 use crate::report::outcome::Outcome;
 use synod_protocols::log::Role;
 

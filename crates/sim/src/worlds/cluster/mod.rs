@@ -23,7 +23,7 @@ mod watching;
 
 use crate::engine::queue::Due;
 use crate::engine::{Flight, Machines, Run, member};
-use crate::judge::invariants::Checkers;
+use crate::invariants::log::Checkers;
 use crate::report::event::{Event, Sink};
 use crate::report::outcome::Outcome;
 use crate::script::Script;

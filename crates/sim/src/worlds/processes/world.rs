@@ -3,7 +3,7 @@
 use super::{Moment, Simulated, Simulation, Told};
 use crate::engine::hosts::id;
 use crate::engine::{Hosts, Machine, MachineInput, Machines, World, member};
-use crate::judge::invariants::VIOLATIONS_MAX;
+use crate::invariants::log::VIOLATIONS_MAX;
 use crate::report::event::{Event, NodeState, Sink};
 use crate::report::outcome::{Linearizable, Outcome, Verdict, Violation};
 use crate::script::dice::{Purpose, dice};

@@ -1,4 +1,4 @@
 //! The checks of a cluster. They see only what members and clients have done, and not how it was scheduled.
 
 pub(crate) mod histories;
-pub(crate) mod invariants;
+pub(crate) mod log;
