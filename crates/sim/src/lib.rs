@@ -24,6 +24,7 @@ pub use invariants::log::VIOLATIONS_MAX;
 pub use report::event::{Event, LOG_SHOWN, Lines, Mark, NoTrace, NodeState, Sink};
 pub use report::outcome::{Counts, Linearizable, Outcome, Verdict, Violation};
 pub use report::shrink::{Shrunk, broken, shrink};
+pub use report::situations::{Situation, Situations};
 pub use report::story::Story;
 pub use report::trace::{Facts, TRACE_BYTES_MAX, TRACE_EVENTS_MAX, TRACE_VERSION, Trace};
 pub use script::Script;

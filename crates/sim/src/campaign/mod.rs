@@ -7,8 +7,9 @@ pub(crate) mod matrix;
 
 use crate::report::event::NoTrace;
 use crate::report::outcome::{Counts, Linearizable, Outcome, Violation};
+use crate::report::situations::{Situation, Situations};
 use crate::script::swarm::{Swarm, swarm};
-use crate::worlds::cluster::run_world;
+use crate::worlds::cluster::{run_world, situations};
 use crate::worlds::{UnknownProtocol, protocol_named};
 use serde::Serialize;
 use std::ops::Range;
@@ -64,6 +65,12 @@ impl Campaign {
     /// Creates a campaign that runs all these seeds on one thread and does not stop at failures.
     pub fn new(swarm: Swarm, seeds: Range<u64>) -> Campaign {
         Campaign { swarm, seeds, shard: Shard { index: 1, count: 1 }, threads: 1, stop_at_first: false }
+    }
+
+    /// Returns the situations that a long campaign with these settings must reach. They need a cluster of at
+    /// least three members, and some hundred seeds.
+    pub fn situations(&self) -> Vec<Situation> {
+        situations::listed(self.swarm.only)
     }
 
     /// Returns the seeds of this shard: every `count`-th one.
@@ -196,6 +203,8 @@ pub struct CampaignReport {
     pub virtual_nanos: u128,
     /// Sums of all counters.
     pub counts: Counts,
+    /// Situations that the runs have reached.
+    pub situations: Situations,
     /// Number of histories whose linearizability check exceeded its limits.
     pub unknown: u64,
     /// Number of runs that violated a safety property.
@@ -211,6 +220,7 @@ impl CampaignReport {
         self.runs += 1;
         self.virtual_nanos += u128::from(outcome.script.until.0);
         self.counts.add(&outcome.counts);
+        self.situations.add(&outcome.situations);
         self.unknown += u64::from(outcome.verdict.linearizable == Linearizable::Unknown);
         self.unsafe_runs += u64::from(!outcome.verdict.safe);
         self.stalled_runs += u64::from(outcome.verdict.safe && !outcome.passed());

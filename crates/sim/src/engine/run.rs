@@ -6,6 +6,7 @@ use super::network::{Arrival, Fate, Network, Sent};
 use super::queue::Queue;
 use crate::report::event::{Event, Mark, Sink};
 use crate::report::outcome::Counts;
+use crate::report::situations::{Situation, Situations};
 use crate::script::{self, Script};
 use std::hash::Hasher;
 use synod_protocols::{Describe, Fingerprint};
@@ -24,6 +25,7 @@ pub(crate) struct Run<'a> {
     pub(crate) queue: Queue,
     pub(crate) network: Network,
     pub(crate) counts: Counts,
+    pub(crate) situations: Situations,
     pub(crate) digest: Fingerprint,
     pub(crate) marks: Vec<Mark>,
     /// True if the run has stopped early.
@@ -43,6 +45,7 @@ impl<'a> Run<'a> {
             queue: Queue::default(),
             network: Network::new(script, size),
             counts: Counts::default(),
+            situations: Situations::default(),
             digest: Fingerprint::new(),
             marks: Vec::new(),
             halted: false,
@@ -55,6 +58,11 @@ impl<'a> Run<'a> {
         self.digest.word(self.now << 4 ^ what);
         self.digest.word(a);
         self.digest.word(b);
+    }
+
+    /// Counts a situation.
+    pub(crate) fn reach(&mut self, situation: Situation) {
+        self.situations.reach(situation);
     }
 
     /// True if no more steps may be taken.

@@ -93,6 +93,7 @@ pub(crate) fn outcome(
         hash: run.digest.finish(),
         clients,
         counts: run.counts,
+        situations: run.situations,
         verdict: Verdict { safe, live, violations, linearizable, detail },
         marks: run.marks,
         history,

@@ -3,6 +3,7 @@
 pub(crate) mod event;
 pub(crate) mod outcome;
 pub(crate) mod shrink;
+pub(crate) mod situations;
 pub(crate) mod story;
 pub(crate) mod trace;
 

@@ -1,6 +1,7 @@
 //! The outcome of a run.
 
 use crate::report::event::Mark;
+use crate::report::situations::Situations;
 use crate::script::Script;
 use serde::Serialize;
 use std::fmt;
@@ -138,6 +139,8 @@ pub struct Outcome {
     pub clients: Vec<String>,
     /// Counters.
     pub counts: Counts,
+    /// Situations that the run has reached.
+    pub situations: Situations,
     /// Results of the checks.
     pub verdict: Verdict,
     /// Important events; at most [`crate::MARKS_MAX`].
@@ -164,7 +167,7 @@ impl Outcome {
 impl Serialize for Outcome {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeStruct;
-        let mut fields = serializer.serialize_struct("Outcome", 8)?;
+        let mut fields = serializer.serialize_struct("Outcome", 9)?;
         fields.serialize_field("protocol", &self.script.protocol)?;
         fields.serialize_field("nodes", &self.script.nodes)?;
         fields.serialize_field("seed", &self.script.seed)?;
@@ -172,6 +175,7 @@ impl Serialize for Outcome {
         fields.serialize_field("hash", &self.hash_text())?;
         fields.serialize_field("passed", &self.passed())?;
         fields.serialize_field("counts", &self.counts)?;
+        fields.serialize_field("situations", &self.situations)?;
         fields.serialize_field("verdict", &self.verdict)?;
         fields.end()
     }
@@ -210,6 +214,7 @@ impl fmt::Display for Outcome {
             writeln!(f, "  leases     {leased_reads} reads answered under a lease")?;
         }
         writeln!(f, "  clients    {operations} operations: {ok} done, {failed} failed, {unknown} unknown")?;
+        write!(f, "{}", self.situations)?;
         writeln!(f, "  hash       {}", self.hash_text())?;
         write!(f, "  verdict    {}", self.verdict.detail.replace('\n', "\n             "))?;
         for violation in &self.verdict.violations {

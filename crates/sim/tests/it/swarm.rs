@@ -1,11 +1,17 @@
 //! Random faults from seeds. Safety must always hold, and progress must return when the faults end.
 
-use synod_sim::{Campaign, CampaignReport, Span, Swarm};
+use synod_sim::{Campaign, CampaignReport, Fault, Span, Swarm};
 
 fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
-    let swarm = Swarm { nodes, until: Span::secs(4), ..Swarm::default() };
-    let mut campaign = Campaign::new(swarm, seeds);
-    campaign.threads = 2;
+    run(&settings(nodes, None, seeds))
+}
+
+fn settings(nodes: u8, only: Option<Fault>, seeds: std::ops::Range<u64>) -> Campaign {
+    let swarm = Swarm { nodes, only, until: Span::secs(4), ..Swarm::default() };
+    Campaign { threads: 2, ..Campaign::new(swarm, seeds) }
+}
+
+fn run(campaign: &Campaign) -> CampaignReport {
     let report = campaign.run(&|_| true).expect("the protocol is known");
     let failures: Vec<String> = report.failures.iter().map(|failure| failure.to_string()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -16,11 +22,22 @@ fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
 /// `.ci/nightly` runs 2,000 seeds for each protocol.
 #[test]
 fn five_members_keep_their_promises() {
-    let report = campaign(5, 0..100);
+    let campaign = settings(5, None, 0..100);
+    let report = run(&campaign);
+    assert_eq!(report.situations.missing(&campaign.situations()), [], "{}", report.situations);
     let counts = report.counts;
     // A campaign without enough events would prove nothing.
     assert!(counts.elections > 200 && counts.crashes > 200 && counts.commits > 10_000, "{counts:?}");
     assert!(counts.unknown > 25 && counts.refused > 5 && counts.lost > 5_000, "{counts:?}");
+}
+
+#[test]
+fn faults_that_a_plain_swarm_lacks_reach_their_situations() {
+    for fault in [Fault::Churn, Fault::Replaced, Fault::CutLog] {
+        let campaign = settings(3, Some(fault), 0..20);
+        let (listed, reached) = (campaign.situations(), run(&campaign).situations);
+        assert!(!listed.is_empty() && reached.missing(&listed).is_empty(), "{fault}:\n{reached}");
+    }
 }
 
 #[test]

@@ -20,8 +20,8 @@ use synod_client::progress::Progress;
 use synod_server::parse_duration;
 use synod_sim::script::{Mix, Progress as Expected, Workload};
 use synod_sim::{
-    Campaign, CampaignReport, Counts, Fault, Faults, NoTrace, Outcome, PROTOCOLS, Script, Shard, Sink, Span,
-    Swarm, Trace, swarm,
+    Campaign, CampaignReport, Counts, Fault, Faults, NoTrace, Outcome, PROTOCOLS, Script, Shard, Sink,
+    Situation, Span, Swarm, Trace, swarm,
 };
 
 pub const EXAMPLE: &str = "\
@@ -73,6 +73,9 @@ pub struct Sim {
     /// Continue after a failed run
     #[arg(long)]
     pub keep_going: bool,
+    /// Fail if the runs never reach a situation that their faults should cause; needs hundreds of seeds
+    #[arg(long, requires = "seeds")]
+    pub all_situations: bool,
     /// Number of threads [default: the number of cores]
     #[arg(long, value_name = "NUMBER")]
     pub threads: Option<usize>,
@@ -296,10 +299,14 @@ fn campaign(options: &Sim, count: u64) -> Done {
     drop(bar);
     let report = report.map_err(|e| Failure::Usage(e.to_string()))?;
     let seconds = start.elapsed().as_secs_f64();
+    let missing = report.situations.missing(&campaign.situations());
     if options.json {
-        println!("{}", json!({"report": report, "seconds": seconds, "threads": campaign.threads}));
+        println!(
+            "{}",
+            json!({"report": report, "missing": missing, "seconds": seconds, "threads": campaign.threads})
+        );
     } else {
-        print_campaign(&report);
+        print_campaign(&report, &missing);
         let (runs, steps) = (report.runs as f64 / seconds, report.counts.steps as f64 / seconds);
         println!(
             "  took       {seconds:.1} s on {} threads: {runs:.1} seeds and {steps:.0} steps per second",
@@ -309,19 +316,24 @@ fn campaign(options: &Sim, count: u64) -> Done {
             println!("  {}", page_line(&page_address(&failure.script, &failure.hash)));
         }
     }
-    match report.failures.len() {
-        0 => Ok(()),
-        n => Err(Failure::No(format!("{n} of {} runs violated a guarantee.", report.runs))),
+    match (report.failures.len(), missing.first()) {
+        (0, Some(situation)) if options.all_situations => Err(Failure::No(format!(
+            "No run reached the situation \"{situation}\". Use more seeds, or adapt the clients or faults."
+        ))),
+        (0, _) => Ok(()),
+        (n, _) => Err(Failure::No(format!("{n} of {} runs violated a guarantee.", report.runs))),
     }
 }
 
-fn print_campaign(report: &CampaignReport) {
+fn print_campaign(report: &CampaignReport, missing: &[Situation]) {
     let Counts { elections, commits, crashes, faults, operations, steps, .. } = report.counts;
     println!("{} seeds, {:.0} s of virtual time", report.runs, report.virtual_nanos as f64 / 1e9);
     println!(
         "  happened   {faults} faults, {crashes} crashes, {elections} elections, {commits} commits, \
          {operations} operations, {steps} steps"
     );
+    print!("{}", report.situations);
+    missing.iter().for_each(|situation| println!("  never      {situation}"));
     println!("  undecided  {} histories, whose check exceeded its limits", report.unknown);
     match report.failures.as_slice() {
         [] => println!("  verdict    all guarantees held"),

@@ -2,7 +2,7 @@
 
 use super::clients::{Ending, Machine, Who};
 use super::member::{Member, Membership, REQUEST_ELECTIONS};
-use super::{World, identity, leases, operator};
+use super::{World, identity, leases, operator, situations};
 use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
@@ -123,6 +123,9 @@ impl World<'_> {
             Ending::Unknown(_) => &mut self.run.counts.unknown,
         };
         *kind += 1;
+        if ending == Ending::Unknown("timeout") {
+            self.run.reach(situations::REQUEST_TIMED_OUT);
+        }
         self.clients.end(self.run.now, number, &ending);
         let mut digest = std::mem::take(&mut self.run.digest);
         digest.word(u64::from(number) << 8 | 12);

@@ -4,7 +4,7 @@
 //! [`Replica::judge`](synod_replica::Replica::judge). Here, queries about a blank directory and their answers take no
 //! time. The tests of `founding` deliver them in every order.
 
-use super::World;
+use super::{World, situations};
 use crate::engine::queue::Due;
 use crate::engine::{Machines, NEVER, member};
 use crate::report::event::Event;
@@ -91,6 +91,7 @@ impl World<'_> {
     /// Records that a member may not start or must stop.
     pub(super) fn refuse(&mut self, index: u8, why: &str) {
         self.run.counts.refused += 1;
+        self.run.reach(situations::START_REFUSED);
         let text = format!("n{} cannot start: {why}", index + 1);
         self.run.mark("fault", || format!("n{} is refused", index + 1));
         self.clients.note(self.run.now, &text);
@@ -141,6 +142,7 @@ impl World<'_> {
     /// Stops a member after a peer proved that its files lost data.
     pub(super) fn expel(&mut self, index: u8, why: &str) {
         if self.members[usize::from(index)].is_up() {
+            self.run.reach(situations::LOST_DATA_PROVED);
             self.crash(index);
             if let Some(identity) = &mut self.members[usize::from(index)].identity {
                 identity.log = LogState::Refused;

@@ -1,6 +1,6 @@
 //! Messages and disk commands of members.
 
-use super::World;
+use super::{World, situations};
 use crate::engine::member;
 use crate::engine::queue::Due;
 use crate::report::event::Event;
@@ -30,7 +30,14 @@ impl World<'_> {
     pub(super) fn issue(&mut self, index: u8, command: DiskCommand) {
         let bytes = match &command {
             DiskCommand::Append { bytes, sync, .. } => Some((bytes.len() as u64, *sync)),
-            DiskCommand::Read { .. } | DiskCommand::Remove { .. } => None,
+            DiskCommand::Read { .. } => {
+                self.run.reach(situations::LOG_READ_BACK);
+                None
+            }
+            DiskCommand::Remove { .. } => {
+                self.run.reach(situations::LOG_COMPACTED);
+                None
+            }
         };
         let mut records = Vec::new();
         let shows = self.run.shows;

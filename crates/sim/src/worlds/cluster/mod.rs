@@ -17,6 +17,7 @@ pub(crate) mod machine;
 pub(crate) mod member;
 mod operator;
 pub(crate) mod show;
+pub(crate) mod situations;
 #[cfg(test)]
 mod tests;
 mod watching;
@@ -35,7 +36,7 @@ use operator::Operator;
 use synod_check::history::Recorder;
 use synod_protocols::log::{LogStatus, Role, Ticket};
 use synod_protocols::{LinkSession, NodeId};
-use synod_replica::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage};
+use synod_replica::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage, StartError};
 use watching::Watching;
 
 /// The complete state of a simulated cluster.
@@ -206,12 +207,18 @@ impl<'a> World<'a> {
                     // existed.
                     self.checkers.on_wipe(index);
                     self.run.counts.damaged += 1;
+                    self.run.reach(situations::DAMAGED_LOG_OPENED);
                 }
                 self.checkers.on_start(self.run.now, index, node.process(), &status.log, applied);
                 self.checkers.on_state(self.run.now, index, applied.0, digest);
                 self.after(index);
             }
-            Err(error) => self.refuse(index, &error.to_string()),
+            Err(error) => {
+                if matches!(error, StartError::Damaged { .. }) {
+                    self.run.reach(situations::LOST_END_DETECTED);
+                }
+                self.refuse(index, &error.to_string());
+            }
         }
     }
 
@@ -222,6 +229,7 @@ impl<'a> World<'a> {
         self.disconnect(index);
         let sector = disk::SECTOR_BYTES as u64;
         if report.lost > 0 {
+            self.run.reach(situations::UNSYNCED_WRITE_LOST);
             self.run.show(&Event::Disk {
                 n: member(index),
                 op: "lost",
@@ -229,6 +237,7 @@ impl<'a> World<'a> {
             });
         }
         if report.torn > 0 {
+            self.run.reach(situations::WRITE_TORN);
             self.run.show(&Event::Disk {
                 n: member(index),
                 op: "torn",
@@ -362,8 +371,12 @@ impl<'a> World<'a> {
                     self.run.show(&Event::Commit { n: member(index), from, to });
                 }
                 Notice::Fatal(why) => fatal = Some(why),
-                Notice::DiskFull => self.run.show(&Event::Disk { n: member(index), op: "full", bytes: 0 }),
+                Notice::DiskFull => {
+                    self.run.reach(situations::DISK_FULL);
+                    self.run.show(&Event::Disk { n: member(index), op: "full", bytes: 0 });
+                }
                 Notice::Installed { point, .. } => {
+                    self.run.reach(situations::SNAPSHOT_INSTALLED);
                     self.checkers.on_installed(index, point.index.0);
                     self.run.mark("snapshot", || format!("n{} has got a snapshot", index + 1));
                 }
@@ -387,6 +400,10 @@ impl<'a> World<'a> {
         if self.checkers.elections > self.run.counts.elections {
             self.run.counts.elections = self.checkers.elections;
             self.leases.elected_at = self.run.now;
+            if self.checkers.elections > 1 && (0..self.size()).any(|at| !self.clients.open_at(at).is_empty())
+            {
+                self.run.reach(situations::LEADER_CHANGED_IN_REQUEST);
+            }
             if self.run.script.leases > 0 {
                 coordination::record_leader(&mut self.coordination, self.run.now, self.checkers.elections);
             }

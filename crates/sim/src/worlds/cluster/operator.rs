@@ -3,9 +3,9 @@
 //! It performs one change at a time. It repeats a request that was lost, timed out or temporarily refused,
 //! and sends it to the current leader.
 
-use super::World;
 use super::clients::Machine;
 use super::member::{Membership, record};
+use super::{World, situations};
 use crate::engine::Machines;
 use crate::engine::queue::Due;
 use crate::report::event::Event;
@@ -116,9 +116,7 @@ impl World<'_> {
             }
             Meaning::Done => {
                 self.run.counts.changes += 1;
-                if let OperatorChange::Remove(member) = change {
-                    self.members[usize::from(member.0 - 1)].membership = Membership::Removed;
-                }
+                self.on_change_done(change);
                 self.run.mark("members", || format!("{change}: done"));
                 format!("`{change}` is done")
             }
@@ -135,6 +133,25 @@ impl World<'_> {
         self.operator.tries = 0;
         // This runs within a member's step. The next request must be a separate step.
         self.run.queue.push(self.run.now, Due::Operator { attempt });
+    }
+
+    fn on_change_done(&mut self, change: OperatorChange) {
+        self.run.reach(match change {
+            OperatorChange::Add { .. } => situations::MEMBER_ADDED,
+            OperatorChange::Promote(_) => situations::LEARNER_PROMOTED,
+            OperatorChange::Remove(_) => situations::MEMBER_REMOVED,
+            OperatorChange::TransferLeadership(_) => situations::LEADERSHIP_TRANSFERRED,
+        });
+        let is_lost = |member: &super::Member| member.membership == Membership::Removed && !member.is_up();
+        match change {
+            OperatorChange::Remove(gone) => {
+                self.members[usize::from(gone.0 - 1)].membership = Membership::Removed
+            }
+            OperatorChange::Add { .. } if self.members.iter().any(is_lost) => {
+                self.run.reach(situations::MEMBER_REPLACED);
+            }
+            _ => {}
+        }
     }
 
     /// Returns all members, including learners and those being removed. The leader's membership counts, or

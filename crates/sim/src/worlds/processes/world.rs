@@ -185,6 +185,7 @@ impl<'a, P: Simulated, H: Machine<Request = P::Request, Event = P::Event>> Bench
             hash: run.digest.finish(),
             clients: vec![CLIENT.to_owned()],
             counts: run.counts,
+            situations: run.situations,
             verdict: Verdict {
                 safe: self.violations.is_empty(),
                 live: None,

@@ -1,0 +1,51 @@
+//! Situations that long campaigns of a cluster must reach.
+
+use crate::report::situations::{Situation, situations};
+use crate::script::swarm::Fault;
+
+situations! {
+    /// Situations of the log and its storage.
+    REPLICATION {
+        LEADER_CHANGED_IN_REQUEST = "leader changed with a request in flight",
+        REQUEST_TIMED_OUT = "request timed out",
+        LOG_COMPACTED = "log segment removed",
+        LOG_READ_BACK = "entries read back from disk",
+        SNAPSHOT_INSTALLED = "snapshot installed",
+        UNSYNCED_WRITE_LOST = "crash lost an unsynced write",
+        WRITE_TORN = "crash tore a write",
+        DAMAGED_LOG_OPENED = "member started with a damaged log",
+        START_REFUSED = "start refused",
+        DISK_FULL = "disk full",
+    }
+    /// Situations under the fault `members-change`.
+    MEMBERSHIP {
+        MEMBER_ADDED = "member added",
+        MEMBER_REMOVED = "member removed",
+        LEARNER_PROMOTED = "learner promoted",
+        LEADERSHIP_TRANSFERRED = "leadership transferred",
+    }
+    /// Situations under the fault `member-replaced`.
+    REPLACEMENT {
+        MEMBER_REPLACED = "member replaced",
+    }
+    /// Situations under the faults that give a member outdated files.
+    OUTDATED_FILES {
+        LOST_DATA_PROVED = "peer proved that a member lost data",
+    }
+    /// Situations under the fault `log-cut`.
+    TRUNCATION {
+        LOST_END_DETECTED = "member detected that its log lost its end",
+    }
+}
+
+/// Returns the situations that a long campaign with this fault must reach. `None` stands for all faults.
+pub(crate) fn listed(only: Option<Fault>) -> Vec<Situation> {
+    match only {
+        None => [REPLICATION].concat(),
+        Some(Fault::Churn) => MEMBERSHIP.to_vec(),
+        Some(Fault::Replaced) => REPLACEMENT.to_vec(),
+        Some(Fault::OldCopy | Fault::Twin) => OUTDATED_FILES.to_vec(),
+        Some(Fault::CutLog) => [OUTDATED_FILES, TRUNCATION].concat(),
+        Some(_) => Vec::new(),
+    }
+}
