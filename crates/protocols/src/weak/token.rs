@@ -14,7 +14,6 @@
 use super::dots::CausalContext;
 use super::{ClusterId, KeyspaceId};
 use crate::wire::{Reader, Wire, put_varint};
-use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
 use siphasher::sip::SipHasher24;
@@ -157,6 +156,7 @@ mod tests {
     use super::super::dots::{Dot, Origin};
     use super::*;
     use crate::types::{Incarnation, NodeId};
+    use alloc::vec::Vec;
 
     const SECRET: Secret = Secret([0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908]);
     const HERE: (ClusterId, KeyspaceId) = (ClusterId(7), KeyspaceId(2));
