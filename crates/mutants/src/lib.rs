@@ -5,9 +5,12 @@
 //! behaves like the real protocol. It runs wherever a [`ReplicatedLog`](synod_protocols::log::ReplicatedLog)
 //! does.
 //!
-//! The other files in `bugs/` are for this crate's tests, which must find each of these mistakes.
+//! The other files in `bugs/` are for this crate's tests, which must find each of these mistakes. Those in
+//! `service_bugs/` are mistakes outside the protocols, for the example of that name.
 
 extern crate alloc;
+
+pub mod patch;
 
 use std::cell::Cell;
 

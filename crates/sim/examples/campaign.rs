@@ -1,0 +1,55 @@
+//! Runs a named campaign up to its first failure: `campaign NAME FIRST_SEED SEEDS`.
+//!
+//! The search for planted bugs builds this program in a copy of the workspace, see
+//! `crates/mutants/examples/service_bugs.rs`. It reads the first line of a failure: `seed N: REASON`.
+
+use std::panic::catch_unwind;
+use std::process::ExitCode;
+use synod_sim::{Failure, Fault, NoTrace, PROTOCOLS, Span, Swarm, swarm};
+
+/// Runs one seed of a campaign. Returns the violation, with a summary in its first line.
+type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;
+
+/// Returns the campaign with this name. A name may end with a colon and the only kind of fault.
+fn campaign(name: &str) -> Option<Run> {
+    let (world, fault) = name.split_once(':').map_or((name, None), |(world, fault)| (world, Some(fault)));
+    match world {
+        "cluster" => {
+            let only = fault.map(str::parse).transpose().ok()?;
+            Some(Box::new(move |seed| cluster(seed, only)))
+        }
+        _ => None,
+    }
+}
+
+/// Runs a cluster of three members. The protocols take turns.
+fn cluster(seed: u64, only: Option<Fault>) -> Option<String> {
+    let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();
+    let common = Swarm { protocol, nodes: 3, until: Span::secs(4), only };
+    let outcome = synod_sim::run(&swarm(seed, &common), &mut NoTrace).expect("the protocol is known");
+    let Failure { violation, script, .. } = Failure::of(&common, &outcome)?;
+    Some(format!("{}: {}\n{outcome}\n{script}", violation.promise, violation.detail))
+}
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let parse = || {
+        let [name, first, count] = &arguments[..] else { return None };
+        Some((campaign(name)?, first.parse::<u64>().ok()?, count.parse::<u64>().ok()?))
+    };
+    let Some((run, first, count)) = parse() else {
+        eprintln!("Usage: campaign NAME FIRST_SEED SEEDS, with a name that the function `campaign` knows.");
+        return ExitCode::from(2);
+    };
+    for seed in first..first + count {
+        let failure = catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            Some(format!("panic: {}", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()))
+        });
+        if let Some(why) = failure {
+            println!("seed {seed}: {why}");
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
+}
