@@ -8,7 +8,8 @@ use prost::Message;
 use support::{Random, compact, crashes_etcd, delete_op, op, put, put_op, range, range_op, txn, txn_op};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::*;
-use synod_etcd::{Command, Limits, MemoryMap, Store, validate};
+use synod_etcd::{Command, Limits, Store, validate};
+use synod_replica::map::MemoryMap;
 
 fn main() {
     // Apply the requests to a store too, because most of them are interesting only near the current revision.

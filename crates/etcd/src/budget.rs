@@ -1,7 +1,5 @@
 //! Limits on the bytes that one command returns and deletes.
 
-use alloc::format;
-
 use crate::refusal::{Code, Refusal};
 
 /// Maximum size of the keys and values that one command may return, in bytes: 64 MiB. Each pair also counts

@@ -13,8 +13,6 @@
 //! | 7 | `LeaseBegin`, which no client sends |
 //! | 8 | `LeaseExpire`, which no client sends |
 
-use alloc::format;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 

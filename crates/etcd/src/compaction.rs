@@ -14,9 +14,8 @@
 //! versions do not wait for another sweep. A key that an earlier step has begun is judged by the compaction
 //! that started the sweep. A later one could remove a tombstone before versions that the earlier step kept.
 
-use alloc::vec::Vec;
-use core::mem;
-use core::ops::ControlFlow;
+use std::mem;
+use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -24,11 +23,11 @@ use crate::layout::{
     Record, Stamp, Sweep, VERSIONS, current_key, large_value_key, split_version_key, unescape_version_prefix,
     version_key,
 };
-use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use crate::refusal::{Error, Refusal};
 use crate::store::{OLD_VERSIONS, Store, VisitEntry, corrupt, header};
 use crate::values::with_large_value;
+use synod_replica::map::OrderedMap;
 
 /// Minimum number of entries in a step of the sweep. Each step has to find its position in the map first.
 const STEP_ENTRIES_MIN: usize = 256;
@@ -67,10 +66,9 @@ impl<M: OrderedMap> Store<M> {
         Ok(CompactionResponse { header: header(self.meta.revision) })
     }
 
-    /// True while unreadable history or discarded pairs are still in the map. Commits and
-    /// [`Store::sweep_if_idle`] remove them.
+    /// True while unreadable history is still in the map. Commits and [`Store::sweep_if_idle`] remove it.
     pub fn is_sweeping(&self) -> bool {
-        self.meta.sweep.is_some() || !self.discarded.is_empty()
+        self.meta.sweep.is_some()
     }
 
     /// Makes a short step of the sweep and writes it to the map, unless a commit has made one since the last
@@ -86,7 +84,6 @@ impl<M: OrderedMap> Store<M> {
             return Ok(());
         }
         self.sweep_step(STEP_ENTRIES_MAX)?;
-        self.discard_step()?;
         self.write_pending()
     }
 

@@ -7,14 +7,14 @@
 //! transactions. A member also counts the cost before it proposes a transaction. The state may change between
 //! the two counts, so the second one decides.
 
-use core::ops::ControlFlow;
+use std::ops::ControlFlow;
 
 use crate::layout::Span;
-use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
 use crate::refusal::{Error, Refusal};
 use crate::store::Store;
+use synod_replica::map::OrderedMap;
 
 /// Maximum cost of a transaction. The cost is the number of its comparisons and operations, and of the keys
 /// in their ranges. Both branches and nested transactions count.

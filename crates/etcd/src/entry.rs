@@ -7,19 +7,19 @@
 //! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
 //! | `23` | memory for deletions in eight bytes, and the command. It may be inside `21` or `22` |
 
-use alloc::collections::BTreeSet;
+use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::auth::Auth;
 use crate::command::{Command, Response};
-use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{AuthChange, AuthEnableResponse, PutRequest, TxnRequest};
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Store, header};
+use synod_replica::map::OrderedMap;
 
 const CHANGE: u8 = 0x20;
 const CHECKED: u8 = 0x21;

@@ -1,7 +1,9 @@
 //! Export of the history for another store with the same semantics, such as etcd's. The module `import` does
 //! the opposite.
 
-use core::mem;
+use std::mem;
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -35,10 +37,10 @@ impl StoredChange {
     /// version of each key comes first.
     pub const OLD: u8 = VERSIONS;
 
-    /// True if an import of all changes creates the pair with this map key.
-    pub fn is_imported(map_key: &[u8]) -> bool {
-        matches!(map_key.first(), Some(&(ATTACHED | CURRENT | LARGE_VALUES | META | VERSIONS)))
-    }
+    /// First bytes of the map keys that an import of all changes does not create. They include the pairs of
+    /// all other data models.
+    pub const NOT_IMPORTED: [RangeInclusive<u8>; 4] =
+        [0..=ATTACHED - 1, CURRENT + 1..=META - 1, META + 1..=VERSIONS - 1, LARGE_VALUES + 1..=u8::MAX];
 
     /// Decodes a pair of one of the two tables.
     ///

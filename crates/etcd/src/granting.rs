@@ -4,17 +4,13 @@
 //! one revision. If they exceed [`DELETE_BYTES_MAX`](crate::DELETE_BYTES_MAX) or the
 //! [limit of memory](crate::limited_entry), the lease cannot be revoked, and expires in several commands.
 
-use alloc::vec::Vec;
-use core::ops::ControlFlow;
+use std::ops::ControlFlow;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::budget::DeletionBudget;
-use crate::layout::{
-    ATTACHED, Span, attached_key, encode_numbers, end_of_prefix, key_of_attached, lease_key,
-};
-use crate::leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
-use crate::map::OrderedMap;
+use crate::layout::{ATTACHED, Span, attached_key, key_of_attached};
 use crate::proto::authpb::permission::Type;
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -22,6 +18,11 @@ use crate::proto::etcdserverpb::{
 use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
 use crate::refusal::{Error, Refusal};
 use crate::store::{Deletion, Store, header};
+use synod_replica::leases::{LeaseTerm, Leases};
+use synod_replica::map::{OrderedMap, end_of_prefix};
+
+/// Maximum time to live of a lease, in seconds, as in etcd.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
 /// Number of deleted keys after which a command leaves further leases to the next one, so that other writes
 /// need not wait. It is part of the replicated semantics.
@@ -114,9 +115,7 @@ impl<M: OrderedMap> Store<M> {
             return Err(Refusal::LEASE_EXISTS.into());
         }
         let ttl = grant.ttl.max(1);
-        let number = self.leases.insert(id, ttl);
-        self.map.put(lease_key(id), encode_numbers(&[ttl as u64, number]));
-        self.store_lease_numbers();
+        self.leases.insert(id, Duration::from_secs(ttl.unsigned_abs()));
         Ok(LeaseGrantResponse { header: header(self.meta.revision), id, ttl, ..Default::default() })
     }
 
@@ -154,13 +153,7 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn begin_lease_term(&mut self, begin: &LeaseBegin) -> LeaseRevokeResponse {
         let term = LeaseTerm { epoch: begin.epoch, incarnation: begin.incarnation };
         self.leases.begin(term);
-        self.store_lease_numbers();
         LeaseRevokeResponse { header: header(self.meta.revision) }
-    }
-
-    pub(crate) fn store_lease_numbers(&mut self) {
-        let (key, record) = self.leases.numbers();
-        self.map.put(key, record);
     }
 
     pub(crate) fn expire_leases(
@@ -169,29 +162,26 @@ impl<M: OrderedMap> Store<M> {
         memory_max: u64,
     ) -> Result<LeaseRevokeResponse, Error<M::Error>> {
         let decided_in = LeaseTerm { epoch: expire.epoch, incarnation: expire.incarnation };
-        if decided_in == self.leases.term() {
-            let (mut budget, mut is_first) = (DeletionBudget::new(memory_max), true);
-            let keys_before = self.key_count();
-            for (id, grant) in expire.ids.iter().zip(&expire.grants) {
-                // Since the decision, a lease may have ended and its id may have been granted again.
-                if self.leases.grant(*id) != Some(*grant) {
-                    continue;
-                }
-                if keys_before - self.key_count() >= EXPIRED_KEYS_MAX {
-                    self.leases.leave_unfinished();
-                    break;
-                }
-                let deletions = self.lease_deletions(*id, &mut budget)?;
-                // A lease that fits into a command ends in one revision.
-                if is_first || deletions.refusal.is_none() {
-                    self.end_lease(*id, &deletions)?;
-                }
-                if deletions.refusal.is_some() {
-                    self.leases.leave_unfinished();
-                    break;
-                }
-                is_first = false;
+        let (mut budget, mut is_first) = (DeletionBudget::new(memory_max), true);
+        let keys_before = self.key_count();
+        for (id, grant) in expire.ids.iter().zip(&expire.grants) {
+            if !self.leases.may_expire(decided_in, *id, *grant) {
+                continue;
             }
+            if keys_before - self.key_count() >= EXPIRED_KEYS_MAX {
+                self.leases.leave_unfinished();
+                break;
+            }
+            let deletions = self.lease_deletions(*id, &mut budget)?;
+            // A lease that fits into a command ends in one revision.
+            if is_first || deletions.refusal.is_none() {
+                self.end_lease(*id, &deletions)?;
+            }
+            if deletions.refusal.is_some() {
+                self.leases.leave_unfinished();
+                break;
+            }
+            is_first = false;
         }
         Ok(LeaseRevokeResponse { header: header(self.meta.revision) })
     }
@@ -203,10 +193,9 @@ impl<M: OrderedMap> Store<M> {
         self.delete(&deletions.keys, &mut change)?;
         self.end_change(&change);
         if deletions.refusal.is_none() {
-            self.map.remove(lease_key(id));
             self.leases.remove(id);
-        } else if let Some(number) = self.leases.mark_expired(id) {
-            self.map.put(lease_key(id), encode_numbers(&[0, number]));
+        } else {
+            self.leases.mark_expired(id);
         }
         Ok(())
     }

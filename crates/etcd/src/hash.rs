@@ -1,18 +1,16 @@
 //! Hash of everything that clients can read, to compare replicas.
 
-use alloc::vec::Vec;
-
 use bytes::Bytes;
 
 use crate::compaction::{Judge, Verdict};
 use crate::layout::{
-    CURRENT, LARGE_VALUE_BYTES_MIN, Record, Stamp, VERSIONS, Value, Version, current_key, end_of_prefix,
-    large_value_key, split_version_key, unescape_version_prefix, user_key, version_prefix,
+    CURRENT, LARGE_VALUE_BYTES_MIN, Record, Stamp, VERSIONS, Value, Version, current_key, large_value_key,
+    split_version_key, unescape_version_prefix, user_key, version_prefix,
 };
-use crate::map::OrderedMap;
 use crate::parts::{PART_ENTRIES, Work};
 use crate::refusal::{Error, Refusal};
 use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Revision, Store, corrupt};
+use synod_replica::map::{OrderedMap, end_of_prefix};
 
 /// A hash that is computed in parts, so that the caller can do other work in between.
 ///

@@ -4,8 +4,7 @@
 //! There is no index by revision, so a read scans all versions of the range, in parts. It returns the oldest
 //! changes first, and as many as its limits allow.
 
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -13,12 +12,12 @@ use crate::budget::KEY_VALUE_OVERHEAD_BYTES;
 use crate::layout::{
     Record, Span, Stamp, VERSIONS, Version, current_key, split_version_key, unescape_version_prefix, user_key,
 };
-use crate::map::OrderedMap;
 use crate::parts::Work;
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::refusal::Error;
 use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Store, corrupt};
+use synod_replica::map::OrderedMap;
 
 /// Maximum number of changes, and of their bytes, in one read. Changes of one revision are never separated,
 /// so a single revision may exceed them.

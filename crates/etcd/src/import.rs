@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use crate::layout::{Record, Stamp, Version, attached_key, current_key, version_key};
-use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Revision, Store};
 use crate::validate::check_key;
+use synod_replica::map::OrderedMap;
 
 impl<M: OrderedMap> Store<M> {
     /// Adds a put of another store, with its revisions, version and lease. `sub` is its number within the

@@ -1,18 +1,13 @@
 //! Storage format of the store's tables in the ordered map. The crate's documentation describes it. Only this
 //! module encodes and decodes it.
 
-use alloc::vec::Vec;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use synod_replica::map::{MAP_KEY_BYTES_MAX, end_of_prefix};
 
 use crate::proto::mvccpb::KeyValue;
 
 /// Maximum length of a client's key in bytes. Zeros count twice, because they take two bytes in a stored key.
 pub const KEY_BYTES_MAX: usize = MAP_KEY_BYTES_MAX - 1 - TERMINATOR.len() - STAMP_BYTES;
-
-/// Maximum length of a key that the store passes to an [`OrderedMap`](crate::OrderedMap), in bytes: a common
-/// limit of storage engines. The node's own keys must respect it too.
-pub const MAP_KEY_BYTES_MAX: usize = u16::MAX as usize;
 
 /// First byte of the map keys of current values. Commands read these pairs before they write them.
 pub const CURRENT: u8 = b'c';
@@ -27,10 +22,8 @@ pub const LARGE_VALUE_BYTES_MIN: usize = 128;
 
 pub(crate) const ATTACHED: u8 = b'a';
 pub(crate) const AUTH: u8 = b'u';
-pub(crate) const DISCARDED: u8 = b'd';
 pub(crate) const LEASES: u8 = b'l';
 pub(crate) const META: u8 = b'm';
-pub(crate) const NODE: u8 = b'n';
 pub(crate) const VERSIONS: u8 = b'v';
 
 const TERMINATOR: [u8; 2] = [0x00, 0x01];
@@ -125,25 +118,6 @@ pub(crate) fn user_key(current: &Bytes) -> Bytes {
     current.slice(1..)
 }
 
-/// Returns the map key of the node's own key `key`.
-pub(crate) fn node_key(key: &[u8]) -> Bytes {
-    prefixed(NODE, &[key])
-}
-
-/// Map key of the discarded range with this prefix of map keys.
-pub(crate) fn discarded_key(prefix: &[u8]) -> Bytes {
-    prefixed(DISCARDED, &[prefix])
-}
-
-/// Returns the prefix of a discarded range, whose remaining pairs begin at `first`.
-pub(crate) fn decode_discarded(key: &Bytes, first: &[u8]) -> Result<Bytes, Damage> {
-    let prefix = key.slice(1..);
-    match prefix.first() == Some(&NODE) && first.starts_with(&prefix) {
-        true => Ok(prefix),
-        false => Err(Damage("a range that includes other data")),
-    }
-}
-
 /// Returns the map key of the large value that a change wrote. Most changes are the first of their revision,
 /// and have the shorter key.
 pub(crate) fn large_value_key(Stamp { main, sub }: Stamp) -> Bytes {
@@ -151,16 +125,6 @@ pub(crate) fn large_value_key(Stamp { main, sub }: Stamp) -> Bytes {
         0 => prefixed(LARGE_VALUES, &[&main.to_be_bytes()]),
         _ => prefixed(LARGE_VALUES, &[&main.to_be_bytes(), &sub.to_be_bytes()]),
     }
-}
-
-/// Returns the map key of a lease.
-pub(crate) fn lease_key(id: i64) -> Bytes {
-    prefixed(LEASES, &[&id.to_be_bytes()])
-}
-
-/// Extracts the lease's id from its map key. `None` for the key of the leases' term.
-pub(crate) fn lease_id(entry: &[u8]) -> Option<i64> {
-    Some(i64::from_be_bytes(entry.get(1..)?.try_into().ok()?))
 }
 
 /// Returns the map key that attaches a client's key to a lease. With an empty client's key, it is the common
@@ -174,26 +138,6 @@ pub(crate) fn key_of_attached(entry: &Bytes) -> Bytes {
     entry.slice(1 + size_of::<i64>()..)
 }
 
-/// Encodes the numbers of a lease, or of the leases' term.
-pub(crate) fn encode_numbers(numbers: &[u64]) -> Bytes {
-    let mut head = Head::new(LIVE);
-    numbers.iter().for_each(|number| head.varint(*number));
-    head.followed_by(&[])
-}
-
-/// Decodes what [`encode_numbers`] encoded.
-pub(crate) fn decode_numbers<const COUNT: usize>(record: &[u8]) -> Result<[u64; COUNT], Damage> {
-    let mut rest = record;
-    if rest.split_off_first() != Some(&LIVE) {
-        return Err(Damage("a record of an unknown kind"));
-    }
-    let mut numbers = [0; COUNT];
-    for number in &mut numbers {
-        *number = take_varint(&mut rest)?;
-    }
-    Ok(numbers)
-}
-
 fn prefixed(table: u8, parts: &[&[u8]]) -> Bytes {
     let mut out = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
     out.push(table);
@@ -201,16 +145,6 @@ fn prefixed(table: u8, parts: &[&[u8]]) -> Bytes {
         out.extend_from_slice(part);
     }
     out.into()
-}
-
-/// Returns the first key after all map keys with this prefix, which begins with a table. A scan needs this
-/// end even if it stops at the first other key: a storage engine may visit many deleted pairs before it finds
-/// one.
-pub(crate) fn end_of_prefix(prefix: &[u8]) -> Bytes {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX).expect("tables have lower numbers");
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    end.into()
 }
 
 /// Returns the `range_end` of a request for all keys with a prefix: the smallest key after all of them. If
@@ -512,8 +446,6 @@ fn take_revision(rest: &mut &[u8]) -> Result<i64, Damage> {
 
 #[cfg(test)]
 mod tests {
-    use std::vec;
-
     use super::*;
 
     const KEYS: [&[u8]; 10] =

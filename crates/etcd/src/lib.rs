@@ -2,7 +2,8 @@
 //!
 //! A [`Store`] applies the commands that consensus has committed, in order, and returns their responses.
 //! Replicas that apply the same commands return the same responses and have the same state. The store uses no
-//! clock, disk or network. It stores its data in an [`OrderedMap`], in memory or in a storage engine.
+//! clock, disk or network. It stores its data in an
+//! [`OrderedMap`](synod_replica::map::OrderedMap), in memory or in a storage engine.
 //!
 //! # Semantics
 //! Every command that changes something creates one new *revision* of the whole store, for any number of
@@ -26,8 +27,8 @@
 //! 1. Before a member proposes a client's request as a [`Command`], it calls [`validate`].
 //! 2. It applies committed commands with [`Store::apply_entry`]. Later commands see the writes of earlier
 //!    ones.
-//! 3. It stores its applied index with [`Store::node_put`].
-//! 4. It writes everything to the map atomically with [`Store::commit`].
+//! 3. It passes the writes to the map with [`Store::commit`]. In a replica, the store is a data model ([`kv`]),
+//!    and its writes reach the map atomically with the applied index.
 //!
 //! If the map loses its latest commits in a crash, the member replays them from the replicated log. After an
 //! error that is not a refusal, the member must stop.
@@ -44,14 +45,11 @@
 //! | `c` key | a record: the key's current value |
 //! | `v` escaped-key `00 01` ¬revision:8 ¬sub:4 | a record: the key's value from that change on; newest first |
 //! | `w` revision:8 sub:4 | the large value that this change wrote. A sub-revision of 0 is omitted |
-//! | `l` lease:8 | `01`, time to live in seconds, number of the grant |
-//! | `l` | `01`, epoch and incarnation of the leader that counts the leases' time, number of the last grant |
+//! | `l` … | the [leases](synod_replica::leases) |
 //! | `a` lease:8 key | `01`: the key is attached to the lease |
 //! | `u` | settings of users and roles, as a protobuf message |
 //! | `u` `u` name, `u` `r` name | a user, a role, as protobuf messages |
 //! | `m` | format `02`, revision, compacted revision + 1, number of keys, and, during a sweep, its target revision and the last processed entry |
-//! | `n` … | the node's own data |
-//! | `d` `n` prefix | the first remaining map key of the node's discarded pairs with that prefix |
 //!
 //! A *record* is the byte `01`, then created, modified, sub-revision, version, lease, and the value up to the
 //! end. A *tombstone* is the byte `00` alone: the key was deleted. A *sub-revision* numbers the changes
@@ -78,28 +76,19 @@
 //! keys in both tables. Every change since the last compaction is in exactly one of them, with its revision
 //! and sub-revision, by which the changes are sorted.
 
-#![no_std]
-
-extern crate alloc;
-#[cfg(test)]
-extern crate std;
-
 pub mod auth;
 mod budget;
 mod command;
 mod compaction;
 mod cost;
-mod discard;
 mod entry;
 mod export;
 mod granting;
 mod hash;
 mod history;
 mod import;
+pub mod kv;
 mod layout;
-mod leases;
-mod map;
-mod overlay;
 mod parts;
 pub mod proto;
 mod range;
@@ -115,13 +104,10 @@ pub use command::{Command, CommandKind, Outcome, Response, message_len};
 pub use cost::TXN_COST_MAX;
 pub use entry::{change_entry, checked_entry, checked_lease_entry, entry_content, limited_entry};
 pub use export::{Readable, StoredChange};
+pub use granting::LEASE_TTL_MAX;
 pub use hash::HashReader;
 pub use history::HistoryReader;
-pub use layout::{
-    CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, MAP_KEY_BYTES_MAX, prefix_end,
-};
-pub use leases::{LEASE_TTL_MAX, LeaseTerm, Leases};
-pub use map::{MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes, skip_removed};
+pub use layout::{CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, prefix_end};
 pub use range::RangeReader;
 pub use refusal::{Code, Error, Refusal};
 pub use store::{Revision, Store};

@@ -3,13 +3,13 @@
 //! Work is counted in entries of the map, not in results. A few keys can have millions of old versions, and
 //! a storage engine still has to pass removed entries. Large values count as several entries.
 
-use core::ops::ControlFlow;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::map::OrderedMap;
 use crate::refusal::Error;
 use crate::store::{Store, VisitEntry};
+use synod_replica::map::OrderedMap;
 
 /// Number of entries in one part of a read that is executed at once. It bounds the memory.
 pub(crate) const PART_ENTRIES: usize = 4_096;

@@ -1,19 +1,16 @@
 //! Reads of the current and of earlier revisions.
 
-use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
-use core::cmp::Ordering;
-use core::ops::ControlFlow;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::budget::Budget;
 use crate::layout::{
-    Record, Span, Stamp, Value, Version, current_key, end_of_prefix, split_version_key,
-    unescape_version_prefix, user_key, version_key,
+    Record, Span, Stamp, Value, Version, current_key, split_version_key, unescape_version_prefix, user_key,
+    version_key,
 };
-use crate::map::OrderedMap;
 use crate::parts::{PART_ENTRIES, Work};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -21,6 +18,7 @@ use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Error, Refusal};
 use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Store, corrupt, header};
 use crate::validate::check_range;
+use synod_replica::map::{OrderedMap, end_of_prefix};
 
 /// Number of versions of one key after which a scan seeks instead. A seek takes about as long.
 const PASSED_VERSIONS_MAX: usize = 32;

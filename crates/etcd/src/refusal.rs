@@ -1,7 +1,9 @@
 //! Refusals and errors, with gRPC status codes.
 
-use alloc::borrow::Cow;
-use core::fmt;
+use std::borrow::Cow;
+use std::fmt;
+
+use synod_replica::model::ModelError;
 
 /// gRPC status code of a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,7 +141,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl core::error::Error for Refusal {}
+impl std::error::Error for Refusal {}
 
 /// Error of the store. `E` is the error type of the ordered map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +176,15 @@ impl<E> From<Refusal> for Error<E> {
     }
 }
 
+impl<E> From<ModelError<E>> for Error<E> {
+    fn from(error: ModelError<E>) -> Self {
+        match error {
+            ModelError::Map(error) => Self::Map(error),
+            ModelError::Corrupt { table, what } => Self::Corrupt { table, what },
+        }
+    }
+}
+
 impl<E: fmt::Display> fmt::Display for Error<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -186,4 +197,4 @@ impl<E: fmt::Display> fmt::Display for Error<E> {
     }
 }
 
-impl<E: fmt::Debug + fmt::Display> core::error::Error for Error<E> {}
+impl<E: fmt::Debug + fmt::Display> std::error::Error for Error<E> {}

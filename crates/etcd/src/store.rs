@@ -1,9 +1,7 @@
 //! The state machine: open, apply, commit.
 
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
-use core::mem;
-use core::ops::ControlFlow;
+use std::mem;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
@@ -11,12 +9,8 @@ use crate::auth::Auth;
 use crate::budget::{Budget, DeletionBudget};
 use crate::command::{Command, Response};
 use crate::layout::{
-    Damage, Meta, NODE, Record, Span, Stamp, Version, attached_key, current_key, end_of_prefix, node_key,
-    user_key, version_key,
+    Damage, LEASES, Meta, Record, Span, Stamp, Version, attached_key, current_key, user_key, version_key,
 };
-use crate::leases::Leases;
-use crate::map::OrderedMap;
-use crate::overlay::Overlay;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader,
 };
@@ -24,6 +18,8 @@ use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::refusal::{Error, Refusal};
 use crate::validate::{check_key, check_range_end};
+use synod_replica::leases::Leases;
+use synod_replica::map::{OrderedMap, Overlay};
 
 /// Size of the recorded changes above which the next command discards them, in bytes.
 const RECORDED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -33,8 +29,8 @@ const RECORDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub i64);
 
-impl core::fmt::Display for Revision {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+impl std::fmt::Display for Revision {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
     }
 }
@@ -50,8 +46,6 @@ pub struct Store<M> {
     /// Metadata at the last commit to the map.
     committed_meta: Meta,
     pub(crate) pace: Pace,
-    /// Prefixes from [`Store::node_discard`], each with its first remaining map key.
-    pub(crate) discarded: BTreeMap<Bytes, Bytes>,
     pub(crate) leases: Leases,
     /// Changes since the last [`Store::take_events`]; `None` if they are not recorded.
     pub(crate) events: Option<Vec<Event>>,
@@ -144,23 +138,21 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// Errors of the map, and [`Error::Corrupt`] if it has invalid data.
     pub fn open(map: M) -> Result<Self, Error<M::Error>> {
-        let (meta, leases, auth) = (stored_meta(&map)?, Leases::load(&map)?, Auth::load(&map)?);
+        let (meta, leases, auth) =
+            (stored_meta(&map)?, Leases::load(&map, Bytes::from_static(&[LEASES]))?, Auth::load(&map)?);
         let (map, committed_meta) = (Overlay::new(map), meta.clone());
-        let mut store = Self {
+        Ok(Self {
             map,
             meta,
             committed_meta,
             pace: Pace::default(),
-            discarded: BTreeMap::new(),
             leases,
             events: None,
             recorded_bytes: 0,
             omits_previous: false,
             auth,
             written: (0, 0),
-        };
-        store.load_discarded()?;
-        Ok(store)
+        })
     }
 
     /// Applies a committed command. Refusals are part of the replicated semantics: every replica refuses the
@@ -231,18 +223,15 @@ impl<M: OrderedMap> Store<M> {
         self.events.as_mut().map(mem::take).unwrap_or_default()
     }
 
-    /// Writes everything applied since the last commit to the map atomically, including the node's own data.
+    /// Writes everything applied since the last commit to the map atomically.
     /// After a compaction it also removes some unreadable history; see [`Store::is_sweeping`].
     ///
     /// # Errors
     /// Errors of the map. The store must then be dropped, because its state in memory may differ from the
     /// map.
     pub fn commit(&mut self) -> Result<(), Error<M::Error>> {
+        self.leases.take_writes().into_writes().for_each(|(key, value)| self.map.write(key, value));
         self.sweep_for_commit()?;
-        self.discard_step()?;
-        if self.leases.take_unstored() {
-            self.store_lease_numbers();
-        }
         self.write_pending()
     }
 
@@ -315,74 +304,12 @@ impl<M: OrderedMap> Store<M> {
         replace(self.map.base_mut()).map_err(Error::Map)?;
         self.meta = stored_meta(self.map.base())?;
         self.committed_meta = self.meta.clone();
-        self.leases.replace(Leases::load(self.map.base())?);
+        self.leases.reload(self.map.base())?;
         self.auth = Auth::load(self.map.base())?;
         if let Some(events) = &mut self.events {
             events.clear();
         }
-        self.load_discarded()
-    }
-
-    /// Returns the map key that [`Store::node_put`] uses for `key`.
-    pub fn node_map_key(key: &[u8]) -> Bytes {
-        node_key(key)
-    }
-
-    /// Writes a pair of the node's own data. It is separate from the clients' keys and committed together
-    /// with them. The key may have up to [`MAP_KEY_BYTES_MAX`](crate::MAP_KEY_BYTES_MAX) - 1 bytes.
-    pub fn node_put(&mut self, key: &[u8], value: Bytes) {
-        self.node_put_at(node_key(key), value);
-    }
-
-    /// Same as [`Store::node_put`] for a map key returned by [`Store::node_map_key`]. Use it for pairs that
-    /// are written often.
-    ///
-    /// # Panics
-    /// If the key is not one of the node's own.
-    pub fn node_put_at(&mut self, map_key: Bytes, value: Bytes) {
-        assert_eq!(map_key.first(), Some(&NODE), "a key of the node's own");
-        self.map.put(map_key, value);
-    }
-
-    /// Removes a pair of the node's own data.
-    pub fn node_remove(&mut self, key: &[u8]) {
-        self.map.remove(node_key(key));
-    }
-
-    /// Reads a value of the node's own data, including uncommitted writes.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn node_get(&self, key: &[u8]) -> Result<Option<Bytes>, M::Error> {
-        self.map.get(&node_key(key))
-    }
-
-    /// Visits the node's own pairs whose keys start with `prefix`, in order, until `visit` breaks. Includes
-    /// uncommitted writes.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn node_scan(
-        &self,
-        prefix: &[u8],
-        visit: &mut dyn FnMut(Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), M::Error> {
-        self.node_scan_from(prefix, prefix, visit)
-    }
-
-    /// Same as [`Store::node_scan`], starting at the key `from`.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn node_scan_from(
-        &self,
-        prefix: &[u8],
-        from: &[u8],
-        visit: &mut dyn FnMut(Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), M::Error> {
-        let prefix = node_key(prefix);
-        let from = node_key(from).max(prefix.clone());
-        self.map.scan(&from, Some(&end_of_prefix(&prefix)), &mut |key, value| visit(key.slice(1..), value))
+        Ok(())
     }
 
     pub(crate) fn begin_change(&self, memory_max: u64) -> Change {

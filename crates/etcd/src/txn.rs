@@ -5,17 +5,15 @@
 //! response may become too large. A put with `ignore_value` may refer to a key that the transaction has just
 //! deleted (etcd would crash). The transaction is then rolled back.
 
-use alloc::vec::Vec;
-use core::cmp::Ordering;
-use core::ops::ControlFlow;
-use core::slice;
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::slice;
 
 use bytes::Bytes;
 
 use crate::budget::Budget;
 use crate::command::txn_is_read_only;
 use crate::layout::{Span, Stamp, Value, Version, current_key};
-use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::response_op::Response;
@@ -23,6 +21,7 @@ use crate::proto::etcdserverpb::{Compare, PutRequest, RequestOp, ResponseOp, Txn
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Change, Store, header};
 use crate::validate::{TXN_DEPTH_MAX, check_compare, nested_too_deep};
+use synod_replica::map::OrderedMap;
 
 /// Results of the comparisons of all executed transactions, in depth-first order.
 type Sides<'a> = slice::Iter<'a, bool>;

@@ -1,9 +1,8 @@
 //! Validation of requests before they are proposed. The checks, their order and their messages are the same
 //! as in etcd, because clients match on them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use core::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use prost::Message;
 

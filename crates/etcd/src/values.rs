@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use crate::layout::{LARGE_VALUE_BYTES_MIN, Record, Stamp, Value, Version, large_value_key};
-use crate::map::OrderedMap;
 use crate::proto::mvccpb::KeyValue;
 use crate::refusal::Error;
 use crate::store::{OLD_VERSIONS, Store, corrupt};
+use synod_replica::map::OrderedMap;
 
 impl<M: OrderedMap> Store<M> {
     /// Stores the value of a change if it is large. Returns the value for the change's record.

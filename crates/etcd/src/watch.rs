@@ -5,21 +5,20 @@
 //! changes from a buffer that all watchers share, or from the history if it is too far behind. No watcher has
 //! a queue of its own, so a slow one needs no memory and never delays writes.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::vec::Vec;
-use core::{iter, mem};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{iter, mem};
 
 use bytes::Bytes;
 
 use crate::history::{HistoryLimits, HistoryReader, event_bytes};
 use crate::layout::Span;
-use crate::map::OrderedMap;
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::Event;
 use crate::proto::mvccpb::event::EventType;
 use crate::refusal::Error;
 use crate::store::{Revision, Store};
+use synod_replica::map::OrderedMap;
 
 /// Maximum size of the buffer of recent changes, in bytes. Watchers that are further behind read the history.
 pub const RECENT_BYTES_MAX: usize = 16 << 20;
@@ -397,7 +396,7 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-fn all_of(stream: u64) -> core::ops::RangeInclusive<WatcherId> {
+fn all_of(stream: u64) -> std::ops::RangeInclusive<WatcherId> {
     WatcherId { stream, watch: i64::MIN }..=WatcherId { stream, watch: i64::MAX }
 }
 

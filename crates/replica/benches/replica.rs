@@ -23,7 +23,7 @@ impl StateMachine for Machine {
     type Error = Infallible;
     type View = ();
 
-    fn apply(&mut self, _: Index, _: Bytes) -> Result<(), Infallible> {
+    fn apply(&mut self, _: Index, _: WallTime, _: Bytes) -> Result<(), Infallible> {
         Ok(())
     }
     fn query(&mut self, (): ()) -> Result<(), Infallible> {
@@ -44,7 +44,7 @@ impl StateMachine for Machine {
     fn read(&self, (): &(), _: &Bytes, _: usize) -> Result<Part, Infallible> {
         Ok(Part { bytes: Bytes::new(), next: None })
     }
-    fn stage(&mut self, _: bool, _: Bytes) -> Result<Result<(), String>, Infallible> {
+    fn stage(&mut self, _: bool, _: Bytes) -> Result<Result<(), InvalidPart>, Infallible> {
         Ok(Ok(()))
     }
     fn unstage(&mut self) {}

@@ -9,7 +9,7 @@
 //!   linearizable reads. The request for the confirmation follows the arrival of the client's request. So any
 //!   later leader is elected after the client has sent its request.
 //! - A later leader gives every lease its full time to live, from the moment at which its own term began
-//!   ([`LeaseTerm`](synod_etcd::LeaseTerm)).
+//!   ([`LeaseTerm`](crate::leases::LeaseTerm)).
 //! - A command that expires a lease names the term in which it was decided, and has no effect in a later one.
 //! - Once this leader has decided to expire a lease, it does not renew that lease any more.
 //! - The leader counts [`DRIFT_PPM`] more than the time to live. So its clock may run faster than the
@@ -49,7 +49,7 @@ impl Counted {
     }
 }
 
-/// Time of all leases, during one term of a leader.
+/// Time of all leases of one data model, during one term of a leader.
 #[derive(Debug, Default)]
 pub struct Expiry {
     leases: BTreeMap<i64, Counted>,
@@ -72,8 +72,8 @@ struct Suspension {
 
 impl Expiry {
     /// Begins to count. Every lease has its full time to live from now on. `leases` are ids with the granted
-    /// time to live in seconds.
-    pub fn begin(now: Time, leases: impl IntoIterator<Item = (i64, i64)>) -> Expiry {
+    /// time to live.
+    pub fn begin(now: Time, leases: impl IntoIterator<Item = (i64, Duration)>) -> Expiry {
         let mut expiry = Expiry::default();
         for (id, ttl) in leases {
             expiry.set(now, id, Some(ttl));
@@ -81,14 +81,13 @@ impl Expiry {
         expiry
     }
 
-    /// Handles a lease that was granted, with its time to live in seconds, or that has ended (`None`).
-    pub fn set(&mut self, now: Time, id: i64, ttl: Option<i64>) {
+    /// Handles a lease that was granted, with its time to live, or that has ended (`None`).
+    pub fn set(&mut self, now: Time, id: i64, ttl: Option<Duration>) {
         if let Some(old) = self.leases.remove(&id) {
             self.order.remove(&(old.at, id));
             self.expired -= usize::from(old.is_expired);
         }
         if let Some(ttl) = ttl {
-            let ttl = Duration::from_secs(ttl.max(0).unsigned_abs());
             self.count(id, Counted { ttl, at: now + with_drift(ttl), is_expired: false });
         }
     }
@@ -184,9 +183,14 @@ mod tests {
         Time::ZERO + Duration::from_secs_f64(seconds)
     }
 
+    /// Begins with leases whose time to live is in seconds.
+    fn begin<const N: usize>(now: Time, leases: [(i64, u64); N]) -> Expiry {
+        Expiry::begin(now, leases.map(|(id, ttl)| (id, Duration::from_secs(ttl))))
+    }
+
     #[test]
     fn a_lease_ends_after_its_time_and_the_drift_unless_it_is_renewed() {
-        let mut expiry = Expiry::begin(at(0.0), [(1, 10), (2, 20)]);
+        let mut expiry = begin(at(0.0), [(1, 10), (2, 20)]);
         assert!(expiry.take_due(at(10.0), RETRY, 9).is_empty());
         assert_eq!(expiry.renew(at(10.0), 1).map(|time| time.left), Some(Duration::from_secs(10)));
         assert_eq!(expiry.time(at(15.0), 2).map(|time| time.left.as_secs()), Some(5));
@@ -196,7 +200,7 @@ mod tests {
 
     #[test]
     fn an_expired_lease_is_not_renewed_and_is_reported_until_it_has_ended() {
-        let mut expiry = Expiry::begin(at(0.0), [(1, 1)]);
+        let mut expiry = begin(at(0.0), [(1, 1)]);
         assert_eq!(expiry.take_due(at(2.0), RETRY, 9), [1]);
         assert_eq!((expiry.renew(at(2.0), 1), expiry.time(at(2.0), 1)), (None, None));
         assert!(expiry.take_due(at(6.9), RETRY, 9).is_empty());
@@ -204,13 +208,13 @@ mod tests {
         assert_eq!(expiry.take_due(at(7.0), RETRY, 9), [1]);
         expiry.set(at(7.1), 1, None);
         assert_eq!(expiry.deadline(), None);
-        expiry.set(at(8.0), 1, Some(1));
+        expiry.set(at(8.0), 1, Some(Duration::from_secs(1)));
         assert!(expiry.renew(at(8.5), 1).is_some(), "another lease with the same id");
     }
 
     #[test]
     fn leases_are_expired_in_the_order_of_their_ends_and_in_bounded_numbers() {
-        let mut expiry = Expiry::begin(at(0.0), [(1, 3), (2, 1), (3, 2)]);
+        let mut expiry = begin(at(0.0), [(1, 3), (2, 1), (3, 2)]);
         assert_eq!(expiry.take_due(at(9.0), RETRY, 2), [2, 3]);
         expiry.set(at(9.1), 2, None);
         assert!(expiry.take_due(at(9.1), RETRY, 2).is_empty(), "the first ones have not ended");
@@ -224,14 +228,14 @@ mod tests {
 
     #[test]
     fn a_new_leader_ends_a_partly_deleted_lease_and_does_not_renew_it() {
-        let mut expiry = Expiry::begin(at(1.0), [(1, 0)]);
+        let mut expiry = begin(at(1.0), [(1, 0)]);
         assert_eq!((expiry.renew(at(1.0), 1), expiry.time(at(1.0), 1)), (None, None));
         assert_eq!(expiry.take_due(at(1.0), RETRY, 9), [1]);
     }
 
     #[test]
     fn the_longest_lease_does_not_overflow() {
-        let expiry = Expiry::begin(at(1e9), [(1, synod_etcd::LEASE_TTL_MAX)]);
+        let expiry = Expiry::begin(at(1e9), [(1, crate::leases::TTL_MAX)]);
         assert!(expiry.deadline() > Some(at(9e9)));
     }
 
@@ -239,7 +243,7 @@ mod tests {
     fn no_lease_expires_during_a_suspension_up_to_its_limit() {
         let at = |seconds: u64| Time::from_millis(seconds * 1_000);
         let due = |expiry: &mut Expiry, seconds| expiry.take_due(at(seconds), Duration::from_secs(1), 9);
-        let mut expiry = Expiry::begin(at(0), [(1, 2), (2, 2)]);
+        let mut expiry = begin(at(0), [(1, 2), (2, 2)]);
         expiry.suspend(at(10), at(20));
         expiry.prolong_suspension(at(15));
         assert!(due(&mut expiry, 14).is_empty());

@@ -6,13 +6,13 @@
 //!
 //! A command gets its sequence number when it is first sent. It then stays in the stream until it is applied,
 //! even if its client has timed out: dropping it would leave a gap before all later commands. After a
-//! possible loss, all unapplied commands are sent again in order. The replicated sessions drop duplicates.
+//! possible loss, all unapplied commands are sent again in order. The replicas drop duplicates.
 //!
 //! A refusal is taken as proof that the leader does not have the batch. This needs a transport that does not
 //! duplicate messages, such as TCP.
 
-use crate::sessions::{Sender, seal};
-use crate::starts::Start;
+use crate::dedup::{Sender, seal};
+use crate::incarnations::Start;
 use crate::types::earlier;
 use bytes::Bytes;
 use std::collections::VecDeque;

@@ -9,7 +9,7 @@
 //! `docs/formats.md` documents the layouts, and golden bytes in the tests pin them.
 
 use crate::disk::SegmentId;
-use crate::starts::Starts;
+use crate::incarnations::Incarnations;
 use crate::types::ClusterId;
 use bytes::Bytes;
 use synod_protocols::{DecodeError, NodeId, Reader};
@@ -312,7 +312,7 @@ pub fn parse_frame(bytes: &Bytes, place: &Place) -> Parsed {
 /// Bytes that are not the body of such a frame.
 pub fn restated_record(body: Bytes) -> Result<Bytes, DecodeError> {
     let mut rest = Reader::new(body);
-    Starts::decode(&mut rest)?;
+    Incarnations::decode(&mut rest)?;
     Ok(rest.into_rest())
 }
 

@@ -1,12 +1,12 @@
 //! Types that a node and its host exchange.
 
-pub use crate::types::{ClientError, ClusterId, LeaseTime};
+pub use crate::types::{ClientError, ClusterId, LeaseTime, ModelId, WallTime};
 
 use crate::changes::Change;
 use crate::disk::{DiskCommand, DiskFault, DiskReply};
-use crate::machine::StateMachine;
+use crate::incarnations::{Distrust, Introduction};
+use crate::machine::{PersistError, StateMachine};
 use crate::peer::PeerMessage;
-use crate::starts::{Distrust, Introduction};
 use crate::versions::Versions;
 use bytes::Bytes;
 use std::fmt;
@@ -61,7 +61,7 @@ pub struct ReplicaConfig {
     /// Random [salt](crate::frame) for a new log. An existing log keeps its own. Clients must not be able to
     /// predict it.
     pub salt: u64,
-    /// True to record the protocol's inputs on a tape ([`Outbox::tape`]).
+    /// True to record the protocol's inputs in [`Outbox::recording`].
     pub record: bool,
 }
 
@@ -203,13 +203,16 @@ pub enum Input<S: StateMachine> {
         /// Ticket of the request.
         ticket: Ticket,
         /// The error, if the state machine failed. The member then stops.
-        result: Result<(), String>,
+        result: Result<(), PersistError>,
     },
     /// A long step has ended. This must be the first input after it.
     Resumed {
         /// Result of [`LongSteps::begin_turn`](crate::long_steps::LongSteps::begin_turn).
         after: Duration,
     },
+    /// The reading of the host's wall clock. The replica extrapolates it until the next one. While it leads,
+    /// it writes the time into each command, see [`StateMachine::apply`]. Before the first reading, that is 0.
+    WallClock(WallTime),
     /// The node's deadline has passed.
     Timeout,
 }
@@ -231,6 +234,8 @@ pub enum Request<Q> {
     /// Renews a lease, or returns only its time. It is forwarded to the leader, and answered by
     /// [`Outcome::Lease`] once a quorum has confirmed the leader.
     Lease {
+        /// Data model of the lease.
+        model: ModelId,
         /// Id of the lease.
         lease: i64,
         /// True to renew the lease.
@@ -341,7 +346,7 @@ pub struct Outbox<S: StateMachine> {
     /// Notifications for checkers, the status page and the log.
     pub notices: Vec<Notice>,
     /// The protocol's encoded inputs since the last flush, if [`ReplicaConfig::record`] is set.
-    pub tape: Vec<u8>,
+    pub recording: Vec<u8>,
 }
 
 /// A message to a peer.
@@ -371,7 +376,7 @@ impl<S: StateMachine> Default for Outbox<S> {
             sends: Vec::new(),
             replies: Vec::new(),
             notices: Vec::new(),
-            tape: Vec::new(),
+            recording: Vec::new(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster member without I/O: log frames, group commit, release of effects, apply, forwarding, sessions.
+//! A cluster member without I/O: log frames, group commit, release of effects, apply, forwarding, expiry.
 //!
 //! A [`Replica`] combines a replicated log (any [`LogProtocol`]) and a [`StateMachine`] into a member of a
 //! cluster. It performs no I/O. Its host passes events in as [`Input`] and carries out the effects in
@@ -10,7 +10,7 @@
 //!              ▼                                                  │
 //!   ┌─ step ──────────────┐   records   ┌─ frames ─┐  one write, one sync   ┌─ durable ─┐
 //!   │ process (the        │ ──────────► │ group    │ ─────────────────────► │ release   │
-//!   │ protocol), sessions │   effects   │ commit   │                        │ in order  │
+//!   │ protocol)           │   effects   │ commit   │                        │ in order  │
 //!   └─────────────────────┘ ──────────► held until their records are durable └───────────┘
 //!              │ committed
 //!              ▼
@@ -25,10 +25,13 @@
 //! 3. Carry out the effects in the outbox.
 //!
 //! Group commit needs nothing else.
+//!
+//! The replica knows no data model. [`model`] is the interface of those that keep their state in a [`map`].
 
 mod any_log;
 mod asks;
 mod changes;
+pub mod dedup;
 pub mod disk;
 pub mod disk_space;
 pub mod expiry;
@@ -36,44 +39,39 @@ mod forward;
 pub mod founding;
 pub mod frame;
 pub mod identity;
+pub mod incarnations;
 mod interface;
-pub mod kv;
 mod lagging;
+pub mod leases;
 pub mod long_steps;
 pub mod machine;
+pub mod map;
 pub mod metadata;
+pub mod model;
 pub mod peer;
 mod positions;
-pub mod processes;
 mod reads;
+pub mod recording;
 pub mod recovery;
 pub mod replica;
 mod segments;
-pub mod sessions;
-pub mod spaces;
-mod start;
-mod starts;
-pub mod tape;
+mod startup;
+mod transfer;
 mod types;
 pub mod versions;
-mod weak;
-mod writer;
+pub mod writer;
 
 pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtocol};
 pub use changes::Change;
 pub use disk::{Closing, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, sync_append};
-pub use kv::KvMachine;
-pub use machine::{Part, StagingStep, StateMachine, Stored};
+pub use incarnations::{Distrust, Introduction, Start};
+pub use machine::{PersistError, StateMachine, Stored};
 pub use peer::{PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use replica::{
     Bootstrap, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
     ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone, salvage,
     skip_member_ids,
 };
-pub use starts::{Distrust, Introduction, Start};
-pub use types::{LeaseAsk, LeaseTime};
+pub use transfer::{InvalidPart, Part, StagingStep};
+pub use types::{LeaseAsk, LeaseTime, ModelId, WallTime};
 pub use versions::Versions;
-pub use weak::{
-    Blank, Loss, Report, WeakFigures, WeakLog, WeakNode, WeakNodeConfig, WeakNotice, WeakOutbox, keepers,
-    roster_changes,
-};

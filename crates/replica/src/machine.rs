@@ -1,7 +1,9 @@
 //! The state machine on top of the log.
 
+use crate::leases::LeaseOwner;
+use crate::transfer::{InvalidPart, Part, StagingStep};
+use crate::types::WallTime;
 use bytes::Bytes;
-use synod_etcd::Leases;
 use synod_protocols::log::{Index, Ticket};
 
 /// Metadata that a state machine stores for the node, beside its own data.
@@ -13,14 +15,10 @@ pub struct Stored {
     pub own: Bytes,
 }
 
-/// A part of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
-    /// Contents, in the state machine's encoding.
-    pub bytes: Bytes,
-    /// Start of the next part, in the state machine's encoding; `None` if this part is the last.
-    pub next: Option<Bytes>,
-}
+/// Reason why a [`StateMachine::persist`] has failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PersistError(pub String);
 
 /// A deterministic state machine driven by a replicated log. The same commands in the same order give the
 /// same state and responses on every member.
@@ -41,17 +39,16 @@ pub trait StateMachine {
     type View;
 
     /// Applies a committed command. An invalid command is answered in the response, never by an error.
-    fn apply(&mut self, index: Index, command: Bytes) -> Result<Self::Response, Self::Error>;
+    ///
+    /// `time` is the leader's clock when it proposed the command. It is equal on all members, and never
+    /// decreases from one command to the next, also across changes of leader.
+    fn apply(&mut self, index: Index, time: WallTime, command: Bytes) -> Result<Self::Response, Self::Error>;
 
     /// Answers a query from the applied state, committed or not.
     fn query(&mut self, query: Self::Query) -> Result<Self::Answer, Self::Error>;
 
-    /// Returns the leases, whose time the leader counts. `None` if the state machine has no leases.
-    ///
-    /// A state machine with leases must accept the store's commands about them.
-    fn leases(&mut self) -> Option<&mut Leases> {
-        None
-    }
+    /// Calls `visit` for each data model with leases, whose time the leader counts.
+    fn lease_owners(&mut self, _visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {}
 
     /// Returns the approximate size of an answer in bytes, see [`ReplicaLimits`](crate::ReplicaLimits).
     fn answer_bytes(_answer: &Self::Answer) -> usize {
@@ -113,7 +110,7 @@ pub trait StateMachine {
     ///
     /// Parts arrive in order. `first` discards what was staged before. The inner error gives the reason why
     /// `part` is not valid output of [`StateMachine::read`].
-    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), String>, Self::Error>;
+    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, Self::Error>;
 
     /// Discards the staged parts.
     fn unstage(&mut self);
@@ -123,15 +120,4 @@ pub trait StateMachine {
     /// The result is durable on return. A crash leaves either the old state or the new one. This ends a
     /// [`StateMachine::persist`] in flight; the host need not answer it.
     fn install(&mut self, stored: Stored) -> Result<(), Self::Error>;
-}
-
-/// The call that follows [`StateMachine::poll_staging`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StagingStep {
-    /// [`StateMachine::stage`].
-    Stage,
-    /// [`StateMachine::unstage`].
-    Unstage,
-    /// [`StateMachine::install`].
-    Install,
 }

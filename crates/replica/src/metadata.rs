@@ -1,11 +1,12 @@
 //! Metadata that the node stores with the state machine, atomically with its data.
 //!
 //! [`Metadata`] is *replicated*: it is equal on all members with the same applied index, and is part of each
-//! snapshot. It holds the applied index, the membership at that index, and the sessions. [`LogStart`] belongs
-//! to one member alone: it says where that member's log begins.
+//! snapshot. It holds the applied index, and the membership, time and deduplication table at that index.
+//! [`LogStart`] belongs to one member alone: it says where that member's log begins.
 
+use crate::dedup::DedupTable;
 use crate::disk::SegmentId;
-use crate::sessions::Sessions;
+use crate::types::WallTime;
 use crate::versions::Versions;
 use bytes::Bytes;
 use synod_protocols::log::{Epoch, Index, SnapshotPoint};
@@ -14,7 +15,7 @@ use synod_protocols::{DecodeError, Reader};
 
 const OWN_VERSION: u8 = 1;
 
-/// Replicated metadata: the applied index, and the membership and sessions as of that index.
+/// Replicated metadata: the applied index, and the replica's own state as of that index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metadata {
     /// Version of the shared formats, see [`versions`](crate::versions).
@@ -25,8 +26,10 @@ pub struct Metadata {
     pub epoch: Epoch,
     /// Payload of the last membership change at or before that entry; empty if there was none.
     pub membership: Bytes,
-    /// Client sessions after the last applied entry.
-    pub sessions: Sessions,
+    /// Time of the last applied command.
+    pub time: WallTime,
+    /// Last applied command of each member.
+    pub dedup: DedupTable,
 }
 
 impl Default for Metadata {
@@ -36,7 +39,8 @@ impl Default for Metadata {
             applied: Index::default(),
             epoch: Epoch::default(),
             membership: Bytes::new(),
-            sessions: Sessions::default(),
+            time: WallTime::default(),
+            dedup: DedupTable::default(),
         }
     }
 }
@@ -50,8 +54,9 @@ impl Metadata {
     /// Copies `other` into `self` and reuses the allocated memory.
     pub(crate) fn copy(&mut self, other: &Metadata) {
         (self.version, self.applied, self.epoch) = (other.version, other.applied, other.epoch);
+        self.time = other.time;
         self.membership.clone_from(&other.membership);
-        self.sessions.copy(&other.sessions);
+        self.dedup.copy(&other.dedup);
     }
 
     /// Encodes the metadata. `docs/formats.md` documents the format.
@@ -63,12 +68,13 @@ impl Metadata {
 
     /// Appends the encoding.
     pub(crate) fn encode_to(&self, out: &mut Vec<u8>) {
-        out.reserve(32 + self.membership.len() + self.sessions.encoded_len_max());
+        out.reserve(42 + self.membership.len() + self.dedup.encoded_len_max());
         out.push(self.version);
         put_varint(out, self.applied.0);
         put_varint(out, self.epoch.0);
         put_bytes(out, &self.membership);
-        self.sessions.encode(out);
+        put_varint(out, self.time.0);
+        self.dedup.encode(out);
     }
 
     /// Decodes the metadata. The caller checks the version first, see [`Versions::check`].
@@ -82,9 +88,10 @@ impl Metadata {
             return Err(DecodeError::Invalid { what: "the metadata's version", value: u64::from(version) });
         }
         let SnapshotPoint { index, epoch, membership } = decode_point(&mut reader)?;
-        let sessions = Sessions::decode(&mut reader)?;
+        let time = WallTime(reader.varint("the time of the last command")?);
+        let dedup = DedupTable::decode(&mut reader)?;
         check_end(&reader)?;
-        Ok(Metadata { version, applied: index, epoch, membership, sessions })
+        Ok(Metadata { version, applied: index, epoch, membership, time, dedup })
     }
 }
 
@@ -185,8 +192,8 @@ fn check_end(reader: &Reader) -> Result<(), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sessions::Sender;
-    use crate::starts::Start;
+    use crate::dedup::Sender;
+    use crate::incarnations::Start;
     use synod_protocols::{Incarnation, NodeId};
 
     fn metadata() -> Metadata {
@@ -194,11 +201,12 @@ mod tests {
             applied: Index(200),
             epoch: Epoch(7),
             membership: Bytes::from_static(b"abc"),
+            time: WallTime(300),
             ..Metadata::default()
         };
         for (member, incarnation) in [(3, 2), (1, 1)] {
             let start = Start { incarnation: Incarnation(incarnation), nonce: 9 };
-            metadata.sessions.admit(Sender { member: NodeId(member), start, sequence: 1 });
+            metadata.dedup.admit(Sender { member: NodeId(member), start, sequence: 1 });
         }
         metadata
     }
@@ -209,7 +217,7 @@ mod tests {
         assert_eq!(
             bytes,
             Bytes::from_static(
-                b"\x03\xc8\x01\x07\x03abc\x02\x01\x01\x09\0\0\0\0\0\0\0\x01\x03\x02\x09\0\0\0\0\0\0\0\x01"
+                b"\x03\xc8\x01\x07\x03abc\xac\x02\x02\x01\x01\x09\0\0\0\0\0\0\0\x01\x03\x02\x09\0\0\0\0\0\0\0\x01"
             )
         );
         assert_eq!(Metadata::decode(bytes), Ok(metadata()));

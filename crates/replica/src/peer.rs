@@ -2,7 +2,7 @@
 
 use crate::any_log::{AnyMessage, LogProtocol};
 use crate::changes::{Change, Changed, decode_change, decode_changed, encode_change, encode_changed};
-use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime};
+use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime, ModelId};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::log::{Index, Refusal};
@@ -21,7 +21,7 @@ pub enum PeerMessage {
     },
     /// Commands of the sender's clients, in their envelopes. The leader proposes them in this order.
     ///
-    /// They have consecutive sequence numbers in the session of the sender's incarnation, so that a retry
+    /// They have consecutive sequence numbers within the sender's incarnation, so that a retry
     /// cannot apply twice.
     Forward {
         /// The sender's incarnation.
@@ -148,7 +148,7 @@ pub struct Manifest {
     pub cluster: ClusterId,
     /// Name of the protocol that wrote the log.
     pub protocol: String,
-    /// The node's replicated metadata: the covered index, the membership and the sessions.
+    /// The node's replicated metadata: the covered index, the membership and the deduplication table.
     pub metadata: Bytes,
 }
 
@@ -222,7 +222,7 @@ impl PeerMessage {
     /// Decodes a message of a member that runs `protocol`.
     ///
     /// # Errors
-    /// `bytes` are not exactly one message. A host must then close the connection, because a session must not
+    /// `bytes` are not exactly one message. A host must then close the connection, because a link must not
     /// have gaps.
     pub fn from_bytes(protocol: LogProtocol, bytes: Bytes) -> Result<PeerMessage, DecodeError> {
         let mut input = Reader::new(bytes);
@@ -293,6 +293,7 @@ impl PeerMessage {
                 put_varint(out, incarnation.0);
                 put_list(out, asks, |ask, out| {
                     put_varint(out, ask.number);
+                    out.push(ask.model.0);
                     put_varint(out, ask.lease as u64);
                     out.push(u8::from(ask.renews));
                 });
@@ -362,8 +363,9 @@ impl PeerMessage {
                 incarnation: Incarnation(input.varint("a question's incarnation")?),
                 asks: input.list("questions about leases", |input| {
                     let number = input.varint("a question's number")?;
+                    let model = ModelId(input.byte("a data model")?);
                     let lease = input.varint("a lease")? as i64;
-                    Ok(LeaseAsk { number, lease, renews: input.flag("whether to renew")? })
+                    Ok(LeaseAsk { number, model, lease, renews: input.flag("whether to renew")? })
                 })?,
             }),
             LEASE_ANSWERS => Ok(PeerMessage::LeaseAnswers {
@@ -395,9 +397,9 @@ fn decode_id(input: &mut Reader) -> Result<Option<SnapshotId>, DecodeError> {
     })
 }
 
-/// Encodes `None` as 0. Granted times are at least one second.
+/// Encodes `None` as 0. Granted times are at least one millisecond.
 fn encode_lease_time(time: Option<LeaseTime>, out: &mut Vec<u8>) {
-    put_varint(out, time.map_or(0, |time| time.granted.as_secs()));
+    put_varint(out, time.map_or(0, |time| u64::try_from(time.granted.as_millis()).unwrap_or(u64::MAX)));
     if let Some(time) = time {
         put_varint(out, u64::try_from(time.left.as_millis()).unwrap_or(u64::MAX));
     }
@@ -407,7 +409,7 @@ fn decode_lease_time(input: &mut Reader) -> Result<Option<LeaseTime>, DecodeErro
     Ok(match input.varint("a lease's time to live")? {
         0 => None,
         granted => Some(LeaseTime {
-            granted: Duration::from_secs(granted),
+            granted: Duration::from_millis(granted),
             left: Duration::from_millis(input.varint("a lease's time left")?),
         }),
     })

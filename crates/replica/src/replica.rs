@@ -20,12 +20,12 @@ use crate::any_log::{AnyLog, LogEffects, LogInput, LogProtocol};
 use crate::asks::Ask;
 use crate::disk::{Disk, DiskReply};
 use crate::frame::LogIdentity;
+use crate::incarnations::{Incarnations, Start};
 pub use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
-use crate::start::{Purpose, Recovered, recover};
-use crate::starts::{Start, Starts};
-use crate::tape::Tape;
+use crate::recording::Recorder;
+use crate::startup::{Purpose, Recovered, recover};
 use crate::writer::Writer;
 use apply::{AppliedState, stored_metadata};
 use introductions::Introductions;
@@ -52,7 +52,7 @@ pub struct Replica<S: StateMachine> {
     effects: LogEffects,
     /// Inputs that the protocol caused itself: messages to itself, and answers to its requests.
     returns: VecDeque<LogInput>,
-    tape: Option<Tape>,
+    recorder: Option<Recorder>,
 
     log: LogState,
     state: AppliedState<S>,
@@ -60,12 +60,14 @@ pub struct Replica<S: StateMachine> {
     clients: ClientState<S>,
     leases: LeaseState,
     proposals: Proposals,
+    /// Last reading of the host's wall clock, with the monotonic time of the reading.
+    wall_clock: Option<(Time, WallTime)>,
 
     /// The current start. `started` is the frame that holds it.
     start: Start,
     started: u64,
     /// Starts of this member and of its peers, as the log has them.
-    starts: Starts,
+    starts: Incarnations,
     introductions: Introductions,
     links: BTreeSet<NodeId>,
 
@@ -74,7 +76,7 @@ pub struct Replica<S: StateMachine> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Starts a member on its disk: recovers the log, or founds or joins a cluster as configured.
+    /// Incarnations a member on its disk: recovers the log, or founds or joins a cluster as configured.
     ///
     /// # Errors
     /// [`StartError`]; each variant says what to do. A failed start writes nothing, except that it may clear
@@ -101,7 +103,7 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Self, StartError> {
         let (metadata, log_start) = stored_metadata(&machine, config.limits.versions)?;
         let recovered = recover((protocol, purpose), &config, disk, &metadata, &log_start, now)?;
-        let Recovered { process, effects, end, index, start, starts, tape, losses } = recovered;
+        let Recovered { process, effects, end, index, start, starts, recorder, losses } = recovered;
         let damaged = !losses.is_empty();
         out.notices.extend(losses.into_iter().map(Notice::Damaged));
         let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
@@ -115,7 +117,7 @@ impl<S: StateMachine> Replica<S> {
             steps: 0,
             effects,
             returns: VecDeque::new(),
-            tape,
+            recorder,
             started: writer.last_sequence(),
             log: LogState::new(writer, config.timing.election, damaged),
             state: AppliedState::new(machine, metadata, log_start),
@@ -123,6 +125,7 @@ impl<S: StateMachine> Replica<S> {
             clients: ClientState::new(&config, start),
             leases: LeaseState::new(),
             proposals: Proposals::default(),
+            wall_clock: None,
             start,
             starts,
             introductions: Introductions::default(),
@@ -163,6 +166,7 @@ impl<S: StateMachine> Replica<S> {
                 self.leases.on_resumed(now, after, self.config.timing.election);
                 self.drive(now, LogInput::Request(LogRequest::Resumed { after }), out);
             }
+            Input::WallClock(time) => self.wall_clock = Some((now, time)),
             Input::Timeout => {
                 if self.process.deadline().is_some_and(|deadline| deadline <= now) {
                     self.drive(now, LogInput::Timeout, out);
@@ -205,9 +209,9 @@ impl<S: StateMachine> Replica<S> {
         }
         // The host takes the replies now.
         self.clients.reply_bytes = 0;
-        // A stopped member drains its tape as well: its last inputs are the most useful.
-        if let Some(tape) = &mut self.tape {
-            tape.drain_into(&mut out.tape);
+        // A stopped member drains its recorder as well: its last inputs are the most useful.
+        if let Some(recorder) = &mut self.recorder {
+            recorder.drain_into(&mut out.recording);
         }
     }
 
@@ -311,8 +315,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn run(&mut self, now: Time, input: LogInput, out: &mut Outbox<S>) {
-        if let Some(tape) = &mut self.tape {
-            tape.input(now, &input);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.input(now, &input);
         }
         self.steps += 1;
         self.process.step(now, input, &mut self.effects);

@@ -16,6 +16,14 @@ impl ClusterId {
     }
 }
 
+/// Time on a wall clock, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WallTime(pub u64);
+
+/// Id of a data model: the first tag of its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ModelId(pub u8);
+
 /// Error of a client's request. It was not carried out, except possibly with [`ClientError::Timeout`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientError {
@@ -53,6 +61,8 @@ pub struct LeaseTime {
 pub struct LeaseAsk {
     /// Returned with the answer. Unique within an incarnation of the asking member.
     pub number: u64,
+    /// Data model of the lease.
+    pub model: ModelId,
     /// The lease.
     pub lease: i64,
     /// True to renew the lease, false to return only the time left.

@@ -28,6 +28,17 @@ pub struct Versions {
     pub newest: u8,
 }
 
+/// A cluster uses a version that is too new for this program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster uses version {version} of the shared formats, but this program supports versions up to \
+     {newest}: use a newer release of Synod"
+)]
+pub struct UnsupportedVersion {
+    version: u8,
+    newest: u8,
+}
+
 impl Versions {
     /// Version of the first release, and of every new cluster until its members raise it. Every release reads
     /// the data of this version and all later ones.
@@ -40,8 +51,8 @@ impl Versions {
     /// version.
     ///
     /// # Errors
-    /// A message that says what to do.
-    pub fn check(self, metadata: &[u8]) -> Result<(), String> {
+    /// The version is too new.
+    pub fn check(self, metadata: &[u8]) -> Result<(), UnsupportedVersion> {
         match metadata.first() {
             Some(version) => self.check_version(*version),
             None => Ok(()),
@@ -49,15 +60,11 @@ impl Versions {
     }
 
     /// Checks that a program with these versions supports the version of a cluster.
-    pub(crate) fn check_version(self, version: u8) -> Result<(), String> {
+    pub(crate) fn check_version(self, version: u8) -> Result<(), UnsupportedVersion> {
         if version <= self.newest {
             return Ok(());
         }
-        Err(format!(
-            "the cluster uses version {version} of the shared formats, but this program supports versions up \
-             to {}: use a newer release of Synod",
-            self.newest
-        ))
+        Err(UnsupportedVersion { version, newest: self.newest })
     }
 }
 
@@ -83,13 +90,13 @@ pub(crate) fn raised(entry: &[u8]) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sessions;
+    use crate::dedup;
 
     #[test]
     fn the_bytes_of_a_raise_never_change_and_are_no_envelope() {
         assert_eq!(raise(4), Bytes::from_static(&[3, 4]));
         assert_eq!(raised(&raise(4)), Some(4));
-        assert!(sessions::open(raise(4)).is_err());
+        assert!(dedup::open(raise(4)).is_err());
         assert_eq!(raised(&[2, 4]), None);
     }
 
@@ -98,7 +105,7 @@ mod tests {
         let versions = Versions { oldest: 3, newest: 4 };
         assert_eq!(versions.check(&[3, 1]), Ok(()));
         assert_eq!(versions.check(&[4]), Ok(()));
-        let why = versions.check(&[5]).expect_err("it is newer");
+        let why = versions.check(&[5]).expect_err("it is newer").to_string();
         assert!(why.contains("version 5") && why.contains("use a newer release"), "{why}");
     }
 }

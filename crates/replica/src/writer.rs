@@ -10,10 +10,10 @@ use crate::frame::{
     FRAME_ALIGNMENT, FRAME_HEADER_BYTES, FrameKind, LogIdentity, Place, SEGMENT_HEADER_BYTES, SegmentHeader,
     closing_frame, encode_segment_header, frame_len, seal_frame,
 };
+use crate::incarnations::{Incarnations, Met, Start};
 use crate::positions::{FrameAt, Positions};
-use crate::recovery::LogEnd;
+use crate::recovery::{LogEnd, ScannedFrame};
 use crate::segments::Segments;
-use crate::starts::{Met, Start, Starts};
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 use synod_protocols::Wire;
@@ -69,7 +69,7 @@ struct InFlight {
 
 /// Index of a log on disk.
 #[derive(Debug, Default)]
-pub(crate) struct LogIndex {
+pub struct LogIndex {
     /// Place on disk of each log position.
     pub(crate) positions: Positions,
     pub(crate) segments: Segments,
@@ -79,18 +79,33 @@ pub(crate) struct LogIndex {
     pub(crate) volume: Volume,
 }
 
+impl LogIndex {
+    /// Adds a frame of a log with checkpoints, whose records have no positions.
+    pub fn add_unpositioned(&mut self, found: &ScannedFrame) {
+        let ScannedFrame { frame, segment, offset, len } = found;
+        let is_checkpoint = frame.kind == FrameKind::Restated;
+        let at =
+            FrameAt { segment: *segment, offset: *offset, len: *len, sequence: frame.sequence, span: None };
+        self.segments.add(&at, is_checkpoint);
+        match is_checkpoint {
+            true => self.volume = Volume { everything: *len as u64, since: 0 },
+            false => self.volume.since += *len as u64,
+        }
+    }
+}
+
 /// Size of a log with checkpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Volume {
+pub struct Volume {
     /// Bytes of the last checkpoint; zero if there is none.
-    pub(crate) everything: u64,
+    pub everything: u64,
     /// Bytes of the records after the last checkpoint.
-    pub(crate) since: u64,
+    pub since: u64,
 }
 
 /// Appends frames to the log and tracks which of them are durable.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     identity: LogIdentity,
     salt: u64,
     segment_bytes: u64,
@@ -118,7 +133,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Continues a log at `end`.
-    pub(crate) fn new(
+    pub fn new(
         identity: LogIdentity,
         segment_bytes: u64,
         batch_bytes_max: usize,
@@ -158,7 +173,7 @@ impl Writer {
 
     /// Appends the records of one step. They share a frame. `encode` writes a record, and returns the log
     /// positions that it holds.
-    pub(crate) fn push_step<R>(
+    pub fn push_step<R>(
         &mut self,
         records: &mut Vec<R>,
         encode: impl Fn(&R, &mut Vec<u8>) -> Option<(Index, Index)>,
@@ -206,7 +221,7 @@ impl Writer {
     }
 
     /// Appends a start of this member.
-    pub(crate) fn push_started(&mut self, start: Start) {
+    pub fn push_started(&mut self, start: Start) {
         assert!(self.batches.is_empty(), "a start comes before its first record");
         self.push_frame(FrameKind::Started, |body| start.encode(body));
     }
@@ -224,13 +239,13 @@ impl Writer {
     }
 
     /// Appends the latest starts of all peers, with the frames that each has reported as synced.
-    pub(crate) fn push_peers(&mut self, starts: &Starts) {
+    pub(crate) fn push_peers(&mut self, starts: &Incarnations) {
         self.push_frame(FrameKind::Met, |body| starts.encode_peers(body));
     }
 
     /// Appends the state that belongs to no log position. `starts` and `record` must be current as of the
     /// last appended frame.
-    pub(crate) fn push_restated(&mut self, starts: &Starts, record: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push_restated(&mut self, starts: &Incarnations, record: impl FnOnce(&mut Vec<u8>)) {
         self.push_frame(FrameKind::Restated, |body| {
             starts.encode(body);
             record(body);
@@ -239,13 +254,13 @@ impl Writer {
 
     /// Appends a checkpoint: a record that replaces all earlier ones. It begins a new segment, so that the
     /// older segments can be removed once it is durable.
-    pub(crate) fn push_everything(&mut self, starts: &Starts, record: &impl Wire) {
+    pub fn push_everything(&mut self, starts: &Incarnations, record: &impl Wire) {
         self.batches.push_back(Batch { begins_segment: true, ..Batch::new(Vec::new()) });
         self.push_restated(starts, |body| record.encode(body));
     }
 
     /// Size of the frames whose write has not begun, in bytes. A checkpoint does not count.
-    pub(crate) fn backlog_bytes(&self) -> usize {
+    pub fn backlog_bytes(&self) -> usize {
         self.batches.iter().filter(|batch| !batch.begins_segment).map(|batch| batch.bytes.len()).sum()
     }
 
@@ -296,7 +311,7 @@ impl Writer {
     }
 
     /// Returns the next write, if frames wait and no append is in flight.
-    pub(crate) fn start_append(&mut self, ticket: Ticket) -> Option<DiskCommand> {
+    pub fn start_append(&mut self, ticket: Ticket) -> Option<DiskCommand> {
         if self.in_flight.is_some() {
             return None;
         }
@@ -372,7 +387,7 @@ impl Writer {
 
     /// Returns a write of a mark, if nothing is in flight or waiting. The mark records how far the logs of
     /// this member and its peers are synced. It is not synced itself, and the next frame overwrites it.
-    pub(crate) fn start_mark(&mut self, ticket: Ticket, starts: &Starts) -> Option<DiskCommand> {
+    pub fn start_mark(&mut self, ticket: Ticket, starts: &Incarnations) -> Option<DiskCommand> {
         if self.in_flight.is_some() || !self.batches.is_empty() {
             return None;
         }
@@ -399,7 +414,7 @@ impl Writer {
     }
 
     /// Records that the append with this ticket is durable. Returns false if it was not in flight.
-    pub(crate) fn on_appended(&mut self, ticket: Ticket) -> bool {
+    pub fn on_appended(&mut self, ticket: Ticket) -> bool {
         match self.in_flight.take() {
             Some(append) if append.ticket == ticket => {
                 assert!(append.last_sequence >= self.durable, "the log became durable backwards");
@@ -414,22 +429,22 @@ impl Writer {
     }
 
     /// Returns the append in flight, for a retry.
-    pub(crate) fn append_in_flight(&self) -> Option<(Ticket, &DiskCommand)> {
+    pub fn append_in_flight(&self) -> Option<(Ticket, &DiskCommand)> {
         self.in_flight.as_ref().map(|append| (append.ticket, &append.command))
     }
 
     /// Last frame that has a number. Effects emitted now wait for this frame.
-    pub(crate) fn last_sequence(&self) -> u64 {
+    pub fn last_sequence(&self) -> u64 {
         self.next_sequence - 1
     }
 
     /// Last synced frame.
-    pub(crate) fn durable(&self) -> u64 {
+    pub fn durable(&self) -> u64 {
         self.durable
     }
 
     /// True if everything is synced.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.in_flight.is_none() && self.batches.is_empty()
     }
 
@@ -477,13 +492,13 @@ impl Writer {
     }
 
     /// Removes the segments before the last durable checkpoint from the index, and returns them for deletion.
-    pub(crate) fn drop_needless(&mut self) -> Vec<SegmentId> {
+    pub fn drop_needless(&mut self) -> Vec<SegmentId> {
         let first = self.segments.last_restated(self.durable);
         first.map(|first| self.drop_before(first)).unwrap_or_default()
     }
 
     /// Size of the log, if it has checkpoints.
-    pub(crate) fn volume(&self) -> Volume {
+    pub fn volume(&self) -> Volume {
         self.volume
     }
 
@@ -493,11 +508,12 @@ impl Writer {
     }
 
     /// Number of syncs in this incarnation.
-    pub(crate) fn syncs(&self) -> u64 {
+    pub fn syncs(&self) -> u64 {
         self.syncs
     }
 
-    pub(crate) fn bytes_written(&self) -> u64 {
+    /// Bytes written in this incarnation.
+    pub fn bytes_written(&self) -> u64 {
         self.bytes_written
     }
 }

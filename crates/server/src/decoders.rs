@@ -20,8 +20,8 @@ use synod_replica::frame::{Parsed, Place, parse_frame, restated_record};
 use synod_replica::identity::{Charter, Identity};
 use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::peer::Manifest;
-use synod_replica::tape::Reader;
-use synod_replica::{ClusterId, LogProtocol, PeerMessage, SegmentId, sessions, spaces};
+use synod_replica::recording::Reader;
+use synod_replica::{ClusterId, LogProtocol, PeerMessage, SegmentId, dedup};
 use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
 
 /// A decoder with its name. It returns true if the input is valid, and must not panic for any input.
@@ -101,8 +101,8 @@ fn is_valid_message(name: &str, input: &[u8]) -> bool {
 
 /// Decodes an entry of the log: an envelope with a command of a keyspace or a process.
 fn log_command(input: &[u8]) -> bool {
-    let Ok((_, command)) = sessions::open(Bytes::copy_from_slice(input)) else { return false };
-    matches!(spaces::Command::from_log(&command), Some(Ok(_)))
+    let Ok((_, command)) = dedup::open(Bytes::copy_from_slice(input)) else { return false };
+    matches!(synod_keyspaces::Command::from_log(&command), Some(Ok(_)))
 }
 
 /// Decodes what a data directory contains. The first byte chooses the format.

@@ -48,9 +48,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
-use synod_etcd::{CURRENT, OrderedMap, Store, VisitWrite, WriteBatch, skip_removed};
+use synod_etcd::CURRENT;
 use synod_protocols::log::Ticket;
-use synod_replica::kv::AnyMap;
+use synod_replica::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 use tokio::sync::oneshot;
 use values::LARGE_KEYS;
@@ -130,24 +130,6 @@ pub struct FileMap {
     has_removals: Arc<AtomicBool>,
     /// True after a call has met damaged data.
     is_damaged: Cell<bool>,
-}
-
-/// Access to the [`FileMap`] below a member's store.
-pub trait InFiles {
-    /// Returns the map.
-    fn files(&self) -> &FileMap;
-    /// Returns the map, for maintenance.
-    fn files_mut(&mut self) -> &mut FileMap;
-}
-
-impl InFiles for Store<AnyMap> {
-    fn files(&self) -> &FileMap {
-        self.map().downcast_ref().expect("a member's state is in files")
-    }
-
-    fn files_mut(&mut self) -> &mut FileMap {
-        self.map_mut().downcast_mut().expect("a member's state is in files")
-    }
 }
 
 /// Creates an empty state. Writes it under a temporary name and renames it at the end, because the engine

@@ -58,7 +58,7 @@ pub fn run(command: &KeyspaceCommand) -> Done {
     match command {
         KeyspaceCommand::Create(options) => create(options),
         KeyspaceCommand::List(cluster) => list(cluster),
-        KeyspaceCommand::Drop(options) => drop_space(options),
+        KeyspaceCommand::Drop(options) => drop_keyspace(options),
     }
 }
 
@@ -89,7 +89,7 @@ fn list(cluster: &Cluster) -> Done {
     Ok(())
 }
 
-fn drop_space(options: &KeyspaceDrop) -> Done {
+fn drop_keyspace(options: &KeyspaceDrop) -> Done {
     let force = if options.force { "?force=true" } else { "" };
     let path = format!("/v1/keyspaces/{}{force}", segment(&options.name));
     let answer = api::call(&options.cluster, Method::DELETE, &path, None)?;

@@ -16,8 +16,8 @@ use synod_etcd::proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleListResponse,
     AuthRoleRevokePermissionRequest,
 };
+use synod_keyspaces::processes::coordinator_of;
 use synod_replica::ClusterId;
-use synod_replica::processes::coordinator_of;
 
 pub const EXAMPLE: &str = "\
 Examples:

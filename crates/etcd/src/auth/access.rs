@@ -1,7 +1,6 @@
 //! Decisions about access. `user` is `None` for a request without a login.
 
-use alloc::borrow::Cow;
-use alloc::vec::Vec;
+use std::borrow::Cow;
 
 use super::{Auth, ROOT, has_role};
 use crate::command::Command;

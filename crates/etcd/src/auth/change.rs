@@ -1,8 +1,5 @@
 //! Changes to users and roles. The checks and their order are those of etcd.
 
-use alloc::format;
-use alloc::vec::Vec;
-
 use bytes::Bytes;
 use prost::Message;
 
@@ -39,7 +36,7 @@ impl Auth {
                 // As in etcd, this is not a new revision.
                 false
             }
-            Change::Disable(_) => core::mem::take(&mut self.settings.enabled),
+            Change::Disable(_) => std::mem::take(&mut self.settings.enabled),
             Change::UserAdd(_) | Change::UserDelete(_) | Change::UserChangePassword(_) => {
                 self.change_user(change, &mut writes)?;
                 true

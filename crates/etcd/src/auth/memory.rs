@@ -3,8 +3,6 @@
 //! A member checks them before it proposes a change. Replicas apply every committed change, so their quotas
 //! may differ.
 
-use alloc::format;
-
 use super::{Auth, has_role};
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;

@@ -14,19 +14,17 @@ mod memory;
 mod refusals;
 mod scope;
 
-use alloc::collections::BTreeMap;
-use alloc::string::String;
-use alloc::vec::Vec;
-use core::fmt;
-use core::ops::ControlFlow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message;
 
 use crate::layout::AUTH;
-use crate::map::OrderedMap;
 use crate::proto::authpb::{Role, Settings, User};
 use crate::refusal::Error;
+use synod_replica::map::OrderedMap;
 
 /// Name of the user that must exist before permissions can be enabled, and of the role with all permissions.
 pub const ROOT: &str = "root";

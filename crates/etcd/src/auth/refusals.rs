@@ -1,6 +1,6 @@
 //! Refusals with the codes and texts of etcd.
 
-use alloc::borrow::Cow;
+use std::borrow::Cow;
 
 use crate::refusal::{Code, Refusal};
 

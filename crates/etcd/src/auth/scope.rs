@@ -1,8 +1,5 @@
 //! Subjects of permissions. etcd has only one: a range of keys in its store.
 
-use alloc::format;
-use alloc::vec::Vec;
-
 use crate::proto::authpb::{Permission, Role, Scope};
 use crate::refusal::{Code, Refusal};
 

@@ -9,9 +9,9 @@ use synod_etcd::proto::etcdserverpb::auth_change::Change;
 use synod_etcd::proto::etcdserverpb::*;
 use synod_etcd::proto::synodpb::LeaseExpire;
 use synod_etcd::{
-    Command, MemoryMap, Refusal, Store, change_entry, checked_entry, checked_lease_entry, entry_content,
-    prefix_end,
+    Command, Refusal, Store, change_entry, checked_entry, checked_lease_entry, entry_content, prefix_end,
 };
+use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
 

@@ -4,7 +4,8 @@ use crate::support::{compact, delete, op, put, put_op, range, txn, txn_op};
 use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
-use synod_etcd::{Command, Error, Limits, MemoryMap, Refusal, Revision, Store, TXN_COST_MAX, validate};
+use synod_etcd::{Command, Error, Limits, Refusal, Revision, Store, TXN_COST_MAX, validate};
+use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
 

@@ -2,7 +2,8 @@
 
 use crate::support::{Random, each_seed, put, put_op, txn, txn_op};
 use bytes::Bytes;
-use synod_etcd::{Code, Command, CommandKind, Limits, MemoryMap, Store, validate};
+use synod_etcd::{Code, Command, CommandKind, Limits, Store, validate};
+use synod_replica::map::MemoryMap;
 
 #[test]
 fn commands_come_back_as_they_were() {

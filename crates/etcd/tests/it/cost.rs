@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 use crate::support::{put, range};
 use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
-use synod_etcd::{Command, Error, MemoryMap, OrderedMap, Store, WriteBatch};
+use synod_etcd::{Command, Error, Store};
+use synod_replica::map::{MemoryMap, OrderedMap, WriteBatch};
 
 /// A map that counts its requests, and fails on demand.
 #[derive(Default)]
@@ -106,15 +107,10 @@ fn the_revocation_of_a_lease_reads_each_of_its_keys_once() {
 fn scans_do_not_leave_their_range() {
     let mut store = open();
     store.apply(&Command::Put(put("a", "1"))).unwrap();
-    store.node_put(b"later", "".into());
-    store.node_put(b"\xff\xff", "".into());
     store.commit().unwrap();
     // Behind an empty range, a storage engine may have to visit many deleted pairs before it finds one.
     assert!(store.lease_keys(7).unwrap().is_empty() && store.lease_keys(-1).unwrap().is_empty());
-    store.node_scan(b"earlier", &mut |_, _| ControlFlow::Continue(())).unwrap();
     assert_eq!(store.map().visited.take(), 0);
-    store.node_scan(b"\xff", &mut |_, _| ControlFlow::Continue(())).unwrap();
-    assert_eq!(store.map().visited.take(), 1);
 }
 
 #[test]
@@ -123,22 +119,18 @@ fn a_batch_is_one_commit_and_writes_the_stores_numbers_once() {
     for key in ["a", "b", "c", "d"] {
         store.apply(&Command::Put(put(key, ""))).unwrap();
     }
-    store.node_put(b"applied", "4".into());
     store.commit().unwrap();
-    assert_eq!(spent(&mut store), (4, 0, vec![6]));
+    assert_eq!(spent(&mut store), (4, 0, vec![5]));
 }
 
 #[test]
-fn a_commit_with_nothing_new_asks_for_nothing_and_with_the_nodes_writes_for_those_alone() {
+fn a_commit_with_nothing_new_asks_for_nothing() {
     let mut store = open();
     store.apply(&Command::Put(put("a", ""))).unwrap();
     store.commit().unwrap();
     spent(&mut store);
     store.commit().unwrap();
     assert_eq!(spent(&mut store), (0, 0, vec![]));
-    store.node_put(b"applied", "5".into());
-    store.commit().unwrap();
-    assert_eq!(spent(&mut store), (0, 0, vec![1]));
 }
 
 #[test]
@@ -165,6 +157,6 @@ fn a_failing_map_is_no_refusal() {
     assert_eq!(store.range(&range("a", "b")), Err(failed.clone()));
     assert_eq!(store.fingerprint(), Err(failed.clone()));
     assert!(failed.refusal().is_none());
-    store.node_put(b"applied", "1".into());
+    store.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 5 })).unwrap();
     assert_eq!(store.commit(), Err(failed));
 }

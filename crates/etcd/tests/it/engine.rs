@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
-use synod_etcd::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
+use synod_replica::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
 
 #[derive(Default)]
 pub(crate) struct Engine {

@@ -13,9 +13,8 @@
 use bytes::Bytes;
 use prost::Message;
 use synod_etcd::proto::etcdserverpb::*;
-use synod_etcd::{
-    Code, Command, CommandKind, Limits, MemoryMap, Refusal, Response, Store, validate, validate_range,
-};
+use synod_etcd::{Code, Command, CommandKind, Limits, Refusal, Response, Store, validate, validate_range};
+use synod_replica::map::MemoryMap;
 
 const RECORDED: &str = include_str!("etcd/recorded.txt");
 

@@ -6,7 +6,8 @@ use crate::support::{Random, each_seed, range};
 use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use synod_etcd::proto::mvccpb::KeyValue;
-use synod_etcd::{Command, KEY_BYTES_MAX, Limits, MemoryMap, Revision, Store, validate};
+use synod_etcd::{Command, KEY_BYTES_MAX, Limits, Revision, Store, validate};
+use synod_replica::map::MemoryMap;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 

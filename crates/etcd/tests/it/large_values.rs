@@ -4,7 +4,8 @@ use crate::support::{compact, delete, put, range};
 use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
-use synod_etcd::{Command, Error, LARGE_VALUES, MemoryMap, Store, Watched, WatcherId, Watchers};
+use synod_etcd::{Command, Error, LARGE_VALUES, Store, Watched, WatcherId, Watchers};
+use synod_replica::map::MemoryMap;
 
 const VALUE: &[u8] = &[7; 1000];
 

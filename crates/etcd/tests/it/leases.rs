@@ -2,13 +2,15 @@
 
 use crate::support::{delete, delete_op, put, put_op, range, txn};
 use bytes::Bytes;
+use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp};
 use synod_etcd::proto::synodpb::{LeaseBegin, LeaseExpire};
 use synod_etcd::{
-    Command, LEASE_TTL_MAX, LeaseTerm, MemoryMap, Refusal, Response, Revision, Store, checked_entry,
-    entry_content, limited_entry,
+    Command, LEASE_TTL_MAX, Refusal, Response, Revision, Store, checked_entry, entry_content, limited_entry,
 };
+use synod_replica::leases::LeaseTerm;
+use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
 
@@ -39,6 +41,11 @@ fn exists(store: &Memory, key: &'static str) -> bool {
     store.range(&range(key, "")).unwrap().count > 0
 }
 
+/// Returns the leases with their time to live in seconds.
+fn seconds(store: &Store<MemoryMap>) -> Vec<(i64, u64)> {
+    store.leases().iter().map(|(id, ttl)| (id, ttl.as_secs())).collect()
+}
+
 #[test]
 fn a_lease_is_granted_once_with_a_valid_id_and_ttl() {
     let mut store = with_leases();
@@ -47,7 +54,7 @@ fn a_lease_is_granted_once_with_a_valid_id_and_ttl() {
     assert_eq!(grant(&mut store, 7, 10), Err(Refusal::LEASE_EXISTS));
     assert_eq!(grant(&mut store, 0, 10), Err(Refusal::LEASE_NOT_FOUND));
     assert_eq!(grant(&mut store, 9, LEASE_TTL_MAX + 1), Err(Refusal::LEASE_TTL_TOO_LARGE));
-    assert_eq!(store.leases().iter().collect::<Vec<_>>(), [(-1, 20), (7, 10), (8, 1)]);
+    assert_eq!(seconds(&store), [(-1, 20), (7, 10), (8, 1)]);
     assert_eq!(store.revision(), Revision(1), "leases make no revisions");
 }
 
@@ -131,7 +138,7 @@ fn a_late_expiry_does_not_end_another_lease_with_the_same_id() {
     let mut store = Store::open(store.into_map()).unwrap();
     grant(&mut store, 7, 30).unwrap();
     apply(&mut store, expire(2, 1, grant_number)).unwrap();
-    assert_eq!(store.leases().ttl(7), Some(30));
+    assert_eq!(store.leases().ttl(7), Some(Duration::from_secs(30)));
     let grant_number = store.leases().grant(7).unwrap();
     apply(&mut store, expire(2, 1, grant_number)).unwrap();
     assert_eq!(store.leases().ttl(7), None);
@@ -146,7 +153,10 @@ fn leases_remain_in_a_new_cluster_with_lower_epochs() {
     store.leases_mut().forget_term();
     store.commit().unwrap();
     let mut store = Store::open(store.into_map()).unwrap();
-    assert_eq!((store.leases().term(), store.leases().ttl(7)), (LeaseTerm::default(), Some(10)));
+    assert_eq!(
+        (store.leases().term(), store.leases().ttl(7)),
+        (LeaseTerm::default(), Some(Duration::from_secs(10)))
+    );
     apply(&mut store, begin(2, 1)).unwrap();
     assert_eq!(store.leases().term(), LeaseTerm { epoch: 2, incarnation: 1 });
 }
@@ -159,7 +169,7 @@ fn leases_their_keys_and_their_term_survive_a_restart() {
     store.commit().unwrap();
     apply(&mut store, Command::LeaseRevoke(LeaseRevokeRequest { id: 7 })).unwrap();
     let mut store = Store::open(store.into_map()).unwrap();
-    assert_eq!(store.leases().iter().collect::<Vec<_>>(), [(-1, 20), (7, 10)]);
+    assert_eq!(seconds(&store), [(-1, 20), (7, 10)]);
     assert_eq!(store.leases().term(), LeaseTerm { epoch: 3, incarnation: 1 });
     assert_eq!(keys(&store, 7), ["a"]);
     assert!(store.leases_mut().take_changed().is_empty());
@@ -204,14 +214,18 @@ fn a_lease_with_very_large_keys_expires_in_several_commands() {
     }
     let revoked = apply(&mut store, Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
     assert!(revoked.is_err_and(|refusal| refusal.message.contains("256 MiB")));
-    assert_eq!((store.key_count(), store.leases().ttl(7)), (257, Some(10)));
+    assert_eq!((store.key_count(), store.leases().ttl(7)), (257, Some(Duration::from_secs(10))));
     apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
     apply(&mut store, expire(2, 1, 1)).unwrap();
     assert!(store.leases_mut().take_unfinished());
     assert!((1..10).contains(&store.key_count()));
     store.commit().unwrap();
     let restarted = Store::open(store.map().clone()).unwrap();
-    assert_eq!([store.leases().ttl(7), restarted.leases().ttl(7)], [Some(0); 2], "no leader may renew it");
+    assert_eq!(
+        [store.leases().ttl(7), restarted.leases().ttl(7)],
+        [Some(Duration::from_secs(0)); 2],
+        "no leader may renew it"
+    );
     apply(&mut store, expire(2, 1, 1)).unwrap();
     assert!(!store.leases_mut().take_unfinished());
     assert_eq!((store.key_count(), store.leases().ttl(7)), (0, None));
@@ -289,7 +303,7 @@ fn the_limit_in_an_entry_decides_every_kind_of_deletion() {
 fn a_lease_expires_under_any_limit_of_memory() {
     let mut store = with_three_leased_keys();
     apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
-    for expected in [(2, Some(0)), (1, Some(0)), (0, None)] {
+    for expected in [(2, Some(Duration::from_secs(0))), (1, Some(Duration::from_secs(0))), (0, None)] {
         apply_limited(&mut store, &expire(2, 1, 1), 0).unwrap();
         assert_eq!((store.key_count(), store.leases().ttl(7)), expected);
     }

@@ -9,7 +9,8 @@ use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::response_op::Response as Answer;
 use synod_etcd::proto::etcdserverpb::*;
 use synod_etcd::proto::mvccpb::KeyValue;
-use synod_etcd::{Command, Error, Limits, MemoryMap, Refusal, Response, Revision, Store, validate};
+use synod_etcd::{Command, Error, Limits, Refusal, Response, Revision, Store, validate};
+use synod_replica::map::MemoryMap;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 

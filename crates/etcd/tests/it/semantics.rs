@@ -8,9 +8,10 @@ use synod_etcd::proto::etcdserverpb::response_op::Response as Answer;
 use synod_etcd::proto::etcdserverpb::*;
 use synod_etcd::proto::mvccpb::KeyValue;
 use synod_etcd::{
-    Code, Command, Error, KEY_BYTES_MAX, Limits, MemoryMap, Refusal, Response, Revision, Store,
-    TXN_DEPTH_MAX, validate, validate_range,
+    Code, Command, Error, KEY_BYTES_MAX, Limits, Refusal, Response, Revision, Store, TXN_DEPTH_MAX, validate,
+    validate_range,
 };
+use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
 
@@ -582,43 +583,11 @@ fn no_deleted_value_reappears_while_history_is_removed() {
 #[test]
 fn uncommitted_writes_are_lost_in_a_crash_together() {
     let mut store = with(&[("a", "1")]);
-    store.node_put(b"applied", "1".into());
     store.commit().unwrap();
     do_put(&mut store, put("a", "2")).unwrap();
-    store.node_put(b"applied", "2".into());
-    assert_eq!(store.node_get(b"applied").unwrap(), Some("2".into()));
     let store = Store::open(store.into_map()).unwrap();
     assert_eq!(value_at(&store, "a", 0), Some("1".into()));
-    assert_eq!(store.node_get(b"applied").unwrap(), Some("1".into()));
     assert_eq!(store.revision(), Revision(2));
-}
-
-#[test]
-fn the_nodes_keys_are_scanned_by_prefix_and_never_seen_by_clients() {
-    let mut store = with(&[("session", "client")]);
-    store.node_put(b"session/1", "a".into());
-    store.node_put(b"session/2", "b".into());
-    store.node_put(b"tail", "c".into());
-    store.commit().unwrap();
-    store.node_put(b"session/3", "d".into());
-    store.node_remove(b"session/1");
-    let mut seen = vec![];
-    store
-        .node_scan(b"session/", &mut |key, value| {
-            seen.push((key, value.clone()));
-            std::ops::ControlFlow::Continue(())
-        })
-        .unwrap();
-    assert_eq!(seen, [("session/2".into(), "b".into()), (Bytes::from("session/3"), Bytes::from("d"))]);
-    let mut later = vec![];
-    store
-        .node_scan_from(b"session/", b"session/2x", &mut |key, _| {
-            later.push(key);
-            std::ops::ControlFlow::Continue(())
-        })
-        .unwrap();
-    assert_eq!(later, ["session/3"], "what comes before is not looked at");
-    assert_eq!(keys(&do_range(&store, range("\0", "\0"))), ["session"]);
 }
 
 #[test]
@@ -662,7 +631,7 @@ fn a_deletion_that_grows_too_large_is_refused_with_advice() {
 
 #[test]
 fn a_foreign_or_damaged_map_is_reported_with_advice() {
-    use synod_etcd::{OrderedMap, WriteBatch};
+    use synod_replica::map::{OrderedMap, WriteBatch};
     for (key, value) in [("m", "\u{9}"), ("m", ""), ("ca", "?"), ("ca", "\u{1}\u{1}")] {
         let mut map = MemoryMap::new();
         let mut writes = WriteBatch::default();

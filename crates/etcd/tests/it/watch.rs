@@ -6,7 +6,8 @@ use synod_etcd::proto::etcdserverpb::watch_create_request::FilterType;
 use synod_etcd::proto::etcdserverpb::{PutRequest, WatchCreateRequest};
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::proto::mvccpb::event::EventType;
-use synod_etcd::{Command, Limits, MemoryMap, Revision, Store, Watched, WatcherId, Watchers, validate};
+use synod_etcd::{Command, Limits, Revision, Store, Watched, WatcherId, Watchers, validate};
+use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
 

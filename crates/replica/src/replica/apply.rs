@@ -2,10 +2,10 @@
 
 use super::Replica;
 use super::leases::OWN_COMMANDS;
+use crate::dedup::{self, Verdict};
 use crate::interface::*;
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
-use crate::sessions::{self, Verdict};
 use crate::versions::{Versions, raised};
 use bytes::Bytes;
 use synod_protocols::Time;
@@ -88,17 +88,20 @@ impl<S: StateMachine> Replica<S> {
             };
             if let Some(version) = raised(&envelope) {
                 if let Err(why) = self.config.limits.versions.check_version(version) {
-                    return self.stop(why, out);
+                    return self.stop(why.to_string(), out);
                 }
                 self.state.metadata.version = self.state.metadata.version.max(version);
                 continue;
             }
             // Members propose nothing else but envelopes. All members skip anything else.
-            let Ok((sender, command)) = sessions::open(envelope) else { continue };
-            if self.state.metadata.sessions.admit(sender) != Verdict::Apply {
+            let time = dedup::stamped(&envelope);
+            let Ok((sender, command)) = dedup::open(envelope) else { continue };
+            if self.state.metadata.dedup.admit(sender) != Verdict::Apply {
                 continue;
             }
-            let response = match self.state.machine.apply(entry.index, command) {
+            // The clock of this entry's leader may be behind that of an earlier one.
+            self.state.metadata.time = self.state.metadata.time.max(time);
+            let response = match self.state.machine.apply(entry.index, self.state.metadata.time, command) {
                 Ok(response) => response,
                 Err(error) => {
                     return self
@@ -129,7 +132,7 @@ pub(super) fn stored_metadata<S: StateMachine>(
         .metadata()
         .map_err(|error| StartError::Machine(format!("the state machine cannot be read: {error}")))?;
     let Some(Stored { replicated, own }) = stored else { return Ok(Default::default()) };
-    versions.check(&replicated).map_err(|what| StartError::Foreign { what })?;
+    versions.check(&replicated).map_err(|why| StartError::Foreign { what: why.to_string() })?;
     let decoded = Metadata::decode(replicated).and_then(|metadata| Ok((metadata, LogStart::decode(own)?)));
     decoded.map_err(|why| {
         StartError::Machine(format!(

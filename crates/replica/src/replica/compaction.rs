@@ -11,7 +11,7 @@
 use super::{LogInput, Replica};
 use crate::disk::{DiskCommand, DiskFault, SegmentId};
 use crate::interface::*;
-use crate::machine::StateMachine;
+use crate::machine::{PersistError, StateMachine};
 use synod_protocols::Time;
 use synod_protocols::log::{Index, LogRequest, SnapshotPoint, Ticket};
 
@@ -83,7 +83,7 @@ impl<S: StateMachine> Replica<S> {
         &mut self,
         now: Time,
         ticket: Ticket,
-        result: Result<(), String>,
+        result: Result<(), PersistError>,
         out: &mut Outbox<S>,
     ) {
         let Some(Compaction { ticket, point, first }) =

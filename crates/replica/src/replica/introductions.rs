@@ -1,10 +1,10 @@
 //! Introductions of peers. Messages of a peer's start are processed only after that start is synced here.
 
 use super::Replica;
+use crate::incarnations::{Distrust, Introduction};
 use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
-use crate::starts::{Distrust, Introduction};
 use synod_protocols::{NodeId, Time};
 
 /// Maximum number of messages of one peer that wait for the sync of its start. Further ones are dropped, as a

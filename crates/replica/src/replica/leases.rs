@@ -7,16 +7,16 @@
 use super::{LogInput, Replica, fail};
 use crate::expiry::Expiry;
 use crate::interface::*;
+use crate::leases::{LeaseOwner, LeaseTerm};
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use crate::reads::{Read, Reads};
 use crate::types::LeaseAsk;
 use crate::types::earlier;
+use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_etcd::proto::synodpb::{LeaseBegin, LeaseExpire};
-use synod_etcd::{Command, LeaseTerm, limited_entry};
 use synod_protocols::log::{Index, LogRequest, LogStatus, Role, Ticket};
 use synod_protocols::{Incarnation, NodeId, Time};
 
@@ -63,12 +63,57 @@ pub(super) struct LeaseState {
     resend_at: Option<Time>,
     /// Term of this member while it is the leader.
     leads: Option<LeaseTerm>,
+    /// Time of the leases of each data model, while this member is the leader.
+    counters: LiteMap<ModelId, Counter>,
+    /// Requests that wait for the confirmation of the leadership.
+    confirming: Reads<Received>,
+}
+
+/// The leader's count of the time of one data model's leases.
+#[derive(Debug, Default)]
+struct Counter {
     /// Earliest time at which the beginning of the term is proposed again.
     begin_at: Option<Time>,
     /// Time of the leases, once the term has begun.
     expiry: Option<Expiry>,
-    /// Requests that wait for the confirmation of the leadership.
-    confirming: Reads<Received>,
+}
+
+impl Counter {
+    /// Follows the model's applied commands. Returns the command that begins the term, if it is due.
+    fn follow(
+        &mut self,
+        now: Time,
+        term: LeaseTerm,
+        owner: &mut dyn LeaseOwner,
+        retry: Duration,
+    ) -> Option<Bytes> {
+        let known = owner.leases();
+        let (changed, is_unfinished) = (known.take_changed(), known.take_unfinished());
+        if known.term() == term {
+            self.begin_at = None;
+            if let Some(expiry) = &mut self.expiry {
+                changed.into_iter().for_each(|id| expiry.set(now, id, known.ttl(id)));
+                if is_unfinished {
+                    expiry.retry(now);
+                }
+            } else {
+                self.expiry = Some(Expiry::begin(now, known.iter()));
+            }
+            return None;
+        }
+        self.expiry = None;
+        if known.is_empty() {
+            self.begin_at = None;
+        } else if self.begin_at.is_none_or(|at| at <= now) {
+            self.begin_at = Some(now + retry);
+            return Some(owner.begin_command(term));
+        }
+        None
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        earlier(self.begin_at, self.expiry.as_ref().and_then(Expiry::deadline))
+    }
 }
 
 impl LeaseState {
@@ -79,8 +124,7 @@ impl LeaseState {
             unsent: 0,
             resend_at: None,
             leads: None,
-            begin_at: None,
-            expiry: None,
+            counters: LiteMap::new(),
             confirming: Reads::new(),
         }
     }
@@ -93,8 +137,8 @@ impl LeaseState {
     #[inline]
     pub(super) fn deadline(&self) -> Option<Time> {
         let request = self.asked.front().map(|asked| asked.deadline);
-        let lease = self.expiry.as_ref().and_then(Expiry::deadline);
-        earlier(earlier(request, lease), earlier(self.resend_at, self.begin_at))
+        let counted = self.counters.values().map(Counter::deadline);
+        counted.fold(earlier(request, self.resend_at), earlier)
     }
 
     /// Marks all requests to be sent again, because the leader has changed or messages may be lost.
@@ -114,18 +158,20 @@ impl LeaseState {
 
     /// Gives clients time to renew their leases after a long step that took `after`, as an election would.
     pub(super) fn on_resumed(&mut self, now: Time, after: Duration, election: Duration) {
-        if let Some(expiry) = &mut self.expiry
-            && after >= election / 2
-        {
-            expiry.suspend(now + election * GRACE_ELECTIONS, now + election * SUSPENSION_ELECTIONS_MAX);
+        if after >= election / 2 {
+            let (until, limit) =
+                (now + election * GRACE_ELECTIONS, now + election * SUSPENSION_ELECTIONS_MAX);
+            self.expiries().for_each(|expiry| expiry.suspend(until, limit));
         }
     }
 
     /// Handles a busy follower. Followers apply a long command after the leader, and confirm no renewal then.
     pub(super) fn on_peer_busy(&mut self, now: Time, election: Duration) {
-        if let Some(expiry) = &mut self.expiry {
-            expiry.prolong_suspension(now + election * GRACE_ELECTIONS);
-        }
+        self.expiries().for_each(|expiry| expiry.prolong_suspension(now + election * GRACE_ELECTIONS));
+    }
+
+    fn expiries(&mut self) -> impl Iterator<Item = &mut Expiry> {
+        self.counters.iter_mut().filter_map(|(_, counter)| counter.expiry.as_mut())
     }
 
     fn receive(&mut self, now: Time, request: Received, timeout: Duration) {
@@ -136,10 +182,17 @@ impl LeaseState {
 }
 
 impl<S: StateMachine> Replica<S> {
-    pub(super) fn on_lease_request(&mut self, now: Time, ticket: Ticket, lease: i64, renews: bool) {
+    pub(super) fn on_lease_request(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        model: ModelId,
+        lease: i64,
+        renews: bool,
+    ) {
         let leases = &mut self.leases;
         leases.last += 1;
-        let ask = LeaseAsk { number: leases.last, lease, renews };
+        let ask = LeaseAsk { number: leases.last, model, lease, renews };
         let deadline = now + self.config.limits.request_timeout;
         leases.asked.push_back(LeaseWaiter { ticket, ask, deadline });
     }
@@ -193,9 +246,13 @@ impl<S: StateMachine> Replica<S> {
             self.leases.confirming.ask(ticket);
             self.drive(now, LogInput::Request(LogRequest::Read { ticket }), out);
         }
-        if self.counts_leases(now) {
-            self.answer_lease_requests(now, out);
-            self.expire_leases(now);
+        self.count_leases(now);
+        if let Some(term) = self.leases.leads {
+            // A model with leases has no time for them until its term has begun in the log.
+            if self.leases.counters.values().all(|counter| counter.begin_at.is_none()) {
+                self.answer_lease_requests(now, out);
+            }
+            self.expire_leases(now, term);
         }
     }
 
@@ -205,7 +262,7 @@ impl<S: StateMachine> Replica<S> {
         let leads = (status.role == Role::Leader).then_some(LeaseTerm { epoch, incarnation });
         let leases = &mut self.leases;
         if leases.leads != leads {
-            (leases.leads, leases.begin_at, leases.expiry) = (leads, None, None);
+            (leases.leads, leases.counters) = (leads, LiteMap::new());
             leases.confirming = Reads::new();
         }
     }
@@ -245,36 +302,21 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Updates the leader's count of the leases' time. Returns true if this member leads, and there are no
-    /// leases or its term has begun in the log.
-    fn counts_leases(&mut self, now: Time) -> bool {
-        let Some(known) = self.state.machine.leases() else { return false };
-        let (changed, is_unfinished) = (known.take_changed(), known.take_unfinished());
-        let leases = &mut self.leases;
-        let Some(term) = leases.leads else { return false };
-        if known.term() == term {
-            leases.begin_at = None;
-            if let Some(expiry) = &mut leases.expiry {
-                changed.into_iter().for_each(|id| expiry.set(now, id, known.ttl(id)));
-                if is_unfinished {
-                    expiry.retry(now);
-                }
-            } else {
-                leases.expiry = Some(Expiry::begin(now, known.iter()));
+    /// Updates the leader's count of the leases' time, and proposes the beginning of its term.
+    fn count_leases(&mut self, now: Time) {
+        let retry = self.config.limits.request_timeout;
+        self.state.machine.lease_owners(&mut |owner| {
+            let Some(term) = self.leases.leads else {
+                // A new leader reads all leases, so it needs no earlier changes.
+                owner.leases().take_changed();
+                owner.leases().take_unfinished();
+                return;
+            };
+            let counter = self.leases.counters.entry(owner.model()).or_default();
+            if let Some(begin) = counter.follow(now, term, owner, retry) {
+                self.clients.outgoing.push(OWN_COMMANDS, begin, now + retry);
             }
-            return true;
-        }
-        leases.expiry = None;
-        if known.is_empty() {
-            leases.begin_at = None;
-            return true;
-        }
-        if leases.begin_at.is_none_or(|at| at <= now) {
-            leases.begin_at = Some(now + self.config.limits.request_timeout);
-            let begin = LeaseBegin { epoch: term.epoch, incarnation: term.incarnation };
-            self.propose_own(now, &Command::LeaseBegin(begin));
-        }
-        false
+        });
     }
 
     fn answer_lease_requests(&mut self, now: Time, out: &mut Outbox<S>) {
@@ -289,7 +331,9 @@ impl<S: StateMachine> Replica<S> {
                 continue;
             }
             for Received { from, incarnation, ask } in requests.into_iter().map(|read| read.query) {
-                let time = self.leases.expiry.as_mut().and_then(|expiry| match ask.renews {
+                let expiry =
+                    self.leases.counters.get_mut(&ask.model).and_then(|counter| counter.expiry.as_mut());
+                let time = expiry.and_then(|expiry| match ask.renews {
                     true => expiry.renew(now, ask.lease),
                     false => expiry.time(now, ask.lease),
                 });
@@ -305,25 +349,22 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    fn expire_leases(&mut self, now: Time) {
-        let retry = self.config.limits.request_timeout;
-        if let (Some(term), Some(expiry)) = (self.leases.leads, &mut self.leases.expiry)
-            && let mut ids = expiry.take_due(now, retry, EXPIRE_MAX)
-            && !ids.is_empty()
-        {
-            let Some(known) = self.state.machine.leases() else { return };
+    /// Proposes the end of the leases whose time is over.
+    fn expire_leases(&mut self, now: Time, term: LeaseTerm) {
+        let ReplicaLimits { request_timeout: retry, deletion_bytes_max, .. } = self.config.limits;
+        self.state.machine.lease_owners(&mut |owner| {
+            let counter = self.leases.counters.get_mut(&owner.model());
+            let Some(expiry) = counter.and_then(|counter| counter.expiry.as_mut()) else { return };
+            let mut ids = expiry.take_due(now, retry, EXPIRE_MAX);
+            if ids.is_empty() {
+                return;
+            }
+            let known = owner.leases();
             // Other leases do not wait for the remaining parts of a very large one.
-            ids.sort_by_key(|id| known.ttl(*id) == Some(0));
-            let (ids, grants) = ids.into_iter().filter_map(|id| Some((id, known.grant(id)?))).unzip();
-            let expire = LeaseExpire { epoch: term.epoch, incarnation: term.incarnation, ids, grants };
-            self.propose_own(now, &Command::LeaseExpire(expire));
-        }
-    }
-
-    /// Proposes a command that no client waits for.
-    fn propose_own(&mut self, now: Time, command: &Command) {
-        let deadline = now + self.config.limits.request_timeout;
-        let entry = limited_entry(command, command.encode(), self.config.limits.deletion_bytes_max);
-        self.clients.outgoing.push(OWN_COMMANDS, entry, deadline);
+            ids.sort_by_key(|id| known.ttl(*id) == Some(Duration::ZERO));
+            let due = ids.into_iter().filter_map(|id| Some((id, known.grant(id)?))).collect();
+            let expire = owner.expire_command(term, due, deletion_bytes_max);
+            self.clients.outgoing.push(OWN_COMMANDS, expire, now + retry);
+        });
     }
 }

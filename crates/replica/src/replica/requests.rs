@@ -2,13 +2,13 @@
 
 use super::admin::Changes;
 use super::{LogInput, Replica, fail};
+use crate::dedup;
 use crate::forward::{BATCH_BYTES_MAX, Expired, Outgoing};
+use crate::incarnations::Start;
 use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
 use crate::reads::{Read, Reads};
-use crate::sessions;
-use crate::starts::Start;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::VecDeque;
@@ -195,7 +195,7 @@ impl<S: StateMachine> Replica<S> {
             // The refused commands may have been applied since then, from an earlier copy.
             Some((sender, since))
                 if *sender == incarnation
-                    && first > self.state.metadata.sessions.next(from, start).max(*since) =>
+                    && first > self.state.metadata.dedup.next(from, start).max(*since) =>
             {
                 let why = Refusal::Busy;
                 out.send(from, PeerMessage::ForwardRefused { incarnation, first, why });
@@ -271,7 +271,9 @@ impl<S: StateMachine> Replica<S> {
             Request::Read(query) => self.clients.reads.push(Read { ticket, query, deadline }),
             Request::LocalRead(query) => self.answer(ticket, query, out),
             Request::Change(change) => self.on_change(now, ticket, change, out),
-            Request::Lease { lease, renews } => self.on_lease_request(now, ticket, lease, renews),
+            Request::Lease { model, lease, renews } => {
+                self.on_lease_request(now, ticket, model, lease, renews)
+            }
             Request::Members => {
                 let outcome = Outcome::Changed { added: NodeId(0), members: self.process.members() };
                 out.replies.push(Reply { ticket, outcome });
@@ -429,9 +431,11 @@ impl<S: StateMachine> Replica<S> {
         &mut self,
         now: Time,
         mut proposal: Proposal,
-        commands: Vec<Bytes>,
+        mut commands: Vec<Bytes>,
         out: &mut Outbox<S>,
     ) {
+        let advanced = |(at, WallTime(ms))| WallTime(ms.saturating_add(now.since(at).as_millis() as u64));
+        dedup::stamp(&mut commands, self.wall_clock.map(advanced).unwrap_or_default());
         let ticket = self.ticket();
         proposal.ticket = ticket;
         if self.proposals.sent.len() == PROPOSALS_MAX {
@@ -568,7 +572,7 @@ fn slow_pause(bytes: usize, room: usize) -> Duration {
 fn genuine(from: NodeId, incarnation: Incarnation, first: u64, commands: &[Bytes]) -> Option<Start> {
     let mut start = None;
     for (i, envelope) in commands.iter().enumerate() {
-        let (sender, _) = sessions::open(envelope.clone()).ok()?;
+        let (sender, _) = dedup::open(envelope.clone()).ok()?;
         let expected = (from, incarnation, first.checked_add(i as u64)?);
         let said = (sender.member, sender.start.incarnation, sender.sequence);
         if said != expected || *start.get_or_insert(sender.start) != sender.start {

@@ -3,12 +3,12 @@
 use super::apply::AppliedState;
 use super::{Replica, StartError};
 use crate::any_log::{AnyLog, LogEffects, LogProtocol};
+use crate::dedup::DedupTable;
 use crate::disk::{Disk, SegmentId};
 use crate::interface::{Notice, Outbox, ReplicaConfig};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
-use crate::sessions::Sessions;
-use crate::start::{IntactRun, Purpose, intact_runs};
+use crate::startup::{IntactRun, Purpose, intact_runs};
 use bytes::Bytes;
 use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, Ticket};
 use synod_protocols::{NodeId, Recovery, Time};
@@ -56,7 +56,7 @@ pub fn salvage<S: StateMachine>(
     disk: &mut dyn Disk,
     machine: S,
     context: Bytes,
-    adapt: impl FnOnce(&mut S, &mut Metadata) -> Result<(), String>,
+    adapt: impl FnOnce(&mut S, &mut Metadata) -> Result<(), Box<dyn std::error::Error>>,
 ) -> Result<Salvaged<S>, StartError> {
     // All entries must be in memory.
     config.log.tail_bytes_max = usize::MAX;
@@ -86,7 +86,7 @@ pub fn salvage<S: StateMachine>(
         return Err(StartError::Blank);
     }
     let last = (metadata.applied, metadata.epoch);
-    adapt(&mut machine, &mut metadata).map_err(StartError::Machine)?;
+    adapt(&mut machine, &mut metadata).map_err(|why| StartError::Machine(why.to_string()))?;
     found_alone(protocol, &mut machine, metadata, &founders, (id, context)).map_err(|error| {
         StartError::Machine(format!("the state machine cannot store the applied entries: {error}"))
     })?;
@@ -115,12 +115,10 @@ pub fn found_alone<S: StateMachine>(
     member: (NodeId, Bytes),
 ) -> Result<(), S::Error> {
     let (id, context) = member;
-    // The sessions belong to lost members, and to starts that this member will number again.
-    metadata.sessions = Sessions::default();
+    // The rows belong to lost members, and to starts that this member will number again.
+    metadata.dedup = DedupTable::default();
     metadata.membership = protocol.alone(&metadata.point(), founders, id, context);
-    if let Some(leases) = machine.leases() {
-        leases.forget_term();
-    }
+    machine.lease_owners(&mut |owner| owner.leases().forget_term());
     let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, first: SegmentId(1) };
     machine.commit(Stored { replicated: metadata.encode(), own: start.encode() })?;
     machine.persist(Salvaged::TICKET)

@@ -10,9 +10,10 @@
 use super::compaction::Compaction;
 use super::{LogInput, Replica, fail};
 use crate::interface::*;
-use crate::machine::{Part, StagingStep, StateMachine, Stored};
+use crate::machine::{StateMachine, Stored};
 use crate::metadata::Metadata;
 use crate::peer::{Manifest, PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
+use crate::transfer::{InvalidPart, Part, StagingStep};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::log::{Index, LogAnswer};
@@ -190,7 +191,7 @@ impl<S: StateMachine> Replica<S> {
 
 /// Receiving snapshots.
 impl<S: StateMachine> Replica<S> {
-    /// Starts to fetch a snapshot from a peer, at the protocol's request.
+    /// Incarnations to fetch a snapshot from a peer, at the protocol's request.
     pub(super) fn begin_fetch(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
         if from == self.config.id || self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
             return;
@@ -293,7 +294,7 @@ impl<S: StateMachine> Replica<S> {
         }
         match self.state.machine.stage(first, part.bytes) {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => {
+            Ok(Err(InvalidPart(why))) => {
                 out.notices.push(Notice::SnapshotRefused { from, why });
                 return self.fetch_anew(now);
             }
@@ -324,7 +325,7 @@ impl<S: StateMachine> Replica<S> {
                 self.protocol.name()
             ));
         }
-        self.config.limits.versions.check(&metadata)?;
+        self.config.limits.versions.check(&metadata).map_err(|why| why.to_string())?;
         let metadata = Metadata::decode(metadata).map_err(malformed)?;
         let wanted = self.snapshots.fetch.as_ref().map_or(Index::ZERO, |fetch| fetch.index);
         if metadata.applied < wanted {
@@ -366,7 +367,7 @@ impl<S: StateMachine> Replica<S> {
         self.log.writer.segments().cover(&point);
         // Commands of this member's clients that the snapshot includes were applied elsewhere. Their
         // responses are unknown.
-        let next = self.state.metadata.sessions.next(self.config.id, self.start);
+        let next = self.state.metadata.dedup.next(self.config.id, self.start);
         while let Some(first) = self.clients.outgoing.first_outstanding().filter(|first| *first < next) {
             if let Some(ticket) = self.clients.outgoing.on_applied(first) {
                 fail(ticket, ClientError::Timeout, out);

@@ -23,8 +23,9 @@ use storage::{Counters, CountingDisk};
 use synod_etcd::Command;
 use synod_etcd::proto::etcdserverpb::PutRequest;
 use synod_protocols::catalogue::REPLICATED_LOGS;
-use synod_replica::kv::{AnyMap, MemoryState};
-use synod_replica::{KvMachine, LogProtocol, PeerMessage};
+use synod_replica::map::{AnyMap, MemoryState};
+use synod_replica::{LogProtocol, PeerMessage};
+use synod_service::Machine;
 
 /// File with the last figures, beside this one.
 const FIGURES_FILE: &str = "figures.txt";
@@ -61,7 +62,7 @@ fn measure(protocol: &str, outstanding: u64, puts: u64) -> Vec<f64> {
     let counters = Rc::new(Counters::default());
     let storage = || {
         let map = MemoryState::counting(Rc::clone(&counters.state_bytes));
-        (CountingDisk(Rc::clone(&counters)), KvMachine::open(AnyMap::new(map)).expect("an empty map"))
+        (CountingDisk(Rc::clone(&counters)), Machine::open(AnyMap::new(map)).expect("an empty map"))
     };
     let mut encoded = Vec::new();
     let watch = |message: &PeerMessage| {

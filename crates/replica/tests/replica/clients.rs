@@ -331,7 +331,7 @@ fn forward_of(member: NodeId, sequences: std::ops::RangeInclusive<u64>) -> PeerM
     let incarnation = Incarnation(1);
     let first = *sequences.start();
     let start = Start { incarnation, nonce: 1 };
-    let seal = |sequence| sessions::seal(sessions::Sender { member, start, sequence }, b"x");
+    let seal = |sequence| dedup::seal(dedup::Sender { member, start, sequence }, b"x");
     PeerMessage::Forward { incarnation, first, commands: sequences.map(seal).collect() }
 }
 

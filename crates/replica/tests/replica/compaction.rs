@@ -130,7 +130,7 @@ fn a_state_that_cannot_be_made_durable_stops_the_member() {
     let mut host = Host::running();
     until_persist(&mut host, 1);
     let ticket = host.persists.remove(0);
-    host.step(Input::Persisted { ticket, result: Err("input/output error".into()) });
+    host.step(Input::Persisted { ticket, result: Err(PersistError("input/output error".into())) });
     host.flush();
     let Some(Notice::Fatal(why)) = host.notices.last() else { panic!("{:?}", host.notices) };
     assert!(why.contains("input/output error"), "{why}");

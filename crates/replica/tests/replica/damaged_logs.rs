@@ -1,4 +1,4 @@
-//! Starts on logs with damaged bytes at random places.
+//! Incarnations on logs with damaged bytes at random places.
 
 #[path = "../../../protocols/tests/driver/damage.rs"]
 mod damage;

@@ -60,7 +60,7 @@ impl Host {
         Host::start_with(config(), disk, machine)
     }
 
-    /// Starts a member without its first flush.
+    /// Incarnations a member without its first flush.
     pub(crate) fn start_unflushed(disk: MemoryDisk) -> Host {
         Host::begin(config(), disk, List::default()).expect("nothing is damaged")
     }
@@ -97,7 +97,7 @@ impl Host {
         })
     }
 
-    /// Starts a member and completes its first sync.
+    /// Incarnations a member and completes its first sync.
     pub(crate) fn running() -> Host {
         let mut host = Host::start(MemoryDisk::default(), List::default()).expect("a blank disk is fine");
         host.settle();
@@ -125,7 +125,7 @@ impl Host {
         self.replies.append(&mut self.out.replies);
         self.notices.append(&mut self.out.notices);
         self.persists.append(&mut self.out.persists);
-        self.tape.append(&mut self.out.tape);
+        self.tape.append(&mut self.out.recording);
     }
 
     /// Executes the oldest disk command.

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::wire::put_bytes;
-use synod_replica::{Part, StagingStep, StateMachine, Stored};
+use synod_replica::{InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
 
 /// Size that the list claims for each answer, in bytes.
 pub(crate) const ANSWER_BYTES: usize = 1 << 20;
@@ -52,7 +52,7 @@ impl StateMachine for List {
     type Error = Infallible;
     type View = Vec<Bytes>;
 
-    fn apply(&mut self, _index: Index, command: Bytes) -> Result<usize, Infallible> {
+    fn apply(&mut self, _index: Index, _: WallTime, command: Bytes) -> Result<usize, Infallible> {
         self.commands.push(command);
         Ok(self.commands.len())
     }
@@ -116,7 +116,7 @@ impl StateMachine for List {
         Ok(Part { bytes: bytes.into(), next })
     }
 
-    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), String>, Infallible> {
+    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, Infallible> {
         if first {
             self.staged.clear();
         }
@@ -124,7 +124,7 @@ impl StateMachine for List {
         while reader.remaining() > 0 {
             match reader.bytes("a command") {
                 Ok(command) => self.staged.push(command),
-                Err(why) => return Ok(Err(why.to_string())),
+                Err(why) => return Ok(Err(InvalidPart(why.to_string()))),
             }
         }
         Ok(Ok(()))

@@ -304,7 +304,7 @@ fn a_replayed_tape_equals_the_recorded_incarnation() {
         let live = host.script().clone();
         let mut replayed = None;
         let tape = Bytes::from(host.tape.clone());
-        let inputs = tape::replay(script(), tape.clone(), &mut |_, _, _, process| {
+        let inputs = recording::replay(script(), tape.clone(), &mut |_, _, _, process| {
             replayed = process.downcast_ref::<Script>().cloned();
         });
         assert_eq!(inputs, Ok(host.node.status().steps), "incarnation {incarnation}");
@@ -315,7 +315,7 @@ fn a_replayed_tape_equals_the_recorded_incarnation() {
         );
         // A tape that was truncated by a crash can be replayed up to its end.
         for cut in 100..tape.len() {
-            let played = tape::replay(script(), tape.slice(..cut), &mut |_, _, _, _| {});
+            let played = recording::replay(script(), tape.slice(..cut), &mut |_, _, _, _| {});
             assert!(played.is_ok_and(|inputs| inputs <= host.node.status().steps), "cut at {cut}");
         }
         disk = host.disk;
@@ -325,7 +325,8 @@ fn a_replayed_tape_equals_the_recorded_incarnation() {
 #[test]
 fn files_that_are_no_recording_are_refused() {
     let play = |bytes: &'static [u8]| {
-        tape::replay(script(), Bytes::from_static(bytes), &mut |_, _, _, _| {}).map_err(|e| e.to_string())
+        recording::replay(script(), Bytes::from_static(bytes), &mut |_, _, _, _| {})
+            .map_err(|e| e.to_string())
     };
     assert!(play(b"hello").expect_err("no tape").contains("not a flight recording"));
     assert!(play(b"SYNODTAP\xFF").expect_err("no version").contains("version 255"));
@@ -404,9 +405,9 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
         (
             PeerMessage::LeaseAsks {
                 incarnation: synod_protocols::Incarnation(2),
-                asks: vec![LeaseAsk { number: 7, lease: 300, renews: true }],
+                asks: vec![LeaseAsk { number: 7, model: ModelId(0), lease: 300, renews: true }],
             },
-            b"\x08\x02\x01\x07\xac\x02\x01",
+            b"\x08\x02\x01\x07\x00\xac\x02\x01",
         ),
         (PeerMessage::Busy { leader: synod_protocols::NodeId(2) }, b"\x0a\x02"),
         (
@@ -414,7 +415,7 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
                 incarnation: synod_protocols::Incarnation(2),
                 answers: vec![(7, None), (8, Some(LeaseTime { granted: SECOND, left: SECOND / 2 }))],
             },
-            b"\x09\x02\x02\x07\x00\x08\x01\xf4\x03",
+            b"\x09\x02\x02\x07\x00\x08\xe8\x07\xf4\x03",
         ),
     ];
     for (message, bytes) in messages {

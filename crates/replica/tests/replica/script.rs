@@ -19,9 +19,9 @@ pub(crate) enum Op {
     Early(NodeId, u64),
     /// Follows this leader in this epoch.
     Follow(u64, NodeId),
-    /// Starts or stops refusing proposals.
+    /// Incarnations or stops refusing proposals.
     Refuse(bool),
-    /// Starts or stops delaying the commit of proposals.
+    /// Incarnations or stops delaying the commit of proposals.
     Stall(bool),
     /// Requests entries from the host.
     Ask(u64, u64),

@@ -315,7 +315,7 @@ fn clients_whose_commands_came_with_a_snapshot_are_told_that_the_outcome_is_unkn
     talk(&mut source, &mut target, whole);
     assert_eq!(target.error(ticket), Some(ClientError::Timeout));
     assert_eq!(target.node.status().requests, 0);
-    // The command is not applied again, and the session continues after it.
+    // The command is not applied again, and the numbering continues after it.
     let next = target.put("next");
     for message in sent(&mut target) {
         deliver(&mut source, A, message);

@@ -1,8 +1,9 @@
 //! The host's clock.
 
 use rustix::time::{ClockId, clock_gettime};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use synod_protocols::Time;
+use synod_replica::WallTime;
 
 /// Clock that also advances while the machine is suspended.
 #[cfg(not(target_vendor = "apple"))]
@@ -15,6 +16,11 @@ const CLOCK: ClockId = ClockId::Monotonic;
 /// Members on one machine read the same clock. Clocks of different machines are unrelated.
 pub fn now() -> Time {
     Time(nanos(CLOCK))
+}
+
+/// Returns the time of the wall clock. It can jump in both directions.
+pub(crate) fn wall() -> WallTime {
+    WallTime(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
 }
 
 /// Returns the processor time that all threads of this process have used.

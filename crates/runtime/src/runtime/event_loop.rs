@@ -10,7 +10,7 @@ use std::time::Duration;
 use synod_protocols::log::Role;
 use synod_protocols::{LinkSession, NodeId, Time};
 use synod_replica::identity::replace_command;
-use synod_replica::{DiskReply, Input, Notice, PeerMessage};
+use synod_replica::{DiskReply, Input, Notice, PeerMessage, PersistError};
 use synod_storage::TimedReply;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -184,6 +184,7 @@ impl<S: Service> Runtime<S> {
             // The step may have been in another task, after the leader's messages were read.
             may_time_out &= core.node.log_status().role == Role::Leader;
         }
+        core.step(now, Input::WallClock(clock::wall()));
         for reply in disk.drain(..) {
             core.step(now, Input::Disk(reply));
         }
@@ -278,7 +279,9 @@ impl<S: Service> Runtime<S> {
                     link.unstick();
                 }
             }
-            Event::Persisted { ticket, result } => core.step(now, Input::Persisted { ticket, result }),
+            Event::Persisted { ticket, result } => {
+                core.step(now, Input::Persisted { ticket, result: result.map_err(PersistError) })
+            }
             Event::Fault { peer, change } => {
                 let Some(link) = core.links.get_mut(&peer) else { return };
                 let (before, fault) = (link.fault(), link.fault().after(change));
@@ -346,7 +349,7 @@ impl<S: Service> Runtime<S> {
         for line in core.weak.take_lines() {
             self.log_once(self.id, line);
         }
-        let tape = &mut core.outbox.tape;
+        let tape = &mut core.outbox.recording;
         if let Some(recorder) = &mut core.recorder
             && let Some(line) = recorder.record(tape)
         {

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use synod_protocols::log::{Committed, LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
-use synod_replica::{PeerSend, Replica, sessions};
+use synod_replica::{PeerSend, Replica, dedup};
 use tokio::sync::mpsc;
 
 /// Maximum number of watchers.
@@ -323,6 +323,6 @@ fn label<S: Service>(payload: &Payload) -> String {
         Payload::Membership(_) => return "members".to_owned(),
         Payload::Command(envelope) => envelope,
     };
-    let command = sessions::open(envelope.clone()).ok();
+    let command = dedup::open(envelope.clone()).ok();
     command.and_then(|(_, command)| S::label(command)).unwrap_or_else(|| format!("{} bytes", envelope.len()))
 }

@@ -12,10 +12,10 @@ use litemap::LiteMap;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::HashMap;
 use std::time::Duration;
+use synod_keyspaces::Registry;
 use synod_protocols::log::{Index, LogStatus, Member, Ticket};
 use synod_protocols::{NodeId, Time};
 use synod_replica::metadata::Metadata;
-use synod_replica::spaces::Registry;
 use synod_replica::{ClientError, Outcome, Readiness, Replica, ReplicaStatus, Reply, Request, StateMachine};
 use tokio::sync::oneshot;
 

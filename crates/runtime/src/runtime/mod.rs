@@ -56,11 +56,11 @@ use members::Members;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
 use synod_protocols::{NodeId, Time};
 use synod_replica::founding::{self, AdmissionDecision, Answer, Applicant};
-use synod_replica::spaces::SpaceId;
 use synod_replica::{Change, Input, Outbox, Replica, Request, StateMachine};
 use synod_storage::key::SIGNATURE_BYTES;
 use synod_storage::{Directory, DiskThread, Recorder};
@@ -107,11 +107,11 @@ pub enum Event<S: Service> {
         connection: u64,
         shown: bool,
         bytes: usize,
-        space: SpaceId,
+        space: KeyspaceId,
         message: WeakMessage,
     },
     /// A request to a weak keyspace.
-    Weak { space: SpaceId, request: WeakRequest },
+    Weak { space: KeyspaceId, request: WeakRequest },
     /// Fault injection: sets the wall clock ahead by this many milliseconds.
     ClockAhead(i64),
 }

@@ -18,8 +18,8 @@ use futures_util::future::join_all;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::{NodeId, Reader, Wire, weak};
-use synod_replica::spaces::SpaceId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -65,7 +65,7 @@ impl<S: Service> Runtime<S> {
                     Kind::Weak | Kind::WeakShown => {
                         let (shown, bytes) = (kind == Kind::WeakShown, body.len());
                         let mut rest = Reader::new(body);
-                        let decoded = SpaceId::decode(&mut rest)
+                        let decoded = KeyspaceId::decode(&mut rest)
                             .and_then(|space| Ok((space, weak::Message::from_bytes(rest.into_rest())?)));
                         match decoded {
                             Ok((space, message)) => {

@@ -14,9 +14,9 @@ use synod_protocols::raft::{AppendEntries, Message as RaftMessage, Raft, Record,
 use synod_protocols::weak::object::{Delta, Value as Content};
 use synod_protocols::weak::{CausalContext, Dot, Origin, Stamp, Update, WallTime};
 use synod_protocols::{Incarnation, Time};
+use synod_replica::dedup::Sender;
 use synod_replica::identity::{Admission, Digits, LogState, MemberRecord};
-use synod_replica::sessions::Sender;
-use synod_replica::tape::{Header, RecoveryKind, Tape};
+use synod_replica::recording::{Header, Recorder, RecoveryKind};
 use synod_replica::{
     AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
 };
@@ -134,7 +134,7 @@ fn peer_messages() -> Vec<Vec<u8>> {
     let common: [PeerMessage; 5] = [
         PeerMessage::LeaseAsks {
             incarnation: Incarnation(2),
-            asks: vec![LeaseAsk { number: 1, lease: -7, renews: true }],
+            asks: vec![LeaseAsk { number: 1, model: synod_replica::ModelId(0), lease: -7, renews: true }],
         },
         PeerMessage::Busy { leader: NodeId(2) },
         PeerMessage::LeaseAnswers { incarnation: Incarnation(2), answers: vec![(1, Some(time)), (2, None)] },
@@ -180,7 +180,7 @@ fn recording() -> Vec<u8> {
         kind: RecoveryKind::Resume,
         now: Time(5),
     };
-    let (mut tape, mut out) = (Tape::new(&header), Vec::new());
+    let (mut tape, mut out) = (Recorder::new(&header), Vec::new());
     tape.record(&AnyRecord::new::<Raft>(Record::Snapshot { index: Index(200), term: Term(3) }));
     tape.recovered();
     tape.input(
@@ -210,10 +210,10 @@ fn samples(decoder: &str) -> Vec<Vec<u8>> {
         "log commands" => {
             let sender = Sender { member: NodeId(2), start: START, sequence: 1 };
             let commands = [
-                spaces::Command::Drop { name: "accounts".into(), force: true },
-                spaces::Command::Seal { secret: spaces::Secret([1, 2]) },
+                synod_keyspaces::Command::Drop { name: "accounts".into(), force: true },
+                synod_keyspaces::Command::Seal { secret: synod_keyspaces::Secret([1, 2]) },
             ];
-            commands.iter().map(|command| sessions::seal(sender, &command.to_log()).to_vec()).collect()
+            commands.iter().map(|command| dedup::seal(sender, &command.to_log()).to_vec()).collect()
         }
         "data directories" => data_directories(),
         // `synod snapshot save` wrote this file, from a cluster with two keys and a causal keyspace.

@@ -15,7 +15,7 @@ use std::thread;
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::wire::put_bytes;
-use synod_replica::{Part, Stored};
+use synod_replica::{InvalidPart, Part, Stored, WallTime};
 use synod_storage::sync_directory;
 
 /// Maximum size of a snapshot, in bytes: 1 GiB. If a state machine creates a larger one, the replica stops
@@ -126,7 +126,7 @@ impl<M: StateMachine> synod_replica::StateMachine for InMemory<M> {
     type Error = String;
     type View = Bytes;
 
-    fn apply(&mut self, index: Index, command: Bytes) -> Result<M::Response, String> {
+    fn apply(&mut self, index: Index, _: WallTime, command: Bytes) -> Result<M::Response, String> {
         Ok(self.machine.apply(index, &command))
     }
 
@@ -161,13 +161,13 @@ impl<M: StateMachine> synod_replica::StateMachine for InMemory<M> {
         Ok(Part { bytes: view.slice(begin..end), next })
     }
 
-    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), String>, String> {
+    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, String> {
         if first {
             self.staged.clear();
         }
         if self.staged.len() + part.len() > SNAPSHOT_BYTES_MAX {
             self.unstage();
-            return Ok(Err(format!("it is larger than {SNAPSHOT_BYTES_MAX} bytes")));
+            return Ok(Err(InvalidPart(format!("it is larger than {SNAPSHOT_BYTES_MAX} bytes"))));
         }
         self.staged.extend_from_slice(&part);
         Ok(Ok(()))
@@ -299,10 +299,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (mut machine, told) = open(directory.path()).expect("opens");
         assert_eq!(machine.metadata(), Ok(None));
-        machine.apply(Index(1), "one".into()).expect("applies");
+        machine.apply(Index(1), WallTime(0), "one".into()).expect("applies");
         machine.commit(stored()).expect("commits");
         machine.persist(Ticket(7)).expect("begins");
-        machine.apply(Index(2), "two".into()).expect("applies");
+        machine.apply(Index(2), WallTime(0), "two".into()).expect("applies");
         assert_eq!(told.recv(), Ok(Ticket(7)));
         drop(machine);
         let (mut machine, _) = open(directory.path()).expect("opens");
@@ -313,13 +313,13 @@ mod tests {
     fn a_snapshot_sent_in_parts_replaces_the_state() {
         let theirs = tempfile::tempdir().expect("a directory");
         let (mut theirs, _told) = open(theirs.path()).expect("opens");
-        theirs.apply(Index(1), "0123456789".into()).expect("applies");
+        theirs.apply(Index(1), WallTime(0), "0123456789".into()).expect("applies");
         let view = theirs.view().expect("a view");
-        theirs.apply(Index(2), "later".into()).expect("applies");
+        theirs.apply(Index(2), WallTime(0), "later".into()).expect("applies");
 
         let directory = tempfile::tempdir().expect("a directory");
         let (mut ours, _told) = open(directory.path()).expect("opens");
-        ours.apply(Index(1), "ours".into()).expect("applies");
+        ours.apply(Index(1), WallTime(0), "ours".into()).expect("applies");
         let (mut from, mut first, mut parts) = (Bytes::new(), true, 0);
         loop {
             let part = theirs.read(&view, &from, 4).expect("a part");

@@ -16,8 +16,8 @@ use synod_etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, 
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
 use synod_replica::Request;
-use synod_replica::spaces::Command;
 use synod_runtime::task::spawn_local;
+use synod_service::alarms::Command;
 
 /// True if a request only lists alarms. Every user may do that.
 pub(super) fn is_list(message: &Bytes) -> bool {

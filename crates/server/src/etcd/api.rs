@@ -8,6 +8,7 @@ use super::long_reads::{self, LongRead};
 use super::session::{ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
 use super::streams::{self, Streamed};
 use super::{Access, Audited, Client, Member, Route, alarms, audit, backup, lease, removal};
+use crate::etcd::InFiles;
 use crate::transport::grpc::{self, Accepted, Bounds, Call, Responder};
 use crate::transport::{Caller, policy};
 use bytes::Bytes;
@@ -19,16 +20,15 @@ use synod_etcd::proto::etcdserverpb::{
     ResponseHeader, StatusResponse, TxnRequest, request_op,
 };
 use synod_etcd::{
-    Code, Command, CommandKind, Limits, Refusal, Revision, TXN_COST_MAX, validate, validate_range,
+    Code, Command, CommandKind, Limits, Refusal, Revision, TXN_COST_MAX, kv, validate, validate_range,
 };
 use synod_protocols::log::{Index, MembershipChange};
 use synod_protocols::weak::TokenError;
 use synod_protocols::{NodeId, Time};
-use synod_replica::spaces::{self, Query};
-use synod_replica::{Change, ClientError, Readiness, Request, kv};
+use synod_replica::{Change, ClientError, Readiness, Request};
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
-use synod_storage::state::InFiles;
+use synod_service::Query;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix. From this
@@ -226,7 +226,8 @@ pub(super) async fn seal(member: &Member) -> Result<Seal, Refusal> {
                 format!("the operating system did not provide random numbers ({error}): try again"),
             )
         })?;
-        let sealed = member.request(Request::Command(spaces::Command::Seal { secret }.to_log())).await;
+        let sealed =
+            member.request(Request::Command(synod_keyspaces::Command::Seal { secret }.to_log())).await;
         sealed.map_err(|error| match error {
             AskError::Replica(error) => failure(error),
             AskError::Stopped => STOPPED,
@@ -578,7 +579,7 @@ fn members(member: &Member, asked: ResponseKind, message: Bytes) -> Result<Reque
 
 /// Returns the size of the state on disk in bytes, and how many of them hold data.
 pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
-    let (size, in_use) = member.state().store().files().disk_bytes();
+    let (size, in_use) = member.state().files().disk_bytes();
     // Until the first table is stored, all data are in the journal.
     (size, if in_use == 0 { size } else { in_use.min(size) })
 }

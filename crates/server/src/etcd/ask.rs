@@ -7,9 +7,9 @@ use super::{AskError, Machine, Member, long_reads};
 use std::rc::Rc;
 use synod_etcd::auth::Auth;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
-use synod_etcd::{Command, Refusal, Response, validate_range};
-use synod_replica::spaces::{Answer, Query, Response as Applied};
-use synod_replica::{Outcome, Request, kv};
+use synod_etcd::{Command, Refusal, Response, kv, validate_range};
+use synod_replica::{Outcome, Request};
+use synod_service::{Answer, Query, Response as Applied};
 
 /// Check of a permission of a user.
 pub(crate) type Permission<'a> = &'a dyn Fn(&Auth, Option<&str>) -> Result<(), Refusal>;

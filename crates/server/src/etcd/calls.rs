@@ -18,19 +18,20 @@ use synod_etcd::proto::etcdserverpb::{
     Member as EtcdMember, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, MoveLeaderResponse, ResponseHeader,
 };
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Refusal, kv};
+use synod_keyspaces::processes::ProposalId;
+use synod_keyspaces::{MustRun, Verdict};
 use synod_protocols::log::{Index, Member, Ticket};
 use synod_protocols::{NodeId, Time};
-use synod_replica::processes::ProposalId;
-use synod_replica::spaces::{Answer, MustRun, Response, SpacesMachine, Verdict};
-use synod_replica::{ClientError, ClusterId, Outcome, ReplicaStatus, Reply, kv};
+use synod_replica::{ClientError, ClusterId, Outcome, ReplicaStatus, Reply};
 use synod_runtime::os::clock;
 use synod_runtime::runtime::MemberInfo;
 pub(crate) use synod_runtime::runtime::RequestError as AskError;
+use synod_service::{Answer, Response};
 use tokio::sync::Semaphore;
 
 /// The replicated state machine: the etcd store and the keyspaces, stored in files.
-pub(crate) type Machine = SpacesMachine;
+pub(crate) type Machine = synod_service::Machine;
 
 /// Response of a stopping member. Clients retry with another one.
 pub(crate) const STOPPED: Refusal =
@@ -165,8 +166,8 @@ impl Calls {
     /// Notifies the host if the registry or the processes that must run have changed.
     pub(crate) fn applied(&mut self, machine: &Machine) {
         let (generation, must_run) = &self.told;
-        if *generation != machine.generation() || must_run != machine.must_run() {
-            self.told = (machine.generation(), machine.must_run().clone());
+        if *generation != machine.keyspaces().generation() || must_run != machine.keyspaces().must_run() {
+            self.told = (machine.keyspaces().generation(), machine.keyspaces().must_run().clone());
             (self.tell_host)(ProcessEvent::Applied);
         }
     }
@@ -236,7 +237,10 @@ impl Calls {
             }
             Some(Call::Process(proposal)) => {
                 let outcome = match reply.outcome {
-                    Outcome::Applied { index, response: Response::Process(verdict) } => Ok((index, verdict)),
+                    Outcome::Applied {
+                        index,
+                        response: Response::Keyspaces(synod_keyspaces::Response::Process(verdict)),
+                    } => Ok((index, verdict)),
                     Outcome::Failed(error) => Err(error),
                     _ => unreachable!("what a process wants recorded is answered in kind"),
                 };
@@ -294,7 +298,10 @@ impl Calls {
                 }
                 failure(error)
             }
-            Outcome::Applied { response: Response::Spaces(_) | Response::Process(_), .. }
+            Outcome::Applied {
+                response: Response::Keyspaces(_) | Response::Alarms(_) | Response::Unknown,
+                ..
+            }
             | Outcome::Answered { answer: Answer::Reached, .. }
             | Outcome::Lease(_) => {
                 unreachable!("clients of the etcd API ask the store alone")

@@ -6,6 +6,7 @@
 
 use super::api::refuse;
 use super::{Member, auth};
+use crate::etcd::InFiles;
 use crate::transport::grpc::Responder;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -13,7 +14,6 @@ use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::DefragmentResponse;
 use synod_etcd::{Code, Refusal};
 use synod_runtime::task::spawn_local;
-use synod_storage::state::InFiles;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::sleep;
 
@@ -43,7 +43,7 @@ async fn defragment(member: &Member, checked: Option<u64>, responder: &mut Respo
     while !flush_removals(member)? {
         pause(responder).await?;
     }
-    let mut merged = member.state().store().files().defragment();
+    let mut merged = member.state().files().defragment();
     loop {
         match merged.try_recv() {
             Ok(result) => return result.map_err(failed),
@@ -59,8 +59,7 @@ fn flush_removals(member: &Member) -> Result<bool, Refusal> {
         return Err(failed("the disk is almost full. Free some space"));
     }
     let mut state = member.state_mut();
-    let store = state.store_mut();
-    Ok(!store.is_sweeping() && store.files_mut().flush().map_err(failed)?)
+    Ok(!state.is_sweeping() && state.files_mut().flush().map_err(failed)?)
 }
 
 async fn pause(responder: &mut Responder) -> Result<(), Refusal> {

@@ -10,6 +10,7 @@
 //! the memory of its indexes.
 
 use super::{Calls, Member};
+use crate::etcd::InFiles;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,10 +18,10 @@ use synod_etcd::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 use synod_protocols::NodeId;
 use synod_protocols::log::MemberPart;
 use synod_replica::disk_space::{DiskSpace, must_refuse_writes};
-use synod_replica::spaces::Command;
 use synod_replica::{Readiness, Request};
 use synod_runtime::task::spawn_local;
-use synod_storage::state::{FlushSlot, InFiles};
+use synod_service::alarms::Command;
+use synod_storage::state::FlushSlot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -58,8 +59,8 @@ pub(crate) async fn watch(member: Rc<Member>) {
         let in_memory = {
             let state = member.state();
             let voters = member.members().into_iter().filter(votes).map(|member| member.id);
-            state.store().files().set_flush_slot(FlushSlot::of(member.id, voters.collect()));
-            state.store().files().memory_bytes().0 as u64
+            state.files().set_flush_slot(FlushSlot::of(member.id, voters.collect()));
+            state.files().memory_bytes().0 as u64
         };
         let unstored = 2 * (in_memory + member.config.segment_size);
         let directory = member.config.data_dir.clone();
@@ -104,19 +105,19 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
         let alarm = &mut calls.disk_alarm;
         (alarm.space, alarm.is_low) = (space, is_low);
         let machine = member.state();
-        let is_sweeping = machine.store().is_sweeping();
+        let is_sweeping = machine.is_sweeping();
         // For a small quota, less is worth storing.
         let worth_max = exceeded.map_or(u64::MAX, |quota| quota / 8);
         // With too little space, storing the state could fail, and would stop the member.
         if !(is_low || exceeds_quota) || space.free < space.needed {
             alarm.reclaims = 0;
-        } else if is_sweeping || machine.store().files().unstored_bytes() > worth_max.min(RECLAIM_BYTES) {
+        } else if is_sweeping || machine.files().unstored_bytes() > worth_max.min(RECLAIM_BYTES) {
             alarm.reclaims = RECLAIM_INTERVALS;
         }
         let repeats = alarm.reclaims > 0;
         if repeats {
             alarm.reclaims -= 1;
-            machine.store().files().store_soon();
+            machine.files().store_soon();
         }
         let members: Vec<NodeId> = member.members().iter().map(|member| member.id).collect();
         let mut commands = changes(machine.alarms(), &members, member.id, is_low, repeats);
@@ -143,7 +144,7 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
 fn exceeded_quota(member: &Member) -> Option<u64> {
     let (size, indexes, has_alarm) = {
         let machine = member.state();
-        let files = machine.store().files();
+        let files = machine.files();
         (files.used_bytes(), files.index_bytes(), machine.lasting_alarms().contains(&member.id))
     };
     let quotas = [
@@ -203,7 +204,7 @@ fn has_low_space(member: &Member) -> bool {
         return alarm.is_low;
     }
     let Ok((free, _)) = synod_storage::free_and_total(&member.config.data_dir) else { return false };
-    let in_memory = member.state().store().files().memory_bytes().0 as u64;
+    let in_memory = member.state().files().memory_bytes().0 as u64;
     let mut space = alarm.space.with_free(free);
     space.needed = space.needed.saturating_add(2 * in_memory.saturating_sub(alarm.in_memory));
     space.is_low(member.config.disk_reserve, false)

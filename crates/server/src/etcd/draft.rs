@@ -7,8 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 use synod_protocols::log::Ticket;
 use synod_replica::identity::Identity;
-use synod_replica::kv::AnyMap;
-use synod_replica::spaces::SpacesMachine;
+use synod_replica::map::AnyMap;
 use synod_replica::{Salvaged, StateMachine};
 use synod_runtime::Error;
 use synod_storage::key::DirectoryKey;
@@ -99,7 +98,7 @@ pub(super) type Persisted = mpsc::Receiver<Ticket>;
 /// Opens the state in a data directory.
 pub(super) fn open_state(path: &Path) -> Result<(Machine, Persisted), String> {
     let (map, persisted) = open_map(path)?;
-    Ok((SpacesMachine::open(map).map_err(|error| error.to_string())?, persisted))
+    Ok((Machine::open(map).map_err(|error| error.to_string())?, persisted))
 }
 
 /// Opens the map below the state in a data directory.
@@ -134,8 +133,8 @@ pub(super) fn close_state(mut machine: Machine, persisted: &Persisted) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_etcd::{OrderedMap, WriteBatch};
     use synod_replica::Stored;
+    use synod_replica::map::{OrderedMap, WriteBatch};
 
     #[test]
     fn a_large_state_is_stored_before_it_is_closed() {
@@ -146,7 +145,7 @@ mod tests {
         let mut writes = WriteBatch::default();
         (0..40_u8).for_each(|i| writes.put(vec![b'x', i].into(), vec![i; 1 << 20].into()));
         map.commit(writes).expect("committed");
-        let mut machine = SpacesMachine::open(map).expect("opened");
+        let mut machine = Machine::open(map).expect("opened");
         let stored = Stored { replicated: "metadata".into(), own: "log".into() };
         machine.commit(stored.clone()).expect("committed");
         machine.persist(Salvaged::TICKET).expect("begun");

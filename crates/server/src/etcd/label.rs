@@ -2,31 +2,36 @@
 
 use bytes::Bytes;
 use synod_etcd::Command;
+use synod_keyspaces::{Entry, ProcessId, Step};
 use synod_protocols::commit::{CoordinatorRecord, ParticipantRecord};
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{Describe, Wire};
-use synod_replica::spaces::{self, Entry, ProcessId, Step};
+use synod_service::alarms;
 
 /// Number of a key's characters that are shown.
 const KEY_CHARS_SHOWN: usize = 24;
 
 /// Describes a command in a few words. Returns `None` if it cannot be decoded.
 pub(super) fn of_command(command: Bytes) -> Option<String> {
-    if let Some(command) = spaces::Command::from_log(&command) {
+    if let Some(command) = synod_keyspaces::Command::from_log(&command) {
         return Some(match command.ok()? {
-            spaces::Command::Create { name, model, .. } => format!("create {name}, {model}"),
-            spaces::Command::Drop { name, .. } => format!("drop {name}"),
-            spaces::Command::Register { name, .. } => format!("register {name}"),
-            spaces::Command::Unregister { name } => format!("unregister {name}"),
-            spaces::Command::Seal { .. } => "seal sessions".to_owned(),
-            spaces::Command::Contact { space, coordinator, .. } => {
+            synod_keyspaces::Command::Create { name, model, .. } => format!("create {name}, {model}"),
+            synod_keyspaces::Command::Drop { name, .. } => format!("drop {name}"),
+            synod_keyspaces::Command::Register { name, .. } => format!("register {name}"),
+            synod_keyspaces::Command::Unregister { name } => format!("unregister {name}"),
+            synod_keyspaces::Command::Seal { .. } => "seal sessions".to_owned(),
+            synod_keyspaces::Command::Contact { space, coordinator, .. } => {
                 format!("keyspace {} learns of coordinator {coordinator}", space.0)
             }
-            spaces::Command::Alarm { member, is_raised: true } => format!("{member} has a full disk"),
-            spaces::Command::Alarm { member, is_raised: false } => format!("{member} has free space again"),
-            spaces::Command::LastingAlarm { member, is_raised: true } => format!("alarm for {member}"),
-            spaces::Command::LastingAlarm { member, is_raised: false } => format!("disarm {member}"),
-            spaces::Command::Process { step } => of_step(&step),
+            synod_keyspaces::Command::Process { step } => of_step(&step),
+        });
+    }
+    if let Some(command) = alarms::Command::from_log(&command) {
+        return Some(match command.ok()? {
+            alarms::Command::Alarm { member, is_raised: true } => format!("{member} has a full disk"),
+            alarms::Command::Alarm { member, is_raised: false } => format!("{member} has free space again"),
+            alarms::Command::LastingAlarm { member, is_raised: true } => format!("alarm for {member}"),
+            alarms::Command::LastingAlarm { member, is_raised: false } => format!("disarm {member}"),
         });
     }
     Some(match Command::decode(synod_etcd::entry_content(command)).ok()? {

@@ -15,10 +15,10 @@ use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use synod_etcd::{Code, Command, LEASE_TTL_MAX, Refusal, Response};
-use synod_replica::spaces::Query;
-use synod_replica::{LeaseTime, Outcome, Request, kv};
+use synod_etcd::{Code, Command, LEASE_TTL_MAX, Refusal, Response, kv};
+use synod_replica::{LeaseTime, Outcome, Request};
 use synod_runtime::keys;
+use synod_service::Query;
 
 /// Maximum number of unanswered renewals of one stream. Further ones wait.
 const RENEWALS_MAX: usize = 1_024;
@@ -136,7 +136,7 @@ pub(super) fn unreadable<E: Display>(error: synod_etcd::Error<E>) -> Refusal {
 }
 
 async fn lease_time(member: &Member, lease: i64, renews: bool) -> Result<Option<LeaseTime>, Refusal> {
-    match ask(member, Request::Lease { lease, renews }).await? {
+    match ask(member, Request::Lease { model: synod_etcd::kv::MODEL, lease, renews }).await? {
         Outcome::Lease(time) => Ok(time),
         _ => unreachable!("a question about a lease is answered in kind"),
     }

@@ -5,7 +5,7 @@
 //! parts are then read at the revision that the member has at that moment.
 
 use super::api::header;
-use super::calls::{AskError, Machine, STOPPED, failure};
+use super::calls::{AskError, STOPPED, failure};
 use super::session::Session;
 use super::{Member, auth};
 use crate::transport::grpc::Responder;
@@ -13,12 +13,13 @@ use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, ResponseHeader};
 use synod_etcd::{Code, Error as StoreError, RangeReader, Refusal, Revision, Store};
 use synod_protocols::Time;
-use synod_replica::kv::AnyMap;
-use synod_replica::spaces::Query;
-use synod_replica::{ClientError, Request, StateMachine};
+use synod_replica::map::MapError;
+use synod_replica::model::SharedMap;
+use synod_replica::{ClientError, Request};
 use synod_runtime::Error;
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
+use synod_service::Query;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
@@ -175,7 +176,7 @@ fn range_answer(member: &Member, reader: RangeReader<'_>) -> Answer {
 async fn in_parts(
     member: &Member,
     mut responder: Option<&mut Responder>,
-    mut read_part: impl FnMut(&Store<AnyMap>) -> Result<bool, <Machine as StateMachine>::Error>,
+    mut read_part: impl FnMut(&Store<SharedMap>) -> Result<bool, synod_etcd::Error<MapError>>,
 ) -> Result<bool, Refusal> {
     loop {
         if member.is_stopping() {

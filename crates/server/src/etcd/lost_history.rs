@@ -8,10 +8,10 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 use synod_etcd::Revision;
+use synod_keyspaces::processes::{beyond_lost_history, renumber};
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::metadata::Metadata;
-use synod_replica::processes::{beyond_lost_history, renumber};
 use synod_replica::{LogProtocol, skip_member_ids};
 
 /// Maximum number by which a revision is raised. More is refused, so that revisions cannot overflow.
@@ -69,7 +69,7 @@ pub(super) fn skip_numbers(
     member: NodeId,
     applied: &mut Index,
 ) -> Result<u64, String> {
-    renumber(machine, member, applied, clock()?)
+    renumber(machine.keyspaces_mut(), member, applied, clock()?).map_err(|error| error.to_string())
 }
 
 /// Skips the ids, and ends the tokens, that count only together with the cluster's id. A recovered cluster
@@ -88,7 +88,7 @@ pub(super) fn skip_cluster_ids(
     skip_member_ids(protocol, metadata, founders, highest);
     // A token may stand for writes or a user that are lost.
     let secret = draw_secret().map_err(|error| format!("there are no random numbers: {error}"))?;
-    machine.replace_secret(secret);
+    machine.keyspaces_mut().replace_secret(secret);
     Ok(())
 }
 

@@ -19,6 +19,7 @@ mod changes;
 mod defragment;
 pub(crate) mod disk_alarm;
 mod draft;
+mod files;
 mod label;
 mod lease;
 mod long_reads;
@@ -44,6 +45,7 @@ pub use backup::{
 };
 pub(crate) use backup::{is_etcd_database, is_snapshot};
 pub(crate) use calls::{Calls, Machine, ProcessEvent, STOPPED};
+pub(crate) use files::InFiles;
 pub use lost_history::RevisionBump;
 pub(crate) use permissions::Route;
 pub use permissions::{Access, PERMISSIONS};

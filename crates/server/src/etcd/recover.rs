@@ -136,7 +136,8 @@ fn apply_all(
     let salvaged = salvage(protocol, config, &mut disk, machine, record.to_context(), |machine, metadata| {
         let skipped = skip_numbers(machine, identity.member, &mut metadata.applied)?;
         skip_cluster_ids(machine, metadata, (protocol, &charter.founders()), skipped)?;
-        bump_revision(machine, bump).map(drop)
+        bump_revision(machine, bump)?;
+        Ok(())
     });
     let Salvaged { machine, last, committed, losses } = salvaged.map_err(|error| match error {
         StartError::Blank => state("neither the state nor the log contains data".to_owned()),

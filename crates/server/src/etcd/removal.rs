@@ -12,8 +12,9 @@ use bytes::Bytes;
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::MemberRemoveRequest;
 use synod_etcd::{Code, Refusal};
+use synod_keyspaces::weak::Loss;
 use synod_protocols::{NodeId, Time};
-use synod_replica::{Change, Loss, Request};
+use synod_replica::{Change, Request};
 use synod_runtime::runtime::weak::{self, Unkept};
 use synod_runtime::task::spawn_local;
 

@@ -2,18 +2,18 @@
 
 use super::{Calls, Core, Machine, Member, label, watch};
 use crate::config::Config;
+use crate::etcd::InFiles;
 use bytes::Bytes;
 use std::rc::Rc;
 use synod_protocols::log::{Epoch, Role};
 use synod_protocols::{NodeId, Time};
 use synod_replica::Reply;
-use synod_replica::kv::AnyMap;
-use synod_replica::spaces::SpacesMachine;
+use synod_replica::map::AnyMap;
 use synod_runtime::Error;
 use synod_runtime::config::Settings;
 use synod_runtime::runtime::{Persisted, Service};
 use synod_storage::Directory;
-use synod_storage::state::{FileMap, InFiles};
+use synod_storage::state::FileMap;
 use tokio::sync::mpsc::UnboundedSender;
 
 const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
@@ -42,11 +42,11 @@ impl Service for Calls {
                     false => refused(error.to_string()),
                 }
             })?;
-        SpacesMachine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
+        Machine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
     }
 
     fn is_damaged(machine: &Machine) -> bool {
-        machine.store().files().is_damaged()
+        machine.files().is_damaged()
     }
 
     fn clients_at(config: &Config) -> Option<String> {
@@ -63,7 +63,7 @@ impl Service for Calls {
     }
 
     fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
-        core.follow_registry(now, |machine| (machine.generation(), machine.registry()))?;
+        core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
         member.service_mut().applied(core.state());
         watch::turned(member, core);
         Ok(())

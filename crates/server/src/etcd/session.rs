@@ -13,16 +13,16 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::time::Duration;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::log::Index;
 use synod_protocols::weak::token::{self, Format, TOKEN_BYTES_MAX};
-use synod_protocols::weak::{ClusterId, KeyspaceId, Secret, TokenError};
-use synod_replica::spaces::{self, SpaceId};
+use synod_protocols::weak::{self, ClusterId, Secret, TokenError};
 use synod_runtime::runtime::NotReached;
 
 /// Value that requests a new session, instead of a token.
 pub(crate) const NEW: &str = "new";
 /// Keyspace id of the etcd store in tokens. No other keyspace has it.
-pub(crate) const ETCD_STORE: SpaceId = SpaceId(0);
+pub(crate) const ETCD_STORE: KeyspaceId = KeyspaceId(0);
 /// Maximum time to wait until this member has caught up with a session. The same as for causal keyspaces.
 pub(crate) const WAIT: Duration = Duration::from_secs(2);
 
@@ -91,11 +91,11 @@ pub(crate) fn from_text(text: &str) -> Result<Bytes, SessionError> {
 }
 
 /// Generates a random secret for sealing tokens.
-pub(crate) fn draw_secret() -> io::Result<spaces::Secret> {
+pub(crate) fn draw_secret() -> io::Result<synod_keyspaces::Secret> {
     let mut bytes = [[0; 8]; 2];
     let mut source = File::open("/dev/urandom")?;
     bytes.iter_mut().try_for_each(|word| source.read_exact(word))?;
-    Ok(spaces::Secret(bytes.map(u64::from_le_bytes)))
+    Ok(synod_keyspaces::Secret(bytes.map(u64::from_le_bytes)))
 }
 
 /// Seals and verifies the tokens of a cluster.
@@ -107,15 +107,16 @@ pub(crate) struct Seal {
 
 impl Seal {
     /// Creates the token of a session that has seen the log up to `index`.
-    pub(crate) fn log_token(&self, space: SpaceId, index: Index) -> String {
+    pub(crate) fn log_token(&self, space: KeyspaceId, index: Index) -> String {
         let Seal { secret, cluster } = *self;
-        to_text(&token::seal_as(Format::Index, secret, cluster, KeyspaceId(space.0), &index.0))
+        to_text(&token::seal_as(Format::Index, secret, cluster, weak::KeyspaceId(space.0), &index.0))
     }
 
     /// Verifies a token and returns the log index that its session has seen.
-    pub(crate) fn open_log_token(&self, space: SpaceId, text: &str) -> Result<Index, SessionError> {
+    pub(crate) fn open_log_token(&self, space: KeyspaceId, text: &str) -> Result<Index, SessionError> {
         let Seal { secret, cluster } = *self;
-        let opened = token::open_as(Format::Index, &from_text(text)?, secret, cluster, KeyspaceId(space.0));
+        let opened =
+            token::open_as(Format::Index, &from_text(text)?, secret, cluster, weak::KeyspaceId(space.0));
         opened.map(Index).map_err(SessionError::Token)
     }
 }

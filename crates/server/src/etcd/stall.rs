@@ -4,9 +4,9 @@
 //! more room in memory, it waits, and finally stops with an error.
 
 use super::Member;
+use crate::etcd::InFiles;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_storage::state::InFiles;
 use tokio::time::sleep;
 
 /// Interval between two checks.
@@ -31,7 +31,7 @@ pub(crate) async fn watch(member: Rc<Member>) {
 
 /// Returns the reason why the state is not being stored, if there is one.
 pub(crate) fn stall(member: &Member) -> Option<String> {
-    describe(member.state().store().files().stalled())
+    describe(member.state().files().stalled())
 }
 
 fn describe(stalled: Duration) -> Option<String> {

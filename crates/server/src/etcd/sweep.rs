@@ -4,10 +4,10 @@
 //! this task, an idle member would never free the space.
 
 use super::Member;
+use crate::etcd::InFiles;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_runtime::Error;
-use synod_storage::state::InFiles;
 use tokio::time::sleep;
 
 /// Pause between two steps. An idle member then checks about 20,000 old versions a second.
@@ -25,7 +25,7 @@ const IDLE_REVISIONS_MAX: i64 = 100;
 pub(crate) async fn run(member: Rc<Member>) {
     let mut seen = Seen { revision: 0, flushed: Some(-1), permissions: None };
     while !member.is_stopping() {
-        let stored = member.state().store().files().check();
+        let stored = member.state().files().check();
         if let Err(why) = stored {
             return member.fail(Error::Fatal(format!("the state cannot be stored: {why}")));
         }
@@ -55,29 +55,28 @@ fn step(member: &Member, seen: &mut Seen) -> Result<Duration, String> {
         return Ok(INTERVAL);
     }
     let mut state = member.state_mut();
-    let store = state.store_mut();
     // After a crash, a member without a quorum cannot replay its log. It serves causal and eventual keyspaces
     // by the stored permissions, so these must not be old.
-    let permissions = store.auth().checked();
-    if permissions != seen.permissions && store.files_mut().flush().map_err(|error| error.to_string())? {
+    let permissions = state.store().auth().checked();
+    if permissions != seen.permissions && state.files_mut().flush().map_err(|error| error.to_string())? {
         seen.permissions = permissions;
     }
-    let (revision, compacted) = (store.revision().0, store.compacted_revision().0);
+    let (revision, compacted) = (state.store().revision().0, state.store().compacted_revision().0);
     let written = revision - std::mem::replace(&mut seen.revision, revision);
-    if store.is_sweeping() {
+    if state.is_sweeping() {
         seen.flushed = None;
         // With long keys, the sweep is faster than the disk.
-        if store.files_mut().is_behind().map_err(|error| error.to_string())? {
+        if state.files_mut().is_behind().map_err(|error| error.to_string())? {
             return Ok(STEP_PAUSE_BUSY);
         }
-        store.sweep_if_idle().map_err(|error| error.to_string())?;
+        state.sweep_if_idle().map_err(|error| error.to_string())?;
         // A few writes a second must not slow the sweep down.
         return Ok(if written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE });
     }
     let is_idle = written <= IDLE_REVISIONS_MAX;
     if is_idle
         && Some(compacted) > seen.flushed
-        && store.files_mut().flush().map_err(|error| error.to_string())?
+        && state.files_mut().flush().map_err(|error| error.to_string())?
     {
         seen.flushed = Some(compacted);
     }

@@ -20,8 +20,8 @@ use synod_etcd::proto::authpb::permission::Type;
 use synod_etcd::{Code, Refusal, prefix_end};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{KeyOp, one_line};
-use synod_replica::spaces::Query;
 use synod_replica::{ClientError, Request};
+use synod_service::Query;
 
 /// Beginning of a reply token.
 pub(super) const REPLY_SCHEME: &str = "Synod-Reply ";
@@ -143,7 +143,7 @@ pub(super) fn replying_participant(call: &Call) -> Option<NodeId> {
             && token.bytes().zip(shown.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
     };
     let state = call.client.member.state();
-    let found = state.registry().outside().find(|outside| {
+    let found = state.registry().external_participants().find(|outside| {
         Description::parse(&outside.description).is_ok_and(|known| known.reply_token().is_some_and(is_shown))
     });
     found.map(|outside| NodeId(outside.id.0))

@@ -11,9 +11,10 @@ use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::rc::Rc;
+use synod_keyspaces::{Command, Done, Keyspace, Model, NAME_BYTES_MAX, Refusal};
 use synod_protocols::NodeId;
-use synod_replica::spaces::{Command, Done, Model, NAME_BYTES_MAX, Query, Refusal, Space};
 use synod_replica::{Outcome, Request};
+use synod_service::Query;
 
 /// Body of a request to create a keyspace.
 #[derive(Debug, Deserialize)]
@@ -27,7 +28,7 @@ pub(super) async fn list(call: &Call) -> Answer {
     let member = call.member();
     reached(member).await?;
     let state = member.state();
-    let spaces: Vec<Value> = state.registry().spaces().map(shown).collect();
+    let spaces: Vec<Value> = state.registry().keyspaces().map(shown).collect();
     Ok(json_response(StatusCode::OK, &json!({"keyspaces": spaces})))
 }
 
@@ -47,7 +48,8 @@ pub(super) async fn create(call: &Call) -> Answer {
     let member = call.member();
     let name = call.parameter("keyspace");
     let create: Create = call.json(r#"{"model":"causal"}"#)?;
-    let model = create.model.parse().map_err(|why| bad_request("consistency-unknown", why))?;
+    let model =
+        create.model.parse::<Model>().map_err(|why| bad_request("consistency-unknown", why.to_string()))?;
     let was_there = known(member, name).is_ok();
     let space = make(member, name, model).await?;
     let status = if was_there { StatusCode::OK } else { StatusCode::CREATED };
@@ -58,10 +60,10 @@ pub(super) async fn create(call: &Call) -> Answer {
 pub(super) async fn delete(call: &Call) -> Answer {
     let member = call.member();
     let name = call.parameter("keyspace");
-    drop_space(member, call, name).await
+    drop_keyspace(member, call, name).await
 }
 
-async fn drop_space(member: &Rc<Member>, call: &Call, name: &str) -> Result<Response<Content>, ApiError> {
+async fn drop_keyspace(member: &Rc<Member>, call: &Call, name: &str) -> Result<Response<Content>, ApiError> {
     let force = is_forced(call)?;
     let space = find(member, name).await?;
     // The content of a weak keyspace is not in the log, so each member can check only what it has seen.
@@ -69,7 +71,7 @@ async fn drop_space(member: &Rc<Member>, call: &Call, name: &str) -> Result<Resp
         return Err(refusal(Refusal::HoldsKeys(space.name)));
     }
     match change(member, Command::Drop { name: name.to_owned(), force }).await? {
-        Done::Space(space) => Ok(json_response(StatusCode::OK, &shown(&space))),
+        Done::Keyspace(space) => Ok(json_response(StatusCode::OK, &shown(&space))),
         _ => unreachable!("a drop is answered by what was dropped"),
     }
 }
@@ -83,7 +85,7 @@ pub(super) fn is_forced(call: &Call) -> Result<bool, ApiError> {
     }
 }
 
-fn shown(space: &Space) -> Value {
+fn shown(space: &Keyspace) -> Value {
     let may_ask: Vec<String> = Model::ALL
         .into_iter()
         .filter(|level| space.model.is_at_least(*level))
@@ -94,7 +96,7 @@ fn shown(space: &Space) -> Value {
 
 /// Finds a keyspace by name. If it is unknown here, first catches up with the log, because this member may be
 /// behind.
-pub(super) async fn find(member: &Member, name: &str) -> Result<Space, ApiError> {
+pub(super) async fn find(member: &Member, name: &str) -> Result<Keyspace, ApiError> {
     if let Ok(space) = known(member, name) {
         return Ok(space);
     }
@@ -113,16 +115,16 @@ pub(super) async fn acquainted<'a>(
     let are_known = {
         let state = member.state();
         let registry = state.registry();
-        let is_outside = |name: &str| registry.outside().any(|outside| outside.name == name);
-        names.all(|name| registry.space(name).is_some() || is_outside(name))
+        let is_outside = |name: &str| registry.external_participants().any(|outside| outside.name == name);
+        names.all(|name| registry.keyspace(name).is_some() || is_outside(name))
     };
     if are_known { Ok(()) } else { reached(member).await }
 }
 
 /// Returns a keyspace by name, as currently known to this member.
-pub(super) fn known(member: &Member, name: &str) -> Result<Space, ApiError> {
+pub(super) fn known(member: &Member, name: &str) -> Result<Keyspace, ApiError> {
     let state = member.state();
-    state.registry().space(name).cloned().ok_or_else(|| unknown(name))
+    state.registry().keyspace(name).cloned().ok_or_else(|| unknown(name))
 }
 
 /// Creates the error for an unknown keyspace.
@@ -136,13 +138,13 @@ pub(super) async fn reached(member: &Member) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn make(member: &Member, name: &str, model: Model) -> Result<Space, ApiError> {
+async fn make(member: &Member, name: &str, model: Model) -> Result<Keyspace, ApiError> {
     // The check of permissions has waited for a leader, so this member has its connections.
     let founders = founders(member);
     let secret = draw_secret().map_err(no_randomness)?;
     let command = Command::Create { name: name.to_owned(), model, founders, secret };
     match change(member, command).await? {
-        Done::Space(space) => Ok(space),
+        Done::Keyspace(space) => Ok(space),
         _ => unreachable!("a new keyspace is answered by itself"),
     }
 }
@@ -163,9 +165,10 @@ pub(super) fn no_randomness(error: std::io::Error) -> ApiError {
 /// Applies a change of the registry on all members.
 pub(super) async fn change(member: &Member, command: Command) -> Result<Done, ApiError> {
     match member.request(Request::Command(command.to_log())).await? {
-        Outcome::Applied { response: synod_replica::spaces::Response::Spaces(done), .. } => {
-            done.map_err(refusal)
-        }
+        Outcome::Applied {
+            response: synod_service::Response::Keyspaces(synod_keyspaces::Response::Registry(done)),
+            ..
+        } => done.map_err(refusal),
         _ => unreachable!("a command about keyspaces is answered in kind"),
     }
 }

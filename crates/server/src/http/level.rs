@@ -6,8 +6,8 @@ use crate::etcd::session::{NEW, SessionError};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::Value;
+use synod_keyspaces::{Keyspace, Model};
 use synod_protocols::log::Index;
-use synod_replica::spaces::{Model, Space};
 
 /// Header with the session token, in requests and responses.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("synod-session");
@@ -15,7 +15,7 @@ pub(super) const SESSION: HeaderName = HeaderName::from_static("synod-session");
 pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("synod-consistency");
 
 /// Returns the requested consistency level. The default is the keyspace's own level.
-pub(super) fn asked(call: &Call, space: &Space) -> Result<Model, ApiError> {
+pub(super) fn asked(call: &Call, space: &Keyspace) -> Result<Model, ApiError> {
     let (query, header) = (call.query("consistency"), call.header(CONSISTENCY.as_str()));
     if let (Some(query), Some(header)) = (query, header)
         && query != header
@@ -26,7 +26,7 @@ pub(super) fn asked(call: &Call, space: &Space) -> Result<Model, ApiError> {
         )));
     }
     let Some(name) = query.or(header) else { return Ok(space.model) };
-    let level: Model = name.parse().map_err(|why: String| bad_request("consistency-unknown", why))?;
+    let level = name.parse::<Model>().map_err(|why| bad_request("consistency-unknown", why.to_string()))?;
     if !space.model.is_at_least(level) {
         let (keyspace, model) = (&space.name, space.model);
         return Err(bad_request(
@@ -53,7 +53,7 @@ pub(super) fn shown(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 }
 
 /// Returns the log index that a request's session has seen, or zero for a new session.
-pub(super) fn seen_on_log(member: &Member, call: &Call, space: &Space) -> Result<Index, ApiError> {
+pub(super) fn seen_on_log(member: &Member, call: &Call, space: &Keyspace) -> Result<Index, ApiError> {
     let Some(text) = shown(&call.headers)? else { return Ok(Index::ZERO) };
     Ok(crate::etcd::session::seal_of_shown(member)?.open_log_token(space.id, text)?)
 }

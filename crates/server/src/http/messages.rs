@@ -13,10 +13,10 @@ use crate::transport::http1::{ApiError, respond};
 use http::StatusCode;
 #[cfg(test)]
 use serde_json::{Value, json};
+use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
+use synod_keyspaces::{Command, Contact, KeyspaceId};
 use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
 use synod_protocols::{NodeId, Wire};
-use synod_replica::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_replica::spaces::{Command, Contact, SpaceId};
 
 /// Delivers the messages of a coordinator or a participant in another cluster.
 pub(super) async fn deliver(call: &Call) -> Answer {
@@ -114,8 +114,8 @@ fn are_commits(messages: &[Message]) -> bool {
 
 /// True if a keyspace that took part in a transaction no longer exists. Ids are never used again.
 async fn is_deleted(member: &Member, there: &RemoteKeyspace) -> Result<bool, ApiError> {
-    let id = SpaceId(there.id.0);
-    let exists = || member.state().registry().spaces().any(|space| space.id == id);
+    let id = KeyspaceId(there.id.0);
+    let exists = || member.state().registry().keyspaces().any(|space| space.id == id);
     if !exists() {
         // This member may be behind.
         reached(member).await?;
@@ -137,7 +137,7 @@ async fn keyspace(
     own: NodeId,
     coordinator: NodeId,
     there: &RemoteKeyspace,
-) -> Result<SpaceId, ApiError> {
+) -> Result<KeyspaceId, ApiError> {
     if there.cluster != own {
         return Err(other_cluster("this is not the registered cluster"));
     }
@@ -166,7 +166,7 @@ async fn keyspace(
 /// Stores the coordinator's endpoints durably, before the keyspace promises anything to it.
 async fn know(
     member: &Member,
-    space: SpaceId,
+    space: KeyspaceId,
     coordinator: NodeId,
     contact: Contact,
     messages: &[Message],
@@ -174,7 +174,7 @@ async fn know(
     if messages.iter().all(|message| matches!(message, Message::Decide { .. })) {
         return Ok(());
     }
-    let known = member.state().contact(space, coordinator);
+    let known = member.state().keyspaces().contact(space, coordinator);
     let known = known.map_err(|error| {
         ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -195,8 +195,8 @@ fn check_is_remote(member: &Member, participant: NodeId) -> Result<(), ApiError>
     let is_cluster = |description: &[u8]| {
         Description::parse(description).is_ok_and(|description| description.remote_keyspace().is_some())
     };
-    let is_keyspace = registry.spaces().any(|space| space.id.0 == participant.0);
-    let mut outside = registry.outside().filter(|outside| outside.id.0 == participant.0);
+    let is_keyspace = registry.keyspaces().any(|space| space.id.0 == participant.0);
+    let mut outside = registry.external_participants().filter(|outside| outside.id.0 == participant.0);
     // A participant that was unregistered may still have transactions in doubt, and gets an answer.
     if is_keyspace || outside.any(|outside| !is_cluster(&outside.description)) {
         return Err(other_cluster("the participant's id is already used in this cluster"));

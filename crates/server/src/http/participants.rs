@@ -13,9 +13,9 @@ use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_keyspaces::processes::coordinator_of;
+use synod_keyspaces::{Command, Done, ExternalParticipant, NAME_BYTES_MAX};
 use synod_protocols::NodeId;
-use synod_replica::processes::coordinator_of;
-use synod_replica::spaces::{Command, Done, NAME_BYTES_MAX, Outside};
 use synod_runtime::keys::new_token;
 
 /// Timeout of a request for another cluster's identity.
@@ -26,7 +26,7 @@ pub(super) async fn list(call: &Call) -> Answer {
     let member = call.member();
     reached(member).await?;
     let state = member.state();
-    let all: Vec<Value> = state.registry().outside().map(shown).collect();
+    let all: Vec<Value> = state.registry().external_participants().map(shown).collect();
     Ok(json_response(StatusCode::OK, &json!({"participants": all})))
 }
 
@@ -86,7 +86,7 @@ async fn register(
     }
     let command = Command::Register { name: name.to_owned(), description: written.into() };
     match change(member, command).await? {
-        Done::Outside(outside) => {
+        Done::ExternalParticipant(outside) => {
             let status = if before.is_some() { StatusCode::OK } else { StatusCode::CREATED };
             Ok(json_response(status, &shown(&outside)))
         }
@@ -120,8 +120,8 @@ async fn look(member: &Member, name: &str, description: &mut Description) -> Res
     }
     // One participant with two names would have to prepare the same transaction twice.
     let state = member.state();
-    let mut others = state.registry().outside().filter(|other| other.name != name);
-    let is_same = |other: &Outside| {
+    let mut others = state.registry().external_participants().filter(|other| other.name != name);
+    let is_same = |other: &ExternalParticipant| {
         let other = Description::parse(&other.description);
         other.is_ok_and(|other| other.remote_keyspace().is_some_and(|(known, _)| is_one(&known, &there)))
     };
@@ -141,7 +141,11 @@ fn is_one(left: &RemoteKeyspace, right: &RemoteKeyspace) -> bool {
 
 /// Checks that a participant has no open transactions or sagas. Otherwise it must not be removed, because it
 /// would never learn their outcome. With `force`, a database that cannot be asked counts as free.
-async fn check_is_free(transactions: &Transactions, outside: &Outside, force: bool) -> Result<(), ApiError> {
+async fn check_is_free(
+    transactions: &Transactions,
+    outside: &ExternalParticipant,
+    force: bool,
+) -> Result<(), ApiError> {
     let conflict = |why: String| Err(ApiError::new(StatusCode::CONFLICT, "participant-in-transaction", why));
     let mut seen = transactions.look().await?.transactions.into_iter().filter(Seen::is_open);
     if let Some(open) = seen.find(|open| open.participants.contains(&outside.name)) {
@@ -181,9 +185,9 @@ async fn check_is_free(transactions: &Transactions, outside: &Outside, force: bo
     }
 }
 
-fn known(member: &Member, name: &str) -> Option<Outside> {
+fn known(member: &Member, name: &str) -> Option<ExternalParticipant> {
     let state = member.state();
-    state.registry().outside().find(|outside| outside.name == name).cloned()
+    state.registry().external_participants().find(|outside| outside.name == name).cloned()
 }
 
 fn unknown(name: &str) -> ApiError {
@@ -192,7 +196,7 @@ fn unknown(name: &str) -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "participant-unknown", why)
 }
 
-fn shown(outside: &Outside) -> Value {
+fn shown(outside: &ExternalParticipant) -> Value {
     let mut shown = match Description::parse(&outside.description) {
         Ok(description) => description.shown(),
         Err(_) => json!({"kind": "unknown", "url": ""}),

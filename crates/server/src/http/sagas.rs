@@ -313,7 +313,7 @@ impl Service {
 fn service(member: &Member, name: &str) -> Result<Service, ApiError> {
     let state = member.state();
     let registry = state.registry();
-    if let Some(space) = registry.space(name) {
+    if let Some(space) = registry.keyspace(name) {
         return match space.model.is_on_log() {
             true => Ok(Service::Keyspace(NodeId(space.id.0))),
             false => Err(ApiError::new(
@@ -327,7 +327,7 @@ fn service(member: &Member, name: &str) -> Result<Service, ApiError> {
             )),
         };
     }
-    let outside = registry.outside().find(|outside| outside.name == name).ok_or_else(|| {
+    let outside = registry.external_participants().find(|outside| outside.name == name).ok_or_else(|| {
         let why = format!(
             "`{name}` is neither a keyspace nor a registered participant: create or register it \
                 first"

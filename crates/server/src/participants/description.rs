@@ -6,8 +6,8 @@ use super::remote_cluster::{ENDPOINTS_MAX, RemoteKeyspace};
 use crate::etcd::basic_authorization;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use synod_keyspaces::NAME_BYTES_MAX;
 use synod_protocols::NodeId;
-use synod_replica::spaces::NAME_BYTES_MAX;
 
 /// Description of an external participant. Contains passwords: use [`Description::shown`] for output.
 #[derive(Clone, Deserialize, Serialize)]

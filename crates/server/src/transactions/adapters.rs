@@ -7,10 +7,10 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_keyspaces::Registry;
+use synod_keyspaces::processes::ProcessMessage;
 use synod_protocols::commit::{HeuristicDecision, Message, Outcome, Refusal, TxnId, Vote};
 use synod_protocols::{NodeId, Time};
-use synod_replica::processes::ProcessMessage;
-use synod_replica::spaces::Registry;
 use synod_runtime::task::spawn_local;
 use tokio::task::JoinSet;
 
@@ -51,7 +51,7 @@ impl Adapters {
     /// Returns the time of the next sweep. `None` if no external participant is registered.
     pub(super) fn deadline(&self, registry: &Registry) -> Option<Time> {
         let due = self.swept.map_or(Time::ZERO, |swept| swept + SWEEP_EVERY);
-        registry.outside().next().map(|_| due)
+        registry.external_participants().next().map(|_| due)
     }
 
     /// Sends a message to a database's adapter. Answers arrive at the mailbox.
@@ -119,13 +119,13 @@ impl Adapters {
 
     /// Returns the adapters of all registered databases. Drops those that are no longer registered.
     fn all(&mut self, registry: &Registry) -> Vec<(NodeId, Arc<Postgres>)> {
-        let ids: Vec<NodeId> = registry.outside().map(|outside| NodeId(outside.id.0)).collect();
+        let ids: Vec<NodeId> = registry.external_participants().map(|outside| NodeId(outside.id.0)).collect();
         self.databases.retain(|id, _| ids.contains(id));
         ids.into_iter().filter_map(|id| Some((id, self.database(registry, id)?))).collect()
     }
 
     pub(super) fn database(&mut self, registry: &Registry, id: NodeId) -> Option<Arc<Postgres>> {
-        let outside = registry.outside().find(|outside| outside.id.0 == id.0)?;
+        let outside = registry.external_participants().find(|outside| outside.id.0 == id.0)?;
         if let Some(known) = self.databases.get(&id)
             && known.description == outside.description
         {

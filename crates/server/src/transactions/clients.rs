@@ -6,11 +6,11 @@ use super::{Ended, HostedError, Route};
 use litemap::LiteMap;
 use std::collections::HashMap;
 use std::time::Duration;
+use synod_keyspaces::processes::{Failure, Outcome, Reply};
 use synod_protocols::commit::AbortReason;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::saga::SagaId;
 use synod_protocols::{Describe, NodeId, Wire};
-use synod_replica::processes::{Failure, Outcome, Reply};
 use tokio::sync::oneshot;
 
 /// A client's request to run a transaction.

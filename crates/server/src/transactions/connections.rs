@@ -10,9 +10,9 @@ use litemap::LiteMap;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::processes::ProcessMessage;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
-use synod_replica::processes::ProcessMessage;
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc::UnboundedSender;
 

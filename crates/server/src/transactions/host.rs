@@ -12,14 +12,14 @@ use crate::participants::Damage;
 use litemap::LiteMap;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::Command;
+use synod_keyspaces::processes::{
+    HostConfig, Input, Notice, Outbox, ProcessHost, ProcessMessage, Proposal, coordinator_of,
+};
 use synod_protocols::commit::{self, Message, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{NodeId, Time};
 use synod_replica::Request as Ask;
-use synod_replica::processes::{
-    HostConfig, Input, Notice, Outbox, ProcessHost, ProcessMessage, Proposal, coordinator_of,
-};
-use synod_replica::spaces::Command;
 use synod_runtime::config::Settings;
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
@@ -228,7 +228,7 @@ impl Host {
     /// True if all processes that must run are running. Before that, the list of open transactions is
     /// incomplete.
     fn knows_what_is_open(&self) -> bool {
-        self.processes.is_complete(self.member.state().must_run())
+        self.processes.is_complete(self.member.state().keyspaces().must_run())
     }
 }
 
@@ -237,7 +237,7 @@ impl Host {
     /// Passes an input to the processes, and carries out the effects.
     pub(super) fn step(&mut self, now: Time, input: Input) {
         let mut out = Outbox::default();
-        self.processes.step(now, input, &self.member.state(), &mut out);
+        self.processes.step(now, input, self.member.state().keyspaces(), &mut out);
         out.proposals.into_iter().for_each(|proposal| self.propose(proposal));
         out.messages.into_iter().for_each(|message| self.send(message));
         out.services.into_iter().for_each(|(to, message)| self.serve(to, message));
@@ -277,8 +277,9 @@ impl Host {
     pub(super) fn names(&self) -> LiteMap<NodeId, String> {
         let state = self.member.state();
         let registry = state.registry();
-        let spaces = registry.spaces().map(|space| (NodeId(space.id.0), space.name.clone()));
-        let outside = registry.outside().map(|outside| (NodeId(outside.id.0), outside.name.clone()));
+        let spaces = registry.keyspaces().map(|space| (NodeId(space.id.0), space.name.clone()));
+        let outside =
+            registry.external_participants().map(|outside| (NodeId(outside.id.0), outside.name.clone()));
         spaces.chain(outside).collect()
     }
 }

@@ -10,9 +10,9 @@ use crate::participants::InDoubt;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::commit::{Coordinator, Decision, HeuristicDecision, OpenTxn, Phase, TxnId};
 use synod_protocols::{NodeId, Time};
-use synod_replica::spaces::SpaceId;
 use synod_runtime::task::spawn_local;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -157,9 +157,9 @@ impl Host {
     }
 
     /// Returns the endpoints through which a keyspace reaches a coordinator in another cluster.
-    fn coordinator_at(&self, space: SpaceId, coordinator: NodeId) -> Vec<String> {
+    fn coordinator_at(&self, space: KeyspaceId, coordinator: NodeId) -> Vec<String> {
         let state = self.member.state();
-        let contact = state.contact(space, coordinator).ok().flatten();
+        let contact = state.keyspaces().contact(space, coordinator).ok().flatten();
         contact.map(|contact| contact.endpoints).unwrap_or_default()
     }
 }

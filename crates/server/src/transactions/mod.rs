@@ -1,7 +1,7 @@
 //! Transactions and sagas: processes that run on the cluster's log, hosted by the leader.
 //!
 //! There are three kinds of processes: the coordinator of two-phase commit, a participant for each keyspace
-//! on the log, and the orchestrator of sagas. [`synod_replica::processes`] runs them, without I/O, and describes
+//! on the log, and the orchestrator of sagas. [`synod_keyspaces::processes`] runs them, without I/O, and describes
 //! how they use the log. This module connects that code to clients, external systems and other clusters.
 //!
 //! # Costs
@@ -52,8 +52,8 @@ use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, Refusal, TxnId};
 use synod_protocols::log::{Index, Role};
-use synod_replica::spaces::Query;
 use synod_replica::{ClientError, Request};
+use synod_service::Query;
 use tokio::sync::oneshot;
 
 /// Maximum timeout of a transaction. It is aborted if it is not decided by then.
@@ -167,8 +167,8 @@ impl Transactions {
         let id = {
             let state = self.member.state();
             let registry = state.registry();
-            let space = registry.space(participant).filter(|space| space.model.is_on_log());
-            let outside = || registry.outside().find(|outside| outside.name == participant);
+            let space = registry.keyspace(participant).filter(|space| space.model.is_on_log());
+            let outside = || registry.external_participants().find(|outside| outside.name == participant);
             space.map(|space| space.id.0).or_else(|| outside().map(|outside| outside.id.0))
         };
         let id = id.ok_or_else(|| HostedError::Unknown(participant.to_owned()))?;

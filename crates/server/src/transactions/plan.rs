@@ -6,9 +6,9 @@ use crate::participants::Description;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::fmt;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::commit::{ByParticipant, KeyOp};
 use synod_protocols::{NodeId, Wire};
-use synod_replica::spaces::SpaceId;
 
 /// Maximum length of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 4 << 10;
@@ -171,7 +171,7 @@ pub(crate) fn takes_keys(member: &Member, name: &str) -> bool {
 }
 
 enum Found {
-    Keyspace(SpaceId),
+    Keyspace(KeyspaceId),
     /// A keyspace of another cluster.
     Elsewhere(NodeId),
     Outside(NodeId),
@@ -180,7 +180,7 @@ enum Found {
 fn find(member: &Member, name: &str) -> Result<Found, HostedError> {
     let state = member.state();
     let registry = state.registry();
-    if let Some(space) = registry.space(name) {
+    if let Some(space) = registry.keyspace(name) {
         if !space.model.is_on_log() {
             let why = format!(
                 "the keyspace `{name}` is {} and cannot take part in transactions: use a linearizable or \
@@ -191,7 +191,7 @@ fn find(member: &Member, name: &str) -> Result<Found, HostedError> {
         }
         return Ok(Found::Keyspace(space.id));
     }
-    let outside = registry.outside().find(|outside| outside.name == name);
+    let outside = registry.external_participants().find(|outside| outside.name == name);
     let described = outside.map(|outside| Description::parse(&outside.description));
     if matches!(described, Some(Ok(Description::Http { .. }))) {
         let why = format!("`{name}` is an HTTP service, which can take part in sagas only: use a saga");

@@ -7,10 +7,10 @@ use crate::etcd::Member;
 use crate::participants::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
 use std::time::Duration;
 use synod_etcd::proto::authpb::Scope;
+use synod_keyspaces::KeyspaceId;
+use synod_keyspaces::processes::coordinator_of;
 use synod_protocols::NodeId;
 use synod_protocols::commit::Message;
-use synod_replica::processes::coordinator_of;
-use synod_replica::spaces::SpaceId;
 use tokio::sync::mpsc::unbounded_channel;
 
 /// Maximum time for which an incoming request waits for answers. Later answers are sent as separate requests.
@@ -75,7 +75,8 @@ impl Host {
             reply_token,
             messages: Vec::new(),
         };
-        if let Some(outside) = machine.registry().outside().find(|outside| outside.id.0 == to.0) {
+        if let Some(outside) = machine.registry().external_participants().find(|outside| outside.id.0 == to.0)
+        {
             let description = Description::parse(&outside.description).ok()?;
             let (there, endpoints) = description.remote_keyspace()?;
             let own = coordinator_of(self.member.config.cluster_id());
@@ -87,7 +88,7 @@ impl Host {
                 header,
             });
         }
-        let contact = machine.contact(SpaceId(from.0), to).ok()??;
+        let contact = machine.keyspaces().contact(KeyspaceId(from.0), to).ok()??;
         let may_see_certificate =
             machine.store().auth().check_scope(Some(&contact.user), Scope::MemberCertificate, None);
         let credentials = Credentials {

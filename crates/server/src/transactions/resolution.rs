@@ -1,15 +1,15 @@
 //! Manual resolution of transactions in doubt, for when their coordinator does not come back.
 
-use super::HostedError;
-use super::{host::Host, inspector};
+use super::host::Host;
+use super::{HostedError, inspector};
 use crate::participants::Damage;
 use litemap::LiteMap;
 use std::rc::Rc;
+use synod_keyspaces::KeyspaceId;
+use synod_keyspaces::processes::Input;
 use synod_protocols::commit::{Coordinator, Decision, ParticipantEvent, ParticipantRequest, TxnId};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
-use synod_replica::processes::Input;
-use synod_replica::spaces::SpaceId;
 use synod_runtime::runtime::add;
 use synod_runtime::task::spawn_local;
 use tokio::sync::oneshot;
@@ -71,10 +71,10 @@ impl Host {
             let _ = answer.send(Err(refused(why)));
             return;
         }
-        let space = SpaceId(participant.0);
+        let space = KeyspaceId(participant.0);
         let is_keyspace = {
             let state = self.member.state();
-            state.registry().space_on_log(space).is_some()
+            state.registry().keyspace_on_log(space).is_some()
         };
         if is_keyspace {
             let ticket = self.resolutions.take(answer);
@@ -104,7 +104,7 @@ impl Host {
     }
 
     /// Handles an event of a keyspace's participant.
-    pub(super) fn on_told(&mut self, space: SpaceId, event: ParticipantEvent) {
+    pub(super) fn on_told(&mut self, space: KeyspaceId, event: ParticipantEvent) {
         let name = |txn: TxnId| {
             let names = self.names();
             let space = names.get(&NodeId(space.0)).cloned().unwrap_or_default();

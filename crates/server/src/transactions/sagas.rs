@@ -9,13 +9,13 @@ use litemap::LiteMap;
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::processes::Input;
+use synod_keyspaces::{Keyspace, KeyspaceId, ProcessId};
 use synod_protocols::log::{Index, Role};
 use synod_protocols::saga::{
     Failure, Message, Orchestrator, PauseReason, Plan, Refusal, Request, SagaId, StepState,
 };
 use synod_protocols::{NodeId, Time, Wire};
-use synod_replica::processes::Input;
-use synod_replica::spaces::{ProcessId, Space, SpaceId};
 use synod_runtime::task::spawn_local;
 use tokio::sync::oneshot;
 
@@ -165,10 +165,10 @@ impl Host {
     fn service(&mut self, id: NodeId) -> Service {
         let state = self.member.state();
         let registry = state.registry();
-        if let Some(space) = registry.space_on_log(SpaceId(id.0)) {
+        if let Some(space) = registry.keyspace_on_log(KeyspaceId(id.0)) {
             return Service::Keyspace(space.clone());
         }
-        let Some(outside) = registry.outside().find(|outside| outside.id.0 == id.0) else {
+        let Some(outside) = registry.external_participants().find(|outside| outside.id.0 == id.0) else {
             return Service::None;
         };
         if let Some((description, adapter)) = self.sagas.services.get(&id)
@@ -212,7 +212,7 @@ impl Host {
 
     fn was_used(&self, process: ProcessId) -> bool {
         let state = self.member.state();
-        state.journal(process).map_or(true, |journal| journal.incarnation > Index::ZERO)
+        state.keyspaces().journal(process).map_or(true, |journal| journal.incarnation > Index::ZERO)
     }
 
     fn seen_sagas(&self) -> Vec<SagaSeen> {
@@ -248,7 +248,7 @@ impl Host {
 }
 
 enum Service {
-    Keyspace(Space),
+    Keyspace(Keyspace),
     Outside(Rc<HttpService>),
     None,
 }

@@ -22,10 +22,10 @@ use serde_json::Value;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use synod_keyspaces::{Keyspace, KeyspaceId};
 use synod_protocols::commit::{Decision, KeyOp, READ_BYTES_MAX, Refusal};
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 use synod_protocols::{NodeId, Wire};
-use synod_replica::spaces::{Space, SpaceId};
 
 /// Key of the stored floor.
 const FLOOR: &str = "\0saga-floor";
@@ -40,13 +40,13 @@ const TRIES: usize = 8;
 
 /// For each keyspace, a key before which this member has found no marks. A scan from the beginning would have
 /// to pass all removed ones.
-pub(super) type Cursors = RefCell<BTreeMap<SpaceId, String>>;
+pub(super) type Cursors = RefCell<BTreeMap<KeyspaceId, String>>;
 
 /// Handles a message and returns the answer. Returns `None` if the outcome is unknown.
 pub(super) async fn serve(
     transactions: &Transactions,
     cursors: &Cursors,
-    space: &Space,
+    space: &Keyspace,
     message: Message,
 ) -> Option<Message> {
     match message {
@@ -74,7 +74,7 @@ pub(super) async fn serve(
 struct Service<'a> {
     transactions: &'a Transactions,
     cursors: &'a Cursors,
-    space: &'a Space,
+    space: &'a Keyspace,
     floor: SagaId,
     saga: SagaId,
     step: &'a str,
@@ -176,7 +176,7 @@ impl Service<'_> {
     /// Reads the marks from the applied state, because only durable results may be reported.
     fn marks(&self) -> Option<Marks> {
         let state = self.transactions.member.state();
-        let value = |key: &str| state.value(self.space.id, key.as_bytes()).ok();
+        let value = |key: &str| state.keyspaces().value(self.space.id, key.as_bytes()).ok();
         Some(Marks {
             floor: value(FLOOR)?,
             acted: value(&self.mark("acted"))?,
@@ -210,7 +210,7 @@ impl Service<'_> {
     fn marks_below(&self, floor: u64, stored_floor: u64) -> Option<Vec<String>> {
         let (state, mut cursors) = (self.transactions.member.state(), self.cursors.borrow_mut());
         let cursor = cursors.entry(self.space.id).or_default();
-        let old = state.values(self.space.id, MARKS.as_bytes(), cursor.as_bytes(), REMOVED_MAX);
+        let old = state.keyspaces().values(self.space.id, MARKS.as_bytes(), cursor.as_bytes(), REMOVED_MAX);
         let below = format!("{MARKS}{floor:020}/");
         let old = old.ok()?.into_iter().filter_map(|(key, _)| String::from_utf8(key.into()).ok());
         let old: Vec<String> = old.take_while(|key| *key < below).collect();

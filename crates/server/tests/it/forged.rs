@@ -9,7 +9,7 @@ use synod_etcd::Command;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_protocols::wire::{put_bytes, put_varint};
 use synod_protocols::{Incarnation, NodeId};
-use synod_replica::sessions::{Sender, seal};
+use synod_replica::dedup::{Sender, seal};
 use synod_replica::{Introduction, PeerMessage, Start};
 
 /// Kinds of frames, as in docs/formats.md.

@@ -12,14 +12,14 @@ use std::hash::Hasher;
 use synod_protocols::contract::Describe;
 use synod_protocols::log::{LogEvent, Role};
 use synod_protocols::{Fingerprint, NodeId, Release, Time};
-use synod_replica::tape::{self, TapeError};
+use synod_replica::recording::{self, RecordingError};
 use synod_replica::{AnyLog, AnyMessage, LogEffects, LogInput, LogProtocol};
 
 /// Error of [`replay`].
 #[derive(Debug)]
 pub enum ReplayError {
     /// The recording cannot be read.
-    Tape(TapeError),
+    Tape(RecordingError),
     /// The recording uses an unknown protocol.
     Protocol(String),
     /// The id of a member is too large to display.
@@ -42,8 +42,8 @@ impl std::fmt::Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
-impl From<TapeError> for ReplayError {
-    fn from(error: TapeError) -> Self {
+impl From<RecordingError> for ReplayError {
+    fn from(error: RecordingError) -> Self {
         ReplayError::Tape(error)
     }
 }
@@ -64,7 +64,7 @@ pub struct Replayed {
 /// # Errors
 /// If the recording is invalid, uses an unknown protocol, or has a member id above 255.
 pub fn replay(recording: Bytes, sink: &mut dyn Sink) -> Result<Replayed, ReplayError> {
-    let start = tape::Reader::open(recording.clone())?.header().clone();
+    let start = recording::Reader::open(recording.clone())?.header().clone();
     let unknown = || ReplayError::Protocol(start.protocol.clone());
     let protocol = LogProtocol::named(&start.protocol).ok_or_else(unknown)?;
     let number = |id: NodeId| u8::try_from(id.0).map(Member).map_err(|_| ReplayError::Member(id));
@@ -82,7 +82,7 @@ pub fn replay(recording: Bytes, sink: &mut dyn Sink) -> Result<Replayed, ReplayE
         digest: Fingerprint::new(),
         marks: Vec::new(),
     };
-    let inputs = tape::replay(protocol, recording, &mut |now, input, effects, process| {
+    let inputs = recording::replay(protocol, recording, &mut |now, input, effects, process| {
         player.show(now, input, effects, process)
     })?;
     let header = json!({

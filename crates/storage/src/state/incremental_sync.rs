@@ -178,9 +178,9 @@ mod tests {
     fn the_trees_tables_are_found() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut map = super::super::open_for_test(directory.path()).expect("opens");
-        let mut writes = synod_etcd::WriteBatch::default();
+        let mut writes = synod_replica::map::WriteBatch::default();
         writes.put("key".into(), "value".into());
-        synod_etcd::OrderedMap::commit(&mut map, writes).expect("commits");
+        synod_replica::map::OrderedMap::commit(&mut map, writes).expect("commits");
         drop(map);
         assert!(list(&directory.path().join("keyspaces")).values().any(|len| *len > 0));
     }

@@ -134,7 +134,7 @@ fn names(path: &Path, folder: &str) -> io::Result<Vec<String>> {
 mod tests {
     use super::super::open_for_test;
     use super::*;
-    use synod_etcd::{OrderedMap, WriteBatch};
+    use synod_replica::map::{OrderedMap, WriteBatch};
 
     fn store(path: &Path, key: &'static str) {
         let mut map = open_for_test(path).expect("opens");
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn an_installed_state_without_its_pointer_is_refused_and_kept() {
-        use synod_replica::kv::StateMap;
+        use synod_replica::map::StateMap;
         let directory = tempfile::tempdir().expect("a directory");
         let (path, aside) = (directory.path().join("state"), directory.path().join("aside"));
         let mut map = open_for_test(&path).expect("opens");

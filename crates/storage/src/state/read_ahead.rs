@@ -7,7 +7,7 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::mpsc;
 use std::thread;
-use synod_etcd::VisitWrite;
+use synod_replica::map::VisitWrite;
 
 /// Number of bytes that the thread reads beyond what the member has read. They last for half a second at
 /// 130 MB a second.

@@ -19,10 +19,9 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
-use synod_etcd::{VisitWrite, WriteBatch};
 use synod_protocols::log::Ticket;
 use synod_replica::StagingStep;
-use synod_replica::kv::StateMap;
+use synod_replica::map::{StateMap, VisitWrite, WriteBatch};
 
 /// Name of the initial tree.
 const FIRST_TREE: &str = "pairs";
@@ -282,7 +281,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::AtomicU64;
     use std::time::{Duration, Instant};
-    use synod_etcd::OrderedMap;
+    use synod_replica::map::OrderedMap;
 
     fn open(path: &Path) -> FileMap {
         super::super::open_for_test(path).expect("opens")
@@ -301,7 +300,9 @@ mod tests {
             ControlFlow::Continue(())
         };
         match view {
-            Some(view) => map.scan_view(view, b"", &mut synod_etcd::skip_removed(&mut visit)).expect("scans"),
+            Some(view) => {
+                map.scan_view(view, b"", &mut synod_replica::map::skip_removed(&mut visit)).expect("scans")
+            }
             None => map.scan(b"a", None, &mut visit).expect("scans"),
         }
         pairs
@@ -367,8 +368,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_passes_many_removed_keys_in_several_parts() {
-        use synod_replica::StateMachine;
-        use synod_replica::kv::{AnyMap, KvMachine};
+        use synod_replica::map::{read_pairs, read_part};
 
         let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let mut map = open(directories[0].path());
@@ -376,18 +376,17 @@ mod tests {
         let mut removal = WriteBatch::default();
         (0..25_000).for_each(|i| removal.remove(format!("k{i:05}").into()));
         map.commit(removal).expect("commits");
-        let [mut source, mut target] =
-            [map, open(directories[1].path())].map(|map| KvMachine::open(AnyMap::new(map)).expect("opens"));
+        let (mut source, mut target) = (map, open(directories[1].path()));
         let view = source.view().expect("a view");
         let (mut next, mut parts) = (Some(Bytes::new()), 0);
         while let Some(from) = next {
-            let part = source.read(&view, &from, 1 << 20).expect("reads");
-            assert_eq!(target.stage(parts == 0, part.bytes), Ok(Ok(())));
+            let part = read_part(&source, &view, &from, 1 << 20, |_| false).expect("reads");
+            target.stage(parts == 0, read_pairs(part.bytes, None).expect("valid")).expect("stages");
             (next, parts) = (part.next, parts + 1);
         }
         assert_eq!(parts, 3);
         target.install(Default::default()).expect("installs");
-        let value = |key: &[u8]| target.store().map().get(key).expect("reads");
+        let value = |key: &[u8]| target.get(key).expect("reads");
         assert_eq!([value(b"k24999"), value(b"k25000")], [None, Some("value".into())]);
     }
 

@@ -193,7 +193,7 @@ impl Published {
 mod tests {
     use super::*;
     use std::ops::ControlFlow;
-    use synod_etcd::{OrderedMap, WriteBatch};
+    use synod_replica::map::{OrderedMap, WriteBatch};
 
     #[test]
     fn reads_do_not_wait_for_the_lock_of_the_tree() {

@@ -191,7 +191,7 @@ fn a_memtable_that_cannot_be_stored_is_reported_with_its_cause() {
     let mut map = FileMap::open(directory.path(), StateOptions::default(), tell).expect("opens");
     fs::remove_dir_all(map.tree.keyspace.path().join("tables")).expect("removed");
     map.commit(batch(&[("a", Some("1"))])).expect("commits");
-    synod_replica::kv::StateMap::persist(&mut map, Ticket(1)).expect("begins");
+    synod_replica::map::StateMap::persist(&mut map, Ticket(1)).expect("begins");
     for result in [map.store_all(), map.check(), map.commit(batch(&[("b", Some("2"))]))] {
         let error = result.expect_err("the folder is missing").to_string();
         assert!(error.contains("No such file"), "{error}");

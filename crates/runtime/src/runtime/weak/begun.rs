@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use synod_replica::spaces::SpaceId;
+use synod_keyspaces::KeyspaceId;
 use synod_storage::sync_directory;
 
 const FORMAT: &str = "synod-keyspaces 1";
@@ -18,7 +18,7 @@ pub(super) const FILE: &str = "KEYSPACES";
 pub(super) struct BegunKeyspaces {
     directory: PathBuf,
     /// In ascending order.
-    spaces: Vec<SpaceId>,
+    spaces: Vec<KeyspaceId>,
 }
 
 impl BegunKeyspaces {
@@ -35,20 +35,20 @@ impl BegunKeyspaces {
                 "its first line is not `{FORMAT}`: use the version of Synod that wrote it"
             )));
         }
-        let number = |line: &str| line.parse().map(SpaceId).ok();
-        let spaces: Option<Vec<SpaceId>> = lines.map(number).collect();
+        let number = |line: &str| line.parse().map(KeyspaceId).ok();
+        let spaces: Option<Vec<KeyspaceId>> = lines.map(number).collect();
         let mut spaces = spaces.ok_or_else(|| io::Error::other("a line is not the id of a keyspace"))?;
         spaces.sort_unstable();
         Ok(BegunKeyspaces { directory: directory.to_owned(), spaces })
     }
 
     /// True if the member has written to this keyspace.
-    pub(super) fn contains(&self, space: SpaceId) -> bool {
+    pub(super) fn contains(&self, space: KeyspaceId) -> bool {
         self.spaces.binary_search(&space).is_ok()
     }
 
     /// Adds a keyspace, durably.
-    pub(super) fn note(&mut self, space: SpaceId) -> io::Result<()> {
+    pub(super) fn note(&mut self, space: KeyspaceId) -> io::Result<()> {
         let Err(place) = self.spaces.binary_search(&space) else { return Ok(()) };
         let mut spaces = self.spaces.clone();
         spaces.insert(place, space);
@@ -56,12 +56,12 @@ impl BegunKeyspaces {
     }
 
     /// Removes all keyspaces for which `keep` returns false, durably.
-    pub(super) fn retain(&mut self, keep: impl Fn(SpaceId) -> bool) -> io::Result<()> {
-        let spaces: Vec<SpaceId> = self.spaces.iter().copied().filter(|space| keep(*space)).collect();
+    pub(super) fn retain(&mut self, keep: impl Fn(KeyspaceId) -> bool) -> io::Result<()> {
+        let spaces: Vec<KeyspaceId> = self.spaces.iter().copied().filter(|space| keep(*space)).collect();
         if spaces == self.spaces { Ok(()) } else { self.write(spaces) }
     }
 
-    fn write(&mut self, spaces: Vec<SpaceId>) -> io::Result<()> {
+    fn write(&mut self, spaces: Vec<KeyspaceId>) -> io::Result<()> {
         let temporary = self.directory.join(format!("{FILE}.new"));
         let mut file = File::create(&temporary)?;
         let lines: String = spaces.iter().map(|space| format!("{}\n", space.0)).collect();
@@ -82,8 +82,8 @@ mod tests {
     fn noted_keyspaces_are_read_again_until_they_are_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut begun = BegunKeyspaces::read(directory.path()).expect("nothing there yet");
-        [7, 12, 300].into_iter().for_each(|id| begun.note(SpaceId(id)).expect("noted"));
-        begun.retain(|space| space != SpaceId(12)).expect("forgotten");
+        [7, 12, 300].into_iter().for_each(|id| begun.note(KeyspaceId(id)).expect("noted"));
+        begun.retain(|space| space != KeyspaceId(12)).expect("forgotten");
         let text = fs::read_to_string(directory.path().join(FILE)).expect("a file");
         assert_eq!(text, "synod-keyspaces 1\n7\n300\n");
         let again = BegunKeyspaces::read(directory.path()).expect("read");

@@ -3,22 +3,22 @@
 use litemap::LiteMap;
 use std::path::PathBuf;
 use std::{fs, io, thread};
-use synod_replica::spaces::SpaceId;
+use synod_keyspaces::KeyspaceId;
 use synod_replica::{DiskCommand, DiskReply};
 use synod_storage::{FileDisk, sync_directory};
 use tokio::sync::mpsc;
 
 /// Reply to a disk command of a keyspace's log.
-pub(crate) type Replied = (SpaceId, DiskReply);
+pub(crate) type Replied = (KeyspaceId, DiskReply);
 
 /// A command for the thread.
 enum Work {
     /// Hands over the files of a log.
-    Open(SpaceId, FileDisk),
+    Open(KeyspaceId, FileDisk),
     /// Executes a disk command and sends the reply.
-    Run(SpaceId, DiskCommand),
+    Run(KeyspaceId, DiskCommand),
     /// Removes the log directory of a dropped keyspace.
-    Remove(SpaceId, PathBuf),
+    Remove(KeyspaceId, PathBuf),
 }
 
 /// Handle of the thread, which is started when it is first needed.
@@ -36,17 +36,17 @@ impl WeakDisk {
     }
 
     /// Hands over a log's files to the thread.
-    pub(super) fn open(&mut self, space: SpaceId, disk: FileDisk) -> io::Result<()> {
+    pub(super) fn open(&mut self, space: KeyspaceId, disk: FileDisk) -> io::Result<()> {
         self.hand(Work::Open(space, disk))
     }
 
     /// Submits a disk command.
-    pub(super) fn submit(&mut self, space: SpaceId, command: DiskCommand) -> io::Result<()> {
+    pub(super) fn submit(&mut self, space: KeyspaceId, command: DiskCommand) -> io::Result<()> {
         self.hand(Work::Run(space, command))
     }
 
     /// Removes a log's directory.
-    pub(super) fn remove(&mut self, space: SpaceId, directory: PathBuf) -> io::Result<()> {
+    pub(super) fn remove(&mut self, space: KeyspaceId, directory: PathBuf) -> io::Result<()> {
         self.hand(Work::Remove(space, directory))
     }
 
@@ -81,7 +81,7 @@ impl Drop for WeakDisk {
 }
 
 fn serve(mut incoming: mpsc::UnboundedReceiver<Work>, replies: mpsc::UnboundedSender<Replied>) {
-    let mut disks: LiteMap<SpaceId, FileDisk> = LiteMap::new();
+    let mut disks: LiteMap<KeyspaceId, FileDisk> = LiteMap::new();
     while let Some(work) = incoming.blocking_recv() {
         match work {
             Work::Open(space, disk) => drop(disks.insert(space, disk)),

@@ -3,11 +3,11 @@
 use super::host::{Hosted, Weak};
 use crate::metrics::{MetricType, Metrics};
 use serde_json::{Map, Value, json};
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::ReplicaStatus;
-use synod_replica::spaces::SpaceId;
 
 /// A metric: name, true if it is a counter, description, and function that returns its value.
-type Figure = (&'static str, bool, &'static str, fn(&Weak, SpaceId, &Hosted) -> u64);
+type Figure = (&'static str, bool, &'static str, fn(&Weak, KeyspaceId, &Hosted) -> u64);
 
 /// The metrics, in the order in which they are displayed.
 const FIGURES: [Figure; 18] = [

@@ -17,13 +17,12 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_keyspaces::weak::{Blank, Report, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes};
+use synod_keyspaces::{Keyspace, KeyspaceId, Registry};
 use synod_protocols::log::{MemberIds, Ticket};
 use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret};
 use synod_protocols::{Incarnation, LinkSession, NodeId, Time};
-use synod_replica::spaces::{Registry, Space, SpaceId};
-use synod_replica::{
-    Blank, DiskFault, Report, StartError, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes,
-};
+use synod_replica::{DiskFault, StartError};
 use synod_storage::{FileDisk, sync_directory};
 use tokio::sync::{mpsc, oneshot};
 
@@ -43,7 +42,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(100);
 /// A keyspace's replica and its counters.
 #[derive(Debug)]
 pub(super) struct Hosted {
-    pub(super) space: Space,
+    pub(super) space: Keyspace,
     pub(super) replica: Replica,
     pub(super) out: WeakOutbox,
     /// True if the replica was stepped since its last flush.
@@ -65,7 +64,7 @@ impl Hosted {
 
 /// A caller that waits for the answer to a request.
 pub(super) struct Waiting {
-    pub(super) space: SpaceId,
+    pub(super) space: KeyspaceId,
     pub(super) tell: oneshot::Sender<Result<Event, WeakError>>,
 }
 
@@ -74,7 +73,7 @@ pub struct Weak {
     pub(super) config: Settings,
     begun: BegunKeyspaces,
     disk: WeakDisk,
-    pub(super) hosted: LiteMap<SpaceId, Hosted>,
+    pub(super) hosted: LiteMap<KeyspaceId, Hosted>,
     /// Names of the keyspaces that could not start, because the disk is full.
     pub(super) unstarted: Vec<String>,
     /// Generation of the registry when the keyspaces were last reconciled with it.
@@ -123,7 +122,7 @@ impl Weak {
         Ok((weak, replies))
     }
 
-    fn directory(&self, space: SpaceId) -> PathBuf {
+    fn directory(&self, space: KeyspaceId) -> PathBuf {
         self.config.data_dir.join("keyspaces").join(space.0.to_string())
     }
 
@@ -144,8 +143,8 @@ impl Weak {
     ) -> Result<(), Error> {
         (self.generation, self.retry_at, self.follow_at) = (generation, None, now);
         self.unstarted.clear();
-        let wanted: LiteMap<SpaceId, &Space> = registry
-            .spaces()
+        let wanted: LiteMap<KeyspaceId, &Keyspace> = registry
+            .keyspaces()
             .filter(|space| !space.model.is_on_log())
             .map(|space| (space.id, space))
             .collect();
@@ -182,14 +181,14 @@ impl Weak {
     /// Removes the data of dropped keyspaces. A keyspace's id is the index of the log entry that created it.
     /// An unknown id above `applied` may therefore belong to a keyspace that this member has not learned of
     /// yet.
-    fn sweep(&mut self, applied: u64, wanted: &LiteMap<SpaceId, &Space>) -> io::Result<()> {
-        let is_gone = |id: SpaceId| id.0 <= applied && !wanted.contains_key(&id);
-        let mut gone: Vec<SpaceId> = self.hosted.keys().copied().filter(|id| is_gone(*id)).collect();
+    fn sweep(&mut self, applied: u64, wanted: &LiteMap<KeyspaceId, &Keyspace>) -> io::Result<()> {
+        let is_gone = |id: KeyspaceId| id.0 <= applied && !wanted.contains_key(&id);
+        let mut gone: Vec<KeyspaceId> = self.hosted.keys().copied().filter(|id| is_gone(*id)).collect();
         match fs::read_dir(self.config.data_dir.join("keyspaces")) {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();
-                    let id = name.to_str().and_then(|name| name.parse().ok()).map(SpaceId);
+                    let id = name.to_str().and_then(|name| name.parse().ok()).map(KeyspaceId);
                     gone.extend(id.filter(|id| is_gone(*id)));
                 }
             }
@@ -222,7 +221,7 @@ impl Weak {
     fn start(
         &mut self,
         now: Time,
-        space: &Space,
+        space: &Keyspace,
         secret: Secret,
         incarnation: Incarnation,
         peers: &[NodeId],
@@ -329,7 +328,7 @@ impl Weak {
 
     /// Handles a peer's message. Drops it if the keyspace does not run here. Either the keyspace was dropped,
     /// or the registry lags and gossip repeats the message later.
-    pub(crate) fn message(&mut self, now: Time, from: NodeId, space: SpaceId, message: Message) {
+    pub(crate) fn message(&mut self, now: Time, from: NodeId, space: KeyspaceId, message: Message) {
         let Some(hosted) = self.hosted.get_mut(&space) else {
             self.unknown += 1;
             return;
@@ -341,7 +340,7 @@ impl Weak {
         hosted.step(now, Happening::Message { from, message });
     }
 
-    pub(crate) fn request(&mut self, now: Time, space: SpaceId, request: Request) {
+    pub(crate) fn request(&mut self, now: Time, space: KeyspaceId, request: Request) {
         if let Some(hosted) = self.hosted.get_mut(&space) {
             hosted.step(now, Happening::Request(request));
         }
@@ -486,7 +485,7 @@ impl Weak {
     ///
     /// # Errors
     /// [`Weak::missing_data`].
-    pub fn contents(&self) -> Result<Vec<(SpaceId, Contents)>, String> {
+    pub fn contents(&self) -> Result<Vec<(KeyspaceId, Contents)>, String> {
         self.missing_data().map_or(Ok(()), Err)?;
         Ok(self.hosted.iter().map(|(id, hosted)| (*id, hosted.replica.state().contents())).collect())
     }

@@ -29,9 +29,9 @@ use bytes::Bytes;
 use host::Waiting;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::Keyspace;
 use synod_protocols::log::Ticket;
 use synod_protocols::weak::{self, Content, Name, Refusal, Request, Timing, Write};
-use synod_replica::spaces::Space;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -61,7 +61,7 @@ pub enum WeakError {
 /// its next one, or `None` at the eventual level.
 pub async fn write<S: Service>(
     member: &Rc<Runtime<S>>,
-    space: &Space,
+    space: &Keyspace,
     token: Option<Bytes>,
     writes: Vec<Write>,
 ) -> Result<Option<Bytes>, WeakError> {
@@ -80,7 +80,7 @@ pub async fn write<S: Service>(
 /// token.
 pub async fn read<S: Service>(
     member: &Rc<Runtime<S>>,
-    space: &Space,
+    space: &Keyspace,
     token: Option<Bytes>,
     names: Vec<Name>,
 ) -> Result<(Vec<Content>, Option<Bytes>), WeakError> {
@@ -95,7 +95,7 @@ pub async fn read<S: Service>(
 /// begin with `prefix`. Fails if the replica is not complete.
 pub fn list<S: Service>(
     member: &Runtime<S>,
-    space: &Space,
+    space: &Keyspace,
     prefix: &[u8],
     after: Option<&Name>,
     max: usize,
@@ -108,7 +108,7 @@ pub fn list<S: Service>(
 /// Sends a request to a keyspace's replica and waits for the answer.
 async fn ask<S: Service>(
     member: &Rc<Runtime<S>>,
-    space: &Space,
+    space: &Keyspace,
     request: impl FnOnce(Ticket) -> Request,
 ) -> Result<weak::Event, WeakError> {
     if member.is_stopping() {

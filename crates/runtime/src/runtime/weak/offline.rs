@@ -7,17 +7,18 @@ use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use synod_keyspaces::weak::WeakLog;
+use synod_keyspaces::{Keyspace, Registry};
 use synod_protocols::NodeId;
 use synod_protocols::weak::Contents;
-use synod_replica::spaces::{Registry, Space};
-use synod_replica::{ClusterId, WeakLog};
+use synod_replica::ClusterId;
 use synod_storage::{FileDisk, sync_directory};
 
 /// Writes the log of a complete replica into a data directory, durably.
 pub fn create_log(
     data_dir: &Path,
     (cluster, member): (ClusterId, NodeId),
-    space: &Space,
+    space: &Keyspace,
     contents: Contents,
 ) -> Result<(), Error> {
     let logs = data_dir.join("keyspaces");
@@ -54,7 +55,7 @@ pub fn recover_logs(
     if_present(fs::rename(data_dir.join("keyspaces"), &old)).map_err(|error| failed(&error))?;
     if_present(fs::remove_file(data_dir.join(begun::FILE))).map_err(|error| failed(&error))?;
     let mut incomplete = Vec::new();
-    for space in registry.spaces().filter(|space| !space.model.is_on_log()) {
+    for space in registry.keyspaces().filter(|space| !space.model.is_on_log()) {
         let directory = old.join(space.id.0.to_string());
         fs::create_dir_all(&directory).map_err(|error| failed(&error))?;
         let salvaged = WeakLog::new(cluster, space, member).salvage(&mut FileDisk::open(directory));

@@ -11,9 +11,9 @@ use crate::runtime::events::{Events, Shown};
 use crate::transport::{FRAME_BYTES_MAX, Kind, Link};
 use litemap::LiteMap;
 use std::collections::VecDeque;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::Message;
 use synod_protocols::{NodeId, Time, Wire};
-use synod_replica::spaces::SpaceId;
 
 /// Number of unsent bytes on a connection up to which more messages are added.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -35,7 +35,7 @@ struct Queue {
 enum Body {
     Encoded(Vec<u8>),
     /// A part of an answer. It is encoded when the connection has room.
-    Part(SpaceId, Box<Message>),
+    Part(KeyspaceId, Box<Message>),
 }
 
 impl Queue {
@@ -60,7 +60,7 @@ pub(super) struct Queues {
 
 impl Queues {
     /// Adds a message to a peer's queue.
-    pub(super) fn push(&mut self, to: NodeId, space: SpaceId, message: Message, shown: Option<Shown>) {
+    pub(super) fn push(&mut self, to: NodeId, space: KeyspaceId, message: Message, shown: Option<Shown>) {
         let queue = self.of.entry(to).or_default();
         let bytes_max = match &message {
             Message::Part { answer } => {
@@ -118,7 +118,7 @@ impl Queues {
     }
 }
 
-fn encoded(space: SpaceId, message: &Message) -> Vec<u8> {
+fn encoded(space: KeyspaceId, message: &Message) -> Vec<u8> {
     let mut body = Vec::new();
     space.encode(&mut body);
     message.encode(&mut body);
@@ -151,7 +151,7 @@ mod tests {
                 objects: vec![(name.clone(), Vec::new())],
                 covered: Vec::new(),
             };
-            queues.push(PEER, SpaceId(space), Message::Part { answer }, None);
+            queues.push(PEER, KeyspaceId(space), Message::Part { answer }, None);
         }
     }
 

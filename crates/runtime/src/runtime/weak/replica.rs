@@ -1,9 +1,10 @@
 //! Replica of a weak keyspace, causal or eventual.
 
+use synod_keyspaces::weak::{WeakNode, WeakNodeConfig, WeakOutbox, WeakStats};
+use synod_keyspaces::{Keyspace, Model};
 use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Refusal, Request, WeakReplica};
 use synod_protocols::{Input, LinkSession, NodeId, Time};
-use synod_replica::spaces::{Model, Space};
-use synod_replica::{DiskReply, StartError, WeakFigures, WeakNode, WeakNodeConfig, WeakOutbox};
+use synod_replica::{DiskReply, StartError};
 use synod_storage::FileDisk;
 
 /// A causal or eventual replica.
@@ -45,7 +46,7 @@ macro_rules! either {
 impl Replica {
     /// Recovers the replica of a weak keyspace. Panics for other keyspaces.
     pub(super) fn start(
-        space: &Space,
+        space: &Keyspace,
         config: WeakNodeConfig,
         disk: &mut FileDisk,
         now: Time,
@@ -82,8 +83,8 @@ impl Replica {
         either!(self, node => node.damage())
     }
 
-    pub(super) fn figures(&self) -> WeakFigures {
-        either!(self, node => node.figures())
+    pub(super) fn figures(&self) -> WeakStats {
+        either!(self, node => node.stats())
     }
 
     /// Returns the part of the process that both levels share.

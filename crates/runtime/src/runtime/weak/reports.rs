@@ -6,10 +6,10 @@ use super::host::{Hosted, Weak};
 use crate::os::clock;
 use crate::runtime::{Core, Runtime, Service};
 use std::time::Duration;
+use synod_keyspaces::KeyspaceId;
+use synod_keyspaces::weak::{Loss, Report};
 use synod_protocols::weak::{CausalContext, ReplicaStatus};
 use synod_protocols::{NodeId, Time};
-use synod_replica::spaces::SpaceId;
-use synod_replica::{Loss, Report};
 use tokio::time::sleep;
 
 /// Maximum time to wait for the digests of connected members. A damaged replica sends none.
@@ -32,7 +32,7 @@ pub enum Unkept {
 }
 
 /// Updates of each keyspace that must arrive.
-type Wanted = Vec<(SpaceId, CausalContext)>;
+type Wanted = Vec<(KeyspaceId, CausalContext)>;
 
 /// Returns the members that keep the data of all keyspaces if `leaving` is removed.
 pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result<Vec<NodeId>, Unkept> {
@@ -51,7 +51,7 @@ pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result
         for (hosted, known) in still_hosted(&core.weak, &known) {
             let mut reports = reports(hosted, member.id, since);
             reports.retain(|(id, _)| members.iter().any(|member| member.id == *id));
-            let keepers = synod_replica::keepers(leaving, known, &reports);
+            let keepers = synod_keyspaces::weak::keepers(leaving, known, &reports);
             all.extend(keepers.map_err(|loss| Unkept::Loss { keyspace: hosted.space.name.clone(), loss })?);
         }
         all.sort_unstable();

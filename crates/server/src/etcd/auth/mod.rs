@@ -30,10 +30,10 @@ use synod_etcd::proto::etcdserverpb::{
 use synod_etcd::{Code, Command, Refusal, change_entry, checked_entry, checked_lease_entry, limited_entry};
 use synod_protocols::Time;
 use synod_protocols::log::Ticket;
-use synod_replica::spaces::{Query, Response};
 use synod_replica::{Outcome, Request};
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
+use synod_service::{Query, Response};
 use tokens::{Token, Used};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;

@@ -29,11 +29,11 @@ use synod_etcd::{Command, Revision, Store};
 use synod_protocols::catalogue::replicated_log;
 use synod_protocols::log::{Epoch, Index};
 use synod_replica::identity::Digits;
-use synod_replica::kv::{AnyMap, MemoryState};
+use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::metadata::Metadata;
-use synod_replica::spaces::SpacesMachine;
 use synod_runtime::Error;
 use synod_runtime::config::{MemberAddress, PROTOCOLS};
+use synod_service::Machine;
 
 const SECTOR_BYTES: u64 = 512;
 pub(super) const HASH_BYTES: u64 = 32;
@@ -94,7 +94,7 @@ pub fn restore_etcd_snapshot(
     let new = NewCluster::begin(to, member, Some(cluster))?;
     let (store, persisted, rest) = import_into(&new, file, (&input, bytes))?;
     let (snapshot_revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
-    let mut machine = SpacesMachine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
+    let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
     let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
     // The state counts as the first entry of the new cluster's log.
     let metadata = Metadata { applied: Index(1), epoch: Epoch(1), ..Metadata::default() };

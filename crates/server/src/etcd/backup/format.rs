@@ -12,14 +12,14 @@ use super::bolt::{Database, Pairs};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::io::{Cursor, Read, Seek};
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::Contents;
 use synod_protocols::wire::{put_bytes, put_varint};
 use synod_protocols::{DecodeError, Reader, Wire};
 use synod_replica::Versions;
 use synod_replica::identity::Charter;
-use synod_replica::kv::read_pairs;
+use synod_replica::map::read_pairs;
 use synod_replica::metadata::Metadata;
-use synod_replica::spaces::SpaceId;
 
 /// Name of the bucket.
 pub(super) const BUCKET: &str = "synod";
@@ -123,7 +123,7 @@ impl<F: Read + Seek> OwnParts<'_, F> {
     /// Reads the pairs of the next part. Returns `None` after the last one.
     pub(super) fn next_part(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, String> {
         let Some(part) = self.parts.next_pair().map_err(|why| damaged(&why))? else { return Ok(None) };
-        let pairs = read_pairs(part.value, self.last.take()).map_err(|why| damaged(&why))?;
+        let pairs = read_pairs(part.value, self.last.take()).map_err(|why| damaged(&why.0))?;
         self.last = pairs.last().map(|(key, _)| key.clone());
         Ok(Some(pairs))
     }
@@ -133,12 +133,12 @@ impl<F: Read + Seek> OwnParts<'_, F> {
 /// is the file.
 pub(super) fn read_keyspaces<F: Read + Seek>(
     database: &mut Database<F>,
-) -> Result<LiteMap<SpaceId, Contents>, String> {
+) -> Result<LiteMap<KeyspaceId, Contents>, String> {
     let mut parts = database.bucket(KEYSPACES_BUCKET.as_bytes()).map_err(|why| damaged(&why))?;
-    let mut encoded: LiteMap<SpaceId, Vec<u8>> = LiteMap::new();
+    let mut encoded: LiteMap<KeyspaceId, Vec<u8>> = LiteMap::new();
     while let Some(part) = parts.next_pair().map_err(|why| damaged(&why))? {
         let id = part.key.first_chunk().ok_or_else(|| damaged("a part of a keyspace has no id"))?;
-        encoded.entry(SpaceId(u64::from_be_bytes(*id))).or_default().extend_from_slice(&part.value);
+        encoded.entry(KeyspaceId(u64::from_be_bytes(*id))).or_default().extend_from_slice(&part.value);
     }
     let mut keyspaces = LiteMap::new();
     for (id, bytes) in encoded {

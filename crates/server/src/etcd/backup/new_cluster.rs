@@ -4,11 +4,11 @@ use crate::config::Config;
 use crate::etcd::Machine;
 use crate::etcd::draft::{Draft, Persisted, close_state};
 use std::path::{Path, PathBuf};
+use synod_keyspaces::Keyspace;
 use synod_protocols::NodeId;
 use synod_protocols::weak::Contents;
 use synod_replica::identity::{Admission, Charter, Identity, LogState, MemberRecord};
 use synod_replica::metadata::Metadata;
-use synod_replica::spaces::Space;
 use synod_replica::{ClusterId, LogProtocol, found_alone};
 use synod_runtime::config::MemberAddress;
 use synod_runtime::runtime::weak;
@@ -55,7 +55,7 @@ impl NewCluster {
     }
 
     /// Stores the contents of a causal or eventual keyspace.
-    pub(super) fn add_keyspace(&self, space: &Space, contents: Contents) -> Result<(), Error> {
+    pub(super) fn add_keyspace(&self, space: &Keyspace, contents: Contents) -> Result<(), Error> {
         weak::create_log(self.draft.path(), (self.id, MEMBER), space, contents)
     }
 

@@ -7,13 +7,13 @@ use super::new_cluster::{MEMBER, NewCluster};
 use crate::etcd::lost_history::{RevisionBump, bump_revision, skip_numbers};
 use std::fs::File;
 use std::path::Path;
-use synod_etcd::{OrderedMap, WriteBatch};
+use synod_keyspaces::processes::Unfinished;
+use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_replica::metadata::{LogStart, Metadata};
-use synod_replica::processes::{Unfinished, detach};
-use synod_replica::spaces::SpacesMachine;
 use synod_replica::{LogProtocol, StateMachine, Stored, skip_member_ids};
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
+use synod_service::Machine;
 
 /// Description of a snapshot file that is intact.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,18 +97,18 @@ pub fn restore_snapshot(
         pairs.into_iter().for_each(|(key, value)| writes.put(key, value));
         map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
     }
-    let mut machine = SpacesMachine::open(map).map_err(|error| new.failed(error.to_string()))?;
+    let mut machine = Machine::open(map).map_err(|error| new.failed(error.to_string()))?;
     let stored = Stored { replicated: metadata.encode(), own: LogStart::default().encode() };
     machine.commit(stored).map_err(|error| new.failed(error.to_string()))?;
     let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, MEMBER);
-    for space in machine.registry().spaces().filter(|space| !space.model.is_on_log()) {
+    for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
         let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
         let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
         highest = highest.max(contents.highest);
         new.add_keyspace(space, contents)?;
     }
     let (unfinished, mut applied) =
-        detach(&mut machine, old.cluster, MEMBER, metadata.applied).map_err(|why| new.failed(why))?;
+        machine.detach(old.cluster, MEMBER, metadata.applied).map_err(|why| new.failed(why.to_string()))?;
     let left = told(&unfinished);
     skip_numbers(&mut machine, MEMBER, &mut applied).map_err(|why| new.failed(why))?;
     let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;

@@ -7,8 +7,8 @@ use super::bolt_writer::first_bytes;
 use super::etcd::HASH_BYTES;
 use super::format::Header;
 use super::write::{Context, write};
-use crate::etcd::Member;
 use crate::etcd::calls::{AskError, Machine, STOPPED, failure};
+use crate::etcd::{InFiles, Member};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
@@ -23,11 +23,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
 use synod_etcd::{Code, Refusal};
 use synod_replica::disk_space::Reserve;
-use synod_replica::spaces::Query;
 use synod_replica::{Part, Request, StateMachine};
 use synod_runtime::runtime::weak;
 use synod_runtime::task::spawn_local;
-use synod_storage::state::InFiles;
+use synod_service::Query;
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant, interval_at, timeout};
@@ -137,7 +136,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         auth: store.auth().clone(),
         keyspaces,
     };
-    let (_, estimate) = store.files().disk_bytes();
+    let (_, estimate) = state.files().disk_bytes();
     Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
 }
 

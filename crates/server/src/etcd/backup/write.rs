@@ -16,13 +16,14 @@ use std::{fmt, mem, vec};
 use synod_etcd::auth::Auth;
 use synod_etcd::proto::authpb::User;
 use synod_etcd::proto::mvccpb::KeyValue;
-use synod_etcd::{LARGE_VALUES, Leases, Readable, Revision, StoredChange};
+use synod_etcd::{LARGE_VALUES, Readable, Revision, StoredChange};
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::Contents;
 use synod_protocols::wire::put_bytes;
 use synod_protocols::{Reader, Wire};
 use synod_replica::Part;
-use synod_replica::kv::read_pairs;
-use synod_replica::spaces::SpaceId;
+use synod_replica::leases::Leases;
+use synod_replica::map::read_pairs;
 
 /// Number of bytes after which the writer checks that it may continue.
 const CHECK_BYTES: usize = 16 << 20;
@@ -37,7 +38,7 @@ pub(super) struct Context {
     pub(super) leases: Leases,
     pub(super) auth: Auth,
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
-    pub(super) keyspaces: Vec<(SpaceId, Contents)>,
+    pub(super) keyspaces: Vec<(KeyspaceId, Contents)>,
 }
 
 /// Calls a function once for a number of bytes.
@@ -167,27 +168,37 @@ fn sort_own<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
     sorter: &mut Sorter,
     check: &mut Check<C>,
 ) -> io::Result<()> {
-    let mut pairs = StoredPairs::open(read, StoredChange::CURRENT + 1);
-    let (mut part, mut number) = (Vec::new(), 0_u64);
+    let mut ranges =
+        StoredChange::NOT_IMPORTED.iter().map(|range| (StoredPairs::open(read, *range.start()), range));
+    let (mut current, mut part, mut number) = (ranges.next(), Vec::new(), 0_u64);
     loop {
-        // Only large values follow the old versions.
-        let pair = pairs.next_pair()?.filter(|(key, _)| key.first() < Some(&StoredChange::OLD));
+        let pair = match &mut current {
+            Some((pairs, range)) => {
+                let pair = pairs
+                    .next_pair()?
+                    .filter(|(key, _)| key.first().is_some_and(|first| range.contains(first)));
+                if pair.is_none() {
+                    current = ranges.next();
+                    continue;
+                }
+                pair
+            }
+            None => None,
+        };
         if part.len() >= OWN_PART_BYTES || (pair.is_none() && !part.is_empty()) {
             check.count(part.len())?;
             sorter.push([&[PART][..], &number.to_be_bytes()].concat(), mem::take(&mut part))?;
             number += 1;
         }
         let Some((key, value)) = pair else { return Ok(()) };
-        if !StoredChange::is_imported(&key) {
-            put_bytes(&mut part, &key);
-            put_bytes(&mut part, &value);
-        }
+        put_bytes(&mut part, &key);
+        put_bytes(&mut part, &value);
     }
 }
 
 fn write_keyspaces<F: Write + Seek, C: Fn() -> io::Result<()>>(
     mut bucket: Bucket<'_, F>,
-    keyspaces: &[(SpaceId, Contents)],
+    keyspaces: &[(KeyspaceId, Contents)],
     check: &mut Check<C>,
 ) -> io::Result<()> {
     for (id, contents) in keyspaces {
@@ -221,7 +232,7 @@ fn write_auth<F: Write + Seek>(writer: &mut Writer<F>, auth: &Auth) -> io::Resul
 
 fn write_leases<F: Write + Seek>(mut bucket: Bucket<'_, F>, leases: &Leases) -> io::Result<()> {
     let mut leases: Vec<([u8; 8], Lease)> =
-        leases.iter().map(|(id, ttl)| (id.to_be_bytes(), Lease { id, ttl })).collect();
+        leases.iter().map(|(id, ttl)| (id.to_be_bytes(), Lease { id, ttl: ttl.as_secs() as i64 })).collect();
     leases.sort_unstable_by_key(|(key, _)| *key);
     for (key, lease) in leases {
         bucket.put(key.to_vec(), lease.encode_to_vec())?;

@@ -15,13 +15,13 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::rc::Rc;
+use synod_keyspaces::processes::coordinator_of;
+use synod_keyspaces::{Keyspace, Keyspaces, Model, Visible};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, KeyOp, Refusal, TxnId};
 use synod_protocols::log::Index;
 use synod_replica::ClientError;
-use synod_replica::kv::KvError;
-use synod_replica::processes::coordinator_of;
-use synod_replica::spaces::{Model, Space, SpacesMachine, Visible};
+use synod_replica::model::ModelError;
 use tokio::time::Instant;
 
 /// The keys that a read covers.
@@ -40,9 +40,9 @@ enum Extent {
 async fn read_at<T>(
     member: &Member,
     call: &Call,
-    (space, level): (&Space, Model),
+    (space, level): (&Keyspace, Model),
     extent: Extent,
-    read: impl Fn(&SpacesMachine, NodeId) -> Result<Visible<T>, KvError>,
+    read: impl Fn(&Keyspaces, NodeId) -> Result<Visible<T>, ModelError>,
 ) -> Result<(T, Index), ApiError> {
     let deadline = Instant::now() + member.config.request_timeout;
     let seen = seen_on_log(member, call, space)?;
@@ -59,7 +59,7 @@ async fn read_at<T>(
             return Err(keyspaces::unknown(&space.name));
         }
         let own = coordinator_of(member.config.cluster_id());
-        let visible = read(&member.state(), own).map_err(|error| disk(&error))?;
+        let visible = read(member.state().keyspaces(), own).map_err(|error| disk(&error))?;
         let Some(txn) = visible.in_doubt.filter(|_| must_wait) else {
             return Ok((visible.found, member.applied_index().max(seen)));
         };
@@ -70,8 +70,13 @@ async fn read_at<T>(
 }
 
 /// Waits until this member has applied the outcome of a prepared transaction.
-async fn wait_for_end(member: &Member, space: &Space, txn: TxnId, deadline: Instant) -> Result<(), ApiError> {
-    while member.state().is_prepared(space.id, txn) {
+async fn wait_for_end(
+    member: &Member,
+    space: &Keyspace,
+    txn: TxnId,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    while member.state().keyspaces().is_prepared(space.id, txn) {
         let left = deadline.saturating_duration_since(Instant::now());
         match crate::etcd::session::catch_up(member, member.applied_index().next(), left).await {
             Ok(()) if !left.is_zero() => {}
@@ -94,12 +99,12 @@ fn in_doubt(txn: TxnId) -> ApiError {
 pub(super) async fn read(
     member: &Rc<Member>,
     call: &Call,
-    space: &Space,
+    space: &Keyspace,
     level: Model,
     key: Bytes,
 ) -> Result<Response<Content>, ApiError> {
     refuse_reserved(&key)?;
-    let read = |state: &SpacesMachine, own| state.visible_value(own, space.id, &key);
+    let read = |state: &Keyspaces, own| state.visible_value(own, space.id, &key);
     let (value, seen) = read_at(member, call, (space, level), Extent::Key, read).await?;
     let value = value.map_or(Value::Null, |value| text::shown(&value));
     let answer = json!({"key": text::shown(&key), "value": value, "consistency": level.to_string()});
@@ -109,13 +114,13 @@ pub(super) async fn read(
 pub(super) async fn list(
     member: &Rc<Member>,
     call: &Call,
-    space: &Space,
+    space: &Keyspace,
     level: Model,
     list: &List,
 ) -> Result<Response<Content>, ApiError> {
     refuse_reserved(&list.prefix)?;
     let range = (&list.prefix[..], list.after.as_deref().unwrap_or_default());
-    let read = |state: &SpacesMachine, own| state.visible_values(own, space.id, range, list.limit + 1);
+    let read = |state: &Keyspaces, own| state.visible_values(own, space.id, range, list.limit + 1);
     let (found, seen) = read_at(member, call, (space, level), Extent::Page, read).await?;
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
     let count = found.len();
@@ -145,7 +150,7 @@ fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
 pub(super) async fn write(
     transactions: &Transactions,
     call: &Call,
-    space: &Space,
+    space: &Keyspace,
     writes: Vec<KeyWrite>,
 ) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
@@ -180,7 +185,7 @@ pub(super) async fn write(
 }
 
 /// Converts writes to operations. The conditions come first, because they refer to the old values.
-fn work(space: &Space, writes: Vec<KeyWrite>) -> Result<Vec<KeyOp>, ApiError> {
+fn work(space: &Keyspace, writes: Vec<KeyWrite>) -> Result<Vec<KeyOp>, ApiError> {
     let (mut conditions, mut puts) = (Vec::new(), Vec::new());
     for KeyWrite { key, change, condition } in writes {
         let Change::Put(value) = change else { return Err(only_registers(space)) };
@@ -222,7 +227,7 @@ fn aborted(refusal: Option<Refusal>, why: Option<String>) -> ApiError {
     }
 }
 
-fn answered(member: &Member, space: &Space, answer: Value, index: Index) -> Response<Content> {
+fn answered(member: &Member, space: &Keyspace, answer: Value, index: Index) -> Response<Content> {
     in_session(answer, crate::etcd::session::seal(member).map(|seal| seal.log_token(space.id, index)))
 }
 

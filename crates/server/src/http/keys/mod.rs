@@ -21,8 +21,8 @@ use crate::transport::http1::ApiError;
 use bytes::Bytes;
 use http::StatusCode;
 use synod_etcd::proto::authpb::permission::Type;
+use synod_keyspaces::{Keyspace, LIST_BYTES_MAX, Model};
 use synod_protocols::weak::Kind;
-use synod_replica::spaces::{LIST_BYTES_MAX, Model, Space};
 use synod_runtime::os::clock;
 use watched::Does;
 
@@ -78,7 +78,7 @@ pub(super) async fn batch(call: &Call) -> Answer {
 }
 
 /// Returns the keyspace of a request, and the level of consistency that it asks for.
-async fn keyspace(call: &Call) -> Result<(Space, Model), ApiError> {
+async fn keyspace(call: &Call) -> Result<(Keyspace, Model), ApiError> {
     let space = keyspaces::find(call.member(), call.parameter("keyspace")).await?;
     let level = asked(call, &space)?;
     Ok((space, level))
@@ -89,7 +89,7 @@ fn key(call: &Call) -> Result<Bytes, ApiError> {
 }
 
 /// Executes writes if the user may make all of them.
-async fn apply(call: &Call, space: Space, level: Model, writes: Vec<write::KeyWrite>) -> Answer {
+async fn apply(call: &Call, space: Keyspace, level: Model, writes: Vec<write::KeyWrite>) -> Answer {
     let (transactions, member, name) = (&call.transactions, call.member(), call.parameter("keyspace"));
     for write in &writes {
         let needed = if write.condition.is_some() { Type::Readwrite } else { Type::Write };
@@ -106,14 +106,14 @@ async fn apply(call: &Call, space: Space, level: Model, writes: Vec<write::KeyWr
 
 /// Tells watchers that a transaction or saga changes a keyspace, so its history of operations is incomplete.
 pub(super) fn tell_changed_otherwise(member: &Member, name: &str) {
-    let space = member.state().registry().space(name).map(|space| space.id.0);
+    let space = member.state().registry().keyspace(name).map(|space| space.id.0);
     if let Some(id) = space {
         member.events().hole(clock::now(), Some(id), "transactions");
     }
 }
 
 /// True if a weak keyspace holds keys, as far as this member has seen.
-pub(super) fn weak_holds_keys(member: &Member, space: &Space) -> Result<bool, ApiError> {
+pub(super) fn weak_holds_keys(member: &Member, space: &Keyspace) -> Result<bool, ApiError> {
     weak::holds_keys(member, space)
 }
 
@@ -134,11 +134,11 @@ fn checked_key(key: Bytes) -> Result<Bytes, ApiError> {
 }
 
 /// Returns the object kind from the query, by default a register.
-fn kind(call: &Call, space: &Space) -> Result<Kind, ApiError> {
+fn kind(call: &Call, space: &Keyspace) -> Result<Kind, ApiError> {
     call.query("kind").map_or(Ok(Kind::Register), |name| parse_kind(name, space))
 }
 
-fn parse_kind(name: &str, space: &Space) -> Result<Kind, ApiError> {
+fn parse_kind(name: &str, space: &Keyspace) -> Result<Kind, ApiError> {
     let kind = name.parse::<Kind>().map_err(|why| bad_request("kind-unknown", why))?;
     if space.model.is_on_log() && kind != Kind::Register {
         return Err(only_registers(space));
@@ -146,7 +146,7 @@ fn parse_kind(name: &str, space: &Space) -> Result<Kind, ApiError> {
     Ok(kind)
 }
 
-fn only_registers(space: &Space) -> ApiError {
+fn only_registers(space: &Keyspace) -> ApiError {
     let (name, model) = (&space.name, space.model);
     let why = format!(
         "the keyspace `{name}` is {model} and contains registers only: its writes are ordered, so there is \
@@ -165,7 +165,7 @@ struct List {
 }
 
 impl List {
-    fn of(call: &Call, space: &Space) -> Result<List, ApiError> {
+    fn of(call: &Call, space: &Keyspace) -> Result<List, ApiError> {
         let limit = match call.query("limit") {
             None => LIST_DEFAULT,
             Some(text) => {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
+use synod_keyspaces::{Keyspace, Model};
 use synod_protocols::weak::Kind;
-use synod_replica::spaces::{Model, Space};
 use synod_runtime::os::clock;
 
 /// Maximum length of a key or value in an event, in bytes. Longer ones are shown as their beginning and a
@@ -41,7 +41,7 @@ pub(super) struct Watched {
 pub(super) fn begin(
     member: &Member,
     call: &Call,
-    (space, level): (&Space, Model),
+    (space, level): (&Keyspace, Model),
     does: &Does<'_>,
 ) -> Watched {
     let reads = matches!(does, Does::Read(..));

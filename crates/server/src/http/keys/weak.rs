@@ -12,10 +12,10 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 use std::rc::Rc;
+use synod_keyspaces::{Keyspace, Model};
 use synod_protocols::Wire;
 use synod_protocols::weak::token::open;
 use synod_protocols::weak::{Content as Held, KeyspaceId, Kind, Name, Refusal, Write};
-use synod_replica::spaces::{Model, Space};
 use synod_runtime::runtime::weak::{self, WeakError};
 
 /// A request's session, if its keyspace has sessions.
@@ -28,7 +28,7 @@ struct Session {
 }
 
 impl Session {
-    fn of(member: &Member, call: &Call, space: &Space, level: Model) -> Result<Session, ApiError> {
+    fn of(member: &Member, call: &Call, space: &Keyspace, level: Model) -> Result<Session, ApiError> {
         let shown = level::shown(&call.headers)?.map(session_text::from_text).transpose()?;
         if space.model == Model::Eventual && shown.is_some() {
             return Err(refusal(Refusal::NoSessions));
@@ -57,7 +57,7 @@ impl Session {
 pub(super) async fn read(
     member: &Rc<Member>,
     call: &Call,
-    space: &Space,
+    space: &Keyspace,
     level: Model,
     kind: Kind,
     key: Bytes,
@@ -75,7 +75,7 @@ pub(super) async fn read(
 pub(super) async fn list(
     member: &Rc<Member>,
     call: &Call,
-    space: &Space,
+    space: &Keyspace,
     level: Model,
     list: &List,
 ) -> Result<Response<Content>, ApiError> {
@@ -102,14 +102,14 @@ pub(super) async fn list(
 }
 
 /// True if this member sees any keys in the keyspace. Fails if its replica is not complete.
-pub(super) fn holds_keys(member: &Member, space: &Space) -> Result<bool, ApiError> {
+pub(super) fn holds_keys(member: &Member, space: &Keyspace) -> Result<bool, ApiError> {
     Ok(!weak::list(member, space, b"", None, 1).map_err(failure)?.is_empty())
 }
 
 /// Lists as many objects as fit into one response.
 fn page(
     member: &Member,
-    space: &Space,
+    space: &Keyspace,
     list: &List,
     after: Option<Name>,
 ) -> Result<Map<String, Value>, ApiError> {
@@ -137,7 +137,7 @@ fn page(
 pub(super) async fn write(
     member: &Rc<Member>,
     call: &Call,
-    space: &Space,
+    space: &Keyspace,
     level: Model,
     writes: Vec<KeyWrite>,
 ) -> Result<Response<Content>, ApiError> {

@@ -3,13 +3,12 @@
 mod etcd;
 mod latency;
 
-use crate::etcd::Member;
 use crate::etcd::api::disk_bytes;
+use crate::etcd::{InFiles, Member};
 use synod_etcd::RECENT_BYTES_MAX;
 use synod_protocols::log::LogLimits;
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::transport::Link;
-use synod_storage::state::InFiles;
 
 /// Returns all metrics in Prometheus' text format.
 pub(super) fn text(member: &Member) -> String {
@@ -136,7 +135,7 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
     out.gauge("synod_keys", "Number of keys.", store.key_count());
     out.gauge("synod_leases", "Number of leases.", store.leases().len());
     // Ignore the error: a state that cannot be read also fails requests.
-    let (entries, bytes) = state.journals_size().unwrap_or_default();
+    let (entries, bytes) = state.keyspaces().journals_size().unwrap_or_default();
     out.gauge("synod_journal_entries", "Records of transactions and sagas in the state.", entries);
     out.gauge("synod_journal_bytes", "Size of the records of transactions and sagas.", bytes);
     out.gauge("synod_state_disk_bytes", "Size of the state on disk.", disk_bytes);
@@ -145,7 +144,7 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
         "1 while this member removes compacted history, or the values of deleted keyspaces.",
         store.is_sweeping(),
     );
-    let (running, completed, time) = store.files().merges();
+    let (running, completed, time) = state.files().merges();
     out.gauge("synod_state_merges_running", "Merges of the state's tables that are running.", running);
     out.counter("synod_state_merges_total", "Merges of the state's tables since the start.", completed);
     out.counter(
@@ -156,7 +155,7 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
     out.gauge(
         "synod_state_stalled_seconds",
         "Time for which storing the state has made no progress.",
-        store.files().stalled().as_secs(),
+        state.files().stalled().as_secs(),
     );
 }
 
@@ -164,23 +163,22 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
 fn write_memory(member: &Member, out: &mut Metrics) {
     let (status, config) = (member.status(), &member.config);
     let (state, calls) = (member.state(), member.service());
-    let store = state.store();
     let log = LogLimits::default();
     for (name, help, (used, limit)) in [
         (
             "synod_state_unstored_bytes",
             "Size of the newest changes of the state, which are only in memory and in the log.",
-            store.files().memory_bytes(),
+            state.files().memory_bytes(),
         ),
         (
             "synod_state_index_bytes",
             "Estimated memory of the state's indexes, outside the cache.",
-            (store.files().index_bytes() as usize, config.state_index_quota as usize),
+            (state.files().index_bytes() as usize, config.state_index_quota as usize),
         ),
         (
             "synod_auth_bytes",
             "Estimated memory of users, roles and permissions.",
-            (store.auth().memory_bytes() as usize, config.auth_quota as usize),
+            (state.users().memory_bytes() as usize, config.auth_quota as usize),
         ),
         (
             "synod_log_memory_bytes",

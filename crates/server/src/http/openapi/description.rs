@@ -197,7 +197,7 @@ pub(in crate::http) fn query_parameter(
 
 /// Describes the parameters for consistency level and session.
 pub(in crate::http) fn level_parameters() -> [Value; 3] {
-    let levels = synod_replica::spaces::Model::ALL.map(|level| level.to_string());
+    let levels = synod_keyspaces::Model::ALL.map(|level| level.to_string());
     let description = "Consistency level of the request, at most as strong as the keyspace's model, which is \
         the default.";
     let schema = json!({"type": "string", "enum": levels});

@@ -5,10 +5,10 @@ use crate::participants::client::{Base, Client, Credentials};
 use http::StatusCode;
 use serde_json::Value;
 use std::time::Duration;
+use synod_keyspaces::processes::coordinator_of;
 use synod_protocols::NodeId;
 use synod_protocols::commit::one_line;
 use synod_replica::ClusterId;
-use synod_replica::processes::coordinator_of;
 
 /// Maximum size of a response, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;

@@ -74,7 +74,7 @@ impl Pair {
 fn coordinator_id(cluster: &As) -> NodeId {
     let status = cluster.get("/status").json();
     let id = u64::from_str_radix(status["cluster-id"].as_str().expect("an id"), 16).expect("a number");
-    synod_replica::processes::coordinator_of(synod_replica::ClusterId(id))
+    synod_keyspaces::processes::coordinator_of(synod_replica::ClusterId(id))
 }
 
 fn post(client: &As, envelope: &Envelope) -> u16 {

@@ -6,7 +6,7 @@ use crate::common::keyspaces::{Api, Session};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use synod_replica::processes::CHECKPOINT_RECORDS;
+use synod_keyspaces::processes::CHECKPOINT_RECORDS;
 
 /// Environment variable with the number of transfers.
 const TRANSFERS: &str = "SYNOD_TRANSFERS";

@@ -5,11 +5,11 @@ use crate::engine::{Host, Machine, MachineInput, Outbox, OutboxOf};
 use crate::script::DiskAction;
 use crate::worlds::packet::Packet;
 use litemap::LiteMap;
+use synod_keyspaces::KeyspaceId;
 use synod_protocols::commit::{ByParticipant, Decision};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaId;
 use synod_protocols::{NodeId, Process, Rng, Time};
-use synod_replica::spaces::SpaceId;
 
 /// Operations of a transaction, by bank.
 pub(super) type Branches = LiteMap<NodeId, Vec<BankOp>>;
@@ -25,7 +25,7 @@ pub(super) enum Told {
     /// Decision, with the values read at each bank.
     Decided(String, Decision, ByParticipant),
     /// Decision applied at a bank: at this machine, or in a keyspace.
-    Ended(Option<SpaceId>, String, Decision),
+    Ended(Option<KeyspaceId>, String, Decision),
     /// A saga step needs manual intervention.
     Waits(SagaId, String),
     Other,

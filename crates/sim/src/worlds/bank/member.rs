@@ -11,16 +11,17 @@ use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service,
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::time::Duration;
+use synod_keyspaces::processes::{
+    self, Failure, HostConfig, Notice, Outcome, ProcessHost, ProcessMessage, ProposalId,
+};
+use synod_keyspaces::{Command, Model, Secret};
 use synod_protocols::commit::{self, ByParticipant, Decision, KeyOp, ParticipantEvent};
 use synod_protocols::log::{Ticket, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{NodeId, Rng, Time, Wire};
-use synod_replica::kv::AnyMap;
-use synod_replica::processes::{
-    self, Failure, HostConfig, Notice, Outcome, ProcessHost, ProcessMessage, ProposalId,
-};
-use synod_replica::spaces::{Command, Model, Response, Secret, SpacesMachine};
+use synod_replica::map::AnyMap;
 use synod_replica::{ClusterId, LogProtocol, Reply, Request, StateMachine};
+use synod_service::{Machine, Response};
 
 /// Id of the coordinator in messages. It is above the ids of all keyspaces, which are log indexes.
 const COORDINATOR: NodeId = NodeId(1_000_000);
@@ -92,12 +93,12 @@ pub(super) fn log_member(
 }
 
 impl Service for Processes {
-    type State = SpacesMachine;
+    type State = Machine;
     type Request = (Ticket, BankRequest);
     type Event = Told;
 
-    fn start(&mut self) -> Result<SpacesMachine, <SpacesMachine as StateMachine>::Error> {
-        SpacesMachine::open(AnyMap::new(self.map.clone()))
+    fn start(&mut self) -> Result<Machine, <Machine as StateMachine>::Error> {
+        Machine::open(AnyMap::new(self.map.clone()))
     }
 
     fn crash(&mut self, rng: &mut Rng) {
@@ -148,7 +149,7 @@ impl Service for Processes {
                 self.inputs.push(processes::Input::Saga(request));
             }
             Work::Keyspaces(accounts) => {
-                match accounts_of(accounts).find(|name| state.registry().space(name).is_none()) {
+                match accounts_of(accounts).find(|name| state.registry().keyspace(name).is_none()) {
                     Some(name) => {
                         let (founders, secret) = (self.members.clone(), Secret([1, 2]));
                         let create = Command::Create { name, model: Model::Linearizable, founders, secret };
@@ -163,7 +164,7 @@ impl Service for Processes {
     fn flush(&mut self, context: &mut Context<'_, Self>) {
         let mut outbox = processes::Outbox::default();
         for input in self.inputs.drain(..).chain([processes::Input::Timeout]) {
-            self.host.step(context.now, input, context.replica.machine(), &mut outbox);
+            self.host.step(context.now, input, context.replica.machine().keyspaces(), &mut outbox);
         }
         for proposal in outbox.proposals {
             let command = Command::Process { step: proposal.step }.to_log();
@@ -180,15 +181,16 @@ impl Service for Processes {
 
 impl Processes {
     /// Converts a reply of the replica to the outcome of a proposal, if it is one.
-    fn on_reply(&mut self, Reply { ticket, outcome }: Reply<SpacesMachine>) -> Option<processes::Input> {
+    fn on_reply(&mut self, Reply { ticket, outcome }: Reply<Machine>) -> Option<processes::Input> {
         let Some(proposal) = self.proposals.remove(&ticket) else {
             self.is_preparing = false;
             return None;
         };
         let outcome = match outcome {
-            synod_replica::Outcome::Applied { index, response: Response::Process(verdict) } => {
-                Ok((index, verdict))
-            }
+            synod_replica::Outcome::Applied {
+                index,
+                response: Response::Keyspaces(synod_keyspaces::Response::Process(verdict)),
+            } => Ok((index, verdict)),
             synod_replica::Outcome::Failed(error) => Err(error),
             other => unreachable!("a proposal is answered in kind: {other:?}"),
         };
@@ -196,7 +198,7 @@ impl Processes {
     }
 
     /// Converts a reply of the processes to events for the world.
-    fn answer(&mut self, reply: processes::Reply, state: &SpacesMachine, events: &mut Vec<Told>) {
+    fn answer(&mut self, reply: processes::Reply, state: &Machine, events: &mut Vec<Told>) {
         let processes::Reply { ticket, outcome } = reply;
         match outcome {
             _ if ticket == OWN => self.is_preparing = false,
@@ -217,12 +219,7 @@ impl Processes {
 }
 
 /// Converts a client's request. Returns `None` if the processes on this log do not support it.
-fn request(
-    work: Work,
-    state: &SpacesMachine,
-    ticket: Ticket,
-    asked: &BankRequest,
-) -> Option<processes::Input> {
+fn request(work: Work, state: &Machine, ticket: Ticket, asked: &BankRequest) -> Option<processes::Input> {
     let run = |branches| processes::Input::Run { ticket, branches, timeout: CLIENT_TIMEOUT };
     Some(match (work, asked) {
         (Work::Transactions, BankRequest::Run(branches)) => {
@@ -230,7 +227,7 @@ fn request(
         }
         (Work::Keyspaces(_), BankRequest::Run(branches)) => {
             let branch = |(id, ops): (&NodeId, &Vec<BankOp>)| {
-                let space = state.registry().space(&account(*id))?;
+                let space = state.registry().keyspace(&account(*id))?;
                 Some((NodeId(space.id.0), ops.iter().map(key_op).collect::<Vec<KeyOp>>().to_bytes()))
             };
             run(branches.iter().filter_map(branch).collect())
@@ -247,9 +244,9 @@ fn request(
 }
 
 /// Returns the branches of the transaction that creates all accounts in their keyspaces.
-fn first_balances(state: &SpacesMachine, accounts: u64) -> ByParticipant {
+fn first_balances(state: &Machine, accounts: u64) -> ByParticipant {
     let branch = |key: String| {
-        let space = state.registry().space(&key)?;
+        let space = state.registry().keyspace(&key)?;
         let value = Some(Bytes::from(BALANCE.to_string()));
         let expect = KeyOp::Expect { key: key.clone(), value: None };
         Some((NodeId(space.id.0), vec![expect, KeyOp::Put { key, value }].to_bytes()))
@@ -257,7 +254,7 @@ fn first_balances(state: &SpacesMachine, accounts: u64) -> ByParticipant {
     accounts_of(accounts).filter_map(branch).collect()
 }
 
-fn balances(state: &SpacesMachine, accounts: u64) -> Balances {
+fn balances(state: &Machine, accounts: u64) -> Balances {
     accounts_of(accounts).filter_map(|name| Some((name.clone(), balance(state, &name)?))).collect()
 }
 
@@ -266,17 +263,17 @@ fn accounts_of(accounts: u64) -> impl Iterator<Item = String> {
 }
 
 /// True if all accounts exist, and the process that clients ask has run.
-fn is_prepared(work: Work, state: &SpacesMachine) -> bool {
+fn is_prepared(work: Work, state: &Machine) -> bool {
     match work {
-        Work::Transactions | Work::Sagas => !state.must_run().is_empty(),
+        Work::Transactions | Work::Sagas => !state.keyspaces().must_run().is_empty(),
         Work::Keyspaces(accounts) => accounts_of(accounts).all(|name| balance(state, &name).is_some()),
     }
 }
 
 /// Returns the balance of an account in a keyspace.
-fn balance(state: &SpacesMachine, name: &str) -> Option<u64> {
-    let space = state.registry().space(name)?;
-    let value = state.value(space.id, name.as_bytes()).ok()??;
+fn balance(state: &Machine, name: &str) -> Option<u64> {
+    let space = state.registry().keyspace(name)?;
+    let value = state.keyspaces().value(space.id, name.as_bytes()).ok()??;
     std::str::from_utf8(&value).ok()?.parse().ok()
 }
 
@@ -293,9 +290,9 @@ fn key_op(op: &BankOp) -> KeyOp {
 }
 
 /// Converts the values that keyspaces have read to the balances that banks would have read.
-fn balances_read(state: &SpacesMachine, accounts: u64, answers: ByParticipant) -> ByParticipant {
+fn balances_read(state: &Machine, accounts: u64, answers: ByParticipant) -> ByParticipant {
     let read = |id: u64| {
-        let space = state.registry().space(&account(NodeId(id)))?;
+        let space = state.registry().keyspace(&account(NodeId(id)))?;
         let values = Vec::<Option<Bytes>>::from_bytes(answers.get(&NodeId(space.id.0))?.clone()).ok()?;
         let number = |value: Bytes| std::str::from_utf8(&value).ok()?.parse::<u64>().ok();
         Some((NodeId(id), values.into_iter().flatten().filter_map(number).collect::<Vec<u64>>().to_bytes()))
@@ -321,7 +318,7 @@ fn told(notice: Notice) -> Told {
 }
 
 /// Returns the state of a member, if it is the leader.
-fn leader_state(member: &LogMember) -> Option<&SpacesMachine> {
+fn leader_state(member: &LogMember) -> Option<&Machine> {
     Some(member.replica()?.machine()).filter(|_| member.service().host.leads())
 }
 

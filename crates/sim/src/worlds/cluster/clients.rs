@@ -8,13 +8,13 @@ use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome as Answ
 use synod_etcd::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
-use synod_etcd::{Command, Response};
+use synod_etcd::{Command, Response, kv};
 use synod_protocols::log::Ticket;
-use synod_replica::spaces::{self, Answer, Query, SpacesMachine};
-use synod_replica::{ClientError, Outcome, Request, kv};
+use synod_replica::{ClientError, Outcome, Request};
+use synod_service::{Answer, Query};
 
 /// State machine of a simulated member: the one of the server.
-pub(crate) type Machine = SpacesMachine;
+pub(crate) type Machine = synod_service::Machine;
 /// Request of a client to a member.
 pub(crate) type Ask = Request<<Machine as synod_replica::StateMachine>::Query>;
 
@@ -277,7 +277,7 @@ impl Clients {
             Outcome::Failed(error) => failed(what, error),
             Outcome::Answered { answer, .. } => answered(answer),
             Outcome::Changed { .. } | Outcome::Lease(_) => Ending::Ok(None),
-            Outcome::Applied { response: spaces::Response::Store(Ok(response)), .. } => {
+            Outcome::Applied { response: synod_service::Response::Store(Ok(response)), .. } => {
                 Ending::Ok(match (what, response) {
                     (What::Cas, Response::Txn(txn)) => Some(txn.succeeded.to_string()),
                     (What::Delete, Response::DeleteRange(deleted)) => Some((deleted.deleted > 0).to_string()),

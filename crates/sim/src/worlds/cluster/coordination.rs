@@ -17,7 +17,7 @@ use synod_etcd::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, R
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::proto::mvccpb::event::EventType;
 use synod_etcd::{Command, Response};
-use synod_replica::{ClientError, Outcome, Request, spaces};
+use synod_replica::{ClientError, Outcome, Request};
 
 /// Creates the recorder. The header tells the checker how wrong the clocks of this script may be.
 pub(super) fn recorder(script: &Script) -> Recorder {
@@ -79,15 +79,16 @@ fn bytes(text: &str) -> Bytes {
 /// Converts the reply to a request about a lease or a lock.
 pub(super) fn answered(outcome: &Outcome<Machine>) -> Answered {
     match outcome {
-        Outcome::Applied { response: spaces::Response::Store(Ok(Response::LeaseGrant(granted))), .. } => {
-            Answered::Ok(Reply::value(granted.ttl))
-        }
-        Outcome::Applied { response: spaces::Response::Store(Ok(Response::Txn(txn))), .. }
+        Outcome::Applied {
+            response: synod_service::Response::Store(Ok(Response::LeaseGrant(granted))),
+            ..
+        } => Answered::Ok(Reply::value(granted.ttl)),
+        Outcome::Applied { response: synod_service::Response::Store(Ok(Response::Txn(txn))), .. }
             if txn.succeeded =>
         {
             Answered::Ok(Reply::value(txn.header.as_ref().map_or(0, |header| header.revision)))
         }
-        Outcome::Applied { response: spaces::Response::Store(Ok(Response::Txn(_))), .. }
+        Outcome::Applied { response: synod_service::Response::Store(Ok(Response::Txn(_))), .. }
         | Outcome::Lease(None) => Answered::Ok(Reply::value(false)),
         Outcome::Lease(Some(time)) => Answered::Ok(Reply::value(time.granted.as_secs())),
         Outcome::Failed(ClientError::Timeout) => Answered::unknown("timeout"),

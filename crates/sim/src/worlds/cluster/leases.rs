@@ -1,9 +1,8 @@
 //! Clients with leases, and two promises: a lease never ends early, and it ends soon after its client has
 //! stopped renewing it. The clients also hold locks, whose keys belong to their leases.
 
-use super::World;
 use super::clients::{MEMBERS, Machine};
-use super::coordination;
+use super::{World, coordination};
 use crate::engine::Machines;
 use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
@@ -14,7 +13,7 @@ use synod_etcd::proto::etcdserverpb::LeaseGrantRequest;
 use synod_etcd::{Command, Response};
 use synod_protocols::log::Ticket;
 use synod_replica::expiry::DRIFT_PPM;
-use synod_replica::{Input, Outcome, Request, spaces};
+use synod_replica::{Input, Outcome, Request};
 
 /// First ticket of these clients, above those of the operator.
 const TICKETS_FROM: u64 = 1 << 40;
@@ -133,7 +132,10 @@ impl World<'_> {
                 of.lock = None;
                 coordination::release(&lock, &holder(held))
             }
-            (Some(_), _) => (of_lease("renew", of.lease), Request::Lease { lease: of.lease, renews: true }),
+            (Some(_), _) => (
+                of_lease("renew", of.lease),
+                Request::Lease { model: synod_etcd::kv::MODEL, lease: of.lease, renews: true },
+            ),
         };
         of.renewals = of.renewals.saturating_sub(1);
         of.asked = (number, now);
@@ -163,12 +165,15 @@ impl World<'_> {
             self.coordination.complete(Nanos(self.run.now), open, coordination::answered(&outcome));
         }
         match outcome {
-            Outcome::Applied { response: spaces::Response::Store(Ok(Response::Txn(txn))), .. }
+            Outcome::Applied { response: synod_service::Response::Store(Ok(Response::Txn(txn))), .. }
                 if txn.succeeded =>
             {
                 of.lock = of.acquires.then_some(number);
             }
-            Outcome::Applied { index, response: spaces::Response::Store(Ok(Response::LeaseGrant(_))) } => {
+            Outcome::Applied {
+                index,
+                response: synod_service::Response::Store(Ok(Response::LeaseGrant(_))),
+            } => {
                 (of.granted, of.relies_until) = (Some(index.0), sent + lasts);
                 let seed = self.run.script.seed;
                 of.renewals = dice(seed, Purpose::Client, client.into(), 3, number).below(RENEWALS_MAX);

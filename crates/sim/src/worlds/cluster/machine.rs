@@ -11,11 +11,11 @@ use std::convert::Infallible;
 use std::hash::Hasher;
 use std::ops::ControlFlow;
 use std::rc::Rc;
-use synod_etcd::{MemoryMap, OrderedMap, VisitWrite, WriteBatch};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Fingerprint, Rng};
 use synod_replica::StagingStep;
-use synod_replica::kv::{StateMap, is_own};
+use synod_replica::map::{MemoryMap, OrderedMap, StateMap, VisitWrite, WriteBatch};
+use synod_service::is_own;
 
 /// Maximum number of commits of the current incarnation that a crash reverts, unless it reverts everything
 /// that is not durable.

@@ -15,7 +15,7 @@ use synod_protocols::{DecodeError, Reader, Time};
 use synod_replica::founding::Applicant;
 use synod_replica::frame::{FRAME_HEADER_BYTES, FrameKind, SEGMENT_HEADER_BYTES, peek_frame_header};
 use synod_replica::identity::{Admission, Digits, Identity, MemberRecord};
-use synod_replica::kv::AnyMap;
+use synod_replica::map::AnyMap;
 use synod_replica::{
     AnyRecord, Disk, DiskCommand, DiskFault, DiskReply, Input, LogProtocol, Outbox, Replica, ReplicaConfig,
     ReplicaLimits, SegmentId, StartError, sync_append,

@@ -291,7 +291,7 @@ impl<'a> World<'a> {
     fn after(&mut self, index: u8) {
         let at = usize::from(index);
         #[cfg(test)]
-        self.members[at].tape.append(&mut self.outbox.tape);
+        self.members[at].tape.append(&mut self.outbox.recording);
         // This runs after every step, and most steps leave most of the outbox empty.
         if !self.outbox.disk.is_empty() {
             let mut disk = std::mem::take(&mut self.outbox.disk);

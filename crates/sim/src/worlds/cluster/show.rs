@@ -7,7 +7,7 @@ use synod_etcd::Command;
 use synod_protocols::ballot::ID_BOUND;
 use synod_protocols::log::{Index, LogStatus, Payload, Role};
 use synod_protocols::viewstamped::ViewNumber;
-use synod_replica::{AnyLog, sessions};
+use synod_replica::{AnyLog, dedup};
 
 impl World<'_> {
     /// Writes a member's state to the trace if it has changed.
@@ -126,7 +126,7 @@ fn label(payload: &Payload) -> String {
         Payload::Membership(_) => return "members".into(),
         Payload::Command(bytes) => bytes,
     };
-    let Ok((_, command)) = sessions::open(bytes.clone()) else { return format!("{} bytes", bytes.len()) };
+    let Ok((_, command)) = dedup::open(bytes.clone()) else { return format!("{} bytes", bytes.len()) };
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(16)]).into_owned();
     match Command::decode(synod_etcd::entry_content(command)) {
         Ok(Command::Put(put)) => format!("{}={}", text(&put.key), text(&put.value)),

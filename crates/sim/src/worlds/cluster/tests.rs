@@ -5,7 +5,7 @@ use crate::script::{Action, Member, Target, Timed};
 use crate::{NoTrace, Span, Swarm, swarm};
 use std::hash::Hasher;
 use synod_protocols::{Fingerprint, Rng, Time};
-use synod_replica::{AnyLog, LogProtocol, tape};
+use synod_replica::{AnyLog, LogProtocol, recording};
 
 /// Members pause often, so that they handle many batches of several inputs, as under load.
 #[test]
@@ -32,7 +32,8 @@ fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
             let Some(node) = &member.node else { continue };
             let mut last = None;
             let recording = member.tape.clone().into();
-            let inputs = tape::replay(raft, recording, &mut |_, _, _, process| last = Some(state(process)));
+            let inputs =
+                recording::replay(raft, recording, &mut |_, _, _, process| last = Some(state(process)));
             assert_eq!(inputs, Ok(node.status().steps), "{script}");
             assert_eq!(last, Some(state(node.process())), "{script}");
             replayed += 1;

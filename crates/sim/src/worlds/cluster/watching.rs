@@ -7,7 +7,7 @@ use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::WatchCreateRequest;
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::{Revision, Store, Watched, WatcherId, Watchers};
-use synod_replica::kv::AnyMap;
+use synod_replica::model::SharedMap;
 
 /// Number of responses after which a client reconnects.
 const RESPONSES_MAX: u32 = 20;
@@ -112,7 +112,7 @@ impl World<'_> {
 }
 
 /// Returns all changes that a store has applied.
-pub(super) fn all_changes(store: &mut Store<AnyMap>) -> Vec<Event> {
+pub(super) fn all_changes(store: &mut Store<SharedMap>) -> Vec<Event> {
     let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
     watchers.add(id, &all_keys_from(2), store).expect("no simulated client compacts the history");
     let mut changes = Vec::new();

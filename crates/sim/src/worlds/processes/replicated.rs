@@ -14,7 +14,7 @@ use std::time::Duration;
 use synod_protocols::log::{Index, ReplicatedLog, Ticket, Timing};
 use synod_protocols::state_machine::StateMachine;
 use synod_protocols::{NodeId, Rng, Time};
-use synod_replica::{ClusterId, LogProtocol, Part, Request, Stored};
+use synod_replica::{ClusterId, InvalidPart, LogProtocol, Part, Request, Stored, WallTime};
 
 /// Number of commands after which a replica restores its own snapshot and continues from it. Each replica
 /// does so after different commands.
@@ -257,7 +257,7 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
     type Error = Infallible;
     type View = Bytes;
 
-    fn apply(&mut self, index: Index, command: Bytes) -> Result<(), Infallible> {
+    fn apply(&mut self, index: Index, _: WallTime, command: Bytes) -> Result<(), Infallible> {
         let response = format!("{:?}", self.machine.apply(index, &command));
         let state = self.machine.snapshot();
         if (index.0 + self.id.0).is_multiple_of(RESTORED_EVERY) {
@@ -294,7 +294,7 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
         Ok(Part { bytes: view.clone(), next: None })
     }
 
-    fn stage(&mut self, _: bool, part: Bytes) -> Result<Result<(), String>, Infallible> {
+    fn stage(&mut self, _: bool, part: Bytes) -> Result<Result<(), InvalidPart>, Infallible> {
         self.staged = part.to_vec();
         Ok(Ok(()))
     }

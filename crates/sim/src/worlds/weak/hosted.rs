@@ -10,10 +10,11 @@ use crate::script::DiskAction;
 use crate::worlds::cluster::disk::{SimDisk, UnsyncedAppend};
 use crate::worlds::cluster::member::{decoded, frames_in};
 use bytes::Bytes;
+use synod_keyspaces::weak::{Blank, WeakNode, WeakNodeConfig, WeakOutbox};
 use synod_protocols::weak::{Event, Message, Record, Request, WeakReplica};
 use synod_protocols::{Describe, Input, Rng, Time, Wire};
 use synod_replica::frame::{FrameKind, restated_record};
-use synod_replica::{Blank, Disk, DiskCommand, DiskReply, WeakNode, WeakNodeConfig, WeakOutbox};
+use synod_replica::{Disk, DiskCommand, DiskReply};
 
 /// Size of a segment in bytes. It is small, so that a run creates many segments and notices a full disk.
 const SEGMENT_BYTES: u64 = 1024;

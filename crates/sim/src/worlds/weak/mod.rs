@@ -34,7 +34,7 @@ pub use faults::FAULTS;
 pub use matrix::{Cell, Matrix};
 pub use outcome::Outcome;
 pub use separate::{Separation, judged, separate};
-pub use synod_replica::spaces::Model as Level;
+pub use synod_keyspaces::Model as Level;
 pub use world::run;
 
 use crate::script::swarm::Faults;

@@ -4,9 +4,8 @@ use super::*;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
-use synod_etcd::{OrderedMap, WriteBatch};
 use synod_protocols::Rng;
-use synod_replica::kv::StateMap;
+use synod_replica::map::{OrderedMap, StateMap, WriteBatch};
 
 const VALUE_BYTES: u64 = 1000;
 
@@ -52,7 +51,7 @@ fn pairs(map: &FileMap, view: &FileView) -> BTreeMap<Bytes, Bytes> {
         pairs.insert(key.clone(), value.clone());
         ControlFlow::Continue(())
     };
-    map.scan_view(view, b"w", &mut synod_etcd::skip_removed(&mut visit)).expect("scans");
+    map.scan_view(view, b"w", &mut synod_replica::map::skip_removed(&mut visit)).expect("scans");
     pairs
 }
 

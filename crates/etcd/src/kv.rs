@@ -1,0 +1,152 @@
+//! The store as a data model of a replica.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
+use synod_replica::map::MapError;
+use synod_replica::model::{ClusterState, Context, DataModel, ModelError, ModelId, SharedMap};
+
+use crate::command::{Command, Outcome, Response, message_len};
+use crate::entry::limited_entry;
+use crate::proto::etcdserverpb::{
+    LeaseLeasesResponse, LeaseStatus, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
+use crate::refusal::{Error, Refusal};
+use crate::store::{Store, header};
+
+/// Read-only requests of clients.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Query {
+    /// Range of keys with their values.
+    Range(RangeRequest),
+    /// Read-only transaction.
+    Txn(TxnRequest),
+    /// Ids of all leases.
+    Leases,
+    /// Keys of a lease.
+    LeaseKeys(i64),
+}
+
+/// Answers to [`Query`]. Headers contain only the revision; the server fills in the rest.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    /// Answer to [`Query::Range`].
+    Range(RangeResponse),
+    /// Answer to [`Query::Txn`].
+    Txn(TxnResponse),
+    /// Answer to [`Query::Leases`].
+    Leases(LeaseLeasesResponse),
+    /// Answer to [`Query::LeaseKeys`], in order.
+    LeaseKeys(Vec<Bytes>),
+}
+
+/// Id of the store in requests about leases.
+pub const MODEL: ModelId = <Store<SharedMap> as DataModel>::ID;
+
+/// Turns a refusal by the store into a response. All other errors stop the member.
+fn settle<T>(result: Result<T, Error<MapError>>) -> Result<Result<T, Refusal>, ModelError> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Error::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Error::Map(error)) => Err(ModelError::Map(error)),
+        Err(Error::Corrupt { table, what }) => Err(ModelError::Corrupt { table, what }),
+    }
+}
+
+/// Converts the result of a call that refuses nothing.
+fn unrefused<T>(result: Result<T, Error<MapError>>) -> Result<T, ModelError> {
+    Ok(settle(result)?.expect("only commands and queries are refused"))
+}
+
+impl DataModel for Store<SharedMap> {
+    const TAGS: RangeInclusive<u8> = 0x00..=0x3f;
+    const PREFIXES: RangeInclusive<u8> = b'a'..=b'z';
+
+    type Query = Query;
+    type Answer = Result<Answer, Refusal>;
+    type Response = Outcome;
+
+    fn open(map: SharedMap) -> Result<Self, ModelError> {
+        unrefused(Store::open(map))
+    }
+
+    fn reload(&mut self) -> Result<(), ModelError> {
+        unrefused(self.replace(|_| Ok(())))
+    }
+
+    fn apply(&mut self, _: &Context, command: Bytes) -> Result<Outcome, ModelError> {
+        settle(self.apply_entry(command))
+    }
+
+    fn query(&self, query: Query) -> Result<Self::Answer, ModelError> {
+        settle(match query {
+            Query::Range(range) => self.range(&range).map(Answer::Range),
+            Query::Txn(txn) => self.read_txn(&txn).map(Answer::Txn),
+            Query::Leases => {
+                let leases = self.leases.iter().map(|(id, _)| LeaseStatus { id }).collect();
+                Ok(Answer::Leases(LeaseLeasesResponse { header: header(self.meta.revision), leases }))
+            }
+            Query::LeaseKeys(lease) => self.lease_keys(lease).map(Answer::LeaseKeys),
+        })
+    }
+
+    fn commit(&mut self) -> Result<(), ModelError> {
+        unrefused(Store::commit(self))
+    }
+
+    fn uncommitted_bytes(&self) -> usize {
+        Store::uncommitted_bytes(self)
+    }
+
+    fn lease_owners(&mut self, visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {
+        visit(self);
+    }
+
+    fn share(&self, cluster: &mut ClusterState) {
+        cluster.users_revision = self.auth.checked();
+    }
+
+    fn is_sweeping(&self) -> bool {
+        Store::is_sweeping(self)
+    }
+
+    fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
+        unrefused(Store::sweep_if_idle(self))
+    }
+
+    fn answer_bytes(answer: &Self::Answer) -> usize {
+        match answer {
+            Ok(Answer::Range(response)) => message_len(response),
+            Ok(Answer::Txn(response)) => message_len(response),
+            Ok(Answer::Leases(response)) => message_len(response),
+            Ok(Answer::LeaseKeys(keys)) => keys.iter().map(Bytes::len).sum(),
+            Err(_) => 0,
+        }
+    }
+
+    fn response_bytes(response: &Outcome) -> usize {
+        response.as_ref().map_or(0, Response::message_len)
+    }
+}
+
+impl LeaseOwner for Store<SharedMap> {
+    fn model(&self) -> ModelId {
+        MODEL
+    }
+
+    fn leases(&mut self) -> &mut Leases {
+        &mut self.leases
+    }
+
+    fn begin_command(&self, LeaseTerm { epoch, incarnation }: LeaseTerm) -> Bytes {
+        Command::LeaseBegin(LeaseBegin { epoch, incarnation }).encode()
+    }
+
+    fn expire_command(&self, term: LeaseTerm, due: Vec<(i64, u64)>, memory_bytes_max: u64) -> Bytes {
+        let (LeaseTerm { epoch, incarnation }, (ids, grants)) = (term, due.into_iter().unzip());
+        let command = Command::LeaseExpire(LeaseExpire { epoch, incarnation, ids, grants });
+        limited_entry(&command, command.encode(), memory_bytes_max)
+    }
+}

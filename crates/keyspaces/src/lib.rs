@@ -1,0 +1,17 @@
+//! Keyspaces with four consistency levels, and transactions and sagas across them, without I/O.
+//!
+//! - [`Keyspaces`] is the [data model](synod_replica::model) on the replicated log. It holds the
+//!   [`Registry`], the values of linearizable and sequential keyspaces, and the journals of the processes.
+//! - [`processes`] runs transaction participants, the coordinator and the saga orchestrator on that log.
+//! - [`weak`] runs one member's replica of a causal or eventual keyspace, on a log of its own.
+
+pub mod processes;
+mod state;
+pub mod weak;
+
+pub use state::{
+    CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact, DESCRIPTION_BYTES_MAX,
+    Done, EXTERNAL_PARTICIPANTS_MAX, Entry, ExternalParticipant, Journal, KEYSPACES_MAX, Keyspace,
+    KeyspaceId, Keyspaces, LIST_BYTES_MAX, Model, MustRun, NAME_BYTES_MAX, ProcessId, Refusal, Registry,
+    Resolution, Response, Secret, Step, TAG, UnknownModel, Verdict, Visible,
+};

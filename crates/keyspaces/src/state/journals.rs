@@ -1,0 +1,353 @@
+//! Journals of the processes that are hosted on the replicated log: transaction participants, coordinators
+//! and orchestrators.
+//!
+//! A process runs on one member at a time, the leader. Its durable records are log entries, which every
+//! member keeps here until later ones replace them. A new leader recovers the process from them, see
+//! [`crate::processes`].
+
+use super::{Entry, Journal, KeyspaceId, Keyspaces, Verdict, value_key};
+use bytes::Bytes;
+use litemap::LiteMap;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use synod_protocols::commit::{Changes, CoordinatorRecord};
+use synod_protocols::log::Index;
+use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
+use synod_replica::model::ModelError;
+
+/// Id of a process that is hosted on the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ProcessId {
+    /// Transaction participant of a keyspace on the log.
+    Keyspace(KeyspaceId),
+    /// Transaction coordinator.
+    Coordinator,
+    /// Saga orchestrator.
+    Orchestrator,
+}
+
+/// Processes that must run, each with its current incarnation. See [`Keyspaces::must_run`].
+pub type MustRun = LiteMap<ProcessId, Index>;
+
+impl ProcessId {
+    fn number(self) -> u64 {
+        match self {
+            ProcessId::Keyspace(space) => space.0,
+            ProcessId::Coordinator => u64::MAX,
+            ProcessId::Orchestrator => u64::MAX - 1,
+        }
+    }
+
+    fn from_number(number: u64) -> ProcessId {
+        match number {
+            u64::MAX => ProcessId::Coordinator,
+            number if number == u64::MAX - 1 => ProcessId::Orchestrator,
+            space => ProcessId::Keyspace(KeyspaceId(space)),
+        }
+    }
+}
+
+impl Wire for ProcessId {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.number().encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<ProcessId, DecodeError> {
+        Ok(ProcessId::from_number(input.varint("process")?))
+    }
+}
+
+/// State of a process that decides whether it must run without new requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Resolution {
+    /// Nothing is open.
+    #[default]
+    Settled,
+    /// A transaction is in doubt: the process must run, and its keyspace cannot be dropped.
+    InDoubt,
+    /// A person resolved a transaction manually, and its coordinator has not confirmed the outcome. The
+    /// process should run, to learn the outcome.
+    Manual,
+}
+
+wire_format!(enum Resolution { 0 => Settled, 1 => InDoubt, 2 => Manual });
+
+/// A log entry of a hosted process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// The process.
+    pub process: ProcessId,
+    /// The start of an incarnation, or the durable records of a step.
+    pub entry: Entry,
+    /// Values in the process's keyspace to write if the entry counts; `None` deletes a value.
+    pub writes: Vec<(String, Option<Bytes>)>,
+    /// State of the process after this entry.
+    pub resolution: Resolution,
+}
+
+wire_format!(struct Step { process, entry, writes, resolution });
+
+impl Step {
+    /// Creates an entry that changes no values.
+    pub fn new(process: ProcessId, entry: Entry) -> Step {
+        Step { process, entry, writes: Vec::new(), resolution: Resolution::Settled }
+    }
+
+    /// Returns the entry with these changes of values.
+    pub fn with_writes(mut self, changes: Changes) -> Step {
+        self.writes = changes.into_iter().collect();
+        self
+    }
+}
+
+/// State of a journal, except for its records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Head {
+    journal: Journal,
+    resolution: Resolution,
+}
+
+wire_format!(struct Head { journal, resolution });
+
+impl Head {
+    /// True if the process must run without new requests. A coordinator or an orchestrator that ever ran may
+    /// have unfinished work; only its records tell.
+    fn must_run(&self, process: ProcessId) -> bool {
+        match process {
+            ProcessId::Keyspace(_) => self.resolution != Resolution::Settled,
+            ProcessId::Coordinator | ProcessId::Orchestrator => self.journal.incarnation > Index::ZERO,
+        }
+    }
+}
+
+/// Key prefix of the heads of all journals.
+const HEADS: &[u8] = b"j";
+
+fn head_key(process: ProcessId) -> Vec<u8> {
+    let mut key = HEADS.to_vec();
+    key.extend_from_slice(&process.number().to_be_bytes());
+    key
+}
+
+fn process_of(head_key: &[u8]) -> Option<ProcessId> {
+    let number = head_key.strip_prefix(HEADS)?.try_into().ok()?;
+    Some(ProcessId::from_number(u64::from_be_bytes(number)))
+}
+
+/// Key prefix of the records of all processes.
+const RECORDS: &[u8] = b"r";
+
+fn records_prefix(process: ProcessId) -> Vec<u8> {
+    let mut key = RECORDS.to_vec();
+    key.extend_from_slice(&process.number().to_be_bytes());
+    key
+}
+
+fn record_key(process: ProcessId, index: Index) -> Vec<u8> {
+    [&records_prefix(process)[..], &index.0.to_be_bytes()].concat()
+}
+
+/// Key of the index of a process's last checkpoint.
+fn checkpoint_key(process: ProcessId) -> Vec<u8> {
+    [&b"k"[..], &process.number().to_be_bytes()].concat()
+}
+
+impl Keyspaces {
+    /// Returns the state of a process's journal: its current incarnation and number of entries.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn journal(&self, process: ProcessId) -> Result<Journal, ModelError> {
+        Ok(self.head(process)?.journal)
+    }
+
+    /// Returns the current records of a process, in the order in which they were written.
+    ///
+    /// # Errors
+    /// Errors of the map, and [`ModelError::Corrupt`] if a record cannot be decoded.
+    pub fn records(&self, process: ProcessId) -> Result<Vec<Bytes>, ModelError> {
+        let (mut records, mut is_readable) = (Vec::new(), true);
+        let mut visit = |_: Bytes, value: &Bytes| {
+            match Vec::<Bytes>::from_bytes(value.clone()) {
+                Ok(more) => records.extend(more),
+                Err(_) => is_readable = false,
+            }
+            ControlFlow::Continue(())
+        };
+        self.scan_records(process, &mut visit)?;
+        match is_readable {
+            true => Ok(records),
+            false => Err(ModelError::Corrupt { table: "journals", what: "a record cannot be read" }),
+        }
+    }
+
+    /// True if the coordinator's records have a commit with this participant, and not its end. The next
+    /// leader would wait for its acknowledgement, even if an earlier one has received it.
+    pub(super) fn is_in_open_commit(&self, space: KeyspaceId) -> Result<bool, ModelError> {
+        let mut open = BTreeSet::new();
+        for record in self.records(ProcessId::Coordinator)? {
+            match CoordinatorRecord::from_bytes(record) {
+                Ok(CoordinatorRecord::Committed { txn, participants })
+                    if participants.contains(&NodeId(space.0)) =>
+                {
+                    open.insert(txn);
+                }
+                Ok(CoordinatorRecord::Ended { txn }) => _ = open.remove(&txn),
+                // The coordinator's host reports unreadable records.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(!open.is_empty())
+    }
+
+    /// Returns the number of entries in the journals of all processes, and their size in bytes. Only
+    /// unfinished work makes the journals grow.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn journals_size(&self) -> Result<(u64, u64), ModelError> {
+        let (mut entries, mut bytes) = (0, 0);
+        let mut visit = |key: Bytes, value: &Bytes| {
+            entries += 1;
+            bytes += (key.len() + value.len()) as u64;
+            ControlFlow::Continue(())
+        };
+        let keyspaces = self.registry.keyspaces().map(|space| ProcessId::Keyspace(space.id));
+        for process in keyspaces.chain([ProcessId::Coordinator, ProcessId::Orchestrator]) {
+            self.scan_records(process, &mut visit)?;
+        }
+        Ok((entries, bytes))
+    }
+
+    /// Returns the state of a keyspace's transaction participant.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn resolution(&self, space: KeyspaceId) -> Result<Resolution, ModelError> {
+        Ok(self.head(ProcessId::Keyspace(space))?.resolution)
+    }
+
+    /// Processes that the leader must run even without new requests, each with its current incarnation.
+    ///
+    /// These are keyspaces with open transactions, and coordinators and orchestrators that ever ran.
+    pub fn must_run(&self) -> &MustRun {
+        &self.must_run
+    }
+
+    /// Finds the processes that must run, after the state was loaded or installed.
+    pub(super) fn load_must_run(&mut self) -> Result<(), ModelError> {
+        let (mut must_run, mut is_readable) = (MustRun::new(), true);
+        let mut visit = |key: Bytes, value: &Bytes| {
+            match (process_of(&key), Head::from_bytes(value.clone())) {
+                (Some(process), Ok(head)) if head.must_run(process) => {
+                    must_run.insert(process, head.journal.incarnation);
+                }
+                (Some(_), Ok(_)) => {}
+                _ => is_readable = false,
+            }
+            ControlFlow::Continue(())
+        };
+        self.table.scan(HEADS, &mut visit)?;
+        if !is_readable {
+            return Err(ModelError::Corrupt { table: "journals", what: "a journal's head cannot be read" });
+        }
+        self.must_run = must_run;
+        Ok(())
+    }
+
+    fn head(&self, process: ProcessId) -> Result<Head, ModelError> {
+        let stored = self.table.get(&head_key(process))?;
+        let corrupt = |_| ModelError::Corrupt { table: "journals", what: "a journal's head cannot be read" };
+        stored.map_or(Ok(Head::default()), |bytes| Head::from_bytes(bytes).map_err(corrupt))
+    }
+
+    /// Applies an entry of a hosted process. All members make the same decision on whether it counts.
+    pub(crate) fn take_step(&mut self, index: Index, step: Step) -> Result<Verdict, ModelError> {
+        let Step { process, entry, writes, resolution } = step;
+        if let ProcessId::Keyspace(space) = process
+            && self.registry().keyspace_on_log(space).is_none()
+        {
+            // The keyspace was dropped in the meantime, together with its journal.
+            return Ok(Verdict::Stale);
+        }
+        let mut head = self.head(process)?;
+        let verdict = head.journal.apply(index, &entry);
+        if let (Verdict::Accepted, Entry::Records { replaces, records, .. }) = (verdict, entry) {
+            if replaces {
+                self.forget_records(process)?;
+                self.table.put(&checkpoint_key(process), index.0.to_bytes());
+            }
+            self.table.put(&record_key(process, index), records.to_bytes());
+            if let ProcessId::Keyspace(space) = process {
+                for (key, value) in writes {
+                    self.put_value(space, key.as_bytes(), value);
+                }
+            }
+            self.prepared.apply(process, &records, resolution);
+            head.resolution = resolution;
+        }
+        if matches!(verdict, Verdict::Began | Verdict::Accepted) {
+            self.table.put(&head_key(process), head.to_bytes());
+            match head.must_run(process) {
+                true => self.must_run.insert(process, head.journal.incarnation),
+                false => self.must_run.remove(&process),
+            };
+        }
+        Ok(verdict)
+    }
+
+    /// Removes a keyspace's values, including those of the host, and its journal.
+    pub(super) fn forget_space(&mut self, space: KeyspaceId) -> Result<(), ModelError> {
+        self.forget_journal(ProcessId::Keyspace(space))?;
+        self.forget_contacts(space)?;
+        // The id is a log index, so it is never used again.
+        self.table.discard(&value_key(space, b""))
+    }
+
+    /// Removes the journal of a process, as if the process had never run.
+    pub(crate) fn forget_journal(&mut self, process: ProcessId) -> Result<(), ModelError> {
+        self.forget_records(process)?;
+        self.table.remove(&head_key(process));
+        self.table.remove(&checkpoint_key(process));
+        self.must_run.remove(&process);
+        self.prepared.forget(process);
+        Ok(())
+    }
+
+    fn forget_records(&mut self, process: ProcessId) -> Result<(), ModelError> {
+        self.remove_from(&records_prefix(process), &self.first_record_key(process)?)
+    }
+
+    fn scan_records(
+        &self,
+        process: ProcessId,
+        visit: &mut dyn FnMut(Bytes, &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ModelError> {
+        let first = self.first_record_key(process)?;
+        self.table.scan_from(&records_prefix(process), &first, visit)
+    }
+
+    /// Returns the key at which a scan of the records begins. Before it, the map would have to pass all
+    /// records that checkpoints have removed.
+    fn first_record_key(&self, process: ProcessId) -> Result<Vec<u8>, ModelError> {
+        let stored = self.table.get(&checkpoint_key(process))?;
+        let corrupt =
+            |_| ModelError::Corrupt { table: "journals", what: "a checkpoint's index cannot be read" };
+        Ok(record_key(process, Index(stored.map_or(Ok(0), u64::from_bytes).map_err(corrupt)?)))
+    }
+
+    pub(super) fn remove_all(&mut self, prefix: &[u8]) -> Result<(), ModelError> {
+        self.remove_from(prefix, prefix)
+    }
+
+    fn remove_from(&mut self, prefix: &[u8], first: &[u8]) -> Result<(), ModelError> {
+        let mut keys = Vec::new();
+        let mut visit = |key: Bytes, _: &Bytes| {
+            keys.push(key);
+            ControlFlow::Continue(())
+        };
+        self.table.scan_from(prefix, first, &mut visit)?;
+        keys.into_iter().for_each(|key| self.table.remove(&key));
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Durability and snapshots of an ordered map.
+
+use super::{OrderedMap, VisitWrite, WriteBatch};
+#[cfg(doc)]
+use crate::StateMachine;
+use crate::transfer::{InvalidPart, Part, StagingStep};
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use synod_protocols::Reader;
+use synod_protocols::log::Ticket;
+use synod_protocols::wire::put_bytes;
+
+/// Maximum number of removed keys that one part of a snapshot passes. It then ends, even if it is empty.
+const PART_REMOVED_MAX: usize = 10_000;
+
+/// An ordered map with views for snapshots, explicit persistence, and replacement as a whole.
+pub trait StateMap: OrderedMap + 'static {
+    /// The pairs as of one commit.
+    type View: 'static;
+
+    /// Returns the pairs as of the last commit. Later commits do not change the view.
+    fn view(&mut self) -> Result<Self::View, Self::Error>;
+
+    /// Scans a view from `from` to the end, like [`OrderedMap::scan_with_removed`].
+    fn scan_view(&self, view: &Self::View, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Self::Error>;
+
+    /// See [`StateMachine::room_bytes`].
+    fn room_bytes(&self) -> usize {
+        usize::MAX
+    }
+
+    /// See [`StateMachine::persist`].
+    fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error>;
+
+    /// See [`StateMachine::persisted`].
+    fn persisted(&mut self, _ticket: Ticket) {}
+
+    /// Stages pairs for [`StateMap::install`]. Keys ascend from call to call. `first` discards what was
+    /// staged before.
+    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Self::Error>;
+
+    /// See [`StateMachine::poll_staging`]. Without these calls, all staged pairs may stay in memory.
+    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
+        Ok(true)
+    }
+
+    /// Discards the staged pairs.
+    fn unstage(&mut self);
+
+    /// Replaces all pairs by the staged ones, then applies `writes`. The result is durable. A crash leaves
+    /// either the old pairs or the new ones.
+    fn install(&mut self, writes: WriteBatch) -> Result<(), Self::Error>;
+}
+
+/// Reads the part of a view that follows the key `after`: key and value of each pair in turn. Omits the pairs
+/// for which `is_omitted` is true. See [`StateMachine::read`].
+///
+/// # Errors
+/// Errors of the map.
+pub fn read_part<M: StateMap>(
+    map: &M,
+    view: &M::View,
+    after: &[u8],
+    bytes_max: usize,
+    is_omitted: fn(&[u8]) -> bool,
+) -> Result<Part, M::Error> {
+    let mut bytes = Vec::new();
+    let mut last: Option<Bytes> = None;
+    let (mut more, mut removed) = (false, 0);
+    let mut visit = |key: &Bytes, value: Option<&Bytes>| {
+        if is_omitted(key) || key == after {
+            return ControlFlow::Continue(());
+        }
+        let Some(value) = value else {
+            removed += 1;
+            if removed < PART_REMOVED_MAX {
+                return ControlFlow::Continue(());
+            }
+            (last, more) = (Some(Bytes::copy_from_slice(key)), true);
+            return ControlFlow::Break(());
+        };
+        if last.is_some() && bytes.len() + key.len() + value.len() > bytes_max {
+            more = true;
+            return ControlFlow::Break(());
+        }
+        put_bytes(&mut bytes, key);
+        put_bytes(&mut bytes, value);
+        last = Some(Bytes::copy_from_slice(key));
+        ControlFlow::Continue(())
+    };
+    map.scan_view(view, after, &mut visit)?;
+    Ok(Part { bytes: bytes.into(), next: last.filter(|_| more) })
+}
+
+/// Decodes the pairs in a part of a snapshot. Keys must ascend from part to part: `after` is the last one of
+/// the part before.
+///
+/// # Errors
+/// Bytes that [`read_part`] did not write.
+pub fn read_pairs(part: Bytes, after: Option<Bytes>) -> Result<Vec<(Bytes, Bytes)>, InvalidPart> {
+    let mut reader = Reader::new(part);
+    let mut pairs: Vec<(Bytes, Bytes)> = Vec::new();
+    while reader.remaining() > 0 {
+        let pair = reader.bytes("a key").and_then(|key| Ok((key, reader.bytes("a value")?)));
+        let (key, value) = pair.map_err(|why| InvalidPart(format!("a pair in it cannot be read: {why}")))?;
+        let before = pairs.last().map(|(key, _)| key).or(after.as_ref());
+        if before.is_some_and(|before| *before >= key) {
+            return Err(InvalidPart("its keys are out of order".to_owned()));
+        }
+        pairs.push((key, value));
+    }
+    Ok(pairs)
+}

@@ -1,0 +1,112 @@
+//! The interface of a data model: a state machine that shares a log and an ordered map with others.
+//!
+//! A model owns the commands that begin with its [tags](DataModel::TAGS), and the map keys that begin with
+//! its [prefixes](DataModel::PREFIXES). It needs no code for the following:
+//!
+//! - **Durability, snapshots and backups.** They copy the whole map. The writes of all models are committed
+//!   atomically with the applied index.
+//! - **Quotas.** They limit the size of the whole map. [`ClusterState::exceeds_quota`] reports the alarm.
+//! - **Users.** A front end checks permissions before it proposes a command. With
+//!   [`ClusterState::users_revision`], the model can refuse a command whose check is outdated.
+//! - **Expiry.** The leader counts the time of the model's [leases](crate::leases), in milliseconds.
+//! - **Time.** [`Context::time`] is the leader's clock, and equal on all replicas.
+//!
+//! Most models keep their data in a [`Table`]. The crate `synod-service` has the list of all models.
+
+mod shared;
+mod table;
+
+pub use crate::map::ModelError;
+pub use crate::types::ModelId;
+pub use shared::SharedMap;
+pub use table::Table;
+
+use crate::leases::LeaseOwner;
+use crate::types::WallTime;
+use bytes::Bytes;
+use std::fmt::Debug;
+use std::ops::RangeInclusive;
+use synod_protocols::log::Index;
+
+/// A deterministic state machine on a part of the [`SharedMap`]. See [the module](self).
+pub trait DataModel: Sized {
+    /// First bytes of the model's commands.
+    const TAGS: RangeInclusive<u8>;
+    /// First bytes of the model's map keys.
+    const PREFIXES: RangeInclusive<u8>;
+    /// Id of the model in requests about leases.
+    const ID: ModelId = ModelId(*Self::TAGS.start());
+
+    /// A read-only request.
+    type Query: Clone + Debug + PartialEq;
+    /// Answer to a query.
+    type Answer: Clone + Debug + PartialEq;
+    /// Response to a command.
+    type Response: Clone + Debug + PartialEq;
+
+    /// Opens the state in `map`. An empty map is an empty state.
+    fn open(map: SharedMap) -> Result<Self, ModelError>;
+
+    /// Discards uncommitted changes and reads the state again, because a snapshot has replaced the map.
+    fn reload(&mut self) -> Result<(), ModelError>;
+
+    /// Applies a committed command, which includes its tag. An invalid command is answered in the response,
+    /// never by an error.
+    fn apply(&mut self, context: &Context, command: Bytes) -> Result<Self::Response, ModelError>;
+
+    /// Answers a query from the applied state, committed or not.
+    fn query(&self, query: Self::Query) -> Result<Self::Answer, ModelError>;
+
+    /// Passes all changes since the last call to the map. The map may show them only after the call.
+    fn commit(&mut self) -> Result<(), ModelError>;
+
+    /// Returns the approximate memory of the changes since the last commit, in bytes.
+    fn uncommitted_bytes(&self) -> usize;
+
+    /// Calls `visit` with the model, if it has leases.
+    fn lease_owners(&mut self, _visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {}
+
+    /// Fills in the part of `cluster` that this model holds for all others.
+    fn share(&self, _cluster: &mut ClusterState) {}
+
+    /// True while the map has pairs of the model that nobody can read any more.
+    fn is_sweeping(&self) -> bool {
+        false
+    }
+
+    /// Removes a few such pairs from the map, unless there are uncommitted changes. A host calls this at
+    /// regular intervals, so that the space is also freed without new commands.
+    fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
+        Ok(())
+    }
+
+    /// Returns the approximate size of an answer in bytes, see [`ReplicaLimits`](crate::ReplicaLimits).
+    fn answer_bytes(_answer: &Self::Answer) -> usize {
+        0
+    }
+
+    /// Returns the approximate size of a response in bytes, see [`ReplicaLimits`](crate::ReplicaLimits).
+    fn response_bytes(_response: &Self::Response) -> usize {
+        0
+    }
+}
+
+/// Inputs of a command besides its bytes. They are equal on all replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Context {
+    /// Index of the command's log entry.
+    pub index: Index,
+    /// Time at which the leader proposed the command. It never decreases from one command to the next.
+    pub time: WallTime,
+    /// State of the cluster before the command.
+    pub cluster: ClusterState,
+}
+
+/// Replicated state that concerns all data models.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClusterState {
+    /// Number that increases with every change to users and roles. `None` if permissions are not checked.
+    pub users_revision: Option<u64>,
+    /// True while an alarm says that the state is too large for a quota or a disk.
+    pub exceeds_quota: bool,
+}

@@ -1,0 +1,20 @@
+//! The state machine of a Synod server, without I/O: all data models on one log and one ordered map.
+//!
+//! To add a data model, implement [`DataModel`](synod_replica::model::DataModel), and add it to the list in
+//! `models.rs`. Its documentation says what the model then gets. The compiler checks that the tags and
+//! prefixes of the models do not overlap.
+//!
+//! | model | tags of commands | prefixes of map keys |
+//! |---|---|---|
+//! | the etcd store, with users and roles | `00` to `3f` | `a` to `z` |
+//! | keyspaces, transactions and sagas | `40` | `K` |
+//! | [alarms] | `41` | `A` |
+//! | none: the replica's metadata | | `#` |
+
+pub mod alarms;
+mod machine;
+mod models;
+mod registration;
+
+pub use machine::{ModelMachine, is_own};
+pub use models::{Answer, Machine, Models, Query, Response};

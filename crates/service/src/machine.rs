@@ -1,0 +1,313 @@
+//! Data models as the state machine of a replica: atomic commits and snapshots of the map that they share.
+
+use bytes::Bytes;
+use std::ops::RangeInclusive;
+use synod_protocols::log::{Index, Ticket};
+use synod_replica::leases::LeaseOwner;
+use synod_replica::map::{AnyMap, AnyView, OrderedMap, StateMap, WriteBatch, read_pairs, read_part};
+use synod_replica::model::{Context, DataModel, ModelError, SharedMap};
+use synod_replica::{InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
+
+/// First byte of the map keys of the replica's metadata.
+pub(crate) const METADATA_PREFIX: RangeInclusive<u8> = b'#'..=b'#';
+/// First byte of the keys that a storage engine may use for itself.
+pub(crate) const ENGINE_PREFIX: RangeInclusive<u8> = u8::MAX..=u8::MAX;
+/// Map key of the replicated metadata.
+const METADATA_KEY: &[u8] = b"#r";
+/// Map key of the metadata that belongs to this member alone.
+const OWN_KEY: &[u8] = b"#o";
+
+/// Data models on an ordered map, driven by a replicated log.
+#[derive(Debug)]
+pub struct ModelMachine<M> {
+    models: M,
+    map: SharedMap,
+    /// Stored metadata of this member alone, kept so that it is written only on change.
+    own: Bytes,
+    /// Last staged key.
+    staged: Option<Bytes>,
+}
+
+impl<M: DataModel> ModelMachine<M> {
+    /// Opens the state in `map`. An empty map is an empty state.
+    ///
+    /// # Errors
+    /// Errors of the map, and a map with invalid data.
+    pub fn open(map: AnyMap) -> Result<Self, ModelError> {
+        let map = SharedMap::new(map);
+        Ok(ModelMachine { models: M::open(map.clone())?, map, own: Bytes::new(), staged: None })
+    }
+
+    /// The data models with all applied commands.
+    pub fn models(&self) -> &M {
+        &self.models
+    }
+
+    /// Mutable access to the data models, for what they have recorded for the host. Do not apply commands.
+    pub fn models_mut(&mut self) -> &mut M {
+        &mut self.models
+    }
+
+    /// Returns the map without uncommitted changes.
+    pub fn map(&self) -> &SharedMap {
+        &self.map
+    }
+
+    /// Returns the map for maintenance of the engine, such as flushing. Do not write to it.
+    pub fn map_mut(&mut self) -> &mut SharedMap {
+        &mut self.map
+    }
+
+    /// Returns the map and discards uncommitted changes, as in a crash.
+    ///
+    /// # Panics
+    /// If a clone of [`ModelMachine::map`] exists.
+    pub fn into_map(self) -> AnyMap {
+        drop(self.models);
+        self.map.into_engine().expect("only the models have shared the map")
+    }
+
+    /// Same as [`DataModel::is_sweeping`].
+    pub fn is_sweeping(&self) -> bool {
+        self.models.is_sweeping()
+    }
+
+    /// Same as [`DataModel::sweep_if_idle`].
+    ///
+    /// # Errors
+    /// Errors of the map. The member must then stop.
+    pub fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
+        self.models.sweep_if_idle()
+    }
+}
+
+impl<M: DataModel> StateMachine for ModelMachine<M> {
+    type Query = M::Query;
+    type Answer = M::Answer;
+    type Response = M::Response;
+    type Error = ModelError;
+    type View = AnyView;
+
+    fn apply(&mut self, index: Index, time: WallTime, command: Bytes) -> Result<M::Response, ModelError> {
+        let mut context = Context { index, time, cluster: Default::default() };
+        self.models.share(&mut context.cluster);
+        self.models.apply(&context, command)
+    }
+
+    fn query(&mut self, query: M::Query) -> Result<M::Answer, ModelError> {
+        self.models.query(query)
+    }
+
+    fn lease_owners(&mut self, visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {
+        self.models.lease_owners(visit);
+    }
+
+    fn answer_bytes(answer: &M::Answer) -> usize {
+        M::answer_bytes(answer)
+    }
+
+    fn response_bytes(response: &M::Response) -> usize {
+        M::response_bytes(response)
+    }
+
+    fn room_bytes(&self) -> usize {
+        self.map.engine().room_bytes()
+    }
+
+    fn uncommitted_bytes(&self) -> usize {
+        self.models.uncommitted_bytes()
+    }
+
+    fn metadata(&self) -> Result<Option<Stored>, ModelError> {
+        let get = |key| self.map.get(key).map_err(ModelError::Map);
+        let Some(replicated) = get(METADATA_KEY)? else { return Ok(None) };
+        Ok(Some(Stored { replicated, own: get(OWN_KEY)?.unwrap_or_default() }))
+    }
+
+    fn commit(&mut self, stored: Stored) -> Result<(), ModelError> {
+        let mut writes = self.map.collect(|| self.models.commit())?;
+        writes.put(Bytes::from_static(METADATA_KEY), stored.replicated);
+        if self.own != stored.own {
+            writes.put(Bytes::from_static(OWN_KEY), stored.own.clone());
+            self.own = stored.own;
+        }
+        self.map.engine_mut().commit(writes).map_err(ModelError::Map)
+    }
+
+    fn persist(&mut self, ticket: Ticket) -> Result<(), ModelError> {
+        self.map.engine_mut().persist(ticket).map_err(ModelError::Map)
+    }
+
+    fn persisted(&mut self, ticket: Ticket) {
+        self.map.engine_mut().persisted(ticket);
+    }
+
+    fn view(&mut self) -> Result<AnyView, ModelError> {
+        self.map.engine_mut().view().map_err(ModelError::Map)
+    }
+
+    fn read(&self, view: &AnyView, from: &Bytes, bytes_max: usize) -> Result<Part, ModelError> {
+        read_part(&*self.map.engine(), view, from, bytes_max, is_own).map_err(ModelError::Map)
+    }
+
+    fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, ModelError> {
+        if first {
+            self.staged = None;
+        }
+        let pairs = match read_pairs(part, self.staged.clone()) {
+            Ok(pairs) => pairs,
+            Err(why) => return Ok(Err(why)),
+        };
+        self.staged = pairs.last().map(|(key, _)| key.clone()).or(self.staged.take());
+        self.map.engine_mut().stage(first, pairs).map_err(ModelError::Map)?;
+        Ok(Ok(()))
+    }
+
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, ModelError> {
+        self.map.engine_mut().poll_staging(next).map_err(ModelError::Map)
+    }
+
+    fn unstage(&mut self) {
+        self.staged = None;
+        self.map.engine_mut().unstage();
+    }
+
+    fn install(&mut self, stored: Stored) -> Result<(), ModelError> {
+        self.staged = None;
+        self.own = stored.own.clone();
+        let mut writes = WriteBatch::default();
+        writes.put(Bytes::from_static(METADATA_KEY), stored.replicated);
+        writes.put(Bytes::from_static(OWN_KEY), stored.own);
+        self.map.engine_mut().install(writes).map_err(ModelError::Map)?;
+        self.models.reload()
+    }
+}
+
+/// True if a pair of the map belongs to this member alone, so that it differs between replicas.
+pub fn is_own(key: &[u8]) -> bool {
+    key == OWN_KEY
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Answer, Machine, Query, Response};
+    use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest};
+    use synod_etcd::{Command, kv};
+    use synod_replica::map::MemoryState;
+
+    fn stored(text: &'static str) -> Stored {
+        Stored { replicated: Bytes::from(text), own: Bytes::from_static(b"own") }
+    }
+
+    fn apply(machine: &mut Machine, command: Bytes) -> Response {
+        machine.apply(Index(1), WallTime(0), command).expect("memory does not fail")
+    }
+
+    fn put(machine: &mut Machine, value: &'static [u8]) {
+        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(value));
+        let command = Command::Put(PutRequest { key, value, ..PutRequest::default() });
+        let outcome = apply(machine, command.encode());
+        assert!(matches!(outcome, Response::Store(Ok(_))), "{outcome:?}");
+    }
+
+    fn value(machine: &mut Machine) -> Option<Bytes> {
+        let range = RangeRequest { key: Bytes::from_static(b"k"), ..RangeRequest::default() };
+        let Ok(Answer::Store(Ok(kv::Answer::Range(mut response)))) =
+            machine.query(Query::Store(kv::Query::Range(range)))
+        else {
+            panic!("a range is fine")
+        };
+        response.kvs.pop().map(|kv| kv.value)
+    }
+
+    #[test]
+    fn applied_commands_are_visible_at_once_and_stored_with_the_metadata() {
+        let mut machine = Machine::open(AnyMap::new(MemoryState::default())).expect("empty");
+        put(&mut machine, b"one");
+        machine.commit(stored("meta")).expect("memory does not fail");
+        put(&mut machine, b"two");
+        assert_eq!(value(&mut machine), Some(Bytes::from_static(b"two")));
+
+        let mut crashed = Machine::open(machine.into_map()).expect("it was stored");
+        assert_eq!(value(&mut crashed), Some(Bytes::from_static(b"one")));
+        assert_eq!(crashed.metadata().expect("memory does not fail"), Some(stored("meta")));
+    }
+
+    fn numbered(machine: &mut Machine, count: u64) {
+        for i in 0..count {
+            let (key, value) = (Bytes::from(format!("{i:04}")), Bytes::from(vec![b'.'; i as usize % 50]));
+            let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
+            assert!(matches!(apply(machine, put.encode()), Response::Store(Ok(_))));
+        }
+        machine.commit(stored("theirs")).expect("memory does not fail");
+    }
+
+    /// Returns all parts of a view.
+    fn parts(machine: &Machine, view: &AnyView, bytes_max: usize) -> Vec<Bytes> {
+        let (mut parts, mut from) = (Vec::new(), Bytes::new());
+        loop {
+            let part = machine.read(view, &from, bytes_max).expect("memory does not fail");
+            assert_eq!(
+                Ok(&part),
+                machine.read(view, &from, bytes_max).as_ref(),
+                "the same question, the same answer"
+            );
+            parts.push(part.bytes);
+            match part.next {
+                Some(next) => from = next,
+                None => return parts,
+            }
+        }
+    }
+
+    #[test]
+    fn a_view_that_was_sent_in_parts_becomes_the_state_of_another() {
+        let mut source = Machine::open(AnyMap::new(MemoryState::default())).expect("empty");
+        numbered(&mut source, 300);
+        let view = source.view().expect("memory does not fail");
+        let hash = source.store().hash_at(source.store().revision()).expect("it is not compacted");
+        put(&mut source, b"later");
+        source.commit(stored("later")).expect("memory does not fail");
+        for bytes_max in [1, 1000, 1 << 20] {
+            let mut target = Machine::open(AnyMap::new(MemoryState::default())).expect("empty");
+            put(&mut target, b"mine");
+            target.commit(stored("mine")).expect("memory does not fail");
+            let parts = parts(&source, &view, bytes_max);
+            assert!(parts.iter().all(|part| part.len() <= bytes_max + 300), "parts are bounded");
+            for (i, part) in parts.into_iter().enumerate() {
+                assert_eq!(target.stage(i == 0, part), Ok(Ok(())));
+                assert_eq!(value(&mut target), Some(Bytes::from_static(b"mine")), "it goes on serving");
+            }
+            target.install(stored("installed")).expect("memory does not fail");
+            assert_eq!(value(&mut target), None);
+            assert_eq!(target.store().hash_at(target.store().revision()), Ok(hash));
+            assert_eq!(target.metadata(), Ok(Some(stored("installed"))));
+        }
+    }
+
+    #[test]
+    fn a_part_that_is_garbage_or_out_of_order_is_refused() {
+        let mut source = Machine::open(AnyMap::new(MemoryState::default())).expect("empty");
+        numbered(&mut source, 20);
+        let view = source.view().expect("memory does not fail");
+        let parts = parts(&source, &view, 100);
+        let refused = |parts: &[Bytes]| {
+            let mut target = Machine::open(AnyMap::new(MemoryState::default())).expect("empty");
+            parts.iter().enumerate().any(|(i, part)| matches!(target.stage(i == 0, part.clone()), Ok(Err(_))))
+        };
+        assert!(!refused(&parts));
+        assert!(refused(&[parts[0].slice(..parts[0].len() - 1)]), "cut short");
+        assert!(refused(&[parts[1].clone(), parts[0].clone()]), "out of order");
+        assert!(refused(&[parts[0].clone(), parts[0].clone()]), "twice");
+    }
+
+    #[test]
+    fn a_command_that_does_not_decode_is_answered_by_a_refusal() {
+        let mut machine = Machine::open(AnyMap::new(MemoryState::default())).expect("empty");
+        assert_eq!(apply(&mut machine, Bytes::new()), Response::Unknown);
+        assert_eq!(apply(&mut machine, Bytes::from_static(b"\xff")), Response::Unknown);
+        assert!(matches!(apply(&mut machine, Bytes::from_static(b"\x01\xff\xff")), Response::Store(Err(_))));
+        assert!(matches!(apply(&mut machine, Bytes::from_static(b"\x41\xff")), Response::Alarms(Err(_))));
+    }
+}

@@ -1,0 +1,85 @@
+//! The list of data models, and the operations that span them.
+
+use crate::alarms::Alarms;
+use crate::machine::ModelMachine;
+use crate::registration::data_models;
+use std::collections::BTreeSet;
+use synod_etcd::Store;
+use synod_etcd::auth::Auth;
+use synod_keyspaces::processes::{self, OfflineError, Unfinished};
+use synod_keyspaces::{Keyspaces, Registry};
+use synod_protocols::NodeId;
+use synod_protocols::log::Index;
+use synod_replica::ClusterId;
+use synod_replica::model::SharedMap;
+
+data_models! {
+    /// The data models of a server.
+    pub struct Models {
+        /// The etcd store.
+        store: Store(Store<SharedMap>),
+        /// Keyspaces, transactions and sagas.
+        keyspaces: Keyspaces(Keyspaces),
+        /// Alarms about disk space and quotas.
+        alarms: Alarms(Alarms),
+    }
+}
+
+/// State machine of a server.
+pub type Machine = ModelMachine<Models>;
+
+impl Machine {
+    /// The etcd store with all applied commands.
+    pub fn store(&self) -> &Store<SharedMap> {
+        &self.models().store
+    }
+
+    /// Mutable access to the etcd store, for its recorded changes. Do not apply commands to it.
+    pub fn store_mut(&mut self) -> &mut Store<SharedMap> {
+        &mut self.models_mut().store
+    }
+
+    /// Users, roles and permissions. They apply to all data models.
+    pub fn users(&self) -> &Auth {
+        self.store().auth()
+    }
+
+    /// The keyspaces with all applied commands.
+    pub fn keyspaces(&self) -> &Keyspaces {
+        &self.models().keyspaces
+    }
+
+    /// Mutable access to the keyspaces, for a state that has no log.
+    pub fn keyspaces_mut(&mut self) -> &mut Keyspaces {
+        &mut self.models_mut().keyspaces
+    }
+
+    /// Same as [`Keyspaces::registry`].
+    pub fn registry(&self) -> &Registry {
+        self.keyspaces().registry()
+    }
+
+    /// Members with too little free disk space, as they have reported in the log.
+    pub fn alarms(&self) -> &BTreeSet<NodeId> {
+        &self.models().alarms.raised
+    }
+
+    /// Members with an alarm that lasts until a client disarms it. Clients may also raise one for the id 0.
+    pub fn lasting_alarms(&self) -> &BTreeSet<NodeId> {
+        &self.models().alarms.lasting
+    }
+
+    /// Turns the state of the cluster `old` into that of a new cluster, whose only member is `member`.
+    ///
+    /// # Errors
+    /// See [`processes::detach`], which also describes the other arguments and the result.
+    pub fn detach(
+        &mut self,
+        old: ClusterId,
+        member: NodeId,
+        applied: Index,
+    ) -> Result<(Unfinished, Index), OfflineError> {
+        self.models_mut().alarms.clear();
+        processes::detach(self.keyspaces_mut(), old, member, applied)
+    }
+}

@@ -1,0 +1,161 @@
+//! Composition of several data models into one.
+
+use std::ops::RangeInclusive;
+
+/// Defines a struct of data models that is itself a data model, and the enums `Query`, `Answer` and
+/// `Response` with one variant for each. An item of the list is `field: Variant(Type)`.
+macro_rules! data_models {
+    (
+        $(#[$doc:meta])*
+        $vis:vis struct $name:ident { $($(#[$model_doc:meta])* $field:ident: $variant:ident($model:ty),)* }
+    ) => {
+        $(#[$doc])*
+        #[derive(Debug)]
+        $vis struct $name {
+            $($(#[$model_doc])* $vis $field: $model,)*
+        }
+
+        /// A read-only request to a data model.
+        #[derive(Clone, Debug, PartialEq)]
+        $vis enum Query {
+            $($(#[$model_doc])* $variant(<$model as synod_replica::model::DataModel>::Query),)*
+            /// Confirms the applied index, without reading anything. As a linearizable read it guarantees
+            /// that later reads of the state include all writes acknowledged before it.
+            Reached,
+        }
+
+        /// Answer to a [`Query`].
+        #[derive(Clone, Debug, PartialEq)]
+        $vis enum Answer {
+            $($(#[$model_doc])* $variant(<$model as synod_replica::model::DataModel>::Answer),)*
+            /// Answer to [`Query::Reached`].
+            Reached,
+        }
+
+        /// Response of a data model to a command.
+        #[derive(Clone, Debug, PartialEq)]
+        $vis enum Response {
+            $($(#[$model_doc])* $variant(<$model as synod_replica::model::DataModel>::Response),)*
+            /// No data model has the command's tag. Nothing was changed.
+            Unknown,
+        }
+
+        const _: () = {
+            use bytes::Bytes;
+            use std::ops::RangeInclusive;
+            use synod_replica::leases::LeaseOwner;
+            use synod_replica::model::{ClusterState, Context, DataModel, ModelError, SharedMap};
+            use $crate::machine::{ENGINE_PREFIX, METADATA_PREFIX};
+            use $crate::registration::are_disjoint;
+
+            assert!(are_disjoint(&[$(<$model>::TAGS),*]), "two data models have the same tag");
+            assert!(
+                are_disjoint(&[METADATA_PREFIX, ENGINE_PREFIX, $(<$model>::PREFIXES),*]),
+                "the prefix of a data model is in use"
+            );
+
+            // Models without queries have uninhabited answers.
+            #[allow(unreachable_code, unreachable_patterns)]
+            impl DataModel for $name {
+                const TAGS: RangeInclusive<u8> = 0..=u8::MAX;
+                const PREFIXES: RangeInclusive<u8> = 0..=u8::MAX;
+
+                type Query = Query;
+                type Answer = Answer;
+                type Response = Response;
+
+                fn open(map: SharedMap) -> Result<Self, ModelError> {
+                    Ok($name { $($field: DataModel::open(map.restrict(<$model>::PREFIXES))?,)* })
+                }
+
+                fn reload(&mut self) -> Result<(), ModelError> {
+                    $(DataModel::reload(&mut self.$field)?;)*
+                    Ok(())
+                }
+
+                fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {
+                    $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
+                        return DataModel::apply(&mut self.$field, context, command).map(Response::$variant);
+                    })*
+                    Ok(Response::Unknown)
+                }
+
+                fn query(&self, query: Query) -> Result<Answer, ModelError> {
+                    match query {
+                        $(Query::$variant(one) => DataModel::query(&self.$field, one).map(Answer::$variant),)*
+                        Query::Reached => Ok(Answer::Reached),
+                    }
+                }
+
+                fn commit(&mut self) -> Result<(), ModelError> {
+                    $(DataModel::commit(&mut self.$field)?;)*
+                    Ok(())
+                }
+
+                fn uncommitted_bytes(&self) -> usize {
+                    [$(DataModel::uncommitted_bytes(&self.$field)),*].into_iter().sum()
+                }
+
+                fn lease_owners(&mut self, visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {
+                    $(DataModel::lease_owners(&mut self.$field, visit);)*
+                }
+
+                fn share(&self, cluster: &mut ClusterState) {
+                    $(DataModel::share(&self.$field, cluster);)*
+                }
+
+                fn is_sweeping(&self) -> bool {
+                    $(DataModel::is_sweeping(&self.$field))||*
+                }
+
+                fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
+                    $(DataModel::sweep_if_idle(&mut self.$field)?;)*
+                    Ok(())
+                }
+
+                fn answer_bytes(answer: &Answer) -> usize {
+                    match answer {
+                        $(Answer::$variant(answer) => <$model as DataModel>::answer_bytes(answer),)*
+                        Answer::Reached => 0,
+                    }
+                }
+
+                fn response_bytes(response: &Response) -> usize {
+                    match response {
+                        $(Response::$variant(response) => <$model as DataModel>::response_bytes(response),)*
+                        Response::Unknown => 0,
+                    }
+                }
+            }
+        };
+    };
+}
+
+pub(crate) use data_models;
+
+/// True if no byte is in two of the ranges.
+pub(crate) const fn are_disjoint(mut ranges: &[RangeInclusive<u8>]) -> bool {
+    while let [first, rest @ ..] = ranges {
+        let mut others = rest;
+        while let [other, more @ ..] = others {
+            if *first.start() <= *other.end() && *other.start() <= *first.end() {
+                return false;
+            }
+            others = more;
+        }
+        ranges = rest;
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_that_share_a_byte_are_not_disjoint() {
+        assert!(are_disjoint(&[4..=6, 0..=3, 7..=7]));
+        assert!(!are_disjoint(&[9..=9, 4..=6, 0..=4]));
+        assert!(!are_disjoint(&[0..=9, 20..=20, 5..=5]));
+    }
+}
