@@ -1,213 +1,226 @@
 //! Client interface of a replica, usable from any thread.
 
-use super::StateMachine;
-use super::service::{Ask, Waiter};
-use bytes::Bytes;
+use crate::observe::{Metrics, Published, Status, Subscription, Watch};
+use crate::service::{Call, Inlet, Operation, Waiter};
+use crate::{Address, Config, InvalidAddress, MemberInfo, RequestError, RequestId, StateMachine};
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
 use synod_protocols::NodeId;
-use synod_protocols::log::{Epoch, MembershipChange, Role};
+use synod_protocols::log::{Epoch, Index, MembershipChange, Role};
+use synod_replica::application::{entry, open_entry};
 use synod_replica::identity::{Admission, MemberRecord};
-use synod_replica::{Change, ClientError, Request};
-use synod_runtime::config::{Config, check_advertised};
-use synod_runtime::runtime::MemberInfo;
-use tokio::sync::{mpsc, oneshot, watch};
+use synod_replica::{Change, Request};
+use synod_runtime::config::check_advertised;
+use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 
 /// Client of a replica. It can be cloned and sent to any thread. After the replica has stopped, all requests
 /// fail.
 ///
 /// Requests are sent immediately, in the order of the calls. Each returns a [`Pending`] result: use `.await`
 /// or [`Pending::wait`].
-pub struct Handle<M: StateMachine> {
-    asks: mpsc::UnboundedSender<Ask<M>>,
+pub struct Handle<M: StateMachine>(Arc<Shared<M>>);
+
+struct Shared<M: StateMachine> {
+    /// Bounded by `permits`.
+    calls: mpsc::UnboundedSender<Call<M>>,
+    /// One permit for each pending request.
+    permits: Arc<Semaphore>,
     status: watch::Receiver<Status>,
-    under_way: Arc<AtomicUsize>,
-    under_way_max: usize,
-    command_bytes_max: usize,
+    applied: Arc<AtomicU64>,
+    /// Weak, so that subscriptions end with the replica.
+    published: broadcast::WeakSender<Published>,
+    request_size_max: u64,
 }
 
-impl<M: StateMachine> Clone for Handle<M> {
-    fn clone(&self) -> Self {
-        Handle {
-            asks: self.asks.clone(),
-            status: self.status.clone(),
-            under_way: Arc::clone(&self.under_way),
-            ..*self
-        }
-    }
-}
-
-impl<M: StateMachine> fmt::Debug for Handle<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Handle").field("status", &*self.status.borrow()).finish_non_exhaustive()
-    }
-}
-
-/// The replica's side of its handles' channels.
-pub(super) struct Inlet<M: StateMachine> {
-    pub(super) asks: mpsc::UnboundedReceiver<Ask<M>>,
-    pub(super) status: watch::Sender<Status>,
-}
-
-pub(super) fn open<M: StateMachine>(config: &Config) -> (Handle<M>, Inlet<M>) {
-    let (ask, asks) = mpsc::unbounded_channel();
-    let nothing = Status { role: Role::Follower, term: Epoch::default(), leader: None };
-    let (tell, status) = watch::channel(nothing);
-    let handle = Handle {
-        asks: ask,
-        status,
-        under_way: Arc::default(),
-        under_way_max: config.requests_max,
-        command_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
+/// Creates the channels between a replica and its handles.
+pub(crate) fn open<M: StateMachine>(config: &Config) -> (Handle<M>, Inlet<M>) {
+    let (calls, incoming) = mpsc::unbounded_channel();
+    let inlet = Inlet {
+        calls: incoming,
+        status: watch::Sender::new(Status { role: Role::Follower, term: Epoch::default(), leader: None }),
+        applied: Arc::default(),
+        published: broadcast::Sender::new(config.subscription_capacity),
     };
-    (handle, Inlet { asks, status: tell })
+    let shared = Shared {
+        calls,
+        permits: Arc::new(Semaphore::new(config.requests_max)),
+        status: inlet.status.subscribe(),
+        applied: Arc::clone(&inlet.applied),
+        published: inlet.published.downgrade(),
+        request_size_max: config.request_size_max,
+    };
+    (Handle(Arc::new(shared)), inlet)
 }
 
-/// Role of a replica, and its current leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Status {
-    /// Role of the replica.
-    pub role: Role,
-    /// Term, or the protocol's equivalent.
-    pub term: Epoch,
-    /// The known leader, which may be this replica.
-    pub leader: Option<NodeId>,
-}
-
+/// Commands and reads.
 impl<M: StateMachine> Handle<M> {
-    /// Proposes a command of at most `Config::request_size_max` bytes. Any member accepts it, and forwards it
-    /// to the leader. The response arrives after a majority has stored the command and this member has
-    /// applied it.
-    pub fn propose(&self, command: impl Into<Bytes>) -> Pending<M::Response> {
-        let command = command.into();
-        if command.len() > self.command_bytes_max {
-            return Pending::refused(RequestError::TooLarge { bytes_max: self.command_bytes_max });
-        }
-        self.ask(Request::Command(command), Waiter::Response)
+    /// Proposes a command. Any member accepts it, and forwards it to the leader. The response arrives after a
+    /// majority has stored the command and this member has applied it.
+    ///
+    /// After some errors the outcome is unknown, and a repetition could apply the command twice.
+    /// [`Handle::propose_once`] is always safe to repeat.
+    pub fn propose(&self, command: &M::Command) -> Pending<M::Response> {
+        self.propose_entry(None, command)
+    }
+
+    /// Creates the id for one command of [`Handle::propose_once`]. This costs as much as a [`Handle::read`].
+    pub fn request_id(&self) -> Pending<RequestId> {
+        self.call(|tell| Operation::Request(Request::Read(None), Waiter::RequestId(tell)))
+    }
+
+    /// Proposes a command like [`Handle::propose`], unless the cluster has applied one with this id. Then
+    /// returns the response to that one, whatever `command` is. After any error, repeat the call with the
+    /// same id, at any member.
+    ///
+    /// The cluster remembers the latest [`REQUESTS_REMEMBERED_MAX`](crate::REQUESTS_REMEMBERED_MAX) ids,
+    /// within [`RESPONSE_BYTES_REMEMBERED_MAX`](crate::RESPONSE_BYTES_REMEMBERED_MAX), also across restarts
+    /// and snapshots. An older id fails with [`RequestError::Expired`], and is never applied a second time.
+    pub fn propose_once(&self, id: RequestId, command: &M::Command) -> Pending<M::Response> {
+        self.propose_entry(Some(id), command)
     }
 
     /// Linearizable read: it sees every command that any member has answered before this call.
     pub fn read(&self, query: M::Query) -> Pending<M::Answer> {
-        self.ask(Request::Read(query), Waiter::Answer)
+        self.call(|tell| Operation::Request(Request::Read(Some(query)), Waiter::Answer(tell)))
     }
 
     /// Local read from this member's own state, which may be stale. It works without a majority.
     pub fn read_local(&self, query: M::Query) -> Pending<M::Answer> {
-        self.ask(Request::LocalRead(query), Waiter::Answer)
+        self.call(|tell| Operation::Request(Request::LocalRead(Some(query)), Waiter::Answer(tell)))
     }
 
+    fn propose_entry(&self, id: Option<RequestId>, command: &M::Command) -> Pending<M::Response> {
+        let (entry, bytes_max) = (entry(id, command), self.0.request_size_max);
+        if entry.len() as u64 > bytes_max {
+            return Pending::refused(RequestError::TooLarge { bytes_max });
+        }
+        // In the log, such a command would stop every replica, also after a restart.
+        if let Err(error) = open_entry::<M::Command>(entry.clone()) {
+            return Pending::refused(RequestError::CommandEncoding(error));
+        }
+        self.call(|tell| Operation::Request(Request::Command(entry), Waiter::Response(tell)))
+    }
+
+    fn call<T>(
+        &self,
+        operation: impl FnOnce(oneshot::Sender<Result<T, RequestError>>) -> Operation<M>,
+    ) -> Pending<T> {
+        let Ok(permit) = Arc::clone(&self.0.permits).try_acquire_owned() else {
+            return Pending::refused(RequestError::Busy);
+        };
+        let (tell, told) = oneshot::channel();
+        // Ignore send errors: the dropped sender makes the request fail with `RequestError::Stopped`.
+        let _ = self.0.calls.send(Call { operation: operation(tell), permit });
+        Pending(told)
+    }
+}
+
+/// Observation.
+impl<M: StateMachine> Handle<M> {
+    /// Returns the replica's current role and leader.
+    pub fn status(&self) -> Status {
+        *self.0.status.borrow()
+    }
+
+    /// Returns a receiver for changes of the replica's role and leader.
+    pub fn watch(&self) -> Watch {
+        Watch(self.0.status.clone())
+    }
+
+    /// Returns the last log index that this replica has applied. It covers every response of this replica.
+    pub fn applied_index(&self) -> Index {
+        Index(self.0.applied.load(Ordering::Acquire))
+    }
+
+    /// Waits until this replica has applied the log up to `index`, at most for [`Config::request_timeout`].
+    /// With another replica's [`Handle::applied_index`], local reads then see everything that it has
+    /// answered.
+    pub fn wait_for_index(&self, index: Index) -> Pending<()> {
+        self.call(|tell| Operation::WaitForIndex(index, tell))
+    }
+
+    /// Subscribes to the commands that this replica applies from now on, whichever member proposed them.
+    pub fn subscribe(&self) -> Subscription<M> {
+        Subscription::new(self.0.published.upgrade().map(|sender| sender.subscribe()))
+    }
+
+    /// Returns the replica's positions and counters.
+    pub fn metrics(&self) -> Pending<Metrics> {
+        self.call(Operation::Metrics)
+    }
+}
+
+/// Membership.
+impl<M: StateMachine> Handle<M> {
     /// Returns the members that this replica knows.
     pub fn members(&self) -> Pending<Vec<MemberInfo>> {
-        self.ask(Request::Members, Waiter::Members)
+        self.call(|tell| Operation::Request(Request::Members, Waiter::Members(tell)))
     }
 
-    /// Adds a member. `addresses` is its address for peers, `host:port`, optionally followed by a comma and
-    /// its address for clients. Start the new member with the returned id,
-    /// [`Builder::joined`](super::Builder::joined) and an empty directory. It becomes a voter automatically
-    /// when it has caught up.
-    pub fn add_member(&self, addresses: &str) -> Pending<MemberInfo> {
-        self.add(addresses, true)
+    /// Adds a member with the addresses of a [`Member`](crate::Member). Start it with an empty directory, and
+    /// with the returned id as its name in [`Config::join`]. It becomes a voter when it has caught up.
+    pub fn add_member(&self, peers: &Address, clients: Option<&Address>) -> Pending<MemberInfo> {
+        self.add(peers, clients, true)
     }
 
     /// Adds a learner, which receives the log without voting. [`Handle::promote`] makes it a voter. Otherwise
     /// the same as [`Handle::add_member`].
-    pub fn add_learner(&self, addresses: &str) -> Pending<MemberInfo> {
-        self.add(addresses, false)
-    }
-
-    fn add(&self, addresses: &str, promote: bool) -> Pending<MemberInfo> {
-        let (peers, clients) = match addresses.split_once(',') {
-            Some((peers, clients)) => (peers, Some(clients)),
-            None => (addresses, None),
-        };
-        if let Some(why) =
-            [Some(peers), clients].into_iter().flatten().find_map(|address| check_advertised(address).err())
-        {
-            return Pending::refused(RequestError::Change(format!(
-                "{addresses:?} is not a valid address: {why}"
-            )));
-        }
-        let record = MemberRecord {
-            name: String::new(),
-            peers: peers.to_owned(),
-            clients: clients.map(str::to_owned),
-            admission: Admission::Address,
-        };
-        // The leader assigns an unused id.
-        let (id, context) = (NodeId(0), record.to_context());
-        self.ask(change(MembershipChange::Add { id, context, promote }), Waiter::Added)
+    pub fn add_learner(&self, peers: &Address, clients: Option<&Address>) -> Pending<MemberInfo> {
+        self.add(peers, clients, false)
     }
 
     /// Makes a learner a voter.
     pub fn promote(&self, member: NodeId) -> Pending<Vec<MemberInfo>> {
-        self.ask(change(MembershipChange::Promote(member)), Waiter::Members)
+        self.change(Change::Members(MembershipChange::Promote(member)))
     }
 
     /// Removes a member. It stops when it learns of its removal. Its data directory cannot be used again.
     pub fn remove_member(&self, member: NodeId) -> Pending<Vec<MemberInfo>> {
-        self.ask(change(MembershipChange::Remove(member)), Waiter::Members)
+        self.change(Change::Members(MembershipChange::Remove(member)))
     }
 
     /// Changes the set of voters in one step. Learners in the new set become voters. Voters that are not in
     /// it are removed.
     pub fn replace_voters(&self, voters: Vec<NodeId>) -> Pending<Vec<MemberInfo>> {
-        self.ask(change(MembershipChange::Replace(voters)), Waiter::Members)
+        self.change(Change::Members(MembershipChange::Replace(voters)))
     }
 
     /// Leadership transfer: makes `to` the leader, or the most suitable member if it is `None`.
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Pending<Vec<MemberInfo>> {
-        self.ask(Request::Change(Change::TransferLeadership(to)), Waiter::Members)
+        self.change(Change::TransferLeadership(to))
     }
 
-    /// Returns the replica's current role and leader.
-    pub fn status(&self) -> Status {
-        *self.status.borrow()
-    }
-
-    /// Returns a receiver for changes of the replica's role and leader.
-    pub fn watch(&self) -> Watch {
-        Watch(self.status.clone())
-    }
-
-    fn ask<T>(
-        &self,
-        request: Request<M::Query>,
-        waiter: impl FnOnce(oneshot::Sender<Result<T, RequestError>>) -> Waiter<M>,
-    ) -> Pending<T> {
-        if self.under_way.load(Ordering::Relaxed) >= self.under_way_max {
-            return Pending::refused(RequestError::Busy);
+    fn add(&self, peers: &Address, clients: Option<&Address>, promote: bool) -> Pending<MemberInfo> {
+        let (peers, clients) = (peers.to_string(), clients.map(Address::to_string));
+        for text in std::iter::once(&peers).chain(&clients) {
+            if let Err(why) = check_advertised(text) {
+                let invalid = InvalidAddress { text: text.clone(), why: why.to_string() };
+                return Pending::refused(RequestError::Address(invalid));
+            }
         }
-        let (tell, told) = oneshot::channel();
-        let counted = Counted::new(&self.under_way);
-        // Ignore send errors: the dropped sender makes the request fail with [`RequestError::Stopped`].
-        let _ = self.asks.send(Ask { request, waiter: waiter(tell), _counted: counted });
-        Pending(told)
+        let record = MemberRecord { name: String::new(), peers, clients, admission: Admission::Address };
+        // The leader assigns an unused id.
+        let add = MembershipChange::Add { id: NodeId(0), context: record.to_context(), promote };
+        self.call(|tell| Operation::Request(Request::Change(Change::Members(add)), Waiter::Added(tell)))
+    }
+
+    fn change(&self, change: Change) -> Pending<Vec<MemberInfo>> {
+        self.call(|tell| Operation::Request(Request::Change(change), Waiter::Members(tell)))
     }
 }
 
-fn change<Q>(change: MembershipChange) -> Request<Q> {
-    Request::Change(Change::Members(change))
-}
-
-/// Counts a pending request until it is dropped.
-pub(super) struct Counted(Arc<AtomicUsize>);
-
-impl Counted {
-    fn new(count: &Arc<AtomicUsize>) -> Counted {
-        count.fetch_add(1, Ordering::Relaxed);
-        Counted(Arc::clone(count))
+impl<M: StateMachine> Clone for Handle<M> {
+    fn clone(&self) -> Self {
+        Handle(Arc::clone(&self.0))
     }
 }
 
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+impl<M: StateMachine> fmt::Debug for Handle<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle").field("status", &self.status()).finish_non_exhaustive()
     }
 }
 
@@ -219,13 +232,7 @@ impl Drop for Counted {
 pub struct Pending<T>(oneshot::Receiver<Result<T, RequestError>>);
 
 impl<T> Pending<T> {
-    fn refused(why: RequestError) -> Self {
-        let (tell, told) = oneshot::channel();
-        let _ = tell.send(Err(why));
-        Pending(told)
-    }
-
-    /// Blocks this thread until the result arrives. This takes at most `Config::request_timeout` once the
+    /// Blocks this thread until the result arrives. This takes at most [`Config::request_timeout`] once the
     /// member has been admitted to its cluster.
     ///
     /// # Errors
@@ -236,6 +243,12 @@ impl<T> Pending<T> {
     pub fn wait(self) -> Result<T, RequestError> {
         self.0.blocking_recv().unwrap_or(Err(RequestError::Stopped))
     }
+
+    fn refused(why: RequestError) -> Self {
+        let (tell, told) = oneshot::channel();
+        let _ = tell.send(Err(why));
+        Pending(told)
+    }
 }
 
 impl<T> Future for Pending<T> {
@@ -243,105 +256,5 @@ impl<T> Future for Pending<T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(cx).map(|told| told.unwrap_or(Err(RequestError::Stopped)))
-    }
-}
-
-/// Receives changes of a replica's role and leader. If several changes follow quickly, only the last may be
-/// seen.
-#[derive(Clone, Debug)]
-pub struct Watch(watch::Receiver<Status>);
-
-impl Watch {
-    /// Waits for the next change. Returns `None` once the replica has stopped.
-    pub async fn changed(&mut self) -> Option<Status> {
-        self.0.changed().await.ok()?;
-        Some(*self.0.borrow_and_update())
-    }
-
-    /// Blocks this thread until `is` returns true, which may already be the case. Returns `None` after the
-    /// time `at_most`, or if the replica has stopped.
-    ///
-    /// # Panics
-    /// Panics inside an asynchronous runtime. Use [`Watch::changed`] there.
-    pub fn wait(&mut self, at_most: Duration, is: impl FnMut(&Status) -> bool) -> Option<Status> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().ok()?;
-        runtime.block_on(async {
-            let reached = tokio::time::timeout(at_most, self.0.wait_for(is)).await;
-            reached.ok()?.ok().map(|status| *status)
-        })
-    }
-}
-
-/// Reason why a request failed. The message says what to do.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RequestError {
-    /// Not executed: no leader is known or reachable.
-    #[error(
-        "not executed: no leader is known. Try again. If this lasts, check that a majority of the members \
-         run and can reach each other"
-    )]
-    NoLeader,
-    /// Not executed: too many requests are pending.
-    #[error(
-        "not executed: too many requests are pending. Wait for results before sending more, or raise \
-         requests_max and request_buffer"
-    )]
-    Busy,
-    /// Not executed: the disk of this member or of the leader is full.
-    #[error("not executed: the disk of this member or of the leader is full. Free some space, and try again")]
-    DiskFull,
-    /// Not executed: this member's log is damaged, so it no longer takes part.
-    #[error(
-        "not executed: this member's log is damaged. Use another member. Replace this one: add a new member, \
-         then remove this one"
-    )]
-    Damaged,
-    /// Not executed: the command is too large.
-    #[error(
-        "not executed: the command is larger than {bytes_max} bytes. Split it, or raise request_size_max on \
-         all members"
-    )]
-    TooLarge {
-        /// Maximum size of a command, in bytes.
-        bytes_max: usize,
-    },
-    /// The request timed out. Reads have no effect. **A command or membership change may still take effect,
-    /// now or later**.
-    #[error(
-        "no response in time: a command may or may not take effect. Read the state before repeating it, or \
-         make commands safe to repeat"
-    )]
-    TimedOut,
-    /// Not executed: the consensus protocol does not support it.
-    #[error("not executed: the consensus protocol of this cluster does not support this request")]
-    Unsupported,
-    /// The membership change was refused, for this reason.
-    #[error("the membership was not changed: {0}")]
-    Change(String),
-    /// The member has stopped. Earlier requests **may or may not take effect**.
-    /// [`Replica::wait`](super::Replica::wait) returns the reason for the stop.
-    #[error("this member has stopped: the request may or may not take effect. Use another member")]
-    Stopped,
-}
-
-impl RequestError {
-    /// True if the command or change certainly has no effect, now or later. It is then safe to repeat it.
-    pub fn is_surely_not_done(&self) -> bool {
-        !matches!(self, RequestError::TimedOut | RequestError::Stopped)
-    }
-
-    /// Converts an error of the node.
-    pub(super) fn of(error: ClientError, command_bytes_max: usize) -> RequestError {
-        match error {
-            ClientError::NoLeader => RequestError::NoLeader,
-            ClientError::Busy => RequestError::Busy,
-            ClientError::DiskFull => RequestError::DiskFull,
-            ClientError::Damaged => RequestError::Damaged,
-            ClientError::TooLarge => RequestError::TooLarge { bytes_max: command_bytes_max },
-            ClientError::Timeout => RequestError::TimedOut,
-            ClientError::Unsupported => RequestError::Unsupported,
-            ClientError::Change(why) => RequestError::Change(why.to_string()),
-        }
     }
 }

@@ -1,127 +1,163 @@
-//! [`Service`] implementation for a program's own state machine, with the program's threads as clients.
+//! The runtime's [`Service`] for a program's state machine, with the program's threads as clients.
 
-use super::StateMachine;
-use super::handle::{Counted, Inlet, RequestError, Status};
-use super::machine::InMemory;
+use crate::machine::Machine;
+use crate::observe::{Metrics, Published, Status};
+use crate::{Config, RequestError, RequestId, StateMachine};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use synod_protocols::log::{Epoch, Member as LogMember, MembershipChange, Role, Ticket};
-use synod_protocols::{NodeId, Time};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use synod_protocols::log::{Epoch, Index, MembershipChange, Role, Ticket};
+use synod_protocols::{NodeId, Time, Wire};
+use synod_replica::application::Execution;
 use synod_replica::identity::MemberRecord;
 use synod_replica::{Change, Outcome, Reply, Request};
-use synod_runtime::Error;
-use synod_runtime::config::{Config, Settings};
-use synod_runtime::runtime::{Core, Listener, MemberInfo, Persisted, Runtime, Service};
+use synod_runtime::config::Settings;
+use synod_runtime::runtime::{Core, Listener, MemberInfo, NotReached, Persisted, Runtime, Service};
 use synod_runtime::task::spawn_local;
+use synod_runtime::{Error, keys};
 use synod_storage::Directory;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, broadcast, oneshot, watch};
 
-/// A request to the member.
-pub(super) struct Ask<M: StateMachine> {
-    pub(super) request: Request<M::Query>,
-    pub(super) waiter: Waiter<M>,
-    pub(super) _counted: Counted,
-}
-
+/// Sender of a result. Its errors are ignored: the caller has stopped waiting. Dropping it reports a stop.
 type Tell<T> = oneshot::Sender<Result<T, RequestError>>;
 
-/// Receiver of a result, by type of the request.
-pub(super) enum Waiter<M: StateMachine> {
+/// A call of a handle. It counts as pending until the permit is dropped.
+pub(crate) struct Call<M: StateMachine> {
+    pub(crate) operation: Operation<M>,
+    pub(crate) permit: OwnedSemaphorePermit,
+}
+
+pub(crate) enum Operation<M: StateMachine> {
+    /// A request to the replica. A read without a query only finds the applied index.
+    Request(Request<Option<M::Query>>, Waiter<M>),
+    WaitForIndex(Index, Tell<()>),
+    Metrics(Tell<Metrics>),
+}
+
+/// Receiver of a request's outcome.
+pub(crate) enum Waiter<M: StateMachine> {
     Response(Tell<M::Response>),
     Answer(Tell<M::Answer>),
+    RequestId(Tell<RequestId>),
     Members(Tell<Vec<MemberInfo>>),
     Added(Tell<MemberInfo>),
 }
 
-/// The service: the state machine until the member has started, and the pending requests.
-pub(super) struct Waiting<M: StateMachine> {
-    machine: Option<M>,
+/// The replica's side of its handles' channels.
+pub(crate) struct Inlet<M: StateMachine> {
+    pub(crate) calls: UnboundedReceiver<Call<M>>,
+    pub(crate) status: watch::Sender<Status>,
+    pub(crate) applied: Arc<AtomicU64>,
+    pub(crate) published: broadcast::Sender<Published>,
+}
+
+pub(crate) struct EmbeddedService<M: StateMachine> {
+    /// The parts of the state machine, until the member has started.
+    initial: Option<(M, broadcast::Sender<Published>)>,
     status: watch::Sender<Status>,
-    waiting: HashMap<Ticket, (Waiter<M>, Counted)>,
+    applied: Arc<AtomicU64>,
+    waiting: HashMap<Ticket, (Waiter<M>, OwnedSemaphorePermit)>,
 }
 
-impl<M: StateMachine> Waiting<M> {
-    /// Creates the service and its entry point.
-    pub(super) fn new(machine: M, Inlet { asks, status }: Inlet<M>) -> (Self, Asks<M>) {
-        (Waiting { machine: Some(machine), status, waiting: HashMap::new() }, Asks(asks))
+/// Entry point for calls from the program's threads.
+pub(crate) struct Calls<M: StateMachine>(UnboundedReceiver<Call<M>>);
+
+impl<M: StateMachine> EmbeddedService<M> {
+    pub(crate) fn new(machine: M, Inlet { calls, status, applied, published }: Inlet<M>) -> (Self, Calls<M>) {
+        let initial = Some((machine, published));
+        (EmbeddedService { initial, status, applied, waiting: HashMap::new() }, Calls(calls))
     }
 }
 
-/// Entry point for requests from the program's threads.
-pub(super) struct Asks<M: StateMachine>(UnboundedReceiver<Ask<M>>);
+impl<M: StateMachine> Listener<EmbeddedService<M>> for Calls<M> {
+    type Open = Self;
 
-impl<M: StateMachine> Listener<Waiting<M>> for Asks<M> {
-    type Open = UnboundedReceiver<Ask<M>>;
-
-    async fn open(self, _config: &Config) -> Result<(Self::Open, Option<SocketAddr>), Error> {
-        Ok((self.0, None))
+    async fn open(self, _config: &Config) -> Result<(Self, Option<SocketAddr>), Error> {
+        Ok((self, None))
     }
 
-    fn serve(member: &Rc<Runtime<Waiting<M>>>, mut asks: Self::Open) {
+    fn serve(member: &Rc<Runtime<EmbeddedService<M>>>, Calls(mut calls): Self) {
         let member = Rc::clone(member);
         spawn_local(async move {
-            while let Some(ask) = asks.recv().await {
-                take(&member, ask);
+            while let Some(call) = calls.recv().await {
+                on_call(&member, call);
             }
         });
     }
 }
 
-impl<M: StateMachine> Service for Waiting<M> {
+impl<M: StateMachine> Service for EmbeddedService<M> {
     type Config = Config;
-    type Machine = InMemory<M>;
+    type Machine = Machine<M>;
 
     fn machine(
         &mut self,
-        _config: &Settings,
+        _config: &Settings<Config>,
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
-    ) -> Result<InMemory<M>, Error> {
-        let machine = self.machine.take().expect("a member has one state");
-        let tell = move |ticket, result| {
-            // Ignore send errors: the member has stopped.
-            let _ = persisted.send((ticket, result));
-        };
-        InMemory::open(&directory.state(), machine, tell).map_err(|why| Error::of_state(directory, why))
+    ) -> Result<Machine<M>, Error> {
+        let (machine, published) = self.initial.take().expect("a member has one state");
+        // Ignore send errors: the member has stopped.
+        let tell = move |ticket, result| drop(persisted.send((ticket, result)));
+        Machine::open(&directory.state(), machine, published, tell)
+            .map_err(|error| Error::of_state(directory, error.to_string()))
     }
 
-    /// Returns the configured address, for the program's own use.
     fn clients_at(config: &Config) -> Option<String> {
-        config.me()?.clients.clone()
+        let me = config.members.iter().chain(&config.join).find(|member| member.name == config.name)?;
+        me.clients.as_ref().map(ToString::to_string)
     }
 
-    fn answer(member: &Runtime<Self>, core: &Core<Self>, replies: Vec<Reply<InMemory<M>>>) {
-        let bytes_max = usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX);
+    fn answer(member: &Runtime<Self>, core: &Core<Self>, replies: Vec<Reply<Machine<M>>>) {
         let waiting = &mut member.service_mut().waiting;
         for reply in replies {
-            let Some((waiter, _counted)) = waiting.remove(&reply.ticket) else { continue };
-            let infos = |members: &[LogMember]| member.describe_members(core, members);
-            // Ignore send errors: the caller has stopped waiting.
+            let Some((waiter, permit)) = waiting.remove(&reply.ticket) else { continue };
+            // First, so that the caller can send its next request.
+            drop(permit);
             match (waiter, reply.outcome) {
-                (Waiter::Response(tell), Outcome::Applied { response, .. }) => drop(tell.send(Ok(response))),
-                (Waiter::Answer(tell), Outcome::Answered { answer, .. }) => drop(tell.send(Ok(answer))),
+                (Waiter::Response(tell), Outcome::Applied { response, .. }) => {
+                    drop(tell.send(response_of(response)));
+                }
+                (Waiter::Answer(tell), Outcome::Answered { answer: Some(answer), .. }) => {
+                    drop(tell.send(Ok(answer)))
+                }
+                (Waiter::RequestId(tell), Outcome::Answered { index, .. }) => {
+                    let random = keys::random().map_err(|_| RequestError::NoRandomNumbers);
+                    drop(tell.send(random.map(|random| RequestId::new(index, random))));
+                }
                 (Waiter::Members(tell), Outcome::Changed { members, .. }) => {
-                    drop(tell.send(Ok(infos(&members))))
+                    drop(tell.send(Ok(member.describe_members(core, &members))));
                 }
                 (Waiter::Added(tell), Outcome::Changed { added, members }) => {
-                    if let Some(info) = infos(&members).into_iter().find(|info| info.id == added) {
-                        let _ = tell.send(Ok(info));
-                    }
+                    let info =
+                        member.describe_members(core, &members).into_iter().find(|info| info.id == added);
+                    // It is missing only if another change has removed it already.
+                    drop(tell.send(info.ok_or(RequestError::TimedOut)));
                 }
-                (waiter, Outcome::Failed(error)) => waiter.refuse(RequestError::of(error, bytes_max)),
-                _ => unreachable!("a question is answered in kind"),
+                (waiter, Outcome::Failed(error)) => {
+                    waiter.refuse(RequestError::of(error, member.config.request_size_max));
+                }
+                _ => unreachable!("an outcome has the kind of its request"),
             }
         }
+    }
+
+    /// Publishes the applied index, before the responses of this turn leave.
+    fn turned(member: &Rc<Runtime<Self>>, core: &mut Core<Self>, _now: Time) -> Result<(), Error> {
+        member.service().applied.store(core.status().applied.0, Ordering::Release);
+        Ok(())
     }
 
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    /// Does nothing: the node itself fails requests after the configured timeout.
+    /// Does nothing: the replica itself fails requests after the configured timeout.
     fn expire(&mut self, _now: Time) {}
 
     fn on_role(&mut self, role: Role, term: Epoch, leader: Option<NodeId>) {
@@ -129,7 +165,7 @@ impl<M: StateMachine> Service for Waiting<M> {
     }
 
     fn stop(&mut self) {
-        self.waiting.drain().for_each(|(_, (waiter, _))| waiter.refuse(RequestError::Stopped));
+        self.waiting.clear();
     }
 
     fn label(_command: Bytes) -> Option<String> {
@@ -137,19 +173,67 @@ impl<M: StateMachine> Service for Waiting<M> {
     }
 }
 
-/// Passes a request to the member. Refuses to add a member with an address that is already used.
-fn take<M: StateMachine>(member: &Rc<Runtime<Waiting<M>>>, ask: Ask<M>) {
-    if let Request::Change(Change::Members(MembershipChange::Add { context, .. })) = &ask.request {
-        let asked = MemberRecord::from_context(context).map(|record| record.peers);
-        let present = member.member_infos();
-        let twin = present.iter().find(|info| info.peers == asked);
-        if let Some(twin) = twin {
-            let why = format!("{} already uses this address", twin.id);
-            return ask.waiter.refuse(RequestError::Change(why));
+fn on_call<M: StateMachine>(member: &Rc<Runtime<EmbeddedService<M>>>, Call { operation, permit }: Call<M>) {
+    match operation {
+        Operation::Request(request, waiter) => match owner_of_address(member, &request) {
+            Some(owner) => waiter.refuse(RequestError::AddressInUse(owner)),
+            None => {
+                let ticket = member.submit(request);
+                member.service_mut().waiting.insert(ticket, (waiter, permit));
+            }
+        },
+        Operation::WaitForIndex(index, tell) => {
+            let member = Rc::clone(member);
+            spawn_local(async move {
+                let reached = member.wait_for_index(index, member.config.request_timeout).await;
+                drop(permit);
+                drop(tell.send(reached.map_err(|why| match why {
+                    NotReached::Late => RequestError::TimedOut,
+                    NotReached::Busy => RequestError::Busy,
+                })));
+            });
         }
+        Operation::Metrics(tell) => drop(tell.send(Ok(metrics(member)))),
     }
-    let ticket = member.submit(ask.request);
-    member.service_mut().waiting.insert(ticket, (ask.waiter, ask._counted));
+}
+
+/// If the request adds a member, returns the present member with the same address.
+fn owner_of_address<M: StateMachine>(
+    member: &Runtime<EmbeddedService<M>>,
+    request: &Request<Option<M::Query>>,
+) -> Option<NodeId> {
+    let Request::Change(Change::Members(MembershipChange::Add { context, .. })) = request else {
+        return None;
+    };
+    let address = MemberRecord::from_context(context).map(|record| record.peers);
+    member.member_infos().iter().find(|info| info.peers == address).map(|info| info.id)
+}
+
+fn response_of<R: Wire>(execution: Execution<R>) -> Result<R, RequestError> {
+    match execution {
+        Execution::Applied(response) => Ok(response),
+        Execution::Repeated(response) => R::from_bytes(response).map_err(RequestError::ResponseEncoding),
+        Execution::Expired => Err(RequestError::Expired),
+    }
+}
+
+fn metrics<M: StateMachine>(member: &Runtime<EmbeddedService<M>>) -> Metrics {
+    let (status, state, counters) = (member.status(), member.state(), &member.counters);
+    Metrics {
+        status: Status { role: status.log.role, term: status.log.epoch, leader: status.log.leader },
+        last_index: status.log.last,
+        committed_index: status.log.committed,
+        applied_index: status.applied,
+        compacted_index: status.log.base,
+        requests_pending: status.requests,
+        requests_remembered: state.requests_remembered(),
+        leader_changes: counters.leader_changes.get(),
+        log_syncs: status.syncs,
+        log_bytes_written: status.bytes_written,
+        log_sync_time_max: Duration::from_micros(counters.disk_micros_max.get()),
+        step_time_max: Duration::from_micros(counters.turn_micros_max.get()),
+        snapshot_bytes: state.snapshot_bytes(),
+    }
 }
 
 impl<M: StateMachine> Waiter<M> {
@@ -157,6 +241,7 @@ impl<M: StateMachine> Waiter<M> {
         match self {
             Waiter::Response(tell) => drop(tell.send(Err(why))),
             Waiter::Answer(tell) => drop(tell.send(Err(why))),
+            Waiter::RequestId(tell) => drop(tell.send(Err(why))),
             Waiter::Members(tell) => drop(tell.send(Err(why))),
             Waiter::Added(tell) => drop(tell.send(Err(why))),
         }

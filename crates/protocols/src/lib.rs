@@ -20,7 +20,6 @@
 //! |---|---|
 //! | [`contract`] | [`Process`], [`Input`], [`Effects`], [`Recovery`]: the interface to hosts |
 //! | [`release`], [`memory_host`] | the durability rule for hosts, and a host whose disk is in memory |
-//! | [`state_machine`] | the interface to a program's own state machine |
 //! | [`log`] | requests and events of a replicated log, shared by the consensus protocols |
 //! | [`wire`] | bounded binary encoding of messages and records |
 //! | [`types`], [`ballot`], [`rng`], [`fingerprint`] | ids and time, ballots, the seeded random number generator, state digests |
@@ -67,7 +66,6 @@ pub mod reading;
 pub mod release;
 pub mod rng;
 pub mod saga;
-pub mod state_machine;
 pub mod tail;
 pub mod types;
 pub mod viewstamped;

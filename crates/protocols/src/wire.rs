@@ -296,6 +296,34 @@ impl<T: Wire> Wire for Option<T> {
     }
 }
 
+impl<T: Wire, E: Wire> Wire for Result<T, E> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.is_ok().encode(out);
+        match self {
+            Ok(value) => value.encode(out),
+            Err(error) => error.encode(out),
+        }
+    }
+
+    fn decode(input: &mut Reader) -> Result<Result<T, E>, DecodeError> {
+        Ok(if input.flag("success")? { Ok(T::decode(input)?) } else { Err(E::decode(input)?) })
+    }
+}
+
+/// One byte, like every other value at least: [`Reader::count`] relies on that.
+impl Wire for () {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(0);
+    }
+
+    fn decode(input: &mut Reader) -> Result<(), DecodeError> {
+        match input.byte("unit")? {
+            0 => Ok(()),
+            other => Err(DecodeError::Invalid { what: "unit", value: u64::from(other) }),
+        }
+    }
+}
+
 impl<T: Wire> Wire for Vec<T> {
     fn encode(&self, out: &mut Vec<u8>) {
         put_list(out, self, |item, out| item.encode(out));

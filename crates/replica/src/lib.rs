@@ -29,6 +29,7 @@
 //! The replica knows no data model. [`model`] is the interface of those that keep their state in a [`map`].
 
 mod any_log;
+pub mod application;
 mod asks;
 mod changes;
 pub mod dedup;

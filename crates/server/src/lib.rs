@@ -4,7 +4,6 @@ mod audit;
 mod config;
 #[doc(hidden)]
 pub mod decoders;
-mod embed;
 mod etcd;
 mod http;
 mod listener;
@@ -17,9 +16,6 @@ mod transport;
 
 pub use audit::AUDIT_TARGET;
 pub use config::{CompactionMode, Config, parse_duration, parse_size};
-pub use embed::{
-    Builder, Handle, Pending, Replica, RequestError, SNAPSHOT_BYTES_MAX, StateMachine, Status, Watch,
-};
 pub use etcd::{
     Access, PERMISSIONS, Remains, Restored, RestoredEtcd, RevisionBump, SnapshotInfo, basic_authorization,
     recover, restore_etcd_snapshot, restore_snapshot, verify_snapshot,

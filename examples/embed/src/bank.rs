@@ -4,7 +4,9 @@
 //! there is no clock, and every replica refuses an invalid command in the same way.
 
 use std::collections::BTreeMap;
-use synod_server::{Index, StateMachine};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::str::FromStr;
+use synod_embed::{Index, StateMachine, wire_format};
 
 /// State of the bank.
 #[derive(Debug, Default, PartialEq)]
@@ -13,6 +15,26 @@ pub struct Bank {
     /// Number of deposits so far.
     deposits: u64,
 }
+
+/// Commands, which change the state.
+#[derive(Clone, Debug)]
+pub enum Command {
+    Deposit { to: String, amount: u64 },
+    Transfer { from: String, to: String, amount: u64 },
+}
+
+/// Reason why a command has changed nothing.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Refusal {
+    /// The account has only this balance.
+    Overdraft { balance: u64 },
+    /// The sum of all balances would overflow.
+    TooMuchMoney,
+}
+
+// The encodings in the log and in snapshots. A number must never get another meaning.
+wire_format!(enum Command { 1 => Deposit { to, amount }, 2 => Transfer { from, to, amount } });
+wire_format!(enum Refusal { 1 => Overdraft { balance }, 2 => TooMuchMoney });
 
 /// Queries, which do not change the state.
 #[derive(Clone, Debug)]
@@ -31,55 +53,52 @@ pub enum Answer {
 }
 
 impl StateMachine for Bank {
-    /// New balance of the account, or the reason why the command was refused.
-    type Response = Result<u64, String>;
+    type Command = Command;
+    /// New balance of the first account in the command.
+    type Response = Result<u64, Refusal>;
     type Query = Query;
     type Answer = Answer;
 
-    /// Applies a command, which is text: `deposit ACCOUNT AMOUNT` or `transfer FROM TO AMOUNT`.
-    fn apply(&mut self, _index: Index, command: &[u8]) -> Self::Response {
-        let text = std::str::from_utf8(command).map_err(|_| "a command is text")?;
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let amount = |word: &str| word.parse::<u64>().map_err(|_| format!("{word:?} is no amount"));
-        match words[..] {
-            ["deposit", to, money] => {
-                let balance = self.add(to, amount(money)?)?;
+    fn apply(&mut self, _index: Index, command: Command) -> Result<u64, Refusal> {
+        match command {
+            Command::Deposit { to, amount } => {
+                self.total().checked_add(amount).ok_or(Refusal::TooMuchMoney)?;
                 self.deposits += 1;
-                Ok(balance)
+                *self.accounts.entry(to.clone()).or_default() += amount;
+                Ok(self.balance(&to))
             }
-            ["transfer", from, to, money] => {
-                let money = amount(money)?;
-                let left =
-                    self.balance(from).checked_sub(money).ok_or(format!("{from} has less than that"))?;
-                self.accounts.insert(from.to_owned(), left);
-                self.add(to, money).inspect_err(|_| {
-                    self.accounts.insert(from.to_owned(), left + money);
-                })?;
-                Ok(self.balance(from))
+            Command::Transfer { from, to, amount } => {
+                let balance = self.balance(&from);
+                let left = balance.checked_sub(amount).ok_or(Refusal::Overdraft { balance })?;
+                self.accounts.insert(from.clone(), left);
+                *self.accounts.entry(to).or_default() += amount;
+                Ok(self.balance(&from))
             }
-            _ => Err("commands are: deposit ACCOUNT AMOUNT, transfer FROM TO AMOUNT".to_owned()),
         }
     }
 
     fn query(&self, query: &Query) -> Answer {
         match query {
             Query::Balance(account) => Answer::Balance(self.balance(account)),
-            Query::Total => Answer::Total { money: self.accounts.values().sum(), deposits: self.deposits },
+            Query::Total => Answer::Total { money: self.total(), deposits: self.deposits },
         }
     }
 
-    /// One line with the number of deposits, then one line per account.
-    fn snapshot(&self) -> Vec<u8> {
-        let lines = self.accounts.iter().map(|(name, money)| format!("{money} {name}\n"));
-        format!("{}\n", self.deposits)
-            .into_bytes()
-            .into_iter()
-            .chain(lines.flat_map(String::into_bytes))
-            .collect()
+    /// One line with the number of deposits, then one line per account. Names contain no white space.
+    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{} deposits", self.deposits)?;
+        self.accounts.iter().try_for_each(|(name, money)| writeln!(out, "{money} {name}"))
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        *self = Bank::read(snapshot).ok_or("these are not the lines of a bank")?;
+    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "these are not the lines of a bank");
+        let mut lines = BufReader::new(input).lines().map(|line| -> io::Result<(String, u64)> {
+            let line = line?;
+            let (number, name) = line.split_once(' ').ok_or_else(invalid)?;
+            Ok((name.to_owned(), number.parse().map_err(|_| invalid())?))
+        });
+        let (_, deposits) = lines.next().ok_or_else(invalid)??;
+        *self = Bank { accounts: lines.collect::<io::Result<_>>()?, deposits };
         Ok(())
     }
 }
@@ -89,23 +108,25 @@ impl Bank {
         self.accounts.get(account).copied().unwrap_or(0)
     }
 
-    fn add(&mut self, account: &str, money: u64) -> Result<u64, String> {
-        // Keeps the sum of all accounts within `u64`.
-        let total: u64 = self.accounts.values().sum();
-        total.checked_add(money).ok_or("there is not that much money")?;
-        let balance = self.accounts.entry(account.to_owned()).or_default();
-        *balance += money;
-        Ok(*balance)
+    fn total(&self) -> u64 {
+        self.accounts.values().sum()
     }
+}
 
-    fn read(snapshot: &[u8]) -> Option<Bank> {
-        let mut lines = std::str::from_utf8(snapshot).ok()?.lines();
-        let deposits = lines.next()?.parse().ok()?;
-        let account = |line: &str| {
-            let (money, name) = line.split_once(' ')?;
-            Some((name.to_owned(), money.parse().ok()?))
-        };
-        Some(Bank { accounts: lines.map(account).collect::<Option<_>>()?, deposits })
+impl FromStr for Command {
+    type Err = &'static str;
+
+    fn from_str(line: &str) -> Result<Command, &'static str> {
+        const USAGE: &str = "commands are: deposit ACCOUNT AMOUNT, transfer FROM TO AMOUNT";
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let amount = words.last().and_then(|word| word.parse().ok()).ok_or(USAGE)?;
+        match words[..] {
+            ["deposit", to, _] => Ok(Command::Deposit { to: to.to_owned(), amount }),
+            ["transfer", from, to, _] => {
+                Ok(Command::Transfer { from: from.to_owned(), to: to.to_owned(), amount })
+            }
+            _ => Err(USAGE),
+        }
     }
 }
 
@@ -113,34 +134,28 @@ impl Bank {
 mod tests {
     use super::*;
 
-    fn bank(commands: &[&str]) -> Bank {
-        let mut bank = Bank::default();
-        for (index, command) in (1..).zip(commands) {
-            bank.apply(Index(index), command.as_bytes()).expect(command);
-        }
-        bank
+    fn apply(bank: &mut Bank, line: &str) -> Result<u64, Refusal> {
+        bank.apply(Index(1), line.parse().expect("a command"))
     }
 
     #[test]
     fn money_is_neither_made_nor_lost() {
-        let mut bank = bank(&["deposit ann 100", "transfer ann bob 30"]);
-        assert_eq!((bank.balance("ann"), bank.balance("bob")), (70, 30));
-        for command in
-            ["transfer bob ann 31", "transfer bob ann -1", "deposit ann 18446744073709551615", "steal"]
-        {
-            assert!(bank.apply(Index(9), command.as_bytes()).is_err(), "{command}");
-        }
+        let mut bank = Bank::default();
+        assert_eq!(apply(&mut bank, "deposit ann 100"), Ok(100));
+        assert_eq!(apply(&mut bank, "transfer ann bob 30"), Ok(70));
+        assert_eq!(apply(&mut bank, "transfer bob ann 31"), Err(Refusal::Overdraft { balance: 30 }));
+        assert_eq!(apply(&mut bank, "deposit ann 18446744073709551615"), Err(Refusal::TooMuchMoney));
+        assert_eq!(apply(&mut bank, "transfer ann ann 5"), Ok(70), "to oneself");
         assert_eq!(bank.query(&Query::Total), Answer::Total { money: 100, deposits: 1 });
-        assert_eq!(bank.apply(Index(9), b"transfer ann ann 5"), Ok(70), "to oneself");
     }
 
     #[test]
     fn a_snapshot_restores_the_same_bank_and_nothing_else_does() {
-        let bank = bank(&["deposit ann 100", "deposit bob 5"]);
-        let mut other = Bank::default();
-        assert_eq!(other.restore(&bank.snapshot()), Ok(()));
+        let (mut bank, mut other, mut snapshot) = (Bank::default(), Bank::default(), Vec::new());
+        apply(&mut bank, "deposit ann 100").expect("accepted");
+        bank.snapshot(&mut snapshot).expect("written");
+        other.restore(&mut &snapshot[..]).expect("restored");
         assert_eq!(other, bank);
-        assert!(other.restore(b"100\nann").is_err());
-        assert_eq!(other, bank, "what cannot be restored changes nothing");
+        assert!(other.restore(&mut &b"1 deposits\nann"[..]).is_err());
     }
 }

@@ -26,46 +26,28 @@ fn show(directory: &Path) -> Result<(), Box<dyn Error>> {
     let mut bank = Processes::start(directory)?;
     println!("three members run, and {} leads", name(bank.leader()?));
 
-    let mut made = Deposits::default();
-    bank.pay_in(DEPOSITS / 2, &mut made)?;
+    bank.pay_in(DEPOSITS / 2)?;
     let victim = bank.leader()?;
+    let unanswered = bank.new_deposit(victim)?;
+    writeln!(bank.running[victim].as_mut().ok_or("it does not run")?.input, "{unanswered}")?;
     bank.kill(victim)?;
-    println!("{} deposits were answered; killed {} with SIGKILL", made.answered, name(victim));
-    bank.pay_in(DEPOSITS / 2, &mut made)?;
-    println!("{} deposits were answered; {} leads now", made.answered, name(bank.leader()?));
+    println!("{} deposits were answered; killed {} with SIGKILL during the next", DEPOSITS / 2, name(victim));
+    bank.surely((victim + 1) % 3, &unanswered)?;
+    println!("repeated that deposit at {}, with the same request id", name((victim + 1) % 3));
+    bank.pay_in(DEPOSITS / 2 - 1)?;
+    println!("{DEPOSITS} deposits were answered; {} leads now", name(bank.leader()?));
 
     bank.up(victim)?;
     println!("started {} again, with its directory", name(victim));
     for member in 0..3 {
         let total = bank.surely(member, "total")?;
         println!("{} says: {total}", name(member));
-        made.check(&total)?;
+        if total != format!("{DEPOSITS} from {DEPOSITS} deposits") {
+            return Err(format!("{DEPOSITS} deposits of 1 were made, but the bank has {total}").into());
+        }
     }
     println!("nothing that was answered is lost, and nothing was done twice");
     Ok(())
-}
-
-/// Deposits, as the client knows them.
-#[derive(Default)]
-struct Deposits {
-    answered: u64,
-    /// Deposits whose outcome the client does not know.
-    unknown: u64,
-}
-
-impl Deposits {
-    /// Compares with a member's answer, such as `300 from 300 deposits`. Every deposit has the amount 1.
-    fn check(&self, said: &str) -> Result<(), Box<dyn Error>> {
-        let mut numbers = said.split_whitespace().filter_map(|word| word.parse::<u64>().ok());
-        let (money, deposits) = numbers.next().zip(numbers.next()).ok_or("no total was told")?;
-        let possible = self.answered..=self.answered + self.unknown;
-        if money != deposits || !possible.contains(&deposits) {
-            return Err(
-                format!("{} were answered and {} unknown, but: {said}", self.answered, self.unknown).into()
-            );
-        }
-        Ok(())
-    }
 }
 
 /// The members' processes.
@@ -83,7 +65,7 @@ struct Process {
 
 impl Processes {
     fn start(directory: &Path) -> Result<Processes, Box<dyn Error>> {
-        let addresses = synod_server::local_addresses(3)?;
+        let addresses = synod_embed::local_addresses(3)?;
         let members = addresses.iter().enumerate().map(|(i, at)| format!("{}={at}", name(i))).collect();
         let directories = (0..3).map(|i| directory.join(name(i))).collect();
         let mut bank = Processes { members, directories, running: (0..3).map(|_| None).collect() };
@@ -159,19 +141,17 @@ impl Processes {
         Err("the members do not agree on a leader".into())
     }
 
-    /// Makes this number of deposits of 1, through the running members in turn.
-    fn pay_in(&mut self, deposits: u64, made: &mut Deposits) -> Result<(), Box<dyn Error>> {
-        let (begun, before) = (Instant::now(), made.answered);
-        let mut turns = (0..3).cycle();
-        while made.answered < before + deposits {
-            let i = turns.find(|i| self.running[*i].is_some()).ok_or("nobody runs")?;
-            match self.ask(i, "deposit savings 1")? {
-                said if said.starts_with("ok ") => made.answered += 1,
-                // The deposit may have been made. Repeating it could make it twice.
-                said if said.starts_with("unknown ") => made.unknown += 1,
-                said if begun.elapsed() > TIMEOUT => return Err(said.into()),
-                _ => sleep(Duration::from_millis(20)),
-            }
+    /// Returns the line for a deposit of 1, with a new request id from the member `i`.
+    fn new_deposit(&mut self, i: usize) -> Result<String, Box<dyn Error>> {
+        Ok(format!("once {} deposit savings 1", self.surely(i, "id")?))
+    }
+
+    /// Makes this number of deposits, through the running members in turn.
+    fn pay_in(&mut self, deposits: u64) -> Result<(), Box<dyn Error>> {
+        let running: Vec<usize> = (0..3).filter(|i| self.running[*i].is_some()).collect();
+        for (_, &i) in (0..deposits).zip(running.iter().cycle()) {
+            let deposit = self.new_deposit(i)?;
+            self.surely(i, &deposit)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A bank that is replicated in its own process, with `synod-server` as a library. See `README.md`.
+//! A bank that is replicated in its own process, with `synod-embed` as a library. See `README.md`.
 
 mod bank;
 mod demo;

@@ -1,22 +1,26 @@
 //! One replica of the bank, controlled by lines on standard input.
 
-use crate::bank::{Answer, Bank, Query};
+use crate::bank::{Answer, Bank, Query, Refusal};
 use std::error::Error;
 use std::io::{BufRead, Write};
-use synod_server::{Handle, Replica};
+use synod_embed::{Config, Handle, Member, Replica};
 
 /// Runs the replica `name` with its data in `data_dir` until standard input ends. `members` lists all three
 /// members as name and address, such as `n1=127.0.0.1:7001`.
 pub fn run(name: &str, data_dir: &str, members: &[String]) -> Result<(), Box<dyn Error>> {
-    let mut builder = Replica::builder("bank", name).data_dir(data_dir);
+    let mut config = Config::new("bank", name, []);
+    config.data_dir = data_dir.into();
     for member in members {
         let (name, address) = member.split_once('=').ok_or("a member is NAME=HOST:PORT")?;
-        builder = builder.member(name, address);
+        config.members.push(Member::new(name, address.parse()?));
     }
-    let replica = builder.start(Bank::default())?;
+    let replica = Replica::start(config, Bank::default())?;
     let handle = replica.handle();
     for line in std::io::stdin().lock().lines() {
-        println!("{}", answer(&handle, &line?));
+        match execute(&handle, &line?) {
+            Ok(answer) => println!("ok {answer}"),
+            Err(error) => println!("error {error}"),
+        }
         std::io::stdout().flush()?;
     }
     replica.stop()?;
@@ -24,30 +28,33 @@ pub fn run(name: &str, data_dir: &str, members: &[String]) -> Result<(), Box<dyn
 }
 
 /// Executes a line and returns its result as one line.
-fn answer(handle: &Handle<Bank>, line: &str) -> String {
+fn execute(handle: &Handle<Bank>, line: &str) -> Result<String, Box<dyn Error>> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    match words[..] {
+    Ok(match words[..] {
         // These reads are linearizable at every member.
-        ["balance", account] => match handle.read(Query::Balance(account.to_owned())).wait() {
-            Ok(Answer::Balance(money)) => format!("ok {money}"),
-            Ok(other) => format!("error {other:?} is no balance"),
-            Err(error) => format!("error {error}"),
-        },
-        ["total"] => match handle.read(Query::Total).wait() {
-            Ok(Answer::Total { money, deposits }) => format!("ok {money} from {deposits} deposits"),
-            Ok(other) => format!("error {other:?} is no total"),
-            Err(error) => format!("error {error}"),
-        },
-        ["leader"] => match handle.status().leader {
-            Some(leader) => format!("ok {leader}"),
-            None => "error no leader is known".to_owned(),
-        },
-        // Every other line is proposed as a command.
-        _ => match handle.propose(line.to_owned()).wait() {
-            Ok(Ok(balance)) => format!("ok {balance}"),
-            Ok(Err(why)) => format!("refused {why}"),
-            Err(error) if error.is_surely_not_done() => format!("error {error}"),
-            Err(error) => format!("unknown {error}"),
-        },
+        ["balance", account] => answer(handle.read(Query::Balance(account.to_owned())).wait()?),
+        ["total"] => answer(handle.read(Query::Total).wait()?),
+        ["leader"] => handle.status().leader.ok_or("no leader is known")?.to_string(),
+        ["id"] => handle.request_id().wait()?.to_string(),
+        // Safe to repeat at any member, whatever the error was.
+        ["once", id, ref command @ ..] => {
+            response(handle.propose_once(id.parse()?, &command.join(" ").parse()?).wait()?)
+        }
+        _ => response(handle.propose(&line.parse()?).wait()?),
+    })
+}
+
+fn answer(answer: Answer) -> String {
+    match answer {
+        Answer::Balance(money) => money.to_string(),
+        Answer::Total { money, deposits } => format!("{money} from {deposits} deposits"),
+    }
+}
+
+fn response(response: Result<u64, Refusal>) -> String {
+    match response {
+        Ok(balance) => balance.to_string(),
+        Err(Refusal::Overdraft { balance }) => format!("refused: the balance is only {balance}"),
+        Err(Refusal::TooMuchMoney) => "refused: there is not that much money".to_owned(),
     }
 }

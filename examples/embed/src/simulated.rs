@@ -1,10 +1,10 @@
 //! The bank under the simulator's faults, on every replicated log.
 
 use crate::bank::{Answer, Bank, Query};
+use synod_embed::StateMachine;
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::ReplicatedLog;
 use synod_protocols::with_replicated_log;
-use synod_server::StateMachine;
 use synod_sim::{Replica, Shrunk, Simulation};
 
 const DEPOSIT: u64 = 100;
@@ -13,7 +13,7 @@ const DEPOSIT: u64 = 100;
 fn failing_run<L: ReplicatedLog>() -> Option<Shrunk> {
     Simulation::<Replica<L, Bank>>::replicated(3, Bank::default)
         .proposals(&["deposit-ann-100", "deposit-bob-100", "transfer-ann-bob-30"], |word| {
-            Some(word.replace('-', " ").into())
+            word.replace('-', " ").parse().ok()
         })
         .invariant("money", |moment| {
             for (id, replica) in &moment.members {

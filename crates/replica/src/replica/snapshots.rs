@@ -52,6 +52,14 @@ impl<V> Serving<V> {
         self.views.iter().map(|view| view.index).min()
     }
 
+    /// Excludes a long step from the age of all views. Writing a large view is such a step, and the view must
+    /// not expire before the peer has asked for its second part.
+    pub(super) fn on_resumed(&mut self, now: Time, after: Duration) {
+        for view in &mut self.views {
+            (view.opened, view.used) = (now.min(view.opened + after), now.min(view.used + after));
+        }
+    }
+
     pub(super) fn expire(&mut self, now: Time) {
         self.views.retain(|view| view.used + VIEW_IDLE > now);
     }

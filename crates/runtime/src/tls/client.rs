@@ -2,8 +2,8 @@
 
 use super::files::{authorities, certificates, key};
 use super::port::unusable;
-use super::provider;
 use super::stream::Stream;
+use super::{provider, server_name};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -112,15 +112,6 @@ impl Client {
             Err(error) => Err(explained(error)),
         }
     }
-}
-
-/// Parses the host of an address. IPv6 addresses may be in brackets.
-pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
-    let bare = host.trim_matches(['[', ']']).to_owned();
-    ServerName::try_from(bare).map_err(|_| {
-        let why = format!("{host:?} is neither a host name nor an IP address, so no certificate can name it");
-        io::Error::new(io::ErrorKind::InvalidInput, why)
-    })
 }
 
 /// Returns the authorities that the operating system trusts.

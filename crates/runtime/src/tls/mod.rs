@@ -12,12 +12,13 @@
 //! | `client.rs`, `outgoing.rs` | the dialling side, for this program's clients and for members |
 //! | `stream.rs` | a connection, with or without TLS |
 
+#[cfg(feature = "tls-client")]
 mod client;
 mod files;
 #[cfg(test)]
 mod in_memory;
 mod options;
-#[doc(hidden)]
+#[cfg(feature = "tls-client")]
 pub mod outgoing;
 mod peers;
 mod port;
@@ -25,17 +26,29 @@ mod reload;
 mod secret;
 mod stream;
 
-pub(crate) use client::server_name;
+#[cfg(feature = "tls-client")]
 pub use client::{Client, ClientFiles, Protocol, dial};
 pub use options::Security;
 pub use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};
 pub use stream::Stream;
+#[cfg(feature = "tls-client")]
 pub use synod_http::client::refusal;
 
 use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::ServerName;
+use std::io;
 use std::sync::Arc;
+
+/// Parses the host of an address. IPv6 addresses may be in brackets.
+pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+    let bare = host.trim_matches(['[', ']']).to_owned();
+    ServerName::try_from(bare).map_err(|_| {
+        let why = format!("{host:?} is neither a host name nor an IP address, so no certificate can name it");
+        io::Error::new(io::ErrorKind::InvalidInput, why)
+    })
+}
 
 /// Returns the cryptography for all connections.
 fn provider() -> Arc<CryptoProvider> {

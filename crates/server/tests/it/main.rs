@@ -14,7 +14,6 @@ mod client;
 mod cluster;
 mod clusters;
 mod differential;
-mod embed;
 #[allow(dead_code, reason = "other crates use all of it")]
 #[path = "../../../bench/tests/it/etcd_process.rs"]
 mod etcd_process;

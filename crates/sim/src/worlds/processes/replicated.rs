@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_protocols::log::{Index, ReplicatedLog, Ticket, Timing};
-use synod_protocols::state_machine::StateMachine;
 use synod_protocols::{NodeId, Rng, Time};
+use synod_replica::application::{Application, Execution, RequestId, StateMachine, entry, open_entry};
 use synod_replica::{ClusterId, InvalidPart, LogProtocol, Part, Request, Stored, WallTime};
 
 /// Number of commands after which a replica restores its own snapshot and continues from it. Each replica
@@ -23,11 +23,12 @@ const RESTORED_EVERY: u64 = 4;
 /// A member's copy of the state machine `M`, which the replicated log `L` drives.
 ///
 /// The member runs the same code as an embedded one: it forwards commands, repeats them, applies each at most
-/// once, truncates its log and sends snapshots.
+/// once, truncates its log and sends snapshots. Every command has a request id, and its client retries it
+/// with the next one.
 pub struct Replica<L, M> {
     id: NodeId,
     initial: Initial<M>,
-    machine: M,
+    application: Application<M>,
     /// Metadata of the last commit.
     stored: Option<Stored>,
     file: SnapshotFile,
@@ -45,8 +46,10 @@ pub struct Replica<L, M> {
 pub struct Applied {
     /// Position of the command in the log.
     pub index: Index,
-    /// The command.
-    pub command: Bytes,
+    /// Id of the request.
+    pub id: Option<RequestId>,
+    /// The command, as its `Debug` output.
+    pub command: String,
     /// Response of the state machine, as its `Debug` output.
     pub response: String,
     /// Snapshot of the state after the command.
@@ -62,13 +65,19 @@ type SnapshotFile = Rc<RefCell<Option<(Stored, Vec<u8>)>>>;
 impl<L, M: StateMachine> Replica<L, M> {
     /// The state machine.
     pub fn machine(&self) -> &M {
-        &self.machine
+        self.application.machine()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        let mut snapshot = Vec::new();
+        self.application.snapshot(&mut snapshot).expect("a snapshot fails only if its output does");
+        snapshot
     }
 
     /// Replaces the state machine by a new one that has restored this snapshot.
-    fn restore(&mut self, snapshot: &[u8]) {
-        self.machine = (self.initial)();
-        if let Err(why) = self.machine.restore(snapshot) {
+    fn restore(&mut self, mut snapshot: &[u8]) {
+        self.application = Application::new((self.initial)());
+        if let Err(why) = self.application.restore(&mut snapshot) {
             self.failure = Some(why.to_string());
         }
     }
@@ -80,8 +89,8 @@ impl<L, M> fmt::Debug for Replica<L, M> {
     }
 }
 
-impl<L, M> Simulated for Replica<L, M> {
-    type Request = Bytes;
+impl<L, M: StateMachine> Simulated for Replica<L, M> {
+    type Request = M::Command;
     type Event = Applied;
 }
 
@@ -93,9 +102,10 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
     /// depend on the iteration order of a `HashMap`. Replicas also restore their snapshots from time to time.
     ///
     /// ```
+    /// use std::io::{self, Read, Write};
     /// use synod_protocols::log::Index;
     /// use synod_protocols::raft::Raft;
-    /// use synod_protocols::state_machine::StateMachine;
+    /// use synod_replica::application::StateMachine;
     /// use synod_sim::{Replica, Simulation};
     ///
     /// /// A number that can be added to.
@@ -103,12 +113,13 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
     /// struct Counter(u64);
     ///
     /// impl StateMachine for Counter {
+    ///     type Command = u64;
     ///     type Response = u64;
     ///     type Query = ();
     ///     type Answer = u64;
     ///
-    ///     fn apply(&mut self, _index: Index, command: &[u8]) -> u64 {
-    ///         self.0 += command.len() as u64;
+    ///     fn apply(&mut self, _index: Index, command: u64) -> u64 {
+    ///         self.0 += command;
     ///         self.0
     ///     }
     ///
@@ -116,20 +127,20 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
     ///         self.0
     ///     }
     ///
-    ///     fn snapshot(&self) -> Vec<u8> {
-    ///         self.0.to_le_bytes().to_vec()
+    ///     fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
+    ///         write!(out, "{}", self.0)
     ///     }
     ///
-    ///     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-    ///         self.0 = u64::from_le_bytes(snapshot.try_into().map_err(|_| "not 8 bytes")?);
+    ///     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
+    ///         self.0 = io::read_to_string(input)?.parse().map_err(io::Error::other)?;
     ///         Ok(())
     ///     }
     /// }
     ///
     /// let simulation = Simulation::<Replica<Raft, Counter>>::replicated(3, Counter::default)
-    ///     .proposals(&["one", "three"], |word| Some(word.to_owned().into()))
+    ///     .proposals(&["1", "3"], |word| word.parse().ok())
     ///     .invariant("no more than was proposed", |moment| {
-    ///         let proposed: usize = moment.proposed.iter().map(|(_, word)| word.len()).sum();
+    ///         let proposed = 3 * moment.proposed.len();
     ///         let largest = moment.members.iter().map(|(_, replica)| replica.machine().0).max();
     ///         if largest.unwrap_or(0) <= proposed as u64 { Ok(()) } else { Err(format!("{largest:?}")) }
     ///     });
@@ -153,19 +164,30 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
                     timing: Timing { election, heartbeat: election / 4 },
                 };
                 let (initial, file) = (Arc::clone(&initial), SnapshotFile::default());
-                ReplicaHost::new(settings, Program::<L, M> { id, initial, file, log: PhantomData })
+                ReplicaHost::new(
+                    settings,
+                    Program::<L, M> { id, initial, file, requests: 0, last: None, log: PhantomData },
+                )
             };
             let machines = members.iter().copied().map(machine).collect();
             Bench::play(simulation, machines, |host| Some(host.replica()?.machine()), script, sink)
         })
         .words(|Applied { index, command, response, .. }: &Applied| {
-            format!("command {index}, {}: {response}", String::from_utf8_lossy(command))
+            format!("command {index}, {command}: {response}")
         })
         .invariant("equal replicas", |moment| {
             let Some((last, before)) = moment.events.split_last() else { return Ok(()) };
             match before.iter().find(|told| told.event.index == last.event.index) {
                 Some(first) if first.event != last.event => Err(difference(first, last)),
                 _ => Ok(()),
+            }
+        })
+        .invariant("one execution of each request", |moment| {
+            let Some((last, before)) = moment.events.split_last() else { return Ok(()) };
+            let Applied { index, id, command, .. } = &last.event;
+            match before.iter().find(|told| told.event.id == *id && told.event.index != *index) {
+                Some(first) => Err(format!("{command} was applied at {} and at {index}", first.event.index)),
+                None => Ok(()),
             }
         })
         .invariant("restored snapshots", |moment| {
@@ -181,11 +203,10 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
 /// Describes how a replica differs from an earlier one after the same command.
 fn difference(first: &super::Told<Applied>, last: &super::Told<Applied>) -> String {
     let Applied { index, command, response, .. } = &last.event;
-    let command = String::from_utf8_lossy(command);
     let of = |told: &super::Told<Applied>| (told.by, told.at);
     let ((one, then), (other, now)) = (of(first), of(last));
     let what = match first.event.command == last.event.command {
-        false => format!("{} at {one}", String::from_utf8_lossy(&first.event.command)),
+        false => format!("{} at {one}", first.event.command),
         true if first.event.response != *response => {
             format!("the response {} at {one}, and {response} at {other}", first.event.response)
         }
@@ -199,19 +220,23 @@ struct Program<L, M> {
     id: NodeId,
     initial: Initial<M>,
     file: SnapshotFile,
+    /// Number of requests in all incarnations.
+    requests: u64,
+    /// The last request, which is retried with the next one.
+    last: Option<Bytes>,
     log: PhantomData<fn() -> L>,
 }
 
 impl<L, M: StateMachine> Service for Program<L, M> {
     type State = Replica<L, M>;
-    type Request = Bytes;
+    type Request = M::Command;
     type Event = Applied;
 
     fn start(&mut self) -> Result<Replica<L, M>, Infallible> {
         let mut replica = Replica {
             id: self.id,
             initial: Arc::clone(&self.initial),
-            machine: (self.initial)(),
+            application: Application::new((self.initial)()),
             stored: None,
             file: Rc::clone(&self.file),
             staged: Vec::new(),
@@ -239,7 +264,13 @@ impl<L, M: StateMachine> Service for Program<L, M> {
 
     fn handle(&mut self, input: ServiceInput<Self>, context: &mut Context<'_, Self>) {
         if let ServiceInput::Request(command) = input {
-            context.submit(Request::Command(command));
+            self.requests += 1;
+            let unique = u128::from(self.id.0) << 64 | u128::from(self.requests);
+            let id = RequestId::new(context.replica.applied(), unique.to_be_bytes());
+            let request = entry(Some(id), &command);
+            for request in self.last.replace(request.clone()).into_iter().chain([request]) {
+                context.submit(Request::Command(request));
+            }
         }
     }
 
@@ -257,13 +288,15 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
     type Error = Infallible;
     type View = Bytes;
 
-    fn apply(&mut self, index: Index, _: WallTime, command: Bytes) -> Result<(), Infallible> {
-        let response = format!("{:?}", self.machine.apply(index, &command));
-        let state = self.machine.snapshot();
+    fn apply(&mut self, index: Index, _: WallTime, request: Bytes) -> Result<(), Infallible> {
+        let (id, command) =
+            open_entry::<M::Command>(request.clone()).expect("a command decodes its own encoding");
+        let Ok(Execution::Applied(response)) = self.application.apply(index, request) else { return Ok(()) };
+        let (command, response, state) = (format!("{command:?}"), format!("{response:?}"), self.snapshot());
         if (index.0 + self.id.0).is_multiple_of(RESTORED_EVERY) {
             self.restore(&state);
         }
-        self.applied.push(Applied { index, command, response, state });
+        self.applied.push(Applied { index, id, command, response, state });
         Ok(())
     }
 
@@ -281,12 +314,12 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
     }
 
     fn persist(&mut self, _: Ticket) -> Result<(), Infallible> {
-        self.file.replace(self.stored.clone().map(|stored| (stored, self.machine.snapshot())));
+        self.file.replace(self.stored.clone().map(|stored| (stored, self.snapshot())));
         Ok(())
     }
 
     fn view(&mut self) -> Result<Bytes, Infallible> {
-        Ok(self.machine.snapshot().into())
+        Ok(self.snapshot().into())
     }
 
     /// Returns the whole snapshot as one part.

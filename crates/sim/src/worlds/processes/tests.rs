@@ -1,12 +1,13 @@
 use super::*;
 use crate::NoTrace;
 use crate::report::trace::Trace;
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::{Index, ReplicatedLog};
-use synod_protocols::state_machine::StateMachine;
 use synod_protocols::with_replicated_log;
+use synod_replica::application::StateMachine;
 
 fn script(lines: &str) -> Script {
     let head = "synod-script 1\nprotocol single-paxos\nnodes 3\ndisk 2ms\nelection 150ms\nfor 5s\n";
@@ -85,27 +86,28 @@ struct List {
 }
 
 impl StateMachine for List {
-    type Response = usize;
+    type Command = String;
+    type Response = u64;
     type Query = ();
     type Answer = usize;
 
-    fn apply(&mut self, _: Index, command: &[u8]) -> usize {
+    fn apply(&mut self, _: Index, command: String) -> u64 {
         let time = self.clock.as_ref().map(|clock| clock.fetch_add(1, Ordering::Relaxed));
-        self.words.push(format!("{}{}", String::from_utf8_lossy(command), time.unwrap_or_default()));
-        self.words.len()
+        self.words.push(format!("{command}{}", time.unwrap_or_default()));
+        self.words.len() as u64
     }
 
     fn query(&self, (): &()) -> usize {
         self.words.len()
     }
 
-    fn snapshot(&self) -> Vec<u8> {
+    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
         let words = self.words.len() - usize::from(self.forgets && !self.words.is_empty());
-        self.words[..words].join(" ").into_bytes()
+        out.write_all(self.words[..words].join(" ").as_bytes())
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let text = std::str::from_utf8(snapshot).map_err(|error| error.to_string())?;
+    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        let text = io::read_to_string(input)?;
         self.words = text.split_whitespace().map(String::from).collect();
         Ok(())
     }
@@ -115,7 +117,7 @@ fn lists<L: ReplicatedLog>(
     initial: impl Fn() -> List + Send + Sync + 'static,
 ) -> Simulation<Replica<L, List>> {
     Simulation::<Replica<L, List>>::replicated(3, initial)
-        .proposals(&["a", "b", "c"], |word| Some(word.to_owned().into()))
+        .proposals(&["a", "b", "c"], |word| Some(word.to_owned()))
 }
 
 /// Runs these seeds. Returns the number of commands that all runs together have applied.

@@ -1,0 +1,98 @@
+//! Errors of requests.
+
+use crate::InvalidAddress;
+use synod_protocols::log::ChangeRefusal;
+use synod_protocols::{DecodeError, NodeId};
+use synod_replica::ClientError;
+
+/// Reason why a request failed. The message says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// Not executed: no leader is known or reachable.
+    #[error(
+        "not executed: no leader is known. Try again. If this lasts, check that a majority of the members \
+         run and can reach each other"
+    )]
+    NoLeader,
+    /// Not executed: too many requests are pending.
+    #[error("not executed: too many requests are pending. Wait for results before sending more")]
+    Busy,
+    /// Not executed: the disk of this member or of the leader is full.
+    #[error("not executed: the disk of this member or of the leader is full. Free some space, and try again")]
+    DiskFull,
+    /// Not executed: this member's log is damaged, so it no longer takes part.
+    #[error(
+        "not executed: this member's log is damaged. Use another member. Replace this one: add a new member, \
+         then remove this one"
+    )]
+    Damaged,
+    /// Not executed: the command is too large.
+    #[error(
+        "not executed: the command is larger than {bytes_max} bytes. Split it, or raise request_size_max on \
+         all members"
+    )]
+    TooLarge {
+        /// Maximum size of an encoded command, in bytes.
+        bytes_max: u64,
+    },
+    /// Not executed: the command's own encoding cannot be decoded.
+    #[error("not executed: the command cannot be decoded: {0}. Correct its implementation of `Wire`")]
+    CommandEncoding(DecodeError),
+    /// Not executed: the consensus protocol does not support it.
+    #[error("not executed: the consensus protocol of this cluster does not support this request")]
+    Unsupported,
+    /// Not executed: the operating system has no random numbers for a request id.
+    #[error("not executed: the operating system did not provide random numbers")]
+    NoRandomNumbers,
+    /// Not executed: other members could not connect to this address.
+    #[error("the membership was not changed: {0}")]
+    Address(InvalidAddress),
+    /// Not executed: this member has the address of the new one.
+    #[error("the membership was not changed: {0} already uses this address")]
+    AddressInUse(NodeId),
+    /// Not executed: the leader refused the membership change.
+    #[error("the membership was not changed: {0}")]
+    Change(ChangeRefusal),
+    /// The request timed out. Reads have no effect. **A command or membership change may still take effect,
+    /// now or later**.
+    #[error(
+        "no response in time: a command may or may not take effect. Repeat it with its request id, or read \
+         the state first"
+    )]
+    TimedOut,
+    /// The member has stopped. Earlier requests **may or may not take effect**.
+    /// [`Replica::wait`](crate::Replica::wait) returns the reason for the stop.
+    #[error("this member has stopped: the request may or may not take effect. Use another member")]
+    Stopped,
+    /// The request id is too old, or of another cluster. This attempt was not executed, but **an earlier one
+    /// may have been**.
+    #[error(
+        "the request id has expired: an earlier attempt may have taken effect. Read the state to find out"
+    )]
+    Expired,
+    /// **An earlier attempt was executed**, but this version of the program cannot decode its response.
+    #[error("the command was applied earlier, but its response cannot be decoded: {0}. Do not repeat it")]
+    ResponseEncoding(DecodeError),
+}
+
+impl RequestError {
+    /// True if this attempt certainly has no effect, now or later. It is then safe to repeat it.
+    pub fn is_surely_not_done(&self) -> bool {
+        use RequestError::{Expired, ResponseEncoding, Stopped, TimedOut};
+        !matches!(self, TimedOut | Stopped | Expired | ResponseEncoding(_))
+    }
+
+    pub(crate) fn of(error: ClientError, bytes_max: u64) -> RequestError {
+        match error {
+            ClientError::NoLeader => RequestError::NoLeader,
+            ClientError::Busy => RequestError::Busy,
+            ClientError::DiskFull => RequestError::DiskFull,
+            ClientError::Damaged => RequestError::Damaged,
+            ClientError::TooLarge => RequestError::TooLarge { bytes_max },
+            ClientError::Timeout => RequestError::TimedOut,
+            ClientError::Unsupported => RequestError::Unsupported,
+            ClientError::Change(why) => RequestError::Change(why),
+        }
+    }
+}

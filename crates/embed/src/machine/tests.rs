@@ -1,0 +1,168 @@
+//! Tests of snapshots, without a cluster.
+
+use super::*;
+use std::io::{Read, Write};
+use synod_replica::StateMachine as _;
+use synod_replica::application::entry;
+
+/// Concatenation of all applied commands. It refuses snapshots with an exclamation mark.
+#[derive(Debug, Default)]
+struct Text(String);
+
+impl StateMachine for Text {
+    type Command = String;
+    type Response = ();
+    type Query = ();
+    type Answer = String;
+
+    fn apply(&mut self, _index: Index, command: String) {
+        self.0 += &command;
+    }
+
+    fn query(&self, (): &()) -> String {
+        self.0.clone()
+    }
+
+    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(self.0.as_bytes())
+    }
+
+    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        self.0 = io::read_to_string(input)?;
+        if self.0.contains('!') { Err(io::Error::other("an exclamation mark")) } else { Ok(()) }
+    }
+}
+
+fn stored(own: &'static str) -> Stored {
+    Stored { replicated: "ours".into(), own: own.into() }
+}
+
+fn open(path: &Path) -> Result<(Machine<Text>, mpsc::Receiver<Ticket>), MachineError> {
+    let (tell, told) = mpsc::channel();
+    let persisted = move |ticket, result| {
+        assert_eq!(result, Ok(()));
+        let _ = tell.send(ticket);
+    };
+    Ok((Machine::open(path, Text::default(), broadcast::Sender::new(1), persisted)?, told))
+}
+
+fn append(machine: &mut Machine<Text>, text: &str) {
+    machine.apply(Index(1), WallTime(0), entry(None, &text.to_owned())).expect("applied");
+}
+
+/// Writes a snapshot with this text, and waits until it is durable.
+fn persist(path: &Path, text: &str) -> (Machine<Text>, mpsc::Receiver<Ticket>) {
+    let (mut machine, told) = open(path).expect("opened");
+    append(&mut machine, text);
+    machine.commit(stored("mine")).expect("committed");
+    machine.persist(Ticket(7)).expect("begun");
+    assert_eq!(told.recv(), Ok(Ticket(7)));
+    (machine, told)
+}
+
+fn reopened(path: &Path) -> (Option<Stored>, String) {
+    let (machine, _) = open(path).expect("opened");
+    (machine.stored.clone(), machine.application.machine().0.clone())
+}
+
+/// Stages a view in parts of four bytes, and waits until it can be installed. Returns the number of parts.
+fn stage(from: &Machine<Text>, view: &Snapshot, to: &mut Machine<Text>) -> usize {
+    let (mut next, mut parts) = (Some(Bytes::new()), 0);
+    while let Some(start) = next {
+        let part = from.read(view, &start, 4).expect("a part");
+        assert_eq!(to.stage(parts == 0, part.bytes).expect("staged"), Ok(()));
+        (next, parts) = (part.next, parts + 1);
+    }
+    while !to.poll_staging(StagingStep::Install).expect("synced") {
+        thread::yield_now();
+    }
+    parts
+}
+
+#[test]
+fn only_persisted_commands_survive_reopening() {
+    let directory = tempfile::tempdir().expect("a directory");
+    assert_eq!(reopened(directory.path()), (None, String::new()));
+    let (mut machine, _) = persist(directory.path(), "one");
+    append(&mut machine, "two");
+    machine.commit(stored("later")).expect("committed");
+    drop(machine);
+    assert_eq!(reopened(directory.path()), (Some(stored("mine")), "one".to_owned()));
+}
+
+#[test]
+fn a_large_state_is_written_again_only_after_a_quarter_of_its_size_in_commands() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (mut machine, told) = persist(directory.path(), &"a".repeat(10_000));
+    append(&mut machine, &"b".repeat(2_000));
+    machine.commit(stored("early")).expect("committed");
+    machine.persist(Ticket(8)).expect("begun");
+    assert_eq!(machine.persisting, Some(Ticket(8)));
+    append(&mut machine, &"c".repeat(500));
+    machine.commit(stored("due")).expect("committed");
+    assert_eq!(told.recv(), Ok(Ticket(8)));
+    drop(machine);
+    let (metadata, text) = reopened(directory.path());
+    assert_eq!((metadata, text.len()), (Some(stored("due")), 12_500));
+}
+
+#[test]
+fn a_snapshot_sent_in_parts_replaces_the_state() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let (mut theirs, _told) = open(directories[0].path()).expect("opened");
+    append(&mut theirs, "0123456789");
+    let view = theirs.view().expect("a view");
+    append(&mut theirs, "later");
+    let other = theirs.view().expect("another view");
+    assert_eq!(fs::read_dir(directories[0].path()).expect("a list").count(), 0, "views have no names");
+
+    let (mut ours, _told) = persist(directories[1].path(), "ours");
+    stage(&theirs, &other, &mut ours);
+    assert_eq!(stage(&theirs, &view, &mut ours), 5, "it begins again, and 10 bytes precede the text");
+    assert_eq!(ours.application.machine().0, "ours", "it goes on serving");
+    ours.install(stored("installed")).expect("installed");
+    assert_eq!(ours.application.machine().0, "0123456789");
+    drop(ours);
+    assert_eq!(reopened(directories[1].path()), (Some(stored("installed")), "0123456789".to_owned()));
+}
+
+#[test]
+fn a_snapshot_that_the_program_refuses_leaves_the_old_one_on_disk() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let (mut theirs, _told) = open(directories[0].path()).expect("opened");
+    append(&mut theirs, "!");
+    let (view, (mut ours, _told)) = (theirs.view().expect("a view"), persist(directories[1].path(), "ours"));
+    stage(&theirs, &view, &mut ours);
+    let error = ours.install(stored("installed")).expect_err("it is refused").to_string();
+    assert!(error.contains("cannot restore its state from a snapshot: an exclamation mark"), "{error}");
+    drop(ours);
+    assert_eq!(reopened(directories[1].path()), (Some(stored("mine")), "ours".to_owned()));
+    assert!(!directories[1].path().join(STAGED).exists());
+}
+
+#[test]
+fn every_damaged_or_missing_byte_is_reported() {
+    let directory = tempfile::tempdir().expect("a directory");
+    drop(persist(directory.path(), "state"));
+    let path = directory.path().join(CURRENT);
+    let whole = fs::read(&path).expect("read");
+    for at in 0..whole.len() {
+        let mut damaged = whole.clone();
+        damaged[at] ^= 1;
+        for bytes in [&damaged[..], &whole[..at]] {
+            fs::write(&path, bytes).expect("written");
+            let error = open(directory.path()).err().expect("it is damaged").to_string();
+            assert!(error.contains("the snapshot is damaged"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn the_snapshot_file_format_is_unchanged() {
+    let directory = tempfile::tempdir().expect("a directory");
+    drop(persist(directory.path(), "state"));
+    let bytes = fs::read(directory.path().join(CURRENT)).expect("read");
+    let (contents, checksum) = bytes.split_last_chunk().expect("a checksum");
+    assert_eq!(contents, b"SYNODSN\x02\x02\0\0\0\0\0\0\0\0\0state\x04ours\x04mine\x0f\0\0\0\0\0\0\0");
+    assert_eq!(*checksum, crc32fast::hash(contents).to_le_bytes());
+}

@@ -1,0 +1,9 @@
+//! Clusters of replicas in this process.
+
+#[macro_use]
+mod common;
+
+mod cluster;
+mod observation;
+mod retries;
+mod streams;
