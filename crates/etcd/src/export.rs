@@ -65,6 +65,12 @@ impl StoredChange {
         })
     }
 
+    /// True if the sweep after a compaction may change the pair with this map key. Such pairs can differ
+    /// between replicas that have applied the same commands.
+    pub fn is_swept(map_key: &[u8]) -> bool {
+        matches!(map_key.first(), Some(&(LARGE_VALUES | META | VERSIONS)))
+    }
+
     fn put(key: Bytes, version: Version) -> StoredChange {
         let (revision, sub) = (Revision(version.modified.main), version.modified.sub);
         let (value, large_value) = match &version.value {

@@ -224,6 +224,7 @@ pub(crate) trait World<'a>: Sized {
             | Due::Operator { .. }
             | Due::Seek { .. }
             | Due::Lease { .. }
+            | Due::Mvcc { .. }
             | Due::Probe => {}
         }
     }

@@ -32,6 +32,8 @@ pub(crate) enum Due {
     Seek { member: u8 },
     /// A client with a lease sends its next request.
     Lease { client: u16 },
+    /// A client of the multi-version store sends its next request.
+    Mvcc { client: u16 },
     /// The liveness probe sends its next request.
     Probe,
     /// An event that a world of bare processes scheduled.

@@ -2,3 +2,4 @@
 
 pub(crate) mod histories;
 pub(crate) mod log;
+pub(crate) mod mvcc;

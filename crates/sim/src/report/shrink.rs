@@ -197,6 +197,7 @@ impl Search<'_> {
 
     fn calm_clients(&mut self) {
         self.attempt_reseeded(|script| script.clients = None);
+        self.attempt_reseeded(|script| script.mvcc = 0);
         self.attempt_reseeded(|script| script.leases = 0);
         self.attempt_reseeded(|script| script.watchers = 0);
         let Some(workload) = self.best.clients else { return };
@@ -219,7 +220,8 @@ impl Search<'_> {
 
     /// Replaces the workload by single client operations.
     fn write_out_clients(&mut self) {
-        if self.best.clients.is_none() {
+        // Large values do not fit into a line.
+        if self.best.clients.is_none() || self.best.mvcc > 0 {
             return;
         }
         self.runs += 1;

@@ -23,6 +23,7 @@ pub(crate) enum Purpose {
     Follower,
     Probe,
     Swarm,
+    Mvcc,
 }
 
 /// Creates the generator for the `count`-th use for a purpose. `a` and `b` are members or clients.

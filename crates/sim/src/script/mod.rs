@@ -79,6 +79,9 @@ pub struct Script {
     pub leases: u16,
     /// Number of clients that watch all keys, up to [`CLIENTS_MAX`].
     pub watchers: u16,
+    /// Number of clients that use ranges, transactions, old revisions and compactions, up to
+    /// [`CLIENTS_MAX`]. With them, the other clients write some large values too.
+    pub mvcc: u16,
     /// Liveness requirement, checked after the last fault or repair.
     pub progress: Option<Progress>,
     /// Timed actions, in order of time.
@@ -109,6 +112,7 @@ impl Default for Script {
             clients: None,
             leases: 0,
             watchers: 0,
+            mvcc: 0,
             progress: None,
             actions: Vec::new(),
         }
@@ -637,6 +641,9 @@ impl fmt::Display for Script {
         }
         if self.watchers != default.watchers {
             writeln!(f, "watchers {}", self.watchers)?;
+        }
+        if self.mvcc != default.mvcc {
+            writeln!(f, "mvcc {}", self.mvcc)?;
         }
         if let Some(Progress { elections }) = self.progress {
             writeln!(f, "expect progress within {elections} elections")?;

@@ -82,6 +82,11 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
     if let Some(fault) = only.filter(|fault| fault.has_leases()) {
         set_leases(&mut script, &mut rng, fault);
     }
+    // Scenarios depend on exact timing, and faults beyond the budget should break the simplest clients.
+    if only.is_none_or(|fault| !fault.is_story() && fault.expected() == Expected::Kept) {
+        let mut rng = dice(seed, Purpose::Swarm, 2, 0, 0);
+        script.mvcc = [0, 1, 2, 3][rng.below(4) as usize];
+    }
     let end = swarm.until.0.saturating_sub(SETTLE_ELECTIONS * election.0).max(swarm.until.0 / 4);
     let mut faults = Draft::new(rng, &script, end, only);
     match only {

@@ -75,6 +75,9 @@ impl Line<'_> {
                 script.watchers =
                     self.number("a number of clients", 0, CLIENTS_MAX.into(), "watchers 3")? as u16;
             }
+            "mvcc" => {
+                script.mvcc = self.number("a number of clients", 0, CLIENTS_MAX.into(), "mvcc 3")? as u16
+            }
             "identity" => {
                 script.identity = match self.word("`on` or `off`", "identity off")? {
                     "on" => true,
@@ -93,7 +96,7 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `leases`, `watchers`, `expect` or `at`",
+                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `leases`, `watchers`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }

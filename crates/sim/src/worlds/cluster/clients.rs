@@ -8,7 +8,7 @@ use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome as Answ
 use synod_etcd::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
-use synod_etcd::{Command, Response, kv};
+use synod_etcd::{Command, LARGE_VALUE_BYTES_MIN, Response, kv};
 use synod_protocols::log::Ticket;
 use synod_replica::{ClientError, Outcome, Request};
 use synod_service::{Answer, Query};
@@ -79,6 +79,8 @@ pub(crate) enum Ending {
 pub(crate) struct Clients {
     seed: u64,
     workload: Option<Workload>,
+    /// True if some values are large. Only a history that is compacted has room for them.
+    has_large_values: bool,
     keys: Vec<Arc<str>>,
     names: Vec<String>,
     /// Number of operations that each client has started.
@@ -102,6 +104,7 @@ impl Clients {
         Clients {
             seed: script.seed,
             workload,
+            has_large_values: script.mvcc > 0,
             keys: (0..keys).map(key_name).collect(),
             names: (1..=count).map(|i| format!("c{i}")).collect(),
             begun: vec![0; count.into()],
@@ -155,7 +158,8 @@ impl Clients {
     /// Starts an operation of the workload.
     pub(crate) fn begin(&mut self, now: u64, client: u16, what: What, key: usize, member: u8) -> u32 {
         let number = self.operations.len();
-        let value = matches!(what, What::Put | What::Cas).then(|| Arc::from(number.to_string()));
+        let width = if self.has_large_values && number.is_multiple_of(8) { LARGE_VALUE_BYTES_MIN } else { 0 };
+        let value = matches!(what, What::Put | What::Cas).then(|| Arc::from(format!("{number:.<width$}")));
         let expect = if what == What::Cas { self.seen[key].clone() } else { None };
         let key = self.keys[key].clone();
         self.push(

@@ -19,6 +19,8 @@ impl World<'_> {
                 member.bytes_before + status.map_or(0, |status| status.bytes_written);
         }
         self.run.counts.commits = self.checkers.committed();
+        self.check_mvcc();
+        self.compare_histories();
         let live = self.judge_progress();
         if live == Some(true) {
             self.judge_leases();
@@ -30,13 +32,30 @@ impl World<'_> {
         let (names, history) = (self.clients.names().to_vec(), self.clients.finish());
         let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
         if let Some(newest) = nodes.max_by_key(|node| node.applied()) {
-            let is_complete = newest.applied().0 >= self.checkers.committed();
+            let is_compacted = newest.machine().store().compacted_revision().0 > 2;
+            let is_complete = newest.applied().0 >= self.checkers.committed() && !is_compacted;
             let changes = watching::all_changes(newest.machine_mut().store_mut());
             if let Some(why) = miscounted_put(&history, &changes, is_complete) {
                 self.checkers.violation(self.run.now, "exactly once", why);
             }
         }
         outcome(self.run, names, (history, watched), self.checkers.violations, live)
+    }
+
+    /// Compares the readable histories of members that have applied the same entries.
+    fn compare_histories(&mut self) {
+        let replicas = self.members.iter().filter_map(|member| member.node.as_ref());
+        let mut hashes: Vec<_> = replicas
+            .map(|replica| (replica.applied(), replica.machine().store().fingerprint().ok()))
+            .collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        let differs = |same: &&[(_, Option<u64>)]| same.len() > 1 || same[0].1.is_none();
+        if let Some(same) = hashes.chunk_by(|one, other| one.0 == other.0).find(differs) {
+            let why =
+                format!("the history after entry {} is unreadable, or differs between members", same[0].0);
+            self.checkers.violation(self.run.now, "state-machine safety", why);
+        }
     }
 
     fn judge_progress(&mut self) -> Option<bool> {

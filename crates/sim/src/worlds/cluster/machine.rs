@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::hash::Hasher;
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use synod_etcd::StoredChange;
 use synod_protocols::log::Ticket;
 use synod_protocols::{Fingerprint, Rng};
 use synod_replica::StagingStep;
@@ -252,9 +253,10 @@ impl StateMap for SimMap {
 }
 
 /// Returns the digest of a pair. Digests are added, so that their order does not matter. Keys that are
-/// private to a member count as 0.
+/// private to a member count as 0. So do old versions, which each member removes at its own speed after a
+/// compaction.
 fn pair_digest(key: &[u8], value: &[u8]) -> u64 {
-    if is_own(key) {
+    if is_own(key) || StoredChange::is_swept(key) {
         return 0;
     }
     let mut digest = Fingerprint::new();

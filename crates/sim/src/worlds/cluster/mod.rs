@@ -15,6 +15,7 @@ mod judging;
 mod leases;
 pub(crate) mod machine;
 pub(crate) mod member;
+mod mvcc;
 mod operator;
 pub(crate) mod show;
 pub(crate) mod situations;
@@ -32,6 +33,7 @@ use asking::Progress;
 use clients::{Clients, Ending, Machine, Who};
 use leases::Leases;
 use member::Member;
+use mvcc::MvccClients;
 use operator::Operator;
 use synod_check::history::Recorder;
 use synod_protocols::log::{LogStatus, Role, Ticket};
@@ -51,6 +53,7 @@ pub(crate) struct World<'a> {
     /// Members that a peer has proved to have lost data, with the proof.
     distrusted: Vec<(u8, Distrust)>,
     pub(crate) clients: Clients,
+    mvcc: MvccClients,
     leases: Leases,
     watching: Watching,
     /// History of the clients with leases, and of those that watch.
@@ -78,6 +81,7 @@ impl<'a> World<'a> {
             twin: None,
             distrusted: Vec::new(),
             clients: Clients::new(script),
+            mvcc: MvccClients::new(script.mvcc),
             leases: Leases::new(script),
             watching: Watching::new(script.watchers, script.size().into()),
             coordination: coordination::recorder(script),
@@ -118,6 +122,7 @@ impl<'a> World<'a> {
             }
         }
         self.begin_leases();
+        self.begin_mvcc();
         if let Some((from, due)) = self.run.script.progress_window() {
             self.progress = Progress::new(from.0, due.0);
             self.run.queue.push(from.0, Due::Probe);
@@ -157,6 +162,7 @@ impl<'a> World<'a> {
             }
             Due::Client { client } => self.on_client(client),
             Due::Lease { client } => self.on_lease(client),
+            Due::Mvcc { client } => self.on_mvcc_client(client),
             Due::ClientTimeout { client, operation } => self.on_client_timeout(client, operation),
             Due::Script { line } => {
                 let script = self.run.script;
@@ -324,6 +330,7 @@ impl<'a> World<'a> {
             self.outbox.notices = notices;
         }
         self.checkers.on_state(self.run.now, index, applied.0, self.members[at].map.digest());
+        self.observe_revisions(index);
         if !self.outbox.replies.is_empty() {
             let mut replies = std::mem::take(&mut self.outbox.replies);
             replies.drain(..).for_each(|reply| self.on_reply(index, reply));

@@ -17,6 +17,19 @@ situations! {
         START_REFUSED = "start refused",
         DISK_FULL = "disk full",
     }
+    /// Situations of the multi-version store.
+    MVCC {
+        RANGE_LIMITED = "range was cut at its limit",
+        RANGE_DELETED = "deletion removed several keys",
+        COMPARISON_FAILED = "transaction took its failure branch",
+        KEYS_WRITTEN_TOGETHER = "transaction wrote several keys",
+        LOCAL_READ_STALE = "local read was stale",
+        OLD_LARGE_VALUE_READ = "replaced large value was read",
+        COMPACTED_REVISION_READ = "oldest remaining revision was read",
+        READ_COMPACTED = "compaction refused a read",
+        LEASE_KEYS_REVOKED = "revocation deleted keys",
+        PUT_WITHOUT_LEASE = "put came after the revocation of its lease",
+    }
     /// Situations under the fault `members-change`.
     MEMBERSHIP {
         MEMBER_ADDED = "member added",
@@ -41,7 +54,7 @@ situations! {
 /// Returns the situations that a long campaign with this fault must reach. `None` stands for all faults.
 pub(crate) fn listed(only: Option<Fault>) -> Vec<Situation> {
     match only {
-        None => [REPLICATION].concat(),
+        None => [REPLICATION, MVCC].concat(),
         Some(Fault::Churn) => MEMBERSHIP.to_vec(),
         Some(Fault::Replaced) => REPLACEMENT.to_vec(),
         Some(Fault::OldCopy | Fault::Twin) => OUTDATED_FILES.to_vec(),

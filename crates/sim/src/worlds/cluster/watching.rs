@@ -114,7 +114,8 @@ impl World<'_> {
 /// Returns all changes that a store has applied.
 pub(super) fn all_changes(store: &mut Store<SharedMap>) -> Vec<Event> {
     let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
-    watchers.add(id, &all_keys_from(2), store).expect("no simulated client compacts the history");
+    let first = store.compacted_revision().0.max(2);
+    watchers.add(id, &all_keys_from(first), store).expect("this revision is not compacted");
     let mut changes = Vec::new();
     while let Watched::Events { events, .. } =
         watchers.next(id, store).expect("the simulated map can be read")
