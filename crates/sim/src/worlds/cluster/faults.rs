@@ -100,6 +100,10 @@ impl<'a> Machines<'a> for World<'a> {
 
     fn inject_disk_fault(&mut self, index: u8, fault: DiskAction) -> bool {
         let at = &mut self.members[usize::from(index)];
+        at.has_lost_data |= matches!(
+            fault,
+            DiskAction::Rot | DiskAction::Cut | DiskAction::Truncate | DiskAction::Lie | DiskAction::Restore
+        );
         match fault {
             DiskAction::Rot => {
                 let mut rng = dice(self.run.script.seed, Purpose::Rot, index.into(), 0, self.run.now);

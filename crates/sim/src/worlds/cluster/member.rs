@@ -69,6 +69,8 @@ pub(crate) struct Member {
     pub(crate) resumed_at: u64,
     /// True if the start is synced and no reachable peer has rejected the member.
     pub(crate) takes_part: bool,
+    /// True if a fault may have destroyed synced data. Otherwise the member must find no damage.
+    pub(crate) has_lost_data: bool,
     /// Number of steps in earlier incarnations.
     pub(crate) steps_before: u64,
     /// Number of reads under a lease in earlier incarnations.
@@ -135,6 +137,7 @@ impl Member {
             started_at: 0,
             resumed_at: 0,
             takes_part: false,
+            has_lost_data: false,
             steps_before: 0,
             leased_before: 0,
             bytes_before: 0,
@@ -197,6 +200,7 @@ impl Member {
             identity,
             key,
             membership: self.membership,
+            has_lost_data: self.has_lost_data,
             ..Member::new(self.protocol, script, index)
         };
         twin.state.clock = self.state.clock;

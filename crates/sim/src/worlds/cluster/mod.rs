@@ -195,6 +195,7 @@ impl<'a> World<'a> {
         let started = self.members[at].start(self.run.script, index, self.run.now, &mut outbox);
         self.outbox = outbox;
         self.run.note_digest(4, index.into(), started.is_ok().into());
+        self.check_damage(index, &started);
         match started {
             Ok(()) => {
                 let member = &mut self.members[at];
@@ -213,18 +214,33 @@ impl<'a> World<'a> {
                     // existed.
                     self.checkers.on_wipe(index);
                     self.run.counts.damaged += 1;
-                    self.run.reach(situations::DAMAGED_LOG_OPENED);
                 }
                 self.checkers.on_start(self.run.now, index, node.process(), &status.log, applied);
                 self.checkers.on_state(self.run.now, index, applied.0, digest);
                 self.after(index);
             }
-            Err(error) => {
-                if matches!(error, StartError::Damaged { .. }) {
-                    self.run.reach(situations::LOST_END_DETECTED);
-                }
-                self.refuse(index, &error.to_string());
+            Err(error) => self.refuse(index, &error.to_string()),
+        }
+    }
+
+    /// Checks that a start finds damage only after a fault that explains it. A crash alone never does.
+    fn check_damage(&mut self, index: u8, started: &Result<(), StartError>) {
+        let member = &self.members[usize::from(index)];
+        let damage = match started {
+            Ok(()) if member.node.as_ref().is_some_and(|replica| replica.status().damaged) => {
+                self.run.reach(situations::DAMAGED_LOG_OPENED);
+                "its log is damaged".to_owned()
             }
+            Ok(()) | Err(StartError::Disk(_) | StartError::Refused) => return,
+            Err(StartError::Damaged { what }) => {
+                self.run.reach(situations::LOST_END_DETECTED);
+                what.clone()
+            }
+            Err(error) => error.to_string(),
+        };
+        if !member.has_lost_data {
+            let why = format!("n{} has lost data without a fault of its disk: {damage}", index + 1);
+            self.checkers.violation(self.run.now, "durability", why);
         }
     }
 
