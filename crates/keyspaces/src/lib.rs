@@ -3,11 +3,18 @@
 //! - [`Keyspaces`] is the [data model](synod_replica::model) on the replicated log. It holds the
 //!   [`Registry`], the values of linearizable and sequential keyspaces, and the journals of the processes.
 //! - [`processes`] runs transaction participants, the coordinator and the saga orchestrator on that log.
+//! - [`transactions`] serves the clients of these processes.
+//! - [`reads`], [`writes`] and [`session`] serve the clients of linearizable and sequential keyspaces.
 //! - [`weak`] runs one member's replica of a causal or eventual keyspace, on a log of its own.
 
 pub mod processes;
+pub mod reads;
+pub mod session;
 mod state;
+pub mod text;
+pub mod transactions;
 pub mod weak;
+pub mod writes;
 
 pub use state::{
     CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact, DESCRIPTION_BYTES_MAX,

@@ -4,14 +4,14 @@
 
 use crate::etcd::session::{ETCD_STORE, Seal};
 use crate::etcd::{is_etcd_database, is_snapshot};
-use crate::outputs::{Planned, check};
 use crate::participants::{Description, Envelope};
-use crate::transactions::read_ops;
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, WatchRequest};
 use synod_etcd::{Command, Limits, validate, validate_range};
+use synod_keyspaces::transactions::ops;
+use synod_keyspaces::transactions::outputs::{Planned, check};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::weak::{self, Secret};
 use synod_protocols::{NodeId, Wire};
@@ -147,7 +147,7 @@ fn participant(input: &[u8]) -> bool {
         description.check().is_ok()
     });
     let Ok(value) = serde_json::from_slice::<Value>(input) else { return false };
-    let ops = value["ops"].as_array().is_some_and(|ops| read_ops(ops).is_ok());
+    let ops = value["ops"].as_array().is_some_and(|ops| ops::read(ops).is_ok());
     let step = Planned { name: "a", after: Vec::new(), action: &value, compensation: Some(&value) };
     let _ = check(&[step]);
     described || ops || Envelope::decode(input).is_ok()

@@ -7,10 +7,8 @@ pub mod decoders;
 mod etcd;
 mod http;
 mod listener;
-pub mod outputs;
 pub mod participants;
 mod server;
-mod text;
 mod transactions;
 mod transport;
 

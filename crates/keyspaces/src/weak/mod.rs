@@ -23,7 +23,7 @@
 mod members;
 mod salvage;
 
-pub use members::{Loss, Report, keepers, roster_changes};
+pub use members::{DIGESTS_WAIT_MAX, Digests, Loss, Report, UPDATES_WAIT_MAX, keepers, roster_changes};
 pub use salvage::WeakLog;
 
 use std::time::Duration;

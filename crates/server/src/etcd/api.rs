@@ -212,9 +212,11 @@ async fn session(member: &Member, shown: &HeaderValue) -> Result<Session, Refusa
     if text != NEW {
         let opened = super::session::seal_of_shown(member)
             .and_then(|seal| Ok((seal.open_log_token(ETCD_STORE, text)?, seal)));
-        return opened.map(|(seen, seal)| Session { seen, seal }).map_err(|error| not_in_session(&error));
+        return opened
+            .map(|(seen, seal)| Session { space: ETCD_STORE, seen, seal })
+            .map_err(|error| not_in_session(&error));
     }
-    Ok(Session { seen: Index::ZERO, seal: seal(member).await? })
+    Ok(Session { space: ETCD_STORE, seen: Index::ZERO, seal: seal(member).await? })
 }
 
 /// Returns the seal for tokens. Creates the cluster's secret if there is none yet.

@@ -1,8 +1,8 @@
 //! Conversion of errors from lower layers to errors of the HTTP API.
 
-use crate::transactions::{BadRequest, HostedError};
 use crate::transport::http1::ApiError;
 use http::StatusCode;
+use synod_keyspaces::transactions::{BadRequest, HostError};
 
 impl From<BadRequest> for ApiError {
     fn from(BadRequest { code, why }: BadRequest) -> ApiError {
@@ -10,42 +10,18 @@ impl From<BadRequest> for ApiError {
     }
 }
 
-impl From<HostedError> for ApiError {
-    fn from(error: HostedError) -> ApiError {
-        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
-        match error {
-            HostedError::NotLeader => ApiError::new(
-                unavailable,
-                "no-leader",
-                "this member is no longer the leader, so nothing was done: try again",
-            ),
-            HostedError::Unavailable => ApiError::new(
-                unavailable,
-                "not-started",
-                "the transaction coordinator has not started in time, so nothing was done: try again",
-            ),
-            HostedError::Refused { code, why } => ApiError::new(StatusCode::BAD_REQUEST, code, why),
-            HostedError::TooLarge(why) => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why),
-            HostedError::Unknown(name) => ApiError::new(
-                StatusCode::NOT_FOUND,
-                "participant-unknown",
-                format!(
-                    "`{name}` is neither a keyspace nor a registered participant: create it at \
-                     /v1/keyspaces, or register it at /v1/participants"
-                ),
-            ),
-            HostedError::Busy => ApiError::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                "busy",
-                "too many transactions are in progress, so nothing was done: try again later",
-            ),
-            HostedError::UnknownOutcome => ApiError::new(
-                StatusCode::GATEWAY_TIMEOUT,
-                "unknown-outcome",
-                "the outcome was not known in time: the transaction may have committed or aborted, or may \
-                 still be open. Wait until it is no longer listed, and read before you repeat it",
-            ),
-        }
+impl From<HostError> for ApiError {
+    fn from(error: HostError) -> ApiError {
+        let (status, code) = match error {
+            HostError::Refused(error) => return error.into(),
+            HostError::NotLeader => (StatusCode::SERVICE_UNAVAILABLE, "no-leader"),
+            HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "not-started"),
+            HostError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
+            HostError::Unknown(_) => (StatusCode::NOT_FOUND, "participant-unknown"),
+            HostError::Busy => (StatusCode::TOO_MANY_REQUESTS, "busy"),
+            HostError::UnknownOutcome => (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome"),
+        };
+        ApiError::new(status, code, error.to_string())
     }
 }
 
@@ -59,6 +35,6 @@ mod tests {
         // Clients repeat a request at another member after 503.
         let unknown = (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome");
         assert_eq!(ApiError::from(AskError::Stopped).outcome(), unknown);
-        assert_eq!(ApiError::from(HostedError::UnknownOutcome).outcome(), unknown);
+        assert_eq!(ApiError::from(HostError::UnknownOutcome).outcome(), unknown);
     }
 }

@@ -2,12 +2,11 @@
 
 use super::Call;
 use crate::etcd::Member;
-use crate::etcd::session::{NEW, SessionError};
+use crate::etcd::session::{self, NEW, Session, SessionError};
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::Value;
 use synod_keyspaces::{Keyspace, Model};
-use synod_protocols::log::Index;
 
 /// Header with the session token, in requests and responses.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("synod-session");
@@ -52,10 +51,10 @@ pub(super) fn shown(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     Ok(Some(text).filter(|text| *text != NEW))
 }
 
-/// Returns the log index that a request's session has seen, or zero for a new session.
-pub(super) fn seen_on_log(member: &Member, call: &Call, space: &Keyspace) -> Result<Index, ApiError> {
-    let Some(text) = shown(&call.headers)? else { return Ok(Index::ZERO) };
-    Ok(crate::etcd::session::seal_of_shown(member)?.open_log_token(space.id, text)?)
+/// Returns the session of a request to a keyspace on the log.
+pub(super) fn session_on_log(member: &Member, call: &Call, space: &Keyspace) -> Result<Session, ApiError> {
+    let seal = session::seal(member).expect("the first keyspace creates the secret");
+    Ok(Session::open(seal, space.id, shown(&call.headers)?)?)
 }
 
 /// Creates a response with the session's next token, both in the header and in the body.

@@ -7,13 +7,14 @@ use super::level::bad_request;
 use super::openapi::{answer as said, body, elsewhere, operation};
 use super::{Answer, Call, access, keys};
 use crate::etcd::Member;
-use crate::participants::{Description, Envelope, RemoteKeyspace, To, admitted};
-use crate::transactions::{self, check_key};
+use crate::participants::{Description, Envelope, RemoteKeyspace, To};
+use crate::transactions;
 use crate::transport::http1::{ApiError, respond};
 use http::StatusCode;
 #[cfg(test)]
 use serde_json::{Value, json};
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
+use synod_keyspaces::transactions::{admitted, check_key};
 use synod_keyspaces::{Command, Contact, KeyspaceId};
 use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
 use synod_protocols::{NodeId, Wire};

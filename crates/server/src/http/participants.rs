@@ -8,12 +8,13 @@ use super::openapi::{answer as said, body, operation, path_parameter, query_para
 use super::{Answer, Call};
 use crate::etcd::Member;
 use crate::participants::{Description, Found, RemoteKeyspace, database, find_keyspace};
-use crate::transactions::{Seen, Transactions};
+use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content, json_response};
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_keyspaces::processes::coordinator_of;
+use synod_keyspaces::transactions::TransactionStatus;
 use synod_keyspaces::{Command, Done, ExternalParticipant, NAME_BYTES_MAX};
 use synod_protocols::NodeId;
 use synod_runtime::keys::new_token;
@@ -147,7 +148,7 @@ async fn check_is_free(
     force: bool,
 ) -> Result<(), ApiError> {
     let conflict = |why: String| Err(ApiError::new(StatusCode::CONFLICT, "participant-in-transaction", why));
-    let mut seen = transactions.look().await?.transactions.into_iter().filter(Seen::is_open);
+    let mut seen = transactions.list().await?.transactions.into_iter().filter(TransactionStatus::is_open);
     if let Some(open) = seen.find(|open| open.participants.contains(&outside.name)) {
         return conflict(format!(
             "{} takes part in the transaction {}: wait until it has \
@@ -155,7 +156,7 @@ async fn check_is_free(
             outside.name, open.txn
         ));
     }
-    let mut sagas = transactions.look_at_sagas().await?.into_iter().filter(|saga| saga.is_open());
+    let mut sagas = transactions.list_sagas().await?.into_iter().filter(|saga| saga.is_open());
     if let Some(open) = sagas.find(|saga| saga.steps.iter().any(|step| step.service == outside.name)) {
         return conflict(format!(
             "{} takes part in the saga {}: wait until it has ended, or cancel it",

@@ -6,10 +6,8 @@ use super::keyspaces::{acquainted, known};
 use super::openapi::{answer as answered, body, elsewhere, finds_nothing, operation, path_parameter};
 use super::{Answer, Call, keys, leader};
 use crate::etcd::Member;
-use crate::outputs::{self, Misuse, Planned};
 use crate::participants::{Description, HttpService};
-use crate::transactions::sagas::{self, SagaAsk, SagaError, SagaSeen};
-use crate::transactions::{Transactions, check_key, read_ops};
+use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, json_response};
 use bytes::Bytes;
 use http::StatusCode;
@@ -17,6 +15,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use synod_etcd::proto::authpb::Scope;
 use synod_etcd::proto::authpb::permission::Type;
+use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
+use synod_keyspaces::transactions::{SagaRequest, SagaStatus, StepStatus, check_key, ops, saga_work};
 use synod_protocols::NodeId;
 use synod_protocols::saga::{Plan, Refusal, SagaId, Step};
 
@@ -69,7 +69,7 @@ pub(super) async fn begin(call: &Call) -> Answer {
         permit_step(call, step).await?;
     }
     let plan = plan(member, form, &call.client.credentials.name().unwrap_or_default())?;
-    let saga = call.transactions.ask_saga(SagaAsk::Begin(plan)).await.map_err(failure)?;
+    let saga = call.transactions.change_saga(SagaRequest::Begin(plan)).await?.map_err(failure)?;
     Ok(json_response(StatusCode::CREATED, &json!({"saga": saga.to_string()})))
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn cancel(call: &Call) -> Answer {
     let id = call.parameter("id");
     let saga = named(id)?;
     permit_control(&call.transactions, call, saga).await?;
-    call.transactions.ask_saga(SagaAsk::Cancel(saga)).await.map_err(|error| of(saga, error))?;
+    call.transactions.change_saga(SagaRequest::Cancel(saga)).await?.map_err(|error| of(saga, error))?;
     Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
 }
 
@@ -107,8 +107,8 @@ pub(super) async fn resume(call: &Call) -> Answer {
     let step = call.parameter("step");
     let saga = named(id)?;
     permit_control(&call.transactions, call, saga).await?;
-    let ask = SagaAsk::Resume(saga, step.to_owned());
-    call.transactions.ask_saga(ask).await.map_err(|error| of(saga, error))?;
+    let ask = SagaRequest::Resume(saga, step.to_owned());
+    call.transactions.change_saga(ask).await?.map_err(|error| of(saga, error))?;
     Ok(json_response(StatusCode::OK, &json!({"saga": saga.to_string()})))
 }
 
@@ -122,7 +122,7 @@ async fn permit_step(call: &Call, step: &StepForm) -> Result<(), ApiError> {
     access::permit_named(call, Scope::Keyspace, &step.service).await?;
     // The plan is refused later if its work is malformed.
     let works = step.compensation.iter().chain([&step.action]).filter_map(|work| work["ops"].as_array());
-    for op in works.filter_map(|ops| read_ops(&outputs::stand_in(ops)).ok()).flatten() {
+    for op in works.filter_map(|ops| ops::read(&outputs::stand_in(ops)).ok()).flatten() {
         let (text, is_whole) = outputs::known_prefix(op.key());
         let keys = if is_whole { Keys::One(text.as_bytes()) } else { Keys::Prefix(text.as_bytes()) };
         access::permit_keys(call, &step.service, keys, access::access_of(&op)).await?;
@@ -131,8 +131,8 @@ async fn permit_step(call: &Call, step: &StepForm) -> Result<(), ApiError> {
 }
 
 /// Returns the sagas that the user may see: all with the permission to read sagas, otherwise the own ones.
-async fn visible(transactions: &Transactions, call: &Call) -> Result<Vec<SagaSeen>, ApiError> {
-    let mut seen = transactions.look_at_sagas().await?;
+async fn visible(transactions: &Transactions, call: &Call) -> Result<Vec<SagaStatus>, ApiError> {
+    let mut seen = transactions.list_sagas().await?;
     if !sees_all(call).await {
         let user = call.client.credentials.name();
         seen.retain(|saga| !saga.user.is_empty() && Some(&saga.user) == user.as_ref());
@@ -168,9 +168,9 @@ fn unknown(saga: SagaId) -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "saga-unknown", why)
 }
 
-fn of(saga: SagaId, error: SagaError) -> ApiError {
+fn of(saga: SagaId, error: Refusal) -> ApiError {
     match error {
-        SagaError::Refused(Refusal::Unknown) => {
+        Refusal::Unknown => {
             let why = format!("there is no running saga {saga}, or it has no such step");
             ApiError::new(StatusCode::NOT_FOUND, "saga-unknown", why)
         }
@@ -178,11 +178,7 @@ fn of(saga: SagaId, error: SagaError) -> ApiError {
     }
 }
 
-fn failure(error: SagaError) -> ApiError {
-    let refusal = match error {
-        SagaError::Host(error) => return error.into(),
-        SagaError::Refused(refusal) => refusal,
-    };
+fn failure(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Plan(why) => ApiError::new(
             StatusCode::BAD_REQUEST,
@@ -246,7 +242,7 @@ fn plan(member: &Member, form: SagaForm, user: &str) -> Result<Plan, ApiError> {
                 Wrong::Api(error) => error,
                 Wrong::Words(why) => wrong(format!("the {what} of {}: {why}", step.name)),
             })?;
-            Ok::<_, ApiError>(sagas::work(&form.name, user, checked))
+            Ok::<_, ApiError>(saga_work(&form.name, user, checked))
         };
         Ok::<_, ApiError>(Step {
             action: work("action", &step.action)?,
@@ -295,7 +291,7 @@ impl Service {
                 })?;
                 // References to outputs are replaced when the outputs are known. The result is validated
                 // then.
-                let ops = read_ops(&outputs::stand_in(list)).map_err(|error| Wrong::Api(error.into()))?;
+                let ops = ops::read(&outputs::stand_in(list)).map_err(|error| Wrong::Api(error.into()))?;
                 ops.iter()
                     .try_for_each(|op| check_key(op.key()))
                     .map_err(|error| Wrong::Api(error.into()))?;
@@ -344,8 +340,8 @@ fn service(member: &Member, name: &str) -> Result<Service, ApiError> {
     }
 }
 
-fn shown(seen: &SagaSeen) -> Value {
-    let step = |step: &sagas::StepSeen| {
+fn shown(seen: &SagaStatus) -> Value {
+    let step = |step: &StepStatus| {
         let mut shown = json!({
             "name": step.name, "service": step.service, "state": step.state, "after": step.after,
             "attempts": step.attempts,

@@ -6,12 +6,7 @@ use super::openapi::{
     answer as answered, body, elsewhere, finds_nothing, operation, path_parameter, query_parameter,
 };
 use super::{Answer, Call, access, leader};
-use crate::transactions::{
-    Branch, BranchState, Ended, Listing, RouteChoice, Seen, SeenBranch, Transactions, Work, read_ops,
-    shown_values, takes_keys,
-};
-#[cfg(test)]
-use crate::transactions::{STATES, TIMEOUT_MAX};
+use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content, json_response};
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -19,6 +14,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_etcd::proto::authpb::Scope;
+use synod_keyspaces::transactions::{
+    Branch, BranchState, BranchStatus, Ended, Listing, RouteChoice, TransactionStatus, Work, ops, takes_keys,
+};
+#[cfg(test)]
+use synod_keyspaces::transactions::{STATES, TIMEOUT_MAX};
 use synod_protocols::commit::{Decision, TxnId};
 
 /// Default timeout of a transaction.
@@ -87,7 +87,7 @@ pub(super) async fn execute(call: &Call) -> Answer {
 pub(super) async fn list(call: &Call) -> Answer {
     leader::redirect(call.member(), call)?;
     let is_wanted = wanted(call)?;
-    let Listing { transactions: seen, not_asked } = call.transactions.look().await?;
+    let Listing { transactions: seen, not_asked } = call.transactions.list().await?;
     let transactions: Vec<Value> = seen.iter().filter(|seen| is_wanted(seen)).map(inspected).collect();
     let mut list = json!({"transactions": transactions});
     if !not_asked.is_empty() {
@@ -102,7 +102,7 @@ pub(super) async fn show(call: &Call) -> Answer {
     leader::redirect(call.member(), call)?;
     let id = call.parameter("id");
     let txn = named(id)?;
-    let Listing { transactions: seen, not_asked } = call.transactions.look().await?;
+    let Listing { transactions: seen, not_asked } = call.transactions.list().await?;
     let found = seen.iter().find(|seen| seen.txn == txn);
     let found = found.ok_or_else(|| unknown(txn, &not_asked))?;
     Ok(json_response(StatusCode::OK, &inspected(found)))
@@ -116,10 +116,10 @@ pub(super) async fn resolve_manually(call: &Call) -> Answer {
 }
 
 /// Returns a filter for the requested states.
-fn wanted(call: &Call) -> Result<fn(&Seen) -> bool, ApiError> {
+fn wanted(call: &Call) -> Result<fn(&TransactionStatus) -> bool, ApiError> {
     match call.query("state") {
         None => Ok(|_| true),
-        Some("open") => Ok(Seen::is_open),
+        Some("open") => Ok(TransactionStatus::is_open),
         Some(other) => {
             let other: String = other.chars().take(80).collect();
             Err(ApiError::malformed(format!(
@@ -142,8 +142,8 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
     acquainted(member, form.branches.iter().map(|branch| branch.participant.as_str())).await?;
     let mut branches = Vec::new();
     for BranchForm { participant, work } in form.branches {
-        let work = match takes_keys(member, &participant) {
-            true => Work::Keys(read_ops(&work)?),
+        let work = match takes_keys(member.state().registry(), &participant) {
+            true => Work::Keys(ops::read(&work)?),
             // The participant's adapter validates this work.
             false => Work::Sql(Bytes::from(Value::from(work).to_string())),
         };
@@ -193,7 +193,7 @@ async fn resolve(
 /// Converts the result of a transaction to JSON.
 fn shown(ended: &Ended) -> Value {
     let answers: serde_json::Map<String, Value> =
-        ended.answers.iter().map(|(name, values)| (name.clone(), shown_values(values))).collect();
+        ended.answers.iter().map(|(name, values)| (name.clone(), ops::shown(values))).collect();
     let mut shown = json!({
         "transaction": ended.txn.to_string(),
         "decision": ended.decision.to_string(),
@@ -207,7 +207,7 @@ fn shown(ended: &Ended) -> Value {
 }
 
 /// Converts a transaction from the inspector to JSON.
-fn inspected(seen: &Seen) -> Value {
+fn inspected(seen: &TransactionStatus) -> Value {
     let locks = seen.locks.iter().map(|(participant, key)| json!({"participant": participant, "key": key}));
     let mut shown = json!({
         "id": seen.txn.to_string(),
@@ -227,7 +227,7 @@ fn inspected(seen: &Seen) -> Value {
     shown
 }
 
-fn branch(branch: &SeenBranch) -> Value {
+fn branch(branch: &BranchStatus) -> Value {
     let name = &branch.participant;
     match branch.state {
         BranchState::Prepared { age } => {

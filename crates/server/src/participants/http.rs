@@ -23,7 +23,6 @@
 //! these do not count as a refusal. If such a step is given up, it is compensated.
 
 use super::client::{BadUrl, Base, Client, Credentials};
-use crate::outputs::readable;
 use bytes::Bytes;
 use http::StatusCode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
@@ -33,6 +32,7 @@ use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use synod_http::client::Answer;
+use synod_keyspaces::transactions::outputs::readable;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
 

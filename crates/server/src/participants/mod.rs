@@ -21,7 +21,7 @@ mod remote_cluster;
 mod without_postgres;
 
 pub(crate) use description::{Description, Found};
-pub(crate) use remote_cluster::{admitted, find_keyspace};
+pub(crate) use remote_cluster::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 

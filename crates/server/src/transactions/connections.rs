@@ -4,13 +4,14 @@
 //! waits for the answers of the process that it addresses. If it has already ended, the answer is sent as a
 //! new request. Lost messages are repeated by the process that needs an answer.
 
-use super::host::{Happened, Mailbox};
-use crate::participants::{ClusterPeer, Credentials, Envelope, PeerError, To, admitted};
+use super::host::{Event, Mailbox};
+use crate::participants::{ClusterPeer, Credentials, Envelope, PeerError, To};
 use litemap::LiteMap;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::processes::ProcessMessage;
+use synod_keyspaces::transactions::admitted;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
 use synod_runtime::task::spawn_local;
@@ -44,6 +45,13 @@ pub(super) struct Remote {
     pub(super) header: Envelope,
 }
 
+impl Remote {
+    /// True for a coordinator, false for a keyspace.
+    pub(super) fn is_coordinator(&self) -> bool {
+        self.header.to == To::Coordinator
+    }
+}
+
 struct Connection {
     /// Settings that the client was created with. They may change.
     remote: Remote,
@@ -63,11 +71,6 @@ struct Waiting {
 }
 
 impl Connections {
-    /// Drops everything, because this member is no longer the leader.
-    pub(super) fn forget(&mut self) {
-        *self = Connections::default();
-    }
-
     /// Registers an incoming request, whose sender waits for answers to `messages`.
     pub(super) fn wait(
         &mut self,
@@ -132,7 +135,7 @@ impl Connections {
             under_way.borrow_mut().retain(|other| *other != what);
             for message in answers {
                 if let Some(message) = admitted(coordinator, is_for_coordinator, message) {
-                    mailbox.tell(Happened::Message(ProcessMessage { from: to, to: from, message }));
+                    mailbox.send(Event::Message(ProcessMessage { from: to, to: from, message }));
                 }
             }
         });

@@ -1,285 +1,309 @@
-//! The task that runs the member's [`ProcessHost`] and carries out its effects.
+//! The task that runs the member's [`TransactionHost`] and executes its effects.
 
-use super::adapters::Adapters;
-use super::clients::{Client, Clients, Request};
 use super::connections::Connections;
-use super::inspector::ListingSender;
-use super::plan::Planned;
-use super::resolution::{ManualResolution, ManualResolutions};
-use super::sagas::{self, SagaAsk, SagaError, SagaSeen, Sagas};
+use super::databases::Databases;
+use super::remote_cluster;
+use super::services::Services;
 use crate::etcd::{Member, ProcessEvent};
 use crate::participants::Damage;
-use litemap::LiteMap;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::Command;
-use synod_keyspaces::processes::{
-    HostConfig, Input, Notice, Outbox, ProcessHost, ProcessMessage, Proposal, coordinator_of,
+use synod_keyspaces::processes::{ProcessMessage, Proposal};
+use synod_keyspaces::transactions::{
+    HostError, Input, Notice, Outbox, Reply, Request, Response, StepCall, TransactionConfig, TransactionHost,
+    participant_name,
 };
-use synod_protocols::commit::{self, Message, Timing};
-use synod_protocols::saga::{self, SagaId};
-use synod_protocols::{NodeId, Time};
-use synod_replica::Request as Ask;
-use synod_runtime::config::Settings;
+use synod_protocols::commit::Message;
+use synod_protocols::log::Ticket;
+use synod_protocols::{NodeId, Time, saga};
+use synod_runtime::Error;
 use synod_runtime::os::clock;
+use synod_runtime::runtime::add;
 use synod_runtime::task::spawn_local;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
-/// Interval at which unanswered messages are repeated. Messages are lost only if an incarnation ends.
-const RETRY: Duration = Duration::from_millis(300);
-/// Time that the coordinator waits for votes beyond the client's timeout.
-const VOTE_MARGIN: Duration = Duration::from_secs(5);
+/// Time that the task sleeps if it has no deadline.
+const IDLE: Duration = Duration::from_secs(3600);
 
-/// An event for the host.
-pub(crate) enum Happened {
-    /// An event of the member.
+/// Receiver of the response to a request.
+type Client = oneshot::Sender<Result<Response, HostError>>;
+
+/// An event for the task.
+pub(super) enum Event {
     Member(ProcessEvent),
-    /// A client's request to run a transaction.
-    Run(Request),
-    /// A request to list transactions.
-    Look(ListingSender),
-    /// A manual resolution of a transaction in doubt.
-    Resolve(ManualResolution),
-    /// Heuristic damage was found: a database has ended a transaction differently than its coordinator
-    /// decided.
-    Damaged { participant: NodeId, damage: Damage },
-    /// A client's request about a saga.
-    Saga(SagaAsk, oneshot::Sender<Result<SagaId, SagaError>>),
-    /// A request to list sagas.
-    LookAtSagas(oneshot::Sender<Vec<SagaSeen>>),
-    /// A service has answered a saga's step. `None` if the outcome is unknown.
-    Served { from: NodeId, asked: sagas::StepCall, answer: Option<saga::Message> },
-    /// A message from an external participant or another cluster.
+    Request(Request, Client),
+    /// A database has ended a transaction differently than its coordinator decided.
+    HeuristicDamage {
+        participant: NodeId,
+        damage: Damage,
+    },
+    /// The end of a call to an HTTP service. `answer` is `None` if the outcome is unknown.
+    Served {
+        call: StepCall,
+        answer: Option<saga::Message>,
+    },
+    /// A message from a database or another cluster.
     Message(ProcessMessage),
-    /// Messages from another cluster, whose request waits for the answers.
-    Arrived { from: NodeId, to: NodeId, messages: Vec<Message>, answers: UnboundedSender<Message> },
+    /// Messages from another cluster, whose HTTP request waits for the answers.
+    Exchange {
+        from: NodeId,
+        to: NodeId,
+        messages: Vec<Message>,
+        answers: UnboundedSender<Message>,
+    },
 }
 
-/// Sends events to the host.
+/// Sends events to the task. Each belongs to a request or a proposal in progress, which limits their number.
 #[derive(Clone)]
-pub(crate) struct Mailbox(UnboundedSender<Happened>);
+pub(super) struct Mailbox(UnboundedSender<Event>);
 
 impl Mailbox {
-    pub(crate) fn tell(&self, happened: Happened) {
-        // Ignore send errors: the host has stopped, and has told its clients.
-        let _ = self.0.send(happened);
+    pub(super) fn send(&self, event: Event) {
+        // Ignore send errors: the task has stopped, and has told its clients.
+        let _ = self.0.send(event);
     }
 }
 
-/// Starts the host and returns its mailbox.
-pub(super) fn spawn(member: &Rc<Member>) -> Mailbox {
-    let (tell, mut happened) = unbounded_channel();
-    let mailbox = Mailbox(tell);
-    let events = mailbox.clone();
-    member.service_mut().begin_to_host(move |event| events.tell(Happened::Member(event)));
-    let mut host = Host::new(Rc::clone(member), mailbox.clone());
-    spawn_local(async move {
-        loop {
-            let now = clock::now();
-            let wait = host.deadline().map_or(Duration::from_secs(3600), |deadline| deadline.since(now));
-            tokio::select! {
-                biased;
-                next = happened.recv() => match next {
-                    Some(Happened::Member(ProcessEvent::Stop)) | None => return host.stop(),
-                    Some(next) => host.take(next),
-                },
-                () = sleep_until(Instant::now() + wait) => {}
-            }
-            while let Ok(next) = happened.try_recv() {
-                if matches!(next, Happened::Member(ProcessEvent::Stop)) {
-                    return host.stop();
-                }
-                host.take(next);
-            }
-            host.turn();
-        }
-    });
+/// Starts the task and returns its mailbox. The member stops if the task panics.
+pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> Mailbox {
+    let (sender, events) = unbounded_channel();
+    let mailbox = Mailbox(sender);
+    let for_member = mailbox.clone();
+    member.service_mut().begin_to_host(move |event| for_member.send(Event::Member(event)));
+    let config = TransactionConfig {
+        cluster: member.config.cluster_id(),
+        member: member.id,
+        work_bytes_max: usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX),
+    };
+    let task = Task {
+        member: Rc::clone(member),
+        mailbox: mailbox.clone(),
+        host: TransactionHost::new(config),
+        clients: HashMap::new(),
+        last_ticket: Ticket(0),
+        databases: Rc::clone(databases),
+        services: Services::default(),
+        connections: Connections::default(),
+    };
+    spawn_supervised(member, task.run(events));
     mailbox
 }
 
-pub(super) struct Host {
-    pub(super) member: Rc<Member>,
-    /// The host's own mailbox.
-    pub(super) mailbox: Mailbox,
-    pub(super) processes: ProcessHost,
-    pub(super) clients: Clients,
-    pub(super) sagas: Sagas,
-    pub(super) resolutions: ManualResolutions,
-    /// Adapters for external databases.
-    pub(super) adapters: Adapters,
-    /// Connections to other clusters.
-    pub(super) connections: Connections,
-    /// Requests for lists and manual resolutions, deferred until all processes that must run are running.
-    deferred: Vec<Happened>,
+/// Starts a task whose panic stops the member. The member would otherwise stay ready, and could keep the
+/// leadership without ever serving a transaction.
+fn spawn_supervised(member: &Rc<Member>, future: impl Future<Output = ()> + 'static) {
+    let (member, task) = (Rc::clone(member), spawn_local(future));
+    spawn_local(async move {
+        if task.await.is_err_and(|error| error.is_panic()) {
+            let why = "an internal error (a panic) in transactions and sagas: see the earlier log messages";
+            member.fail(Error::Fatal(why.to_owned()));
+        }
+    });
 }
 
-/// Returns the configuration of the coordinator.
-fn coordinator(config: &Settings<crate::Config>) -> commit::Config {
-    let wait = super::TIMEOUT_MAX + VOTE_MARGIN;
-    let timing = Timing { retry: RETRY, vote: wait, open: wait };
-    let mut coordinator =
-        commit::Config { timing, ..commit::Config::new(coordinator_of(config.cluster_id())) };
-    coordinator.limits.participants_max = super::PARTICIPANTS_MAX;
-    coordinator.limits.work_bytes_max = usize::try_from(config.request_size_max).unwrap_or(usize::MAX);
-    coordinator
+struct Task {
+    member: Rc<Member>,
+    mailbox: Mailbox,
+    host: TransactionHost,
+    clients: HashMap<Ticket, Client>,
+    last_ticket: Ticket,
+    databases: Rc<RefCell<Databases>>,
+    services: Services,
+    connections: Connections,
 }
 
-impl Host {
-    fn new(member: Rc<Member>, mailbox: Mailbox) -> Host {
-        let config = HostConfig {
-            member: member.id,
-            coordinator: coordinator(&member.config),
-            orchestrator: saga::Config::default(),
-        };
-        Host {
-            member,
-            mailbox,
-            processes: ProcessHost::new(config),
-            clients: Clients::default(),
-            sagas: Sagas::default(),
-            resolutions: ManualResolutions::default(),
-            adapters: Adapters::default(),
-            connections: Connections::default(),
-            deferred: Vec::new(),
+impl Task {
+    async fn run(mut self, mut events: UnboundedReceiver<Event>) {
+        loop {
+            let wait = self.deadline().map_or(IDLE, |deadline| deadline.since(clock::now()));
+            let first = tokio::select! {
+                biased;
+                event = events.recv() => event,
+                () = sleep(wait) => None,
+            };
+            let mut batch = first.into_iter().chain(std::iter::from_fn(|| events.try_recv().ok()));
+            if batch.try_for_each(|event| self.on_event(event)).is_break() {
+                return;
+            }
+            self.end_batch();
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        if !self.processes.leads() {
-            return None;
-        }
-        let outside = self.adapters.deadline(self.member.state().registry());
-        self.processes.deadline().into_iter().chain(outside).min()
+        let sweep = self.databases.borrow().deadline(self.member.state().registry());
+        self.host.deadline().into_iter().chain(sweep.filter(|_| self.host.leads())).min()
     }
 
-    fn take(&mut self, happened: Happened) {
-        let now = clock::now();
-        let leads = self.processes.leads();
-        match happened {
-            Happened::Look(_) | Happened::Resolve(_) if leads && !self.knows_what_is_open() => {
-                self.deferred.push(happened);
+    /// Breaks if the member stops.
+    fn on_event(&mut self, event: Event) -> ControlFlow<()> {
+        match event {
+            Event::Member(ProcessEvent::Stop) => {
+                self.on_role(false);
+                return ControlFlow::Break(());
             }
-            Happened::Member(ProcessEvent::Leads(leads)) => self.on_role(now, leads),
-            Happened::Member(ProcessEvent::Proposed(proposal, outcome)) => {
-                self.step(now, Input::Proposed { proposal, outcome });
+            Event::Member(ProcessEvent::Leads(leads)) => self.on_role(leads),
+            Event::Member(ProcessEvent::Proposed(proposal, outcome)) => {
+                self.step(Input::Proposed { proposal, outcome });
             }
-            Happened::Run(Request { planned: Planned { branches, names, route }, timeout, answer }) => {
-                let ticket = self.clients.take(Client::Transaction { answer, names, route, timeout });
-                self.step(now, Input::Run { ticket, branches, timeout });
+            // The end of the batch reads the new state.
+            Event::Member(ProcessEvent::Applied) => {}
+            Event::Request(request, client) => {
+                self.last_ticket.0 += 1;
+                self.clients.insert(self.last_ticket, client);
+                self.step(Input::Client { ticket: self.last_ticket, request });
             }
-            Happened::Resolve(resolution) => self.on_resolution(now, resolution),
-            Happened::Damaged { participant, damage } => self.on_damage(participant, damage),
-            Happened::Look(answer) if leads => self.look(now, answer),
-            Happened::Saga(ask, answer) => self.on_saga(now, ask, answer),
-            Happened::LookAtSagas(answer) => self.look_at_sagas(answer),
-            Happened::Served { from, asked, answer } => self.on_served(now, from, &asked, answer),
-            Happened::Message(message) => self.step(now, Input::Message(message)),
-            Happened::Arrived { from, to, messages, answers } if leads => {
+            Event::HeuristicDamage { participant, damage } => self.report_damage(participant, damage),
+            Event::Served { call, answer } => self.step(Input::Served { call, answer }),
+            Event::Message(message) => self.step(Input::Message(message)),
+            Event::Exchange { from, to, messages, answers } if self.host.leads() => {
                 self.connections.wait((from, to), &messages, answers);
                 for message in messages {
-                    self.step(now, Input::Message(ProcessMessage { from, to, message }));
+                    self.step(Input::Message(ProcessMessage { from, to, message }));
                 }
             }
             // The sender retries with the leader.
-            Happened::Arrived { .. } | Happened::Look(_) => {}
-            // No action needed: each turn reads the state.
-            Happened::Member(ProcessEvent::Applied | ProcessEvent::Stop) => {}
+            Event::Exchange { .. } => {}
         }
+        ControlFlow::Continue(())
     }
 
-    /// Handles timeouts, and starts processes that must run according to the log.
-    fn turn(&mut self) {
-        if !self.processes.leads() {
-            return;
-        }
-        let now = clock::now();
-        self.step(now, Input::Timeout);
-        {
-            let state = self.member.state();
-            let coordinator = self.processes.coordinator_id();
-            self.adapters.sweep(now, state.registry(), &self.mailbox, coordinator);
-        }
-        self.answer_lookers();
-        if !self.deferred.is_empty() && self.knows_what_is_open() {
-            std::mem::take(&mut self.deferred).into_iter().for_each(|happened| self.take(happened));
-        }
-    }
-
-    fn stop(mut self) {
-        self.step(clock::now(), Input::Role { leads: false });
-    }
-
-    fn on_role(&mut self, now: Time, leads: bool) {
-        if self.processes.leads() == leads {
-            return;
-        }
-        self.step(now, Input::Role { leads });
+    fn on_role(&mut self, leads: bool) {
+        self.step(Input::Role { leads });
         if !leads {
-            self.sagas = Sagas::default();
-            self.resolutions.end();
-            self.adapters.forget();
-            self.connections.forget();
-            std::mem::take(&mut self.deferred).into_iter().for_each(|happened| self.take(happened));
+            self.databases.take();
+            (self.services, self.connections) = Default::default();
         }
     }
 
-    /// True if all processes that must run are running. Before that, the list of open transactions is
-    /// incomplete.
-    fn knows_what_is_open(&self) -> bool {
-        self.processes.is_complete(self.member.state().keyspaces().must_run())
+    fn end_batch(&mut self) {
+        if self.host.leads() {
+            self.step(Input::Timeout);
+            let (state, coordinator) = (self.member.state(), self.host.coordinator_id());
+            self.databases.borrow_mut().maybe_sweep(
+                clock::now(),
+                state.registry(),
+                &self.mailbox,
+                coordinator,
+            );
+        }
     }
-}
 
-/// Effects of the processes.
-impl Host {
-    /// Passes an input to the processes, and carries out the effects.
-    pub(super) fn step(&mut self, now: Time, input: Input) {
-        let mut out = Outbox::default();
-        self.processes.step(now, input, self.member.state().keyspaces(), &mut out);
-        out.proposals.into_iter().for_each(|proposal| self.propose(proposal));
+    /// Passes an input to the host, and executes the effects.
+    fn step(&mut self, input: Input) {
+        let (mut out, applied) = (Outbox::default(), self.member.applied_index());
+        self.host.step(clock::now(), input, applied, self.member.state().keyspaces(), &mut out);
+        for Proposal { id, step } in out.proposals {
+            let command = Command::Process { step }.to_log();
+            let ticket = self.member.submit(synod_replica::Request::Command(command));
+            self.member.service_mut().wait_for_process(ticket, id);
+        }
         out.messages.into_iter().for_each(|message| self.send(message));
-        out.services.into_iter().for_each(|(to, message)| self.serve(to, message));
-        for notice in out.notices {
-            match notice {
-                Notice::Participant(space, event) => self.on_told(space, event),
-                Notice::Saga(saga::Event::Paused { saga, step, .. }) => {
-                    tracing::warn!("the step {step} of the saga {saga} waits for a person");
-                }
-                Notice::Saga(_) => {}
-                Notice::Unreadable(why) => tracing::warn!("{why}"),
+        for (call, message) in out.calls {
+            self.services.call(&self.member, &self.mailbox, call, message);
+        }
+        out.notices.into_iter().for_each(|notice| self.report(notice));
+        for Reply { ticket, result } in out.replies {
+            // Ignore send errors: the client has timed out, and was told that the outcome is unknown.
+            let _ = self.clients.remove(&ticket).map(|client| client.send(result));
+        }
+    }
+
+    /// Sends a message to another cluster or a database.
+    fn send(&mut self, ProcessMessage { from, to, message }: ProcessMessage) {
+        if self.connections.give(from, to, &message) {
+            return;
+        }
+        match remote_cluster::find(&self.member, from, to) {
+            // Only the coordinator talks to participants in other clusters. It also gets the questions of
+            // local participants, so these can be dropped.
+            Some(remote) if from != self.host.coordinator_id() && !remote.is_coordinator() => {}
+            Some(remote) => self.connections.send(&self.mailbox, (from, to), remote, message),
+            None => {
+                let state = self.member.state();
+                self.databases.borrow_mut().send(state.registry(), &self.mailbox, (from, to), message);
             }
         }
-        if !out.replies.is_empty() {
-            let applied = self.member.status().applied;
-            out.replies.into_iter().for_each(|reply| self.clients.answer(applied, reply));
+    }
+
+    fn report(&self, notice: Notice) {
+        match notice {
+            Notice::Resolved { participant, txn, decision } => {
+                let name = participant_name(self.member.state().registry(), participant);
+                tracing::info!("{txn} in the keyspace `{name}` was resolved manually: {decision}");
+            }
+            Notice::HeuristicDamage { participant, txn, here, decided } => {
+                self.report_damage(participant, Damage { txn, here: Some(here), decided });
+            }
+            Notice::Saga(saga::Event::Paused { saga, step, .. }) => {
+                tracing::warn!("the step {step} of the saga {saga} waits for a person");
+            }
+            Notice::Saga(_) => {}
+            Notice::Unreadable(why) => tracing::warn!("{why}"),
         }
     }
 
-    fn propose(&self, Proposal { id, step }: Proposal) {
-        let ticket = self.member.submit(Ask::Command(Command::Process { step }.to_log()));
-        self.member.service_mut().wait_for_process(ticket, id);
-    }
-
-    /// Sends a message to an external participant or another cluster.
-    fn send(&mut self, ProcessMessage { from, to, message }: ProcessMessage) {
-        if !self.send_to_cluster(from, to, &message) {
-            let state = self.member.state();
-            self.adapters.send(state.registry(), &self.mailbox, (from, to), message);
-        }
+    fn report_damage(&self, participant: NodeId, Damage { txn, here, decided }: Damage) {
+        add(&self.member.counters.heuristic_damage, 1);
+        let place = participant_name(self.member.state().registry(), participant);
+        let how = match here {
+            Some(here) => format!("ended differently at `{place}` ({here})"),
+            None => format!("is neither prepared nor marked at `{place}`"),
+        };
+        tracing::warn!(
+            "HEURISTIC DAMAGE: {txn} {how}, and its coordinator has decided {decided}: it is not atomic any \
+             more. Compare the data of its participants, and repair them manually"
+        );
     }
 }
 
-/// Names for display.
-impl Host {
-    /// Returns the names of all participants.
-    pub(super) fn names(&self) -> LiteMap<NodeId, String> {
-        let state = self.member.state();
-        let registry = state.registry();
-        let spaces = registry.keyspaces().map(|space| (NodeId(space.id.0), space.name.clone()));
-        let outside =
-            registry.external_participants().map(|outside| (NodeId(outside.id.0), outside.name.clone()));
-        spaces.chain(outside).collect()
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::etcd::Calls;
+    use crate::{Config, MemberAddress, local_addresses};
+    use std::net::SocketAddr;
+    use synod_runtime::runtime::{Listener, Running};
+
+    /// Starts a supervised task that panics, instead of serving clients.
+    struct Panics;
+
+    impl Listener<Calls> for Panics {
+        type Open = ();
+
+        async fn open(self, _: &Config) -> Result<((), Option<SocketAddr>), Error> {
+            Ok(((), None))
+        }
+
+        fn serve(member: &Rc<Member>, (): ()) {
+            spawn_supervised(member, async { panic!("a planted panic") });
+            let member = Rc::clone(member);
+            spawn_local(async move {
+                sleep(Duration::from_secs(30)).await;
+                member.fail(Error::Fatal("the member has kept running".to_owned()));
+            });
+        }
+    }
+
+    #[test]
+    fn a_panic_of_the_task_stops_the_member() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let addresses = local_addresses(2).expect("free ports");
+        let (peers, clients) = (addresses[0].to_string(), Some(addresses[1].to_string()));
+        let config = Config {
+            name: "n1".to_owned(),
+            members: vec![MemberAddress { name: "n1".to_owned(), peers, clients }],
+            data_dir: directory.path().join("n1"),
+            segment_size: 1 << 20,
+            ..Config::default()
+        };
+        let running = Running::begin(config.to_runtime(), config, |config| (Calls::new(config), Panics));
+        let error = running.expect("it starts").join().expect_err("it stops by itself").to_string();
+        assert!(error.contains("(a panic) in transactions"), "{error}");
     }
 }

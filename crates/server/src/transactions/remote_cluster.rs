@@ -1,7 +1,7 @@
 //! Messages to and from processes of other clusters.
 
 use super::connections::Remote;
-use super::host::{Happened, Host};
+use super::host::Event;
 use super::{Transactions, connections};
 use crate::etcd::Member;
 use crate::participants::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
@@ -26,7 +26,7 @@ impl Transactions {
     ) -> Vec<Message> {
         let expected = messages.iter().filter(|message| connections::is_answered(message)).count();
         let (answers, mut heard) = unbounded_channel();
-        self.mailbox.tell(Happened::Arrived { from: there, to: here, messages, answers });
+        self.mailbox.send(Event::Exchange { from: there, to: here, messages, answers });
         let mut said = Vec::new();
         let all = async {
             while said.len() < expected
@@ -49,53 +49,37 @@ pub(crate) fn endpoints(member: &Member) -> Vec<String> {
     addresses.map(|address| format!("{scheme}://{address}")).take(ENDPOINTS_MAX).collect()
 }
 
-impl Host {
-    /// Sends a message to a process of another cluster. Returns false if the receiver is unknown.
-    pub(super) fn send_to_cluster(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
-        if self.connections.give(from, to, message) {
-            return true;
-        }
-        let Some(remote) = self.remote(from, to) else { return false };
-        // Only the coordinator talks to participants in other clusters. It also gets the questions of local
-        // participants, so these can be dropped.
-        if from == self.processes.coordinator_id() || remote.header.to == To::Coordinator {
-            self.connections.send(&self.mailbox, (from, to), remote, message.clone());
-        }
-        true
+/// Finds a process of another cluster: a registered keyspace, or a coordinator that has contacted `from`.
+pub(super) fn find(member: &Member, from: NodeId, to: NodeId) -> Option<Remote> {
+    let machine = member.state();
+    let header = |coordinator, participant, to, reply_token| Envelope {
+        coordinator,
+        participant,
+        to,
+        reply: endpoints(member),
+        reply_token,
+        messages: Vec::new(),
+    };
+    if let Some(external) = machine.registry().external_participants().find(|external| external.id.0 == to.0)
+    {
+        let description = Description::parse(&external.description).ok()?;
+        let (there, endpoints) = description.remote_keyspace()?;
+        let own = coordinator_of(member.config.cluster_id());
+        let token = description.reply_token()?.to_owned();
+        let header = header(own, to, To::Keyspace(there), token);
+        return Some(Remote {
+            endpoints: endpoints.to_vec(),
+            credentials: description.credentials(),
+            header,
+        });
     }
-
-    /// Finds a process of another cluster: a registered keyspace, or a coordinator that has contacted `from`.
-    fn remote(&self, from: NodeId, to: NodeId) -> Option<Remote> {
-        let machine = self.member.state();
-        let header = |coordinator, participant, to, reply_token| Envelope {
-            coordinator,
-            participant,
-            to,
-            reply: endpoints(&self.member),
-            reply_token,
-            messages: Vec::new(),
-        };
-        if let Some(outside) = machine.registry().external_participants().find(|outside| outside.id.0 == to.0)
-        {
-            let description = Description::parse(&outside.description).ok()?;
-            let (there, endpoints) = description.remote_keyspace()?;
-            let own = coordinator_of(self.member.config.cluster_id());
-            let token = description.reply_token()?.to_owned();
-            let header = header(own, to, To::Keyspace(there), token);
-            return Some(Remote {
-                endpoints: endpoints.to_vec(),
-                credentials: description.credentials(),
-                header,
-            });
-        }
-        let contact = machine.keyspaces().contact(KeyspaceId(from.0), to).ok()??;
-        let may_see_certificate =
-            machine.store().auth().check_scope(Some(&contact.user), Scope::MemberCertificate, None);
-        let credentials = Credentials {
-            authorization: Some(contact.reply_token).filter(|token| !token.is_empty()),
-            shows_certificate: may_see_certificate.is_ok(),
-        };
-        let header = header(to, contact.participant, To::Coordinator, String::new());
-        Some(Remote { endpoints: contact.endpoints, credentials, header })
-    }
+    let contact = machine.keyspaces().contact(KeyspaceId(from.0), to).ok()??;
+    let may_see_certificate =
+        machine.store().auth().check_scope(Some(&contact.user), Scope::MemberCertificate, None);
+    let credentials = Credentials {
+        authorization: Some(contact.reply_token).filter(|token| !token.is_empty()),
+        shows_certificate: may_see_certificate.is_ok(),
+    };
+    let header = header(to, contact.participant, To::Coordinator, String::new());
+    Some(Remote { endpoints: contact.endpoints, credentials, header })
 }

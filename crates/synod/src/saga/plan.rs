@@ -10,9 +10,9 @@ use litemap::LiteMap;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::ops::Range;
+use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
 use synod_protocols::saga::{Plan, PlanError, Step};
 use synod_protocols::types::NodeId;
-use synod_server::outputs::{self, Misuse, Planned};
 use toml::Spanned;
 
 /// Maximum size of a file in bytes: twice the maximum size of a plan.

@@ -33,7 +33,7 @@ const FIGURES: [Figure; 18] = [
         "Updates that another member has reported and this one does not have yet.",
         |_, _, hosted| {
             let seen = hosted.replica.state().seen();
-            hosted.heard.values().map(|(_, theirs)| theirs.seen.count_missing_in(seen)).max().unwrap_or(0)
+            hosted.digests.latest().map(|theirs| theirs.seen.count_missing_in(seen)).max().unwrap_or(0)
         },
     ),
     ("tombstones", false, "Deleted registers that are still stored.", |_, _, hosted| {

@@ -17,7 +17,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_keyspaces::weak::{Blank, Report, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes};
+use synod_keyspaces::weak::{Blank, Digests, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes};
 use synod_keyspaces::{Keyspace, KeyspaceId, Registry};
 use synod_protocols::log::{MemberIds, Ticket};
 use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret};
@@ -47,8 +47,7 @@ pub(super) struct Hosted {
     pub(super) out: WeakOutbox,
     /// True if the replica was stepped since its last flush.
     is_touched: bool,
-    /// Last digest of each peer, with the time of its arrival.
-    pub(super) heard: LiteMap<NodeId, (Time, Report)>,
+    pub(super) digests: Digests,
     pub(super) sent: u64,
     pub(super) received: u64,
     pub(super) answered: u64,
@@ -168,7 +167,7 @@ impl Weak {
         let (committed, own) = (committed(), self.config.id());
         let is_connected = |id| id == own || self.links.contains_key(&id);
         for (_, hosted) in &mut self.hosted {
-            hosted.heard.retain(|id, _| *id > committed.highest || committed.present.contains(id));
+            hosted.digests.retain(&committed);
             let replica = hosted.replica.state();
             if replica.is_complete() {
                 for request in roster_changes(replica.roster(), &committed, is_connected, NOBODY) {
@@ -293,7 +292,7 @@ impl Weak {
             replica,
             out,
             is_touched: true,
-            heard: LiteMap::new(),
+            digests: Digests::default(),
             sent: 0,
             received: 0,
             answered: 0,
@@ -334,9 +333,7 @@ impl Weak {
             return;
         };
         hosted.received += 1;
-        if let Message::Digest { seen, is_complete, .. } = &message {
-            hosted.heard.insert(from, (now, Report { is_complete: *is_complete, seen: seen.clone() }));
-        }
+        hosted.digests.on_message(now, from, &message);
         hosted.step(now, Happening::Message { from, message });
     }
 

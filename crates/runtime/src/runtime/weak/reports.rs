@@ -7,15 +7,11 @@ use crate::os::clock;
 use crate::runtime::{Core, Runtime, Service};
 use std::time::Duration;
 use synod_keyspaces::KeyspaceId;
-use synod_keyspaces::weak::{Loss, Report};
-use synod_protocols::weak::{CausalContext, ReplicaStatus};
+use synod_keyspaces::weak::{DIGESTS_WAIT_MAX, Loss, UPDATES_WAIT_MAX};
+use synod_protocols::weak::CausalContext;
 use synod_protocols::{NodeId, Time};
 use tokio::time::sleep;
 
-/// Maximum time to wait for the digests of connected members. A damaged replica sends none.
-const DIGESTS_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Maximum time to wait for missing updates. The request is then refused.
-const UPDATES_WAIT_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Reason why other members may not keep the data of one that leaves.
@@ -38,9 +34,8 @@ type Wanted = Vec<(KeyspaceId, CausalContext)>;
 pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result<Vec<NodeId>, Unkept> {
     let since = await_digests(member).await;
     // Fixed now, because a member under load always has some updates in transit.
-    let known = wanted(&member.core.borrow().weak, |hosted| match leaving == member.id {
-        true => hosted.replica.state().seen().clone(),
-        false => hosted.heard.get(&leaving).map(|(_, report)| report.seen.clone()).unwrap_or_default(),
+    let known = wanted(&member.core.borrow().weak, |hosted| {
+        hosted.digests.known(member.id, hosted.replica.state(), leaving)
     });
     retry(member, UPDATES_WAIT_MAX, |core| {
         if let Some(keyspace) = core.weak.unstarted.first().cloned() {
@@ -49,7 +44,7 @@ pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result
         let members = core.node.process().members();
         let mut all = Vec::new();
         for (hosted, known) in still_hosted(&core.weak, &known) {
-            let mut reports = reports(hosted, member.id, since);
+            let mut reports = hosted.digests.reports(member.id, hosted.replica.state(), since);
             reports.retain(|(id, _)| members.iter().any(|member| member.id == *id));
             let keepers = synod_keyspaces::weak::keepers(leaving, known, &reports);
             all.extend(keepers.map_err(|loss| Unkept::Loss { keyspace: hosted.space.name.clone(), loss })?);
@@ -69,7 +64,11 @@ pub async fn catch_up<S: Service>(member: &Runtime<S>) -> Result<(), String> {
     let since = await_digests(member).await;
     let reported = wanted(&member.core.borrow().weak, |hosted| {
         let mut all = CausalContext::new();
-        reports(hosted, member.id, since).iter().for_each(|(_, report)| all.join(&report.seen));
+        hosted
+            .digests
+            .reports(member.id, hosted.replica.state(), since)
+            .iter()
+            .for_each(|(_, report)| all.join(&report.seen));
         all
     });
     retry(member, UPDATES_WAIT_MAX, |core| {
@@ -90,26 +89,12 @@ pub async fn catch_up<S: Service>(member: &Runtime<S>) -> Result<(), String> {
 async fn await_digests<S: Service>(member: &Runtime<S>) -> Time {
     let since = clock::now();
     let heard = retry(member, DIGESTS_WAIT_MAX, |core| {
-        let has_all = |hosted: &Hosted| {
-            core.weak.links.keys().all(|peer| hosted.heard.get(peer).is_some_and(|(at, _)| *at >= since))
-        };
+        let has_all = |hosted: &Hosted| hosted.digests.has_all(core.weak.links.keys().copied(), since);
         core.weak.hosted.values().all(has_all).then_some(()).ok_or(())
     });
     // A member that stays silent counts as unreachable.
     let _ = heard.await;
     since
-}
-
-/// Returns the reports that have arrived since `since`, and this member's own.
-fn reports(hosted: &Hosted, own: NodeId, since: Time) -> Vec<(NodeId, Report)> {
-    let current = hosted.heard.iter().filter(|(_, (at, _))| *at >= since);
-    let mut reports: Vec<_> = current.map(|(id, (_, report))| (*id, report.clone())).collect();
-    let replica = hosted.replica.state();
-    // A damaged replica does not report to others either. `synod recover` can still use a part of its data.
-    if *replica.status() != ReplicaStatus::Damaged {
-        reports.push((own, Report { is_complete: replica.is_complete(), seen: replica.seen().clone() }));
-    }
-    reports
 }
 
 fn wanted(weak: &Weak, updates: impl Fn(&Hosted) -> CausalContext) -> Wanted {

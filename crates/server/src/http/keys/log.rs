@@ -1,99 +1,67 @@
-//! Keys of keyspaces on the log. Every member can read them; the consistency level determines how fresh its
-//! state must be. Reads wait for prepared writes of other clusters, see [`Visible`].
+//! Keys of keyspaces on the log: the JSON of requests and responses. [`synod_keyspaces::reads`] decides what
+//! a read waits for.
 
-use super::super::level::{in_session, seen_on_log};
+use super::super::level::{in_session, session_on_log};
 use super::super::{Call, access, keyspaces, leader, session_text};
 use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
-use crate::etcd::session::{SessionError, WAIT};
 use crate::etcd::{AskError, Member};
-use crate::text;
-use crate::transactions::{Branch, HostedError, RouteChoice, TIMEOUT_MAX, Transactions, Work};
+use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
-use std::collections::HashSet;
 use std::rc::Rc;
 use synod_keyspaces::processes::coordinator_of;
-use synod_keyspaces::{Keyspace, Keyspaces, Model, Visible};
-use synod_protocols::NodeId;
-use synod_protocols::commit::{Decision, KeyOp, Refusal, TxnId};
-use synod_protocols::log::Index;
+use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
+use synod_keyspaces::session::SessionError;
+use synod_keyspaces::transactions::{Branch, HostError, RouteChoice, TIMEOUT_MAX, Work};
+use synod_keyspaces::writes::{Put, operations};
+use synod_keyspaces::{Keyspace, Model, text};
+use synod_protocols::commit::{Decision, Refusal};
 use synod_replica::ClientError;
-use synod_replica::model::ModelError;
-use tokio::time::Instant;
+use synod_runtime::os::clock;
+use synod_runtime::runtime::NotReached;
 
-/// The keys that a read covers.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Extent {
-    /// One key. The read may come before a transaction that is prepared after its beginning. So it waits for
-    /// one transaction at most.
-    Key,
-    /// Several keys. The read waits until none of them is in doubt. Otherwise it could show a commit, and
-    /// miss one that was acknowledged before that.
-    Page,
-}
-
-/// Reads the state once it is fresh enough for a consistency level. Also returns the log index that the
-/// session has then seen. `read` gets the id of this cluster's coordinator.
-async fn read_at<T>(
+/// Reads keys at a consistency level. Returns those that exist with their values, and the session's next
+/// token.
+async fn read_keys(
     member: &Member,
     call: &Call,
-    (space, level): (&Keyspace, Model),
-    extent: Extent,
-    read: impl Fn(&Keyspaces, NodeId) -> Result<Visible<T>, ModelError>,
-) -> Result<(T, Index), ApiError> {
-    let deadline = Instant::now() + member.config.request_timeout;
-    let seen = seen_on_log(member, call, space)?;
-    match level {
-        Model::Linearizable => keyspaces::reached(member).await?,
-        // Sequential reads never go back in the common order, which makes them causal too.
-        Model::Sequential | Model::Causal => crate::etcd::session::catch_up(member, seen, WAIT).await?,
-        Model::Eventual => {}
-    }
-    let mut must_wait = level != Model::Eventual;
-    loop {
-        // The keyspace may have been replaced meanwhile by a new one with the same name.
-        if keyspaces::known(member, &space.name)?.id != space.id {
-            return Err(keyspaces::unknown(&space.name));
-        }
-        let own = coordinator_of(member.config.cluster_id());
-        let visible = read(member.state().keyspaces(), own).map_err(|error| disk(&error))?;
-        let Some(txn) = visible.in_doubt.filter(|_| must_wait) else {
-            return Ok((visible.found, member.applied_index().max(seen)));
-        };
-        drop(visible);
-        wait_for_end(member, space, txn, deadline).await?;
-        must_wait = extent == Extent::Page;
-    }
-}
-
-/// Waits until this member has applied the outcome of a prepared transaction.
-async fn wait_for_end(
-    member: &Member,
     space: &Keyspace,
-    txn: TxnId,
-    deadline: Instant,
-) -> Result<(), ApiError> {
-    while member.state().keyspaces().is_prepared(space.id, txn) {
-        let left = deadline.saturating_duration_since(Instant::now());
-        match crate::etcd::session::catch_up(member, member.applied_index().next(), left).await {
-            Ok(()) if !left.is_zero() => {}
-            Ok(()) | Err(SessionError::Behind { .. }) => return Err(in_doubt(txn)),
-            Err(error) => return Err(error.into()),
+    level: Model,
+    keys: Keys,
+) -> Result<(Vec<(Bytes, Bytes)>, String), ApiError> {
+    let (session, now) = (session_on_log(member, call, space)?, clock::now());
+    let deadline = now + member.config.request_timeout;
+    let request = ReadRequest { space: space.id, level, keys, seen: session.seen, deadline };
+    let mut read = Read::new(now, coordinator_of(member.config.cluster_id()), request);
+    loop {
+        let now = clock::now();
+        let progress = read.poll(now, member.applied_index(), member.state().keyspaces());
+        match progress.map_err(|error| read_failure(space, error))? {
+            Progress::Confirm => {
+                keyspaces::reached(member).await?;
+                read.on_confirmed();
+            }
+            Progress::Wait { index, until, .. } => {
+                if member.wait_for_index(index, until.since(now)).await == Err(NotReached::Busy) {
+                    return Err(SessionError::Busy.into());
+                }
+            }
+            Progress::Done { pairs, index } => return Ok((pairs, session.token(index))),
         }
     }
-    Ok(())
 }
 
-fn in_doubt(txn: TxnId) -> ApiError {
-    let why = format!(
-        "the transaction {txn} of another cluster has prepared a write to these keys, and its outcome has \
-         not arrived in time: try again. `synod txn list` shows it and its coordinator. With \
-         consistency=eventual, a read does not wait, but may miss an acknowledged commit"
-    );
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "in-doubt", why)
+fn read_failure(space: &Keyspace, error: ReadError) -> ApiError {
+    let (status, code) = match error {
+        ReadError::Session(error) => return error.into(),
+        ReadError::Dropped => return keyspaces::unknown(&space.name),
+        ReadError::InDoubt(_) => (StatusCode::SERVICE_UNAVAILABLE, "in-doubt"),
+        ReadError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
+    };
+    ApiError::new(status, code, error.to_string())
 }
 
 pub(super) async fn read(
@@ -104,11 +72,10 @@ pub(super) async fn read(
     key: Bytes,
 ) -> Result<Response<Content>, ApiError> {
     refuse_reserved(&key)?;
-    let read = |state: &Keyspaces, own| state.visible_value(own, space.id, &key);
-    let (value, seen) = read_at(member, call, (space, level), Extent::Key, read).await?;
-    let value = value.map_or(Value::Null, |value| text::shown(&value));
+    let (found, token) = read_keys(member, call, space, level, Keys::One(key.clone())).await?;
+    let value = found.first().map_or(Value::Null, |(_, value)| text::shown(value));
     let answer = json!({"key": text::shown(&key), "value": value, "consistency": level.to_string()});
-    Ok(answered(member, space, answer, seen))
+    Ok(in_session(answer, Some(token)))
 }
 
 pub(super) async fn list(
@@ -119,9 +86,9 @@ pub(super) async fn list(
     list: &List,
 ) -> Result<Response<Content>, ApiError> {
     refuse_reserved(&list.prefix)?;
-    let range = (&list.prefix[..], list.after.as_deref().unwrap_or_default());
-    let read = |state: &Keyspaces, own| state.visible_values(own, space.id, range, list.limit + 1);
-    let (found, seen) = read_at(member, call, (space, level), Extent::Page, read).await?;
+    let (prefix, after) = (list.prefix.clone(), list.after.clone().unwrap_or_default());
+    let page = Keys::Page { prefix, after, max: list.limit + 1 };
+    let (found, token) = read_keys(member, call, space, level, page).await?;
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
     let count = found.len();
     for (key, value) in found {
@@ -137,7 +104,7 @@ pub(super) async fn list(
     if let Some(last) = last.filter(|_| more) {
         answer["next"] = session_text::to_text(&last).into();
     }
-    Ok(answered(member, space, answer, seen))
+    Ok(in_session(answer, Some(token)))
 }
 
 /// Refuses the keys in which sagas keep their marks. These contain values from other keyspaces.
@@ -154,15 +121,13 @@ pub(super) async fn write(
     writes: Vec<KeyWrite>,
 ) -> Result<Response<Content>, ApiError> {
     let member = &transactions.member;
-    let mut keys = HashSet::new();
-    if let Some(twice) = writes.iter().find(|write| !keys.insert(write.key.clone())) {
-        let key = String::from_utf8_lossy(&twice.key);
-        let why = format!("the key `{}` is written twice: write each key once", key.escape_debug());
-        return Err(bad_request("twice", why));
-    }
     let written = writes.len();
-    let work = work(space, writes)?;
-    let seen = seen_on_log(member, call, space)?;
+    let put = |KeyWrite { key, change, condition }| match change {
+        Change::Put(value) => Ok(Put { key, value, condition }),
+        _ => Err(only_registers(space)),
+    };
+    let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
+    let session = session_on_log(member, call, space)?;
     leader::redirect(member, call)?;
     access::catch_up(call).await?;
     access::permit_ops(call, &space.name, &work).await?;
@@ -171,35 +136,17 @@ pub(super) async fn write(
     let ended = transactions.run(vec![branch], RouteChoice::OneEntry, timeout).await;
     let ended = match ended {
         // The leader has changed since the check above.
-        Err(HostedError::NotLeader) => {
+        Err(HostError::NotLeader) => {
             leader::redirect(member, call)?;
             return Err(AskError::Replica(ClientError::NoLeader).into());
         }
-        Err(HostedError::Unknown(name)) => return Err(keyspaces::unknown(&name)),
+        Err(HostError::Unknown(name)) => return Err(keyspaces::unknown(&name)),
         ended => ended?,
     };
     match ended.decision {
-        Decision::Commit => Ok(answered(member, space, json!({"written": written}), ended.index.max(seen))),
+        Decision::Commit => Ok(in_session(json!({"written": written}), Some(session.token(ended.index)))),
         Decision::Abort => Err(aborted(ended.refusal, ended.why)),
     }
-}
-
-/// Converts writes to operations. The conditions come first, because they refer to the old values.
-fn work(space: &Keyspace, writes: Vec<KeyWrite>) -> Result<Vec<KeyOp>, ApiError> {
-    let (mut conditions, mut puts) = (Vec::new(), Vec::new());
-    for KeyWrite { key, change, condition } in writes {
-        let Change::Put(value) = change else { return Err(only_registers(space)) };
-        let key = String::from_utf8(key.into()).map_err(|_| {
-            let why =
-                "the key is not UTF-8, which linearizable and sequential keyspaces require: encode it, for \
-                 example as base64";
-            bad_request("key", why.into())
-        })?;
-        conditions.extend(condition.map(|value| KeyOp::Expect { key: key.clone(), value }));
-        puts.push(KeyOp::Put { key, value });
-    }
-    conditions.append(&mut puts);
-    Ok(conditions)
 }
 
 /// Creates the error for an aborted write.
@@ -225,16 +172,4 @@ fn aborted(refusal: Option<Refusal>, why: Option<String>) -> ApiError {
             ApiError::new(conflict, "refused", format!("nothing was written: {why}"))
         }
     }
-}
-
-fn answered(member: &Member, space: &Keyspace, answer: Value, index: Index) -> Response<Content> {
-    in_session(answer, crate::etcd::session::seal(member).map(|seal| seal.log_token(space.id, index)))
-}
-
-fn disk(error: &dyn std::fmt::Display) -> ApiError {
-    ApiError::new(
-        StatusCode::INTERNAL_SERVER_ERROR,
-        "storage",
-        format!("this member cannot read its state ({error}): use another member"),
-    )
 }

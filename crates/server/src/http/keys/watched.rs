@@ -4,13 +4,12 @@
 use super::super::{Call, leader, level};
 use super::write::{Change, KeyWrite};
 use crate::etcd::Member;
-use crate::text;
 use crate::transport::http1::{ApiError, Content};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
-use synod_keyspaces::{Keyspace, Model};
+use synod_keyspaces::{Keyspace, Model, text};
 use synod_protocols::weak::Kind;
 use synod_runtime::os::clock;
 

@@ -4,12 +4,12 @@ use super::super::level::bad_request;
 use super::super::{Call, session_text};
 use super::{BATCH_MAX, checked_key};
 use crate::etcd::Member;
-use crate::text;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
 use http::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use synod_keyspaces::text;
 use synod_protocols::Wire;
 use synod_protocols::weak::{Dot, Kind};
 
@@ -178,7 +178,7 @@ fn change(form: &WriteForm) -> Result<Change, ApiError> {
 }
 
 fn bytes(value: &Value, what: &str) -> Result<Bytes, ApiError> {
-    text::bytes(value, what).map_err(ApiError::malformed)
+    text::bytes(value, what).map_err(|error| ApiError::malformed(error.to_string()))
 }
 
 fn condition(form: &WriteForm) -> Result<Option<Option<Bytes>>, ApiError> {

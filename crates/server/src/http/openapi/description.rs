@@ -86,7 +86,7 @@ fn merge(into: &mut Map<String, Value>, more: Value) {
     }
 }
 
-/// Schema for bytes in JSON, as written by [`text`](crate::text).
+/// Schema for bytes in JSON, as written by [`text`](synod_keyspaces::text).
 fn text_schema() -> Value {
     json!({
         "description": "A string, or an object with base64 if the bytes are not UTF-8.",

@@ -183,7 +183,7 @@ const FIELDS: [&str; 3] = ["key", "value", "by"];
 
 /// Replaces referenced amounts with zero, so that the operations can be validated before the outputs are
 /// known.
-pub(crate) fn stand_in(ops: &[Value]) -> Vec<Value> {
+pub fn stand_in(ops: &[Value]) -> Vec<Value> {
     let mut ops = ops.to_vec();
     for by in ops.iter_mut().filter_map(|op| op.get_mut("add")?.get_mut("by")) {
         let names_output = |piece: &Piece<'_>| matches!(piece, Piece::Output { .. });
@@ -196,7 +196,7 @@ pub(crate) fn stand_in(ops: &[Value]) -> Vec<Value> {
 
 /// Returns the part of a key before its first reference, and true if that is the whole key. Nothing is known
 /// of a malformed key.
-pub(crate) fn known_prefix(key: &str) -> (String, bool) {
+pub fn known_prefix(key: &str) -> (String, bool) {
     let Ok(pieces) = pieces(key) else { return (String::new(), false) };
     let mut prefix = String::new();
     for piece in pieces {
@@ -210,7 +210,7 @@ pub(crate) fn known_prefix(key: &str) -> (String, bool) {
 ///
 /// # Errors
 /// The reason why this is permanently impossible.
-pub(crate) fn fill(ops: &[Value], given: &[Given]) -> Result<Vec<Value>, String> {
+pub(super) fn fill(ops: &[Value], given: &[Given]) -> Result<Vec<Value>, String> {
     let outputs: LiteMap<&str, Value> =
         given.iter().map(|given| (given.step.as_str(), readable(&given.output))).collect();
     let mut filling = Filling { outputs, room: FILLED_BYTES_MAX };
@@ -283,7 +283,7 @@ fn plain(output: &Value) -> Result<Bytes, String> {
 }
 
 /// Converts an output to JSON: parsed if it is JSON, otherwise a string or base64.
-pub(crate) fn readable(output: &Bytes) -> Value {
+pub fn readable(output: &Bytes) -> Value {
     serde_json::from_slice(output).unwrap_or_else(|_| text::shown(output))
 }
 

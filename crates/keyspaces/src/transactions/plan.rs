@@ -1,29 +1,29 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
-use super::{BadRequest, HostedError, OPS_MAX, PARTICIPANTS_MAX};
-use crate::etcd::Member;
-use crate::participants::Description;
+use super::{BadRequest, HostError, OPS_MAX, PARTICIPANTS_MAX};
+use crate::{ExternalParticipant, KeyspaceId, Registry};
 use bytes::Bytes;
 use litemap::LiteMap;
+use serde_json::Value;
 use std::fmt;
-use synod_keyspaces::KeyspaceId;
 use synod_protocols::commit::{ByParticipant, KeyOp};
 use synod_protocols::{NodeId, Wire};
 
 /// Maximum length of a key, in bytes.
-pub(crate) const KEY_BYTES_MAX: usize = 4 << 10;
+const KEY_BYTES_MAX: usize = 4 << 10;
 
 /// A transaction's work at one participant.
 #[derive(Clone, Debug)]
-pub(crate) struct Branch {
+pub struct Branch {
     /// Name of a keyspace on the log, or of an external participant.
-    pub(crate) participant: String,
-    pub(crate) work: Work,
+    pub participant: String,
+    /// The work.
+    pub work: Work,
 }
 
 /// Work for a participant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub enum Work {
     /// Operations on a keyspace, in this or another cluster.
     Keys(Vec<KeyOp>),
     /// Work for an external database, in its own format.
@@ -32,7 +32,7 @@ pub(crate) enum Work {
 
 /// The requested way to run a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RouteChoice {
+pub enum RouteChoice {
     /// The cheapest possible way.
     Auto,
     /// A single log entry. Refused if that is not possible.
@@ -43,7 +43,7 @@ pub(crate) enum RouteChoice {
 
 /// The way in which a transaction was run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     /// As a single log entry, because it used only one keyspace.
     OneEntry,
     /// With two-phase commit.
@@ -66,50 +66,51 @@ pub(super) struct Planned {
     pub(super) route: Route,
 }
 
-/// Validates the branches and chooses the route.
+/// Validates the branches and chooses the route. `bytes_max` limits the work of one participant.
 pub(super) fn plan(
-    member: &Member,
+    registry: &Registry,
     branches: Vec<Branch>,
     asked: RouteChoice,
-) -> Result<Planned, HostedError> {
+    bytes_max: usize,
+) -> Result<Planned, HostError> {
     let mut keys: LiteMap<(NodeId, String), Vec<KeyOp>> = LiteMap::new();
     let mut others: LiteMap<(NodeId, String), Bytes> = LiteMap::new();
     let mut leaves_cluster = false;
     for Branch { participant, work } in branches {
-        match (find(member, &participant)?, work) {
+        match (find(registry, &participant)?, work) {
             (Found::Keyspace(space), Work::Keys(ops)) => {
                 ops.iter().try_for_each(|op| check_key(op.key()))?;
                 keys.entry((NodeId(space.0), participant)).or_default().extend(ops);
             }
-            (Found::Elsewhere(id), Work::Keys(ops)) => {
+            (Found::RemoteKeyspace(id), Work::Keys(ops)) => {
                 ops.iter().try_for_each(|op| check_key(op.key()))?;
                 leaves_cluster = true;
                 keys.entry((id, participant)).or_default().extend(ops);
             }
-            (Found::Outside(id), Work::Sql(work)) => {
+            (Found::Database(id), Work::Sql(work)) => {
                 if others.insert((id, participant.clone()), work).is_some() {
                     let why = format!("`{participant}` is named twice: put all of its work into one branch");
-                    return Err(HostedError::Refused { code: "twice", why });
+                    return Err(HostError::refused("twice", why));
                 }
             }
-            (Found::Keyspace(_) | Found::Elsewhere(_), Work::Sql(_)) => {
+            (Found::Keyspace(_) | Found::RemoteKeyspace(_), Work::Sql(_)) => {
                 let why = format!(
                     "`{participant}` is a keyspace and does not support SQL: use put, delete, get, expect \
                      and add"
                 );
-                return Err(HostedError::Refused { code: "wrong-work", why });
+                return Err(HostError::refused("wrong-work", why));
             }
-            (Found::Outside(_), Work::Keys(_)) => {
+            (Found::Database(_), Work::Keys(_)) => {
                 let why = format!("`{participant}` is a database: its work must be SQL statements");
-                return Err(HostedError::Refused { code: "wrong-work", why });
+                return Err(HostError::refused("wrong-work", why));
             }
         }
     }
     if keys.values().all(Vec::is_empty) && others.is_empty() {
         let why = "the transaction is empty: name at least one participant and its work".to_owned();
-        return Err(HostedError::Refused { code: "empty", why });
+        return Err(HostError::refused("empty", why));
     }
-    check_size(member, &keys, &others)?;
+    check_size(bytes_max, &keys, &others)?;
     let names: Vec<&(NodeId, String)> = keys.keys().chain(others.keys()).collect();
     let route = match (names.as_slice(), asked) {
         // A single keyspace decides by itself, even with two-phase commit.
@@ -120,7 +121,7 @@ pub(super) fn plan(
                 [other, ..] => format!("`{}` and `{}` cannot share a log entry", one.1, other.1),
             };
             let why = format!("{apart}: use a single keyspace, two-phase commit or a saga");
-            return Err(HostedError::Refused { code: "apart", why });
+            return Err(HostError::refused("apart", why));
         }
         _ => Route::TwoPhase,
     };
@@ -131,12 +132,11 @@ pub(super) fn plan(
 }
 
 fn check_size(
-    member: &Member,
+    bytes_max: usize,
     keys: &LiteMap<(NodeId, String), Vec<KeyOp>>,
     others: &LiteMap<(NodeId, String), Bytes>,
-) -> Result<(), HostedError> {
+) -> Result<(), HostError> {
     let (participants, ops) = (keys.len() + others.len(), keys.values().map(Vec::len).sum::<usize>());
-    let bytes_max = usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX);
     let bytes = keys.values().map(|ops| ops.to_bytes().len()).chain(others.values().map(Bytes::len)).max();
     let why = match bytes.unwrap_or_default() {
         _ if participants > PARTICIPANTS_MAX => {
@@ -150,10 +150,14 @@ fn check_size(
         }
         _ => return Ok(()),
     };
-    Err(HostedError::TooLarge(why))
+    Err(HostError::TooLarge(why))
 }
 
-pub(crate) fn check_key(key: &str) -> Result<(), BadRequest> {
+/// Checks a key of a client's operation.
+///
+/// # Errors
+/// The key is empty, reserved or too long.
+pub fn check_key(key: &str) -> Result<(), BadRequest> {
     let why = match key.as_bytes() {
         [] => "a key is empty: use at least one byte".to_owned(),
         [0, ..] => "a key begins with a zero byte, and such keys are reserved: choose another one".to_owned(),
@@ -166,20 +170,18 @@ pub(crate) fn check_key(key: &str) -> Result<(), BadRequest> {
 }
 
 /// True if the participant's work consists of key operations.
-pub(crate) fn takes_keys(member: &Member, name: &str) -> bool {
-    matches!(find(member, name), Ok(Found::Keyspace(_) | Found::Elsewhere(_)))
+pub fn takes_keys(registry: &Registry, name: &str) -> bool {
+    matches!(find(registry, name), Ok(Found::Keyspace(_) | Found::RemoteKeyspace(_)))
 }
 
 enum Found {
     Keyspace(KeyspaceId),
     /// A keyspace of another cluster.
-    Elsewhere(NodeId),
-    Outside(NodeId),
+    RemoteKeyspace(NodeId),
+    Database(NodeId),
 }
 
-fn find(member: &Member, name: &str) -> Result<Found, HostedError> {
-    let state = member.state();
-    let registry = state.registry();
+fn find(registry: &Registry, name: &str) -> Result<Found, HostError> {
     if let Some(space) = registry.keyspace(name) {
         if !space.model.is_on_log() {
             let why = format!(
@@ -187,19 +189,38 @@ fn find(member: &Member, name: &str) -> Result<Found, HostedError> {
                  sequential keyspace",
                 space.model
             );
-            return Err(HostedError::Refused { code: "not-on-the-log", why });
+            return Err(HostError::refused("not-on-the-log", why));
         }
         return Ok(Found::Keyspace(space.id));
     }
-    let outside = registry.external_participants().find(|outside| outside.name == name);
-    let described = outside.map(|outside| Description::parse(&outside.description));
-    if matches!(described, Some(Ok(Description::Http { .. }))) {
-        let why = format!("`{name}` is an HTTP service, which can take part in sagas only: use a saga");
-        return Err(HostedError::Refused { code: "wrong-work", why });
+    let external = registry.external_participants().find(|external| external.name == name);
+    let external = external.ok_or_else(|| HostError::Unknown(name.to_owned()))?;
+    match ExternalKind::of(external) {
+        ExternalKind::Database => Ok(Found::Database(NodeId(external.id.0))),
+        ExternalKind::RemoteKeyspace => Ok(Found::RemoteKeyspace(NodeId(external.id.0))),
+        ExternalKind::Http => {
+            let why = format!("`{name}` is an HTTP service, which can take part in sagas only: use a saga");
+            Err(HostError::refused("wrong-work", why))
+        }
     }
-    let is_cluster = matches!(described, Some(Ok(Description::Cluster { .. })));
-    outside
-        .map(|outside| NodeId(outside.id.0))
-        .map(|id| if is_cluster { Found::Elsewhere(id) } else { Found::Outside(id) })
-        .ok_or_else(|| HostedError::Unknown(name.to_owned()))
+}
+
+/// Kind of an external participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ExternalKind {
+    Database,
+    Http,
+    RemoteKeyspace,
+}
+
+impl ExternalKind {
+    /// Reads the field `kind` of the description, which is JSON. All other fields belong to the adapters.
+    pub(super) fn of(participant: &ExternalParticipant) -> ExternalKind {
+        let description: Value = serde_json::from_slice(&participant.description).unwrap_or_default();
+        match description["kind"].as_str() {
+            Some("http") => ExternalKind::Http,
+            Some("cluster") => ExternalKind::RemoteKeyspace,
+            _ => ExternalKind::Database,
+        }
+    }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 /// Converts bytes to JSON: a string if they are UTF-8, otherwise `{"base64": "..."}`.
-pub(crate) fn shown(bytes: &[u8]) -> Value {
+pub fn shown(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),
         Err(_) => encoded(bytes),
@@ -14,24 +14,27 @@ pub(crate) fn shown(bytes: &[u8]) -> Value {
 }
 
 /// Converts bytes to `{"base64": "..."}`, even if they are UTF-8.
-pub(crate) fn encoded(bytes: &[u8]) -> Value {
+pub fn encoded(bytes: &[u8]) -> Value {
     json!({"base64": STANDARD.encode(bytes)})
 }
+
+/// A JSON value that does not stand for bytes. The field is the value's name in the message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(r#"{0} is neither a string nor bytes: send "text" or {{"base64":"dGV4dA=="}}"#)]
+pub struct NotBytes(pub String);
 
 /// Converts JSON from [`shown`] back to bytes. Error messages call the value `what`.
 ///
 /// # Errors
-/// A message with the problem and the accepted forms.
-pub(crate) fn bytes(value: &Value, what: &str) -> Result<Bytes, String> {
+/// [`NotBytes`].
+pub fn bytes(value: &Value, what: &str) -> Result<Bytes, NotBytes> {
     if let Value::String(text) = value {
         return Ok(Bytes::from(text.clone()));
     }
     let encoded =
         value.as_object().filter(|object| object.len() == 1).and_then(|object| object.get("base64"));
     let decoded = encoded.and_then(Value::as_str).and_then(|text| STANDARD.decode(text).ok());
-    decoded.map(Bytes::from).ok_or_else(|| {
-        format!(r#"{what} is neither a string nor bytes: send "text" or {{"base64":"dGV4dA=="}}"#)
-    })
+    decoded.map(Bytes::from).ok_or_else(|| NotBytes(what.to_owned()))
 }
 
 #[cfg(test)]

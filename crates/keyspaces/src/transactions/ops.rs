@@ -14,7 +14,10 @@ fn wrong(what: &str) -> BadRequest {
 }
 
 /// Parses a list of operations.
-pub(crate) fn read(ops: &[Value]) -> Result<Vec<KeyOp>, BadRequest> {
+///
+/// # Errors
+/// The first invalid operation.
+pub fn read(ops: &[Value]) -> Result<Vec<KeyOp>, BadRequest> {
     ops.iter().map(one).collect()
 }
 
@@ -60,11 +63,11 @@ fn one(op: &Value) -> Result<KeyOp, BadRequest> {
 
 fn value(kind: &str, fields: &Map<String, Value>) -> Result<Bytes, BadRequest> {
     let value = fields.get("value").ok_or_else(|| wrong(&format!("`{kind}` has no value")))?;
-    text::bytes(value, "a value").map_err(|why| BadRequest { code: "malformed", why })
+    text::bytes(value, "a value").map_err(|error| BadRequest { code: "malformed", why: error.to_string() })
 }
 
 /// Converts the values that were read to JSON, one for each `get`.
-pub(crate) fn shown(values: &[Option<Bytes>]) -> Value {
+pub fn shown(values: &[Option<Bytes>]) -> Value {
     values.iter().map(|value| value.as_ref().map_or(Value::Null, |value| text::shown(value))).collect()
 }
 

@@ -1,7 +1,7 @@
 //! Adapters for external databases. They exist while this member is the leader; the next leader creates new
 //! ones from the registry.
 
-use super::host::{Happened, Mailbox};
+use super::host::{Event, Mailbox};
 use crate::participants::{Description, InDoubt, Postgres, database};
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_keyspaces::Registry;
 use synod_keyspaces::processes::ProcessMessage;
-use synod_protocols::commit::{HeuristicDecision, Message, Outcome, Refusal, TxnId, Vote};
+use synod_keyspaces::transactions::{DatabaseState, PreparedBranch};
+use synod_protocols::commit::{Message, Outcome, Refusal, Vote};
 use synod_protocols::{NodeId, Time};
 use synod_runtime::task::spawn_local;
 use tokio::task::JoinSet;
@@ -19,19 +20,10 @@ use tokio::task::JoinSet;
 const SWEEP_EVERY: Duration = Duration::from_secs(2);
 
 /// Timeout of a database when a user asks for transactions in doubt.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// State of transactions in one database.
-pub(super) struct DatabaseState {
-    pub(super) in_doubt: Vec<InDoubt>,
-    /// Heuristic decisions that are not confirmed by the coordinator yet.
-    pub(super) heuristics: Vec<HeuristicDecision>,
-    /// Committed transactions of which the database has neither a prepared transaction nor a mark.
-    pub(super) lost: Vec<TxnId>,
-}
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(super) struct Adapters {
+pub(super) struct Databases {
     databases: LiteMap<NodeId, Database>,
     swept: Option<Time>,
 }
@@ -42,12 +34,7 @@ struct Database {
     adapter: Arc<Postgres>,
 }
 
-impl Adapters {
-    /// Drops all adapters, because this member is no longer the leader.
-    pub(super) fn forget(&mut self) {
-        *self = Adapters::default();
-    }
-
+impl Databases {
     /// Returns the time of the next sweep. `None` if no external participant is registered.
     pub(super) fn deadline(&self, registry: &Registry) -> Option<Time> {
         let due = self.swept.map_or(Time::ZERO, |swept| swept + SWEEP_EVERY);
@@ -62,26 +49,32 @@ impl Adapters {
         (from, to): (NodeId, NodeId),
         message: Message,
     ) {
-        let Some(adapter) = self.database(registry, to) else {
+        let Some(adapter) = self.adapter(registry, to) else {
             if let Some(message) = decline(&message) {
-                mailbox.tell(Happened::Message(ProcessMessage { from: to, to: from, message }));
+                mailbox.send(Event::Message(ProcessMessage { from: to, to: from, message }));
             }
             return;
         };
         let mailbox = mailbox.clone();
         spawn_local(async move {
             for message in adapter.handle(from, message).await {
-                mailbox.tell(Happened::Message(ProcessMessage { from: to, to: from, message }));
+                mailbox.send(Event::Message(ProcessMessage { from: to, to: from, message }));
             }
             for damage in adapter.take_news() {
-                mailbox.tell(Happened::Damaged { participant: to, damage });
+                mailbox.send(Event::HeuristicDamage { participant: to, damage });
             }
         });
     }
 
     /// Asks the coordinator for the decision on every transaction that is prepared, or heuristically decided,
     /// in a database.
-    pub(super) fn sweep(&mut self, now: Time, registry: &Registry, mailbox: &Mailbox, coordinator: NodeId) {
+    pub(super) fn maybe_sweep(
+        &mut self,
+        now: Time,
+        registry: &Registry,
+        mailbox: &Mailbox,
+        coordinator: NodeId,
+    ) {
         if self.deadline(registry).is_none_or(|due| due > now) {
             return;
         }
@@ -92,9 +85,9 @@ impl Adapters {
                 // An unreachable database is checked again in the next sweep.
                 let Ok(state) = read_state(&adapter).await else { return };
                 let heuristics = state.heuristics.iter().filter(|one| !one.is_damage).map(|one| one.txn);
-                for txn in state.in_doubt.iter().map(|one| one.txn).chain(heuristics) {
+                for txn in state.prepared.iter().map(|one| one.txn).chain(heuristics) {
                     let message = Message::Ask { txn, incarnation: 0 };
-                    mailbox.tell(Happened::Message(ProcessMessage { from: id, to: coordinator, message }));
+                    mailbox.send(Event::Message(ProcessMessage { from: id, to: coordinator, message }));
                 }
             });
         }
@@ -102,15 +95,15 @@ impl Adapters {
 
     /// Asks all databases for the state of their transactions. Each result is that state, or the reason why
     /// it is unknown.
-    pub(super) fn ask_all(
+    pub(super) fn query_all(
         &mut self,
         registry: &Registry,
     ) -> JoinSet<(NodeId, Result<DatabaseState, String>)> {
         let mut asked = JoinSet::new();
         for (id, adapter) in self.all(registry) {
             asked.spawn_local(async move {
-                let state = tokio::time::timeout(LOOK_TIMEOUT, read_state(&adapter)).await;
-                let no_answer = |_| Err(format!("no response within {LOOK_TIMEOUT:?}"));
+                let state = tokio::time::timeout(QUERY_TIMEOUT, read_state(&adapter)).await;
+                let no_answer = |_| Err(format!("no response within {QUERY_TIMEOUT:?}"));
                 (id, state.unwrap_or_else(no_answer))
             });
         }
@@ -119,19 +112,20 @@ impl Adapters {
 
     /// Returns the adapters of all registered databases. Drops those that are no longer registered.
     fn all(&mut self, registry: &Registry) -> Vec<(NodeId, Arc<Postgres>)> {
-        let ids: Vec<NodeId> = registry.external_participants().map(|outside| NodeId(outside.id.0)).collect();
+        let ids: Vec<NodeId> =
+            registry.external_participants().map(|external| NodeId(external.id.0)).collect();
         self.databases.retain(|id, _| ids.contains(id));
-        ids.into_iter().filter_map(|id| Some((id, self.database(registry, id)?))).collect()
+        ids.into_iter().filter_map(|id| Some((id, self.adapter(registry, id)?))).collect()
     }
 
-    pub(super) fn database(&mut self, registry: &Registry, id: NodeId) -> Option<Arc<Postgres>> {
-        let outside = registry.external_participants().find(|outside| outside.id.0 == id.0)?;
+    pub(super) fn adapter(&mut self, registry: &Registry, id: NodeId) -> Option<Arc<Postgres>> {
+        let external = registry.external_participants().find(|external| external.id.0 == id.0)?;
         if let Some(known) = self.databases.get(&id)
-            && known.description == outside.description
+            && known.description == external.description
         {
             return Some(Arc::clone(&known.adapter));
         }
-        let new = Description::parse(&outside.description).ok()?;
+        let new = Description::parse(&external.description).ok()?;
         let Description::Postgres { url, member_certificate } = &new else { return None };
         let mut adapter = database(url, id, *member_certificate).ok()?;
         if let Some(known) = self.databases.get(&id)
@@ -140,7 +134,7 @@ impl Adapters {
             adapter.continue_from(&known.adapter);
         }
         let adapter = Arc::new(adapter);
-        let (description, known) = (outside.description.clone(), Arc::clone(&adapter));
+        let (description, known) = (external.description.clone(), Arc::clone(&adapter));
         self.databases.insert(id, Database { description, adapter: known });
         Some(adapter)
     }
@@ -148,7 +142,12 @@ impl Adapters {
 
 async fn read_state(adapter: &Postgres) -> Result<DatabaseState, String> {
     let (in_doubt, heuristics) = (adapter.in_doubt().await?, adapter.heuristics().await?);
-    Ok(DatabaseState { in_doubt, heuristics, lost: adapter.lost() })
+    let branch = |one: InDoubt| PreparedBranch { txn: one.txn, age: one.age, tables: one.locks };
+    Ok(DatabaseState {
+        prepared: in_doubt.into_iter().map(branch).collect(),
+        heuristics,
+        lost: adapter.lost(),
+    })
 }
 
 /// Refuses transactional work for a participant that is not a database and can only take part in sagas.

@@ -1,0 +1,185 @@
+//! Reads of linearizable and sequential keyspaces. Every member serves them from its own state.
+//!
+//! The consistency level determines how fresh that state must be:
+//!
+//! | level | the read waits for |
+//! |---|---|
+//! | linearizable | a quorum that confirms the applied index, and prepared writes |
+//! | sequential, causal | the log index that its [session](crate::session) has seen, and prepared writes |
+//! | eventual | nothing |
+//!
+//! A write that another cluster's transaction has prepared here may be acknowledged there already. So a read
+//! of its key waits for the outcome, see [`Visible`].
+
+use crate::session::{SessionError, WAIT};
+use crate::{KeyspaceId, Keyspaces, Model, Visible};
+use bytes::Bytes;
+use synod_protocols::commit::TxnId;
+use synod_protocols::log::Index;
+use synod_protocols::{NodeId, Time};
+
+/// A client's request to read a keyspace on the log.
+#[derive(Clone, Debug)]
+pub struct ReadRequest {
+    /// The keyspace.
+    pub space: KeyspaceId,
+    /// The requested consistency level.
+    pub level: Model,
+    /// The keys to read.
+    pub keys: Keys,
+    /// Log index that the client's session has seen.
+    pub seen: Index,
+    /// Time after which the read no longer waits for prepared writes.
+    pub deadline: Time,
+}
+
+/// The keys that a read covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// One key. The read may come before a transaction that is prepared after its beginning. So it waits for
+    /// one transaction at most.
+    One(Bytes),
+    /// Several keys. The read waits until none of them is in doubt. Otherwise it could show a commit, and
+    /// miss one that was acknowledged before that.
+    Page {
+        /// Beginning of all keys.
+        prefix: Bytes,
+        /// Last key of the previous page, or empty.
+        after: Bytes,
+        /// Maximum number of keys.
+        max: usize,
+    },
+}
+
+/// A read in progress. Its host calls [`Read::poll`] until it is done.
+#[derive(Debug)]
+pub struct Read {
+    request: ReadRequest,
+    /// Id of this cluster's coordinator.
+    coordinator: NodeId,
+    phase: Phase,
+}
+
+/// The next thing that the host of a [`Read`] must do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// Wait until this member has applied everything that was acknowledged so far, by a linearizable read of
+    /// the replica. Then call [`Read::on_confirmed`].
+    Confirm,
+    /// Poll again when `index` is applied, or at `until`.
+    Wait {
+        /// The log index to wait for.
+        index: Index,
+        /// End of the wait.
+        until: Time,
+        /// The prepared transaction whose outcome is missing. `None` if the session is ahead of this member.
+        in_doubt: Option<TxnId>,
+    },
+    /// Answer the client.
+    Done {
+        /// The keys that exist, with their values, in order.
+        pairs: Vec<(Bytes, Bytes)>,
+        /// Log index of the state that was read, for the session's next token.
+        index: Index,
+    },
+}
+
+/// Reason why a read failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// This member has not caught up with the session in time.
+    #[error(transparent)]
+    Session(SessionError),
+    /// The outcome of a prepared write has not arrived in time.
+    #[error(
+        "the transaction {0} of another cluster has prepared a write to these keys, and its outcome has not \
+         arrived in time: try again. `synod txn list` shows it and its coordinator. With \
+         consistency=eventual, a read does not wait, but may miss an acknowledged commit"
+    )]
+    InDoubt(TxnId),
+    /// The keyspace was dropped meanwhile. Another one may have its name now.
+    #[error("the keyspace was deleted")]
+    Dropped,
+    /// The storage of the state has failed.
+    #[error("this member cannot read its state ({0}): use another member")]
+    Storage(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Unconfirmed,
+    /// The session's index may not be applied yet. The wait ends at this time.
+    CatchingUp(Time),
+    Fresh,
+    /// The read has found a prepared write of this transaction.
+    InDoubt(TxnId),
+}
+
+impl Read {
+    /// Begins a read. `coordinator` is the id of this cluster's coordinator.
+    pub fn new(now: Time, coordinator: NodeId, request: ReadRequest) -> Read {
+        let phase = match request.level {
+            Model::Linearizable => Phase::Unconfirmed,
+            // Sequential reads never go back in the common order, which makes them causal too.
+            Model::Sequential | Model::Causal => Phase::CatchingUp(now + WAIT),
+            Model::Eventual => Phase::Fresh,
+        };
+        Read { request, coordinator, phase }
+    }
+
+    /// Handles the completion of [`Progress::Confirm`].
+    pub fn on_confirmed(&mut self) {
+        assert_eq!(self.phase, Phase::Unconfirmed, "a read is confirmed once");
+        self.phase = Phase::Fresh;
+    }
+
+    /// Continues the read. `state` covers the log up to `applied`.
+    ///
+    /// # Errors
+    /// See [`ReadError`]. The read is over then.
+    pub fn poll(&mut self, now: Time, applied: Index, state: &Keyspaces) -> Result<Progress, ReadError> {
+        let ReadRequest { space, level, seen, deadline, .. } = self.request;
+        match self.phase {
+            Phase::Unconfirmed => return Ok(Progress::Confirm),
+            Phase::CatchingUp(until) if applied < seen => {
+                return match now < until {
+                    true => Ok(Progress::Wait { index: seen, until, in_doubt: None }),
+                    false => Err(ReadError::Session(SessionError::Behind { applied, wanted: seen })),
+                };
+            }
+            Phase::InDoubt(txn) if state.is_prepared(space, txn) => {
+                return match now < deadline {
+                    true => {
+                        Ok(Progress::Wait { index: applied.next(), until: deadline, in_doubt: Some(txn) })
+                    }
+                    false => Err(ReadError::InDoubt(txn)),
+                };
+            }
+            Phase::CatchingUp(_) | Phase::Fresh | Phase::InDoubt(_) => {}
+        }
+        let Visible { found, in_doubt } = self.look_up(state)?;
+        let has_waited = matches!((self.phase, &self.request.keys), (Phase::InDoubt(_), Keys::One(_)));
+        match in_doubt.filter(|_| level != Model::Eventual && !has_waited) {
+            Some(txn) => {
+                assert!(state.is_prepared(space, txn), "a transaction in doubt is prepared");
+                self.phase = Phase::InDoubt(txn);
+                self.poll(now, applied, state)
+            }
+            None => Ok(Progress::Done { pairs: found, index: applied }),
+        }
+    }
+
+    fn look_up(&self, state: &Keyspaces) -> Result<Visible<Vec<(Bytes, Bytes)>>, ReadError> {
+        let (space, own) = (self.request.space, self.coordinator);
+        if state.registry().keyspace_on_log(space).is_none() {
+            return Err(ReadError::Dropped);
+        }
+        let visible = match &self.request.keys {
+            Keys::One(key) => state.visible_value(own, space, key).map(|Visible { found, in_doubt }| {
+                Visible { found: found.into_iter().map(|value| (key.clone(), value)).collect(), in_doubt }
+            }),
+            Keys::Page { prefix, after, max } => state.visible_values(own, space, (prefix, after), *max),
+        };
+        visible.map_err(|error| ReadError::Storage(error.to_string()))
+    }
+}

@@ -1,0 +1,45 @@
+//! Writes to linearizable and sequential keyspaces. The leader runs the writes of a request as a
+//! [transaction](crate::transactions) with a single participant, which takes one log entry.
+
+use crate::transactions::BadRequest;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use synod_protocols::commit::KeyOp;
+
+/// A write to one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Put {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` to delete the key.
+    pub value: Option<Bytes>,
+    /// The expected value, or `Some(None)` if the key must not exist.
+    pub condition: Option<Option<Bytes>>,
+}
+
+/// Converts writes to the operations of a transaction. The conditions come first, because they refer to the
+/// old values.
+///
+/// # Errors
+/// A key that is written twice, or is not UTF-8.
+pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
+    let mut keys = BTreeSet::new();
+    if let Some(twice) = writes.iter().find(|write| !keys.insert(&write.key)) {
+        let key = String::from_utf8_lossy(&twice.key);
+        let why = format!("the key `{}` is written twice: write each key once", key.escape_debug());
+        return Err(BadRequest { code: "twice", why });
+    }
+    let (mut conditions, mut puts) = (Vec::new(), Vec::new());
+    for Put { key, value, condition } in writes {
+        let key = String::from_utf8(key.into()).map_err(|_| {
+            let why =
+                "the key is not UTF-8, which linearizable and sequential keyspaces require: encode it, for \
+                 example as base64";
+            BadRequest { code: "key", why: why.into() }
+        })?;
+        conditions.extend(condition.map(|value| KeyOp::Expect { key: key.clone(), value }));
+        puts.push(KeyOp::Put { key, value });
+    }
+    conditions.append(&mut puts);
+    Ok(conditions)
+}
