@@ -2,8 +2,8 @@
 //!
 //! Decoders of HTTP are not in it: a test sends damaged requests to a running member.
 
+use crate::backup::{is_etcd_database, is_snapshot};
 use crate::etcd::session::{ETCD_STORE, Seal};
-use crate::etcd::{is_etcd_database, is_snapshot};
 use crate::participants::{Description, Envelope};
 use bytes::Bytes;
 use prost::Message;

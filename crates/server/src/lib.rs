@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 mod audit;
+mod backup;
 mod config;
 #[doc(hidden)]
 pub mod decoders;
@@ -13,11 +14,12 @@ mod transactions;
 mod transport;
 
 pub use audit::AUDIT_TARGET;
-pub use config::{CompactionMode, Config, parse_duration, parse_size};
-pub use etcd::{
-    Access, PERMISSIONS, Remains, Restored, RestoredEtcd, RevisionBump, SnapshotInfo, basic_authorization,
-    recover, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
+pub use backup::{
+    Remains, Restored, RestoredEtcd, SnapshotInfo, recover, restore_etcd_snapshot, restore_snapshot,
+    verify_snapshot,
 };
+pub use config::{CompactionMode, Config, parse_duration, parse_size};
+pub use etcd::{Access, PERMISSIONS, basic_authorization};
 pub use server::Server;
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
@@ -30,3 +32,4 @@ pub use synod_runtime::keys::new_token;
 pub use synod_runtime::os::{clock, local_addresses};
 pub use synod_runtime::runtime::{MemberInfo, Stop};
 pub use synod_runtime::tls;
+pub use synod_service::backup::{InvalidBump, RevisionBump};

@@ -12,6 +12,7 @@
 //! | none: the replica's metadata | | `#` |
 
 pub mod alarms;
+pub mod backup;
 mod machine;
 mod models;
 mod registration;

@@ -7,7 +7,7 @@ use super::disk_alarm::may_put;
 use super::long_reads::{self, LongRead};
 use super::session::{ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
 use super::streams::{self, Streamed};
-use super::{Access, Audited, Client, Member, Route, alarms, audit, backup, lease, removal};
+use super::{Access, Audited, Client, Member, Route, alarms, audit, lease, removal, snapshot};
 use crate::etcd::InFiles;
 use crate::transport::grpc::{self, Accepted, Bounds, Call, Responder};
 use crate::transport::{Caller, policy};
@@ -421,7 +421,7 @@ fn execute(
         }
         Method::Auth(call) => return auth::serve(member, call, message, responder, deadline),
         Method::Status => return responder.answer(&status(member)),
-        Method::Snapshot => return backup::send(member, responder),
+        Method::Snapshot => return snapshot::send(member, responder),
         Method::Defragment => return super::defragment::serve(member, responder),
         Method::Alarm => return alarms::serve(member, message, responder),
     };

@@ -13,23 +13,20 @@ mod ask;
 pub(crate) mod audit;
 mod auth;
 pub(crate) mod auto_compaction;
-mod backup;
 mod calls;
 mod changes;
 mod defragment;
 pub(crate) mod disk_alarm;
-mod draft;
 mod files;
 mod label;
 mod lease;
 mod long_reads;
-mod lost_history;
 mod permissions;
 mod recipes;
-mod recover;
 mod removal;
 mod service;
 pub(crate) mod session;
+mod snapshot;
 pub(crate) mod stall;
 mod streams;
 pub(crate) mod sweep;
@@ -40,16 +37,10 @@ pub(crate) use ask::{Client, Permission};
 pub(crate) use audit::Audited;
 pub use auth::basic_authorization;
 pub(crate) use auth::{Credentials, is_access_refusal};
-pub use backup::{
-    Restored, RestoredEtcd, SnapshotInfo, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
-};
-pub(crate) use backup::{is_etcd_database, is_snapshot};
 pub(crate) use calls::{Calls, Machine, ProcessEvent, STOPPED};
 pub(crate) use files::InFiles;
-pub use lost_history::RevisionBump;
 pub(crate) use permissions::Route;
 pub use permissions::{Access, PERMISSIONS};
-pub use recover::{Remains, recover};
 pub(crate) use synod_runtime::runtime::RequestError as AskError;
 
 /// A member that serves the store.

@@ -1,15 +1,16 @@
 //! Data directory of a new cluster's only member. It is prepared without a running member.
 
-use super::Machine;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fs, io};
 use synod_protocols::log::Ticket;
 use synod_replica::identity::Identity;
 use synod_replica::map::AnyMap;
 use synod_replica::{Salvaged, StateMachine};
 use synod_runtime::Error;
+use synod_service::Machine;
+use synod_service::backup::{RevisionBump, Skip};
 use synod_storage::key::DirectoryKey;
 use synod_storage::state::{FileMap, StateOptions};
 use synod_storage::{sync_directory, sync_parents, write_identity};
@@ -90,6 +91,15 @@ impl Drop for Draft {
 /// Returns the directory that contains a path.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the settings for skipping the ids of a lost history, with the present time.
+pub(super) fn skip(bump: Option<RevisionBump>) -> Result<Skip, Error> {
+    let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_err(|_| Error::System {
+        what: "the time",
+        error: io::Error::other("the clock of this machine is before 1970, and must be set first"),
+    })?;
+    Ok(Skip { clock, bump })
 }
 
 /// Completions of [`StateMachine::persist`](synod_replica::StateMachine::persist).

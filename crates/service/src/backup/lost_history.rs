@@ -2,11 +2,11 @@
 //!
 //! `docs/operations.md` lists everything that must not repeat or go back.
 
-use super::Machine;
-use super::session::draw_secret;
+use super::FoundingError;
+use crate::Machine;
 use std::num::NonZeroU64;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use synod_etcd::Revision;
 use synod_keyspaces::processes::{beyond_lost_history, renumber};
 use synod_protocols::NodeId;
@@ -35,65 +35,70 @@ pub enum RevisionBump {
     Clock,
 }
 
-impl FromStr for RevisionBump {
-    type Err = String;
+/// A text is not a [`RevisionBump`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("use `clock`, or a number from 1 to {BUMP_MAX}")]
+pub struct InvalidBump;
 
-    fn from_str(text: &str) -> Result<RevisionBump, String> {
+impl FromStr for RevisionBump {
+    type Err = InvalidBump;
+
+    fn from_str(text: &str) -> Result<RevisionBump, InvalidBump> {
         match text.parse::<NonZeroU64>() {
             Ok(by) if by.get() <= BUMP_MAX => Ok(RevisionBump::By(by)),
             _ if text == "clock" => Ok(RevisionBump::Clock),
-            _ => Err(format!("use `clock`, or a number from 1 to {BUMP_MAX}")),
+            _ => Err(InvalidBump),
         }
     }
 }
 
-/// Raises the revision of the etcd store, if there is a `bump`. Returns the revision.
-pub(super) fn bump_revision(machine: &mut Machine, bump: Option<RevisionBump>) -> Result<u64, String> {
-    let last = machine.store().revision().0.unsigned_abs();
-    let next = match bump {
-        None => return Ok(last),
-        Some(RevisionBump::By(by)) => last.saturating_add(by.get()),
-        Some(RevisionBump::Clock) => beyond_lost_history(last, clock()?),
-    };
-    let revision = i64::try_from(next).ok().filter(|_| next <= 4 * BUMP_MAX);
-    let revision =
-        revision.ok_or_else(|| format!("the revision {last} is too high to be raised that far"))?;
-    machine.store_mut().skip_to(Revision(revision)).map_err(|error| error.to_string())?;
-    Ok(next)
+/// Settings for skipping the ids that the lost history may have used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Skip {
+    /// Time since 1970. It must be later than at every earlier use of the same data.
+    pub clock: Duration,
+    /// Increase of the revision. Without one, revisions and fencing tokens repeat.
+    pub bump: Option<RevisionBump>,
 }
 
-/// Gives new numbers to new transactions and sagas. `member` is the only member. Returns the last skipped
-/// number.
-pub(super) fn skip_numbers(
-    machine: &mut Machine,
-    member: NodeId,
-    applied: &mut Index,
-) -> Result<u64, String> {
-    renumber(machine.keyspaces_mut(), member, applied, clock()?).map_err(|error| error.to_string())
+impl Skip {
+    /// Raises the revision of the etcd store, if there is a bump.
+    pub(super) fn revisions(self, machine: &mut Machine) -> Result<(), FoundingError> {
+        let last = machine.store().revision().0.unsigned_abs();
+        let next = match self.bump {
+            None => return Ok(()),
+            Some(RevisionBump::By(by)) => last.saturating_add(by.get()),
+            Some(RevisionBump::Clock) => beyond_lost_history(last, self.clock),
+        };
+        let revision = i64::try_from(next).ok().filter(|_| next <= 4 * BUMP_MAX);
+        let revision = revision.ok_or(FoundingError::RevisionTooHigh(last))?;
+        Ok(machine.store_mut().skip_to(Revision(revision))?)
+    }
+
+    /// Gives new numbers to new transactions and sagas. `member` is the only member. Returns the last skipped
+    /// number.
+    pub(super) fn numbers(
+        self,
+        machine: &mut Machine,
+        member: NodeId,
+        metadata: &mut Metadata,
+    ) -> Result<u64, FoundingError> {
+        Ok(renumber(machine.keyspaces_mut(), member, &mut metadata.applied, self.clock)?)
+    }
 }
 
-/// Skips the ids, and ends the tokens, that count only together with the cluster's id. A recovered cluster
-/// keeps that id. `skipped` is the result of [`skip_numbers`].
+/// Skips the ids that count only together with the cluster's id. A recovered cluster keeps that id. `skipped`
+/// is the result of [`Skip::numbers`].
 pub(super) fn skip_cluster_ids(
-    machine: &mut Machine,
+    protocol: LogProtocol,
     metadata: &mut Metadata,
-    (protocol, founders): (LogProtocol, &[NodeId]),
+    founders: &[NodeId],
     skipped: u64,
-) -> Result<(), String> {
+) {
     // The ids of keyspaces and participants are log indexes. They stay far below those of coordinators, so
     // they cannot follow the clock. The remainder separates two recoveries from the same directory.
     metadata.applied = Index(metadata.applied.0 + INDEX_GAP_MIN + skipped % INDEX_GAP_MIN);
     // Member ids must stay smaller still. They follow the index, which includes all earlier gaps.
     let highest = NodeId((metadata.applied.0 / INDEXES_PER_MEMBER_ID).min(MEMBER_ID_MAX));
     skip_member_ids(protocol, metadata, founders, highest);
-    // A token may stand for writes or a user that are lost.
-    let secret = draw_secret().map_err(|error| format!("there are no random numbers: {error}"))?;
-    machine.keyspaces_mut().replace_secret(secret);
-    Ok(())
-}
-
-/// Returns the time since 1970.
-fn clock() -> Result<Duration, String> {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_err(|_| "the clock of this machine is before 1970, and must be set first".to_owned())
 }

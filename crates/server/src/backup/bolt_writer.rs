@@ -131,7 +131,7 @@ impl<F: Write + Seek> Writer<F> {
 }
 
 /// Returns the first bytes of a file. They do not depend on its content.
-pub(super) fn first_bytes() -> Vec<u8> {
+pub(crate) fn first_bytes() -> Vec<u8> {
     meta(0)
 }
 

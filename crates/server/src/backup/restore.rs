@@ -1,19 +1,19 @@
 //! Verifies snapshot files, and creates a new cluster from one.
 
 use super::bolt::Database;
+use super::draft::skip;
 use super::etcd::{HASH_BYTES, import_into, verify};
 use super::format::{Header, OwnParts, damaged, read_keyspaces};
-use super::new_cluster::{MEMBER, NewCluster};
-use crate::etcd::lost_history::{RevisionBump, bump_revision, skip_numbers};
+use super::new_cluster::NewDirectory;
 use std::fs::File;
 use std::path::Path;
 use synod_keyspaces::processes::Unfinished;
+use synod_replica::LogProtocol;
 use synod_replica::map::{OrderedMap, WriteBatch};
-use synod_replica::metadata::{LogStart, Metadata};
-use synod_replica::{LogProtocol, StateMachine, Stored, skip_member_ids};
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_service::Machine;
+use synod_service::backup::{self, FIRST_MEMBER, RevisionBump};
 
 /// Description of a snapshot file that is intact.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub fn restore_snapshot(
     let Some(protocol) = LogProtocol::named(&old.protocol) else {
         return Err(bad(format!("has the protocol {:?}, which this version does not know", old.protocol)));
     };
-    let new = NewCluster::begin(to, member, cluster)?;
+    let new = NewDirectory::begin(to, member, cluster)?;
     let (store, persisted, _) = import_into(&new, file, (&input, bytes))?;
     let mut map = store.into_map();
     let mut database = Database::open(&input, bytes).map_err(|why| bad(damaged(&why)))?;
@@ -98,27 +98,27 @@ pub fn restore_snapshot(
         map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
     }
     let mut machine = Machine::open(map).map_err(|error| new.failed(error.to_string()))?;
-    let stored = Stored { replicated: metadata.encode(), own: LogStart::default().encode() };
-    machine.commit(stored).map_err(|error| new.failed(error.to_string()))?;
-    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, MEMBER);
+    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, FIRST_MEMBER);
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
         let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
         let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
         highest = highest.max(contents.highest);
         new.add_keyspace(space, contents)?;
     }
-    let (unfinished, mut applied) =
-        machine.detach(old.cluster, MEMBER, metadata.applied).map_err(|why| new.failed(why.to_string()))?;
-    let left = told(&unfinished);
-    skip_numbers(&mut machine, MEMBER, &mut applied).map_err(|why| new.failed(why))?;
-    let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
-    let mut metadata = Metadata { applied, ..metadata };
-    // A replica may have heard of a new member before the log.
-    skip_member_ids(protocol, &mut metadata, &old.founders(), highest);
-    let name = (cluster.unwrap_or(&old.name), &old.protocol[..]);
-    let charter = new.finish((machine, persisted), metadata, &old.founders(), name)?;
-    let cluster_id = format!("{:x}", charter.cluster.0);
-    Ok(Restored { snapshot: info, cluster: charter.name, cluster_id, revision, left })
+    let cluster = new.cluster(cluster.unwrap_or(&old.name));
+    let (identity, unfinished) =
+        backup::restore(protocol, &mut machine, (&old, metadata), highest, cluster, skip(bump)?)
+            .map_err(|error| new.failed(error.to_string()))?;
+    let revision = machine.store().revision().0.unsigned_abs();
+    new.finish(machine, &persisted, &identity)?;
+    let cluster_id = format!("{:x}", identity.charter.cluster.0);
+    Ok(Restored {
+        snapshot: info,
+        cluster: identity.charter.name,
+        cluster_id,
+        revision,
+        left: told(&unfinished),
+    })
 }
 
 fn bad(file: &Path, why: String) -> Error {

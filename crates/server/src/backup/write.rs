@@ -12,18 +12,18 @@ use bytes::Bytes;
 use prost::Message;
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Seek, Write};
-use std::{fmt, mem, vec};
+use std::{fmt, mem};
 use synod_etcd::auth::Auth;
 use synod_etcd::proto::authpb::User;
 use synod_etcd::proto::mvccpb::KeyValue;
-use synod_etcd::{LARGE_VALUES, Readable, Revision, StoredChange};
+use synod_etcd::{Revision, StoredChange};
 use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::Contents;
 use synod_protocols::wire::put_bytes;
 use synod_protocols::{Reader, Wire};
 use synod_replica::Part;
 use synod_replica::leases::Leases;
-use synod_replica::map::read_pairs;
+use synod_service::backup::{Changes, ExportError, LargeValues, OtherPairs, ReadPart};
 
 /// Number of bytes after which the writer checks that it may continue.
 const CHECK_BYTES: usize = 16 << 20;
@@ -31,14 +31,14 @@ const CHECK_BYTES: usize = 16 << 20;
 const OWN_PART_BYTES: usize = 256 << 10;
 
 /// Description of the state, apart from its pairs.
-pub(super) struct Context {
-    pub(super) header: Header,
+pub(crate) struct Context {
+    pub(crate) header: Header,
     /// Revision of the last compaction; -1 if there was none.
-    pub(super) compacted: Revision,
-    pub(super) leases: Leases,
-    pub(super) auth: Auth,
+    pub(crate) compacted: Revision,
+    pub(crate) leases: Leases,
+    pub(crate) auth: Auth,
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
-    pub(super) keyspaces: Vec<(KeyspaceId, Contents)>,
+    pub(crate) keyspaces: Vec<(KeyspaceId, Contents)>,
 }
 
 /// Calls a function once for a number of bytes.
@@ -64,7 +64,7 @@ impl<C: Fn() -> io::Result<()>> Check<C> {
 ///
 /// `read` returns the part of the state that begins after a map key. It is dropped as soon as everything was
 /// read. `check` is called at the beginning and from time to time. Its error ends the work.
-pub(super) fn write(
+pub(crate) fn write(
     context: &Context,
     read: impl Fn(&Bytes) -> io::Result<Part>,
     check: impl Fn() -> io::Result<()>,
@@ -72,6 +72,7 @@ pub(super) fn write(
 ) -> io::Result<(File, u64)> {
     let mut check = Check { check, bytes: CHECK_BYTES };
     check.count(0)?;
+    let read = move |from: &Bytes| read(from).map_err(|error| ExportError::Unreadable(error.to_string()));
     let mut sorter = Sorter::new(sorted);
     sort_changes(&read, context.compacted, &mut sorter, &mut check)?;
     sort_own(&read, &mut sorter, &mut check)?;
@@ -83,7 +84,7 @@ pub(super) fn write(
     writer.bucket("cluster").end()?;
     let mut merged = sorter.merge()?;
     let mut keys = writer.bucket("key");
-    let mut large_values = StoredPairs::open(&read, LARGE_VALUES);
+    let mut large_values = LargeValues::open(&read);
     let mut own = loop {
         match merged.next_pair()? {
             Some((key, sorted)) if key[0] != PART => {
@@ -95,6 +96,7 @@ pub(super) fn write(
         }
     };
     keys.end()?;
+    drop(large_values);
     drop(read);
     write_leases(writer.bucket("lease"), &context.leases)?;
     writer.bucket("members").end()?;
@@ -115,76 +117,44 @@ pub(super) fn write(
 }
 
 /// Passes all changes that etcd needs to the sorter. Each begins with the map key of its large value, if any.
-fn sort_changes<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
-    read: &R,
+fn sort_changes<C: Fn() -> io::Result<()>>(
+    read: ReadPart<'_>,
     compacted: Revision,
     sorter: &mut Sorter,
     check: &mut Check<C>,
 ) -> io::Result<()> {
-    let mut readable = Readable::new(compacted);
-    let mut current = Changes::open(read, StoredChange::CURRENT)?;
-    let mut old = Changes::open(read, StoredChange::OLD)?;
-    loop {
-        // Both tables have the order of the keys. The current value of a key is its newest change.
-        let is_current = match (&current.next, &old.next) {
-            (Some(current), Some(old)) => current.pair.key <= old.pair.key,
-            (current, _) => current.is_some(),
-        };
-        let table = if is_current { &mut current } else { &mut old };
-        let Some(change) = table.advance()? else { return Ok(()) };
-        if readable.contains(&change) {
-            let mut value = Vec::new();
-            put_bytes(&mut value, change.large_value.as_deref().unwrap_or_default());
-            put_bytes(&mut value, &change.pair.encode_to_vec());
-            check.count(value.len())?;
-            sorter.push(change_key(&change), value)?;
-        }
+    let mut changes = Changes::open(read, compacted).map_err(invalid)?;
+    while let Some(change) = changes.next_change().map_err(invalid)? {
+        let mut value = Vec::new();
+        put_bytes(&mut value, change.large_value.as_deref().unwrap_or_default());
+        put_bytes(&mut value, &change.pair.encode_to_vec());
+        check.count(value.len())?;
+        sorter.push(change_key(&change), value)?;
     }
+    Ok(())
 }
 
 /// Returns a change from the sorter as etcd stores it, with its value.
-fn complete_change<R: Fn(&Bytes) -> io::Result<Part>>(
-    sorted: Vec<u8>,
-    large_values: &mut StoredPairs<'_, R>,
-) -> io::Result<Vec<u8>> {
+fn complete_change(sorted: Vec<u8>, large_values: &mut LargeValues<'_>) -> io::Result<Vec<u8>> {
     let mut reader = Reader::new(sorted.into());
     let wanted = reader.bytes("the key of a large value").map_err(invalid)?;
     let pair = reader.bytes("a change").map_err(invalid)?;
     if wanted.is_empty() {
         return Ok(pair.into());
     }
-    // Other values belong to changes that are compacted, but not removed yet.
-    while let Some((key, value)) = large_values.next_pair()? {
-        if key == wanted {
-            return Ok(KeyValue { value, ..KeyValue::decode(pair).map_err(invalid)? }.encode_to_vec());
-        }
-    }
-    Err(invalid("a large value is missing in the state"))
+    let value = large_values.get(&wanted).map_err(invalid)?;
+    Ok(KeyValue { value, ..KeyValue::decode(pair).map_err(invalid)? }.encode_to_vec())
 }
 
 /// Passes everything that etcd does not have to the sorter. The keys are greater than those of all changes.
-fn sort_own<R: Fn(&Bytes) -> io::Result<Part>, C: Fn() -> io::Result<()>>(
-    read: &R,
+fn sort_own<C: Fn() -> io::Result<()>>(
+    read: ReadPart<'_>,
     sorter: &mut Sorter,
     check: &mut Check<C>,
 ) -> io::Result<()> {
-    let mut ranges =
-        StoredChange::NOT_IMPORTED.iter().map(|range| (StoredPairs::open(read, *range.start()), range));
-    let (mut current, mut part, mut number) = (ranges.next(), Vec::new(), 0_u64);
+    let (mut pairs, mut part, mut number) = (OtherPairs::open(read), Vec::new(), 0_u64);
     loop {
-        let pair = match &mut current {
-            Some((pairs, range)) => {
-                let pair = pairs
-                    .next_pair()?
-                    .filter(|(key, _)| key.first().is_some_and(|first| range.contains(first)));
-                if pair.is_none() {
-                    current = ranges.next();
-                    continue;
-                }
-                pair
-            }
-            None => None,
-        };
+        let pair = pairs.next_pair().map_err(invalid)?;
         if part.len() >= OWN_PART_BYTES || (pair.is_none() && !part.is_empty()) {
             check.count(part.len())?;
             sorter.push([&[PART][..], &number.to_be_bytes()].concat(), mem::take(&mut part))?;
@@ -261,62 +231,6 @@ fn change_key(change: &StoredChange) -> Vec<u8> {
 
 fn revision_key(revision: Revision, sub: u32) -> Vec<u8> {
     [&revision.0.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
-}
-
-/// The changes of one table of the store, in order.
-struct Changes<'a, R> {
-    pairs: StoredPairs<'a, R>,
-    /// First byte of the table's keys.
-    first: u8,
-    next: Option<StoredChange>,
-}
-
-impl<R: Fn(&Bytes) -> io::Result<Part>> Changes<'_, R> {
-    fn open(read: &R, first: u8) -> io::Result<Changes<'_, R>> {
-        let mut changes = Changes { pairs: StoredPairs::open(read, first), first, next: None };
-        changes.advance()?;
-        Ok(changes)
-    }
-
-    /// Returns the next change, and reads the one after it.
-    fn advance(&mut self) -> io::Result<Option<StoredChange>> {
-        let after = match self.pairs.next_pair()? {
-            Some((key, record)) if key.first() == Some(&self.first) => {
-                Some(StoredChange::decode(&key, &record).map_err(invalid)?)
-            }
-            // The next table may begin here.
-            _ => None,
-        };
-        Ok(mem::replace(&mut self.next, after))
-    }
-}
-
-/// The pairs of the state, read part by part.
-struct StoredPairs<'a, R> {
-    read: &'a R,
-    /// Unread pairs of the current part.
-    part: vec::IntoIter<(Bytes, Bytes)>,
-    /// Beginning of the next part.
-    from: Option<Bytes>,
-}
-
-impl<R: Fn(&Bytes) -> io::Result<Part>> StoredPairs<'_, R> {
-    /// Begins with the keys that have this first byte.
-    fn open(read: &R, first: u8) -> StoredPairs<'_, R> {
-        StoredPairs { read, part: Vec::new().into_iter(), from: Some(vec![first].into()) }
-    }
-
-    fn next_pair(&mut self) -> io::Result<Option<(Bytes, Bytes)>> {
-        loop {
-            if let Some(pair) = self.part.next() {
-                return Ok(Some(pair));
-            }
-            let Some(from) = self.from.take() else { return Ok(None) };
-            let Part { bytes, next } = (self.read)(&from)?;
-            self.part = read_pairs(bytes, None).map_err(invalid)?.into_iter();
-            self.from = next;
-        }
-    }
 }
 
 fn invalid(why: impl fmt::Display) -> io::Error {

@@ -33,17 +33,17 @@ const VERSION: u8 = 3;
 
 /// Beginning of the bucket: the snapshot's origin, and the log position that it covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Header {
-    pub(super) charter: Charter,
-    pub(super) metadata: Metadata,
+pub(crate) struct Header {
+    pub(crate) charter: Charter,
+    pub(crate) metadata: Metadata,
     /// Revision of the etcd store.
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
     /// Number of keys in the etcd store.
-    pub(super) keys: u64,
+    pub(crate) keys: u64,
     /// Time at which the snapshot was taken, in milliseconds since 1970.
-    pub(super) taken_ms: u64,
+    pub(crate) taken_ms: u64,
     /// Version of Synod that wrote the snapshot.
-    pub(super) version: String,
+    pub(crate) version: String,
 }
 
 impl Header {

@@ -1,12 +1,9 @@
-//! Sends snapshots to clients.
+//! Sends [backups](crate::backup) to clients, as etcd's call `Maintenance/Snapshot`.
 //!
 //! A thread writes the snapshot to a temporary file in the data directory, and then sends it. It requests the
 //! state from the member part by part, because only the member's own thread can read it.
 
-use super::bolt_writer::first_bytes;
-use super::etcd::HASH_BYTES;
-use super::format::Header;
-use super::write::{Context, write};
+use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::etcd::calls::{AskError, Machine, STOPPED, failure};
 use crate::etcd::{InFiles, Member};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
@@ -82,7 +79,7 @@ type Ask = (Bytes, replies::Sender<io::Result<Part>>);
 type Blob = (Bytes, u64);
 
 /// Answers a request for a snapshot, in a task of its own.
-pub(in crate::etcd) fn send(member: &Rc<Member>, responder: Responder) {
+pub(super) fn send(member: &Rc<Member>, responder: Responder) {
     let member = Rc::clone(member);
     spawn_local(async move {
         let snapshot = match open(&member).await {

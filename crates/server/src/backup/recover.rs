@@ -1,15 +1,17 @@
 //! Disaster recovery: creates a cluster of one from a member's data directory, after the cluster has lost its
 //! majority.
 
-use super::draft::{Draft, close_state, open_state, parent};
-use super::lost_history::{RevisionBump, bump_revision, skip_cluster_ids, skip_numbers};
+use super::draft::{Draft, close_state, open_state, parent, skip};
 use std::path::Path;
 use std::{fs, io};
-use synod_protocols::log::{Epoch, Index, LogLimits, Timing};
-use synod_replica::identity::{Admission, Charter, Identity, LogState, MemberRecord};
-use synod_replica::{Bootstrap, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError, salvage};
+use synod_keyspaces::Secret;
+use synod_protocols::log::{Epoch, Index};
+use synod_replica::identity::{Digits, Identity};
+use synod_replica::{LogProtocol, Salvaged};
 use synod_runtime::Error;
+use synod_runtime::keys::random_number;
 use synod_runtime::runtime::weak::recover_logs;
+use synod_service::backup::{self, RevisionBump};
 use synod_storage::{FileDisk, create_private, hold, sync_directory};
 
 /// Files that are not copied: they identify the old directory, or hold no part of the log.
@@ -69,38 +71,21 @@ pub fn recover(
         return Err(refused(to, format!("is inside {}: choose a directory outside of it", from.display())));
     }
     copy(from, draft.path()).map_err(draft.failed("the data cannot be copied"))?;
-    let key = draft.create_key()?;
-    let lost = || refused(from, "it does not contain the member's address".to_owned());
-    let record = MemberRecord {
-        admission: Admission::Key(key.public()),
-        ..identity.record().ok_or_else(lost)?.clone()
-    };
-    let found = apply_all(draft.path(), &identity, &record, bump)?;
+    let (identity, found) = apply_all(draft.path(), &identity, draft.create_key()?.public(), bump)?;
     if !confirm(&found) {
         return Ok(false);
     }
-    let charter = Charter {
-        founders: vec![(identity.member, record)],
-        name: found.cluster,
-        protocol: found.protocol,
-        cluster: identity.charter.cluster,
-    };
-    draft.finish(&Identity {
-        charter,
-        member: identity.member,
-        members: Vec::new(),
-        log: LogState::Salvaged,
-    })?;
+    draft.finish(&identity)?;
     Ok(true)
 }
 
-/// Applies the whole log to the state, durably.
+/// Applies the whole log to the state, durably. `key` is that of the new directory. Returns its identity.
 fn apply_all(
     work: &Path,
-    identity: &Identity,
-    record: &MemberRecord,
+    old: &Identity,
+    key: Digits,
     bump: Option<RevisionBump>,
-) -> Result<Remains, Error> {
+) -> Result<(Identity, Remains), Error> {
     let path = work.join("state");
     let state = |why: String| Error::State {
         path: path.clone(),
@@ -108,45 +93,21 @@ fn apply_all(
         remedy: "Try the data directory of another surviving member",
     };
     let (machine, persisted) = open_state(&path).map_err(state)?;
-    let charter = &identity.charter;
-    let config = ReplicaConfig {
-        cluster: charter.cluster,
-        id: identity.member,
-        members: charter.founders(),
-        // A damaged directory is accepted here, because it may be all that is left.
-        bootstrap: match identity.bootstrap() {
-            Bootstrap::Refused => Bootstrap::Existing,
-            bootstrap => bootstrap,
-        },
-        timing: Timing::default(),
-        log: LogLimits::default(),
-        priority: 1,
-        lease: None,
-        limits: ReplicaLimits::default(),
-        seed: 0,
-        nonce: 0,
-        salt: 0,
-        record: false,
-    };
+    let charter = &old.charter;
     let mut disk = FileDisk::open(work.join("log"));
     let unknown = || {
         state(format!("this version of Synod does not know the protocol {:?} of the data", charter.protocol))
     };
     let protocol = LogProtocol::named(&charter.protocol).ok_or_else(unknown)?;
-    let salvaged = salvage(protocol, config, &mut disk, machine, record.to_context(), |machine, metadata| {
-        let skipped = skip_numbers(machine, identity.member, &mut metadata.applied)?;
-        skip_cluster_ids(machine, metadata, (protocol, &charter.founders()), skipped)?;
-        bump_revision(machine, bump)?;
-        Ok(())
-    });
-    let Salvaged { machine, last, committed, losses } = salvaged.map_err(|error| match error {
-        StartError::Blank => state("neither the state nor the log contains data".to_owned()),
-        other => state(other.to_string()),
-    })?;
+    let secret = Secret([random_number()?, random_number()?]);
+    let (identity, Salvaged { machine, last, committed, losses }) =
+        backup::recover(protocol, (machine, &mut disk), old, (key, secret), skip(bump)?)
+            .map_err(|error| state(error.to_string()))?;
     let revision = machine.store().revision().0.unsigned_abs();
     let incomplete = recover_logs(work, (charter.cluster, identity.member), machine.registry())?;
     close_state(machine, &persisted).map_err(state)?;
-    Ok(Remains {
+    let record = identity.record().expect("the only member is a founder");
+    let remains = Remains {
         cluster: charter.name.clone(),
         protocol: charter.protocol.clone(),
         member: record.name.clone(),
@@ -157,7 +118,8 @@ fn apply_all(
         revision,
         losses,
         incomplete,
-    })
+    };
+    Ok((identity, remains))
 }
 
 /// Copies a directory recursively, except for [`OWN_FILES`] and removed segments.

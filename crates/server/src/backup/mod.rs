@@ -1,26 +1,31 @@
-//! Backups: snapshots of the replicated state, and their restoration as a new cluster.
+//! Files of backups, restores and disaster recovery. [`synod_service::backup`] makes the decisions.
 //!
 //! A snapshot contains what every member has on the replicated log: the etcd store with its history,
 //! keyspaces, external participants, transactions and sagas. It is a database of etcd (`write.rs`), so etcd's
 //! tools can restore its keys. Synod's own state has a bucket of its own (`format.rs`).
 //!
-//! `serve.rs` sends it to clients as etcd's `Maintenance/Snapshot`. `restore.rs` turns it into the data
-//! directory of a new cluster's first member. `etcd.rs` does the same with a snapshot of etcd.
+//! `restore.rs` turns a snapshot into the data directory of a new cluster's first member. `etcd.rs` does the
+//! same with a snapshot of etcd, and `recover.rs` with the data directory of a member.
 //!
 //! Causal and eventual keyspaces are not on the log. A snapshot has the replicas of the member that sends it.
 
 mod bolt;
 mod bolt_writer;
+mod draft;
 mod etcd;
 mod format;
 mod new_cluster;
+mod recover;
 mod restore;
-mod serve;
 mod sorter;
 mod write;
 
+pub(crate) use bolt_writer::first_bytes;
+pub(crate) use etcd::HASH_BYTES;
 pub(crate) use etcd::is_etcd_database;
 pub use etcd::{RestoredEtcd, restore_etcd_snapshot};
+pub(crate) use format::Header;
 pub(crate) use format::is_snapshot;
+pub use recover::{Remains, recover};
 pub use restore::{Restored, SnapshotInfo, restore_snapshot, verify_snapshot};
-pub(super) use serve::send;
+pub(crate) use write::{Context, write};

@@ -12,10 +12,9 @@
 //! Integers in keys, and revisions, are big-endian. The other buckets describe the old cluster, not its data.
 
 use super::bolt::{Database, Pairs};
+use super::draft::{Persisted, open_map, skip};
 use super::format::damaged;
-use super::new_cluster::{MEMBER, NewCluster};
-use crate::etcd::draft::{Persisted, open_map};
-use crate::etcd::lost_history::{RevisionBump, bump_revision};
+use super::new_cluster::NewDirectory;
 use bytes::Buf;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -27,16 +26,16 @@ use synod_etcd::proto::etcdserverpb::LeaseGrantRequest;
 use synod_etcd::proto::mvccpb::KeyValue;
 use synod_etcd::{Command, Revision, Store};
 use synod_protocols::catalogue::replicated_log;
-use synod_protocols::log::{Epoch, Index};
+use synod_replica::LogProtocol;
 use synod_replica::identity::Digits;
 use synod_replica::map::{AnyMap, MemoryState};
-use synod_replica::metadata::Metadata;
 use synod_runtime::Error;
 use synod_runtime::config::{MemberAddress, PROTOCOLS};
 use synod_service::Machine;
+use synod_service::backup::{self, RevisionBump};
 
 const SECTOR_BYTES: u64 = 512;
-pub(super) const HASH_BYTES: u64 = 32;
+pub(crate) const HASH_BYTES: u64 = 32;
 /// Size of the changes after which the store is committed, in bytes.
 const COMMIT_BYTES: usize = 4 << 20;
 /// Length of a revision with its sub-revision.
@@ -86,19 +85,20 @@ pub fn restore_etcd_snapshot(
         let known = PROTOCOLS.join(", ");
         Error::Config(vec![format!("protocol: {protocol:?} is unknown: use one of {known}")])
     };
-    let name = (cluster, replicated_log(protocol).ok_or_else(unknown)?);
+    let protocol = replicated_log(protocol).and_then(LogProtocol::named).ok_or_else(unknown)?;
     let bad = |why: String| Error::Snapshot { path: file.to_owned(), why };
     let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
     let (bytes, hash) = verify(&mut input).map_err(bad)?;
 
-    let new = NewCluster::begin(to, member, Some(cluster))?;
+    let new = NewDirectory::begin(to, member, Some(cluster))?;
     let (store, persisted, rest) = import_into(&new, file, (&input, bytes))?;
     let (snapshot_revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
     let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
-    let revision = bump_revision(&mut machine, bump).map_err(|why| new.failed(why))?;
-    // The state counts as the first entry of the new cluster's log.
-    let metadata = Metadata { applied: Index(1), epoch: Epoch(1), ..Metadata::default() };
-    let charter = new.finish((machine, persisted), metadata, &[MEMBER], name)?;
+    let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(cluster), skip(bump)?)
+        .map_err(|error| new.failed(error.to_string()))?;
+    let revision = machine.store().revision().0.unsigned_abs();
+    new.finish(machine, &persisted, &identity)?;
+    let charter = identity.charter;
     Ok(RestoredEtcd {
         cluster_id: format!("{:x}", charter.cluster.0),
         cluster: charter.name,
@@ -114,7 +114,7 @@ pub fn restore_etcd_snapshot(
 /// Imports the etcd store of a snapshot into the state of a new cluster. `bytes` is the length of the
 /// database in the file.
 pub(super) fn import_into(
-    new: &NewCluster,
+    new: &NewDirectory,
     file: &Path,
     (input, bytes): (&File, u64),
 ) -> Result<(Store<AnyMap>, Persisted, Rest), Error> {

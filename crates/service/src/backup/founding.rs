@@ -1,0 +1,164 @@
+//! Clusters of one member that continue with the data of a lost cluster.
+//!
+//! Each function stores the new state, and begins to make it durable with the ticket [`Salvaged::TICKET`].
+//! When that is complete, the host gives the directory an empty log and the returned identity. After an error
+//! it must drop the state.
+
+use super::lost_history::{Skip, skip_cluster_ids};
+use crate::Machine;
+use synod_keyspaces::Secret;
+use synod_keyspaces::processes::{OfflineError, Unfinished};
+use synod_protocols::NodeId;
+use synod_protocols::log::{Epoch, Index, LogLimits, Timing};
+use synod_replica::identity::{Admission, Charter, Digits, Identity, LogState, MemberRecord};
+use synod_replica::map::MapError;
+use synod_replica::metadata::{LogStart, Metadata};
+use synod_replica::model::ModelError;
+use synod_replica::{
+    Bootstrap, ClusterId, Disk, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError,
+    StateMachine, Stored, found_alone, salvage, skip_member_ids,
+};
+
+/// Id of the first member of a restored cluster.
+pub const FIRST_MEMBER: NodeId = NodeId(1);
+
+/// A cluster that is to be restored.
+#[derive(Clone, Debug)]
+pub struct NewCluster {
+    /// Random id. Members, databases and other clusters then do not take it for the old cluster.
+    pub id: ClusterId,
+    /// Name of the cluster.
+    pub name: String,
+    /// Name, addresses and key of its first member.
+    pub member: MemberRecord,
+}
+
+/// Reason why a cluster cannot be restored or recovered.
+#[derive(Debug, thiserror::Error)]
+pub enum FoundingError {
+    /// The state cannot be read or written.
+    #[error(transparent)]
+    State(#[from] ModelError),
+    /// The etcd store cannot be changed.
+    #[error(transparent)]
+    Store(#[from] synod_etcd::Error<MapError>),
+    /// Transactions and sagas cannot be separated from the old cluster.
+    #[error(transparent)]
+    Processes(#[from] OfflineError),
+    /// The bump would bring this revision too close to an overflow.
+    #[error("the revision {0} is too high to be raised that far")]
+    RevisionTooHigh(u64),
+    /// The member has no data to recover.
+    #[error("neither the state nor the log contains data")]
+    Blank,
+    /// The member's identity lacks its own record.
+    #[error("it does not contain the member's address")]
+    NoAddress,
+    /// The member's log cannot be applied.
+    #[error(transparent)]
+    Log(StartError),
+}
+
+/// Founds a cluster from a backup of the cluster `old`. Returns the identity of its member, and the work of
+/// the old cluster that does not continue.
+///
+/// `machine` has the contents of the backup, and `metadata` its log position. `highest` is the highest member
+/// id that its causal and eventual keyspaces know. They may have heard of a new member before the log.
+///
+/// # Errors
+/// [`FoundingError`].
+pub fn restore(
+    protocol: LogProtocol,
+    machine: &mut Machine,
+    (old, mut metadata): (&Charter, Metadata),
+    highest: NodeId,
+    new: NewCluster,
+    skip: Skip,
+) -> Result<(Identity, Unfinished), FoundingError> {
+    machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
+    let (unfinished, applied) = machine.detach(old.cluster, FIRST_MEMBER, metadata.applied)?;
+    metadata.applied = applied;
+    skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
+    skip.revisions(machine)?;
+    skip_member_ids(protocol, &mut metadata, &old.founders(), highest.max(FIRST_MEMBER));
+    found_alone(protocol, machine, metadata, &old.founders(), (FIRST_MEMBER, new.member.to_context()))?;
+    Ok((sole_member(protocol, FIRST_MEMBER, new), unfinished))
+}
+
+/// Founds a cluster from a store that was imported from etcd. Returns the identity of its member.
+///
+/// # Errors
+/// [`FoundingError`].
+pub fn restore_etcd(
+    protocol: LogProtocol,
+    machine: &mut Machine,
+    new: NewCluster,
+    skip: Skip,
+) -> Result<Identity, FoundingError> {
+    skip.revisions(machine)?;
+    // The state counts as the first entry of the new cluster's log.
+    let metadata = Metadata { applied: Index(1), epoch: Epoch(1), ..Metadata::default() };
+    found_alone(protocol, machine, metadata, &[FIRST_MEMBER], (FIRST_MEMBER, new.member.to_context()))?;
+    Ok(sole_member(protocol, FIRST_MEMBER, new))
+}
+
+/// Founds a cluster from the state and the whole log of the stopped member `old`, see [`salvage`]. The cluster
+/// and the member keep their ids. The log is not changed.
+///
+/// `key` is the key of the new directory, so that the old members refuse it. The new `secret` ends all
+/// tokens, because a token may stand for writes or a user that are lost.
+///
+/// # Errors
+/// [`FoundingError`].
+pub fn recover(
+    protocol: LogProtocol,
+    (machine, log): (Machine, &mut dyn Disk),
+    old: &Identity,
+    (key, secret): (Digits, Secret),
+    skip: Skip,
+) -> Result<(Identity, Salvaged<Machine>), FoundingError> {
+    let record = old.record().ok_or(FoundingError::NoAddress)?;
+    let member = MemberRecord { admission: Admission::Key(key), ..record.clone() };
+    let salvaged =
+        salvage(protocol, config_of(old), log, machine, member.to_context(), |machine, metadata| {
+            let skipped = skip.numbers(machine, old.member, metadata)?;
+            skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
+            machine.keyspaces_mut().replace_secret(secret);
+            Ok(skip.revisions(machine)?)
+        });
+    let salvaged = salvaged.map_err(|error| match error {
+        StartError::Blank => FoundingError::Blank,
+        other => FoundingError::Log(other),
+    })?;
+    let new = NewCluster { id: old.charter.cluster, name: old.charter.name.clone(), member };
+    Ok((sole_member(protocol, old.member, new), salvaged))
+}
+
+/// Returns the configuration with which a member's log is read.
+fn config_of(identity: &Identity) -> ReplicaConfig {
+    ReplicaConfig {
+        cluster: identity.charter.cluster,
+        id: identity.member,
+        members: identity.charter.founders(),
+        // A damaged directory is accepted here, because it may be all that is left.
+        bootstrap: match identity.bootstrap() {
+            Bootstrap::Refused => Bootstrap::Existing,
+            bootstrap => bootstrap,
+        },
+        timing: Timing::default(),
+        log: LogLimits::default(),
+        priority: 1,
+        lease: None,
+        limits: ReplicaLimits::default(),
+        seed: 0,
+        nonce: 0,
+        salt: 0,
+        record: false,
+    }
+}
+
+fn sole_member(protocol: LogProtocol, member: NodeId, new: NewCluster) -> Identity {
+    let (protocol, founders) = (protocol.name().to_owned(), vec![(member, new.member)]);
+    let charter = Charter { cluster: new.id, name: new.name, protocol, founders };
+    Identity { charter, member, members: Vec::new(), log: LogState::Salvaged }
+}
