@@ -42,6 +42,7 @@ pub fn client() -> Result<Client, String> {
             OPTIONS.get().cloned().unwrap_or_default();
         let skip_verification = insecure_skip_tls_verify;
         Client::new(&ClientFiles { trusted_ca: cacert, identity: cert.zip(key), skip_verification })
+            .map_err(|error| error.to_string())
     };
     CLIENT.get_or_init(load).clone()
 }

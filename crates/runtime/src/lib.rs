@@ -5,8 +5,6 @@
 //! A member logs with `tracing`. Its thread uses the subscriber of the thread that starts it, and stays in a
 //! span `member` with the field `name`.
 
-#![expect(missing_docs, reason = "most items are public only for synod-server, and have clear names")]
-
 pub mod config;
 mod error;
 pub mod keys;

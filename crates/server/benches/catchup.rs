@@ -58,8 +58,7 @@ fn main() -> Done<()> {
 }
 
 fn member(name: &str, data_dir: &str, members: &[String]) -> Done<()> {
-    let members =
-        members.iter().map(|member| member.parse()).collect::<Result<Vec<MemberAddress>, String>>()?;
+    let members = members.iter().map(|member| member.parse()).collect::<Result<Vec<MemberAddress>, _>>()?;
     let config = Config { name: name.to_owned(), data_dir: data_dir.into(), members, ..Config::default() };
     let server = Server::start(config)?;
     // Wait until the parent process closes the pipe.

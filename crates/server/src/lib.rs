@@ -26,7 +26,7 @@ pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
 pub use synod_replica::disk_space::Reserve;
 pub use synod_runtime::Error;
 pub use synod_runtime::config::{
-    MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start,
+    InvalidValue, MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start,
 };
 pub use synod_runtime::keys::new_token;
 pub use synod_runtime::os::{clock, local_addresses};

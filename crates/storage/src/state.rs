@@ -48,9 +48,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
-use synod_etcd::CURRENT;
 use synod_protocols::log::Ticket;
-use synod_replica::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
+use synod_replica::map::{CACHED_ROWS, OrderedMap, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 use tokio::sync::oneshot;
 use values::LARGE_KEYS;
@@ -97,7 +96,7 @@ impl Default for StateOptions {
 pub struct FileMap {
     path: PathBuf,
     memtable: Memtable,
-    /// Copies of pairs in the table of current values.
+    /// Copies of pairs whose keys begin with [`CACHED_ROWS`].
     row_cache: RefCell<RowCache>,
     /// Maximum size of all memtables, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
@@ -470,9 +469,9 @@ fn merged(
     }
 }
 
-/// True if a key is in the table of current values, which every command reads.
-fn is_current(key: &[u8]) -> bool {
-    key.first() == Some(&CURRENT)
+/// True if the row cache is responsible for a key.
+fn is_cached(key: &[u8]) -> bool {
+    key.first() == Some(&CACHED_ROWS)
 }
 
 fn borrowed(writes: &WriteBatch) -> impl Iterator<Item = memtable::Write<'_>> {
@@ -483,7 +482,7 @@ impl OrderedMap for FileMap {
     type Error = StateError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if !is_current(key) {
+        if !is_cached(key) {
             return self.get_uncached(key);
         }
         let mut row_cache = self.row_cache.borrow_mut();
@@ -516,7 +515,7 @@ impl OrderedMap for FileMap {
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         self.settle(false)?;
         self.memtable.write(&mut borrowed(&writes));
-        for (key, value) in writes.range(&[CURRENT], Some(&[CURRENT + 1])) {
+        for (key, value) in writes.range(&[CACHED_ROWS], Some(&[CACHED_ROWS + 1])) {
             self.row_cache.get_mut().set(key, value.map(|value| &value[..]));
         }
         if writes.range(LARGE_KEYS.0, Some(LARGE_KEYS.1)).any(|(_, value)| value.is_none()) {

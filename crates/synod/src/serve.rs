@@ -245,14 +245,14 @@ fn configuration(options: &Serve) -> Result<Config, Failure> {
     options.security.merge(&mut table);
     let mut config: Config = table.try_into().map_err(|e| Failure::Usage(e.to_string()))?;
     if !options.members.is_empty() {
-        let members: Result<Vec<MemberAddress>, String> =
+        let members: Result<Vec<MemberAddress>, _> =
             options.members.iter().flat_map(|text| entries(text)).map(str::parse).collect();
-        config.members = members.map_err(Failure::Usage)?;
+        config.members = members.map_err(|error| Failure::Usage(error.to_string()))?;
     }
     if !options.join.is_empty() {
-        let join: Result<Vec<MemberAddress>, String> =
+        let join: Result<Vec<MemberAddress>, _> =
             options.join.iter().flat_map(|text| entries(text)).map(str::parse).collect();
-        config.join = join.map_err(Failure::Usage)?;
+        config.join = join.map_err(|error| Failure::Usage(error.to_string()))?;
     }
     Ok(config)
 }

@@ -1,5 +1,6 @@
 //! Addresses of members.
 
+use super::InvalidValue;
 use serde::Deserialize;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -19,13 +20,16 @@ pub struct MemberAddress {
 }
 
 impl FromStr for MemberAddress {
-    type Err = String;
+    type Err = InvalidValue;
 
     /// Parses `n1=host:port` or `n1=host:port,host:port`: name, peer address, client address. The name is
     /// free text.
-    fn from_str(text: &str) -> Result<Self, String> {
-        let form =
-            || format!("`{text}` is not a member: write n1=PEER-ADDRESS or n1=PEER-ADDRESS,CLIENT-ADDRESS");
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let form = || {
+            InvalidValue(format!(
+                "`{text}` is not a member: write n1=PEER-ADDRESS or n1=PEER-ADDRESS,CLIENT-ADDRESS"
+            ))
+        };
         let (name, addresses) = text.rsplit_once('=').ok_or_else(form)?;
         let mut addresses = addresses.split(',').map(str::trim);
         let peers = addresses.next().filter(|address| !address.is_empty()).ok_or_else(form)?.to_owned();
@@ -37,17 +41,17 @@ impl FromStr for MemberAddress {
     }
 }
 
-pub(super) fn invalid(what: &str, address: &str, why: &str) -> String {
+pub(super) fn invalid(what: &str, address: &str, why: &InvalidValue) -> String {
     format!("{what}: {address:?} is not a valid address: {why}")
 }
 
 /// Checks that an address has the form `host:port`, and that others can connect to it.
-pub fn check_advertised(address: &str) -> Result<(), String> {
+pub fn check_advertised(address: &str) -> Result<(), InvalidValue> {
     check_form(address)?;
     if is_wildcard(address) {
         let why = "nobody can connect to a wildcard: write the name or the address of the member's machine. \
                    To listen on all interfaces, set --listen-peers and --listen-clients";
-        return Err(why.to_owned());
+        return Err(InvalidValue(why.to_owned()));
     }
     Ok(())
 }
@@ -62,15 +66,17 @@ pub fn is_wildcard(address: &str) -> bool {
 
 /// Checks that an address has the form `host:port`. Host names are resolved later, so that a temporary DNS
 /// failure does not prevent a start.
-pub fn check_form(address: &str) -> Result<(), String> {
-    let form = || "write host:port, such as 127.0.0.1:2380".to_owned();
+pub fn check_form(address: &str) -> Result<(), InvalidValue> {
+    let form = || InvalidValue("write host:port, such as 127.0.0.1:2380".to_owned());
     if address.contains("://") {
         let why = "write host:port, without http:// or https://: the TLS options decide about encryption";
-        return Err(why.to_owned());
+        return Err(InvalidValue(why.to_owned()));
     }
     let (host, port) = address.rsplit_once(':').ok_or_else(form)?;
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return Err("write an IPv6 address in brackets, followed by the port, such as [::1]:2380".to_owned());
+        return Err(InvalidValue(
+            "write an IPv6 address in brackets, followed by the port, such as [::1]:2380".to_owned(),
+        ));
     }
     let is_text = |c: char| !c.is_whitespace() && !c.is_control() && c != ',' && c != '/';
     if host.is_empty() || !host.chars().all(is_text) || port.parse::<u16>().is_err() {

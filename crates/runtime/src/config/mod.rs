@@ -26,6 +26,11 @@ pub const REQUEST_BYTES_MAX_MAX: usize = 16 << 20;
 /// Consensus protocols that a member can run.
 pub const PROTOCOLS: &[&str] = REPLICATED_LOGS;
 
+/// Error of parsing an address, a duration or a size. The message has the expected form.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidValue(pub String);
+
 /// Behaviour of a member that starts with an empty data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -306,6 +306,7 @@ fn message_name(key: u64, from: NodeId, number: u64) -> String {
     format!("{from}:{:08x}:{number}", key as u32)
 }
 
+/// Returns the name of a role in status pages and events.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "leader",

@@ -7,7 +7,7 @@ use super::applied::NotReached;
 use super::weak::Weak;
 use super::{Core, Event, Events, MemberInfo, QueryOf, Runtime, Service};
 use crate::Error;
-use crate::transport::Link;
+use crate::transport::{FaultChange, Link};
 use litemap::LiteMap;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::HashMap;
@@ -152,6 +152,16 @@ impl<S: Service> Runtime<S> {
     /// Returns this member's replicas of weak keyspaces, for their state and their counters.
     pub fn weak(&self) -> Ref<'_, Weak> {
         Ref::map(self.core.borrow(), |core| &core.weak)
+    }
+
+    /// Fault injection: changes the faults of the link to a peer.
+    pub fn inject_fault(&self, peer: NodeId, change: FaultChange) {
+        self.tell(Event::Fault { peer, change });
+    }
+
+    /// Fault injection: sets the wall clock ahead by this many milliseconds.
+    pub fn set_clock_ahead(&self, millis: i64) {
+        self.tell(Event::ClockAhead(millis));
     }
 
     /// Returns the stream of events for observers.

@@ -78,7 +78,7 @@ const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const TURN_BYTES_MAX: usize = 4 << 20;
 
 /// An event for the next turn.
-pub enum Event<S: Service> {
+pub(crate) enum Event<S: Service> {
     /// A message from a peer.
     Peer {
         peer: NodeId,
@@ -134,7 +134,9 @@ pub type Persisted = (Ticket, Result<(), String>);
 /// Counters since the member started.
 #[derive(Debug, Default)]
 pub struct Counters {
+    /// Number of turns of the event loop.
     pub turns: Cell<u64>,
+    /// Number of events and disk replies.
     pub inputs: Cell<u64>,
     /// Duration of the longest turn.
     pub turn_micros_max: Cell<u64>,
@@ -148,13 +150,16 @@ pub struct Counters {
     pub turn_times: Histogram,
     /// Delays of a timer of the event loop.
     pub lags: Histogram,
+    /// Number of times that this member has become a candidate.
     pub elections: Cell<u64>,
+    /// Number of times that this member has learnt of a leader.
     pub leader_changes: Cell<u64>,
     /// Heuristic damage: transactions that a participant has ended differently than their coordinator
     /// decided.
     pub heuristic_damage: Cell<u64>,
 }
 
+/// Increases a counter.
 pub fn add(counter: &Cell<u64>, more: u64) {
     counter.set(counter.get() + more);
 }
@@ -169,6 +174,7 @@ pub struct Runtime<S: Service> {
     pub config: Settings<S::Config>,
     /// Configuration of the runtime.
     settings: Settings,
+    /// Id of this member.
     pub id: NodeId,
     /// Name of the consensus protocol.
     pub protocol: &'static str,
@@ -178,6 +184,7 @@ pub struct Runtime<S: Service> {
     core: RefCell<Core<S>>,
     /// The service, with its pending client calls.
     calls: RefCell<S>,
+    /// Counters since the start.
     pub counters: Counters,
     /// Tasks that wait until the log is applied up to an index.
     applied: Applied,
@@ -257,7 +264,7 @@ impl<S: Service> Runtime<S> {
     }
 
     /// Adds an event for the next turn.
-    pub fn tell(&self, event: Event<S>) {
+    pub(crate) fn tell(&self, event: Event<S>) {
         let mut inbox = self.inbox.borrow_mut();
         if inbox.is_empty() {
             self.wake.notify_one();
@@ -403,6 +410,7 @@ impl<S: Service> Runtime<S> {
         self.core.borrow().recorder.as_ref().map_or((false, 0), Recorder::status)
     }
 
+    /// True once the member has begun to stop. Tasks then end.
     pub fn is_stopping(&self) -> bool {
         self.stopping.get()
     }

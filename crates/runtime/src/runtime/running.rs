@@ -43,13 +43,16 @@ const FAREWELL: Duration = Duration::from_millis(50);
 pub struct Running {
     stop: Stop,
     thread: Option<JoinHandle<Result<(), Error>>>,
+    /// Listen addresses.
     pub addresses: Addresses,
 }
 
 /// Listen addresses of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct Addresses {
+    /// Address for clients, if the service has one.
     pub clients: Option<SocketAddr>,
+    /// Address for peers.
     pub peers: SocketAddr,
 }
 
@@ -103,10 +106,12 @@ impl Running {
         }
     }
 
+    /// Returns a handle that can stop the member from any thread.
     pub fn stop_handle(&self) -> Stop {
         self.stop.clone()
     }
 
+    /// True until the member's thread has ended.
     pub fn is_running(&self) -> bool {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }

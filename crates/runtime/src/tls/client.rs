@@ -1,5 +1,6 @@
 //! The dialling side of TLS, for clients of members and of other servers.
 
+use super::TlsError;
 use super::files::{authorities, certificates, key};
 use super::port::unusable;
 use super::stream::Stream;
@@ -57,7 +58,7 @@ impl Client {
     ///
     /// # Errors
     /// The reason why a file cannot be used.
-    pub fn new(files: &ClientFiles) -> Result<Client, String> {
+    pub fn new(files: &ClientFiles) -> Result<Client, TlsError> {
         let roots = match &files.trusted_ca {
             _ if files.skip_verification => RootCertStore::empty(),
             Some(path) => authorities(path)?,
@@ -67,10 +68,10 @@ impl Client {
     }
 
     /// Creates a client that trusts `roots`, whatever authorities `files` names.
-    pub(super) fn trusting(roots: RootCertStore, files: &ClientFiles) -> Result<Client, String> {
+    pub(super) fn trusting(roots: RootCertStore, files: &ClientFiles) -> Result<Client, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| TlsError(error.to_string()))?;
         let builder = match files.skip_verification {
             true => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(
                 provider().signature_verification_algorithms,
@@ -115,13 +116,15 @@ impl Client {
 }
 
 /// Returns the authorities that the operating system trusts.
-pub(super) fn system_authorities() -> Result<RootCertStore, String> {
+pub(super) fn system_authorities() -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     match roots.is_empty() {
-        true => Err("this system has no list of trusted authorities: name the file of your authority, such \
+        true => Err(TlsError(
+            "this system has no list of trusted authorities: name the file of your authority, such \
                      as --cacert ca.pem"
-            .to_owned()),
+                .to_owned(),
+        )),
         false => Ok(roots),
     }
 }

@@ -1,5 +1,6 @@
 //! Certificates, keys and revocation lists from files. Errors name the file, and never its content.
 
+use super::TlsError;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -13,56 +14,59 @@ use x509_cert::der::Decode;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads a whole file.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let cannot = |error: io::Error| format!("cannot read {}: {error}", path.display());
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let cannot = |error: io::Error| TlsError(format!("cannot read {}: {error}", path.display()));
     let mut bytes = Vec::new();
     File::open(path).map_err(cannot)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(cannot)?;
     match bytes.len() as u64 > FILE_BYTES_MAX {
-        true => Err(format!("{} has more than {FILE_BYTES_MAX} bytes: it is the wrong file", path.display())),
+        true => Err(TlsError(format!(
+            "{} has more than {FILE_BYTES_MAX} bytes: it is the wrong file",
+            path.display()
+        ))),
         false => Ok(bytes),
     }
 }
 
 /// Reads a certificate with its intermediate certificates, or a list of authorities.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(path)?;
     let found: Result<Vec<CertificateDer<'static>>, pem::Error> =
         CertificateDer::pem_slice_iter(&bytes).collect();
     match found {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(format!(
+        Ok(_) => Err(TlsError(format!(
             "{} has no certificate: use a PEM file with a line -----BEGIN CERTIFICATE-----",
             path.display()
-        )),
-        Err(_) => Err(format!("{} is not a valid PEM file", path.display())),
+        ))),
+        Err(_) => Err(TlsError(format!("{} is not a valid PEM file", path.display()))),
     }
 }
 
 /// Reads a private key.
-pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     // The parser's message is not shown, because it can contain a line of the file.
     PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| {
-        format!(
+        TlsError(format!(
             "{} has no private key: use a PEM file with a line -----BEGIN PRIVATE KEY-----, without a \
              password",
             path.display()
-        )
+        ))
     })
 }
 
 /// Reads the authorities to trust.
-pub(super) fn authorities(path: &Path) -> Result<RootCertStore, String> {
+pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
         roots
             .add(certificate)
-            .map_err(|error| format!("{} has an unusable certificate: {error}", path.display()))?;
+            .map_err(|error| TlsError(format!("{} has an unusable certificate: {error}", path.display())))?;
     }
     Ok(roots)
 }
 
 /// Reads revocation lists: any number in PEM format, or one in DER format.
-pub(super) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+pub(super) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(path)?;
     if !bytes.starts_with(b"-----BEGIN") {
         return Ok(vec![bytes.into()]);
@@ -80,10 +84,10 @@ pub(super) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationL
             lists.reverse();
             Ok(lists)
         }
-        _ => Err(format!(
+        _ => Err(TlsError(format!(
             "{} has no revocation list: use a PEM file that begins with -----BEGIN X509 CRL-----",
             path.display()
-        )),
+        ))),
     }
 }
 
@@ -95,7 +99,7 @@ mod tests {
     fn an_unusable_file_is_named_and_its_content_is_not_shown() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("some.pem");
-        assert!(certificates(&path).expect_err("there is no file").contains("some.pem"));
+        assert!(certificates(&path).expect_err("there is no file").0.contains("some.pem"));
         for content in ["", "hunter2", "-----BEGIN hunter2", "-----BEGIN CERTIFICATE-----\nhunter2!\n"] {
             std::fs::write(&path, content).expect("written");
             let errors = [
@@ -103,7 +107,7 @@ mod tests {
                 key(&path).expect_err("no key"),
                 authorities(&path).map(drop).expect_err("no authority"),
             ];
-            for error in errors {
+            for TlsError(error) in errors {
                 assert!(error.contains("some.pem") && !error.contains("hunter2"), "{error}");
             }
         }

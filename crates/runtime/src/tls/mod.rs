@@ -29,7 +29,7 @@ mod stream;
 #[cfg(feature = "tls-client")]
 pub use client::{Client, ClientFiles, Protocol, dial};
 pub use options::Security;
-pub use peers::PeerTls;
+pub(crate) use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};
 pub use stream::Stream;
 #[cfg(feature = "tls-client")]
@@ -40,6 +40,11 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
+
+/// Reason why a certificate, a key or a secret cannot be used. It names the file, and never its content.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsError(String);
 
 /// Parses the host of an address. IPv6 addresses may be in brackets.
 pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {

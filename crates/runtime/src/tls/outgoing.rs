@@ -3,6 +3,7 @@
 //! A member is one thread, so its configuration is a thread-local. The adapters for external participants
 //! need not pass it on.
 
+use super::TlsError;
 use super::client::{Client, ClientFiles, system_authorities};
 use super::files::authorities;
 use super::options::Security;
@@ -31,7 +32,7 @@ pub fn configure(security: &Security) {
 ///
 /// # Errors
 /// The reason why a file cannot be used.
-pub fn client(shows_certificate: bool) -> Result<Arc<Client>, String> {
+pub fn client(shows_certificate: bool) -> Result<Arc<Client>, TlsError> {
     LOADED.with_borrow_mut(|loaded| {
         let loaded = &mut loaded[usize::from(shows_certificate)];
         if loaded.is_none() {
@@ -43,7 +44,7 @@ pub fn client(shows_certificate: bool) -> Result<Arc<Client>, String> {
     })
 }
 
-fn load(security: &Security, shows_certificate: bool) -> Result<Client, String> {
+fn load(security: &Security, shows_certificate: bool) -> Result<Client, TlsError> {
     let own = match &security.trusted_ca_file {
         Some(path) => authorities(path)?,
         None => RootCertStore::empty(),

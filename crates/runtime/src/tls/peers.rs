@@ -1,5 +1,6 @@
 //! TLS of the connections between members, in both directions.
 
+use super::TlsError;
 use super::files::{authorities, certificates, key, revocation_lists};
 use super::options::Security;
 use super::port::{AllowedNames, PortTls, accepting, files, unusable};
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 /// Protection of the connections between members: by certificates, by a shared secret, or none.
 #[derive(Debug)]
-pub struct PeerTls(Option<Both>);
+pub(crate) struct PeerTls(Option<Both>);
 
 #[derive(Debug)]
 struct Both {
@@ -28,7 +29,7 @@ impl PeerTls {
     ///
     /// # Errors
     /// The reason why a file cannot be used.
-    pub(crate) fn load(security: &Security, secret: Option<&Path>) -> Result<PeerTls, String> {
+    pub(crate) fn load(security: &Security, secret: Option<&Path>) -> Result<PeerTls, TlsError> {
         if security.cert_file.is_some() {
             let (ours, theirs) = (security.clone(), security.clone());
             return Ok(PeerTls(Some(Both {
@@ -62,21 +63,21 @@ impl PeerTls {
 }
 
 /// Loads the configuration of the dialling side. It presents the same certificate as the accepting side.
-fn dialling(security: &Security) -> Result<ClientConfig, String> {
+fn dialling(security: &Security) -> Result<ClientConfig, TlsError> {
     let (Some(cert_file), Some(key_file), Some(trusted)) =
         (&security.cert_file, &security.key_file, &security.trusted_ca_file)
     else {
-        return Err("cert-file, key-file and trusted-ca-file are not all set".to_owned());
+        return Err(TlsError("cert-file, key-file and trusted-ca-file are not all set".to_owned()));
     };
     let roots = Arc::new(authorities(trusted)?);
     let mut verifier = WebPkiServerVerifier::builder_with_provider(roots, provider());
     if let Some(path) = &security.crl_file {
         verifier = verifier.with_crls(revocation_lists(path)?).allow_unknown_revocation_status();
     }
-    let inner = verifier.build().map_err(|error| error.to_string())?;
+    let inner = verifier.build().map_err(|error| TlsError(error.to_string()))?;
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .map_err(|error| TlsError(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PeerVerifier {
             inner,

@@ -1,5 +1,6 @@
 //! The accepting side of a port: its certificate, and the verification of the other side's.
 
+use super::TlsError;
 use super::files::{authorities, certificates, key, revocation_lists};
 use super::options::Security;
 use super::provider;
@@ -37,7 +38,7 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 ///
 /// # Errors
 /// The reason why a file cannot be used.
-pub fn client_port(security: &Security) -> Result<Option<PortTls>, String> {
+pub fn client_port(security: &Security) -> Result<Option<PortTls>, TlsError> {
     if security.cert_file.is_none() {
         return Ok(None);
     }
@@ -81,13 +82,13 @@ pub(super) fn files(security: &Security) -> Vec<PathBuf> {
 }
 
 /// Loads the configuration of the accepting side.
-pub(super) fn accepting(security: &Security) -> Result<ServerConfig, String> {
+pub(super) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
     let (Some(cert_file), Some(key_file)) = (&security.cert_file, &security.key_file) else {
-        return Err("cert-file and key-file are not set".to_owned());
+        return Err(TlsError("cert-file and key-file are not set".to_owned()));
     };
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| TlsError(error.to_string()))?;
     let builder = match verifier(security)? {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
@@ -100,12 +101,12 @@ pub(super) fn accepting(security: &Security) -> Result<ServerConfig, String> {
 }
 
 /// Describes a certificate and a key that cannot be used together.
-pub(super) fn unusable(cert_file: &Path, key_file: &Path, error: &Error) -> String {
-    format!(
+pub(super) fn unusable(cert_file: &Path, key_file: &Path, error: &Error) -> TlsError {
+    TlsError(format!(
         "{} and {} cannot be used together: {error}. Use the key for which the certificate was issued",
         cert_file.display(),
         key_file.display()
-    )
+    ))
 }
 
 /// Makes every connection verify the certificates: a resumed session would skip that, and revocation would
@@ -116,7 +117,7 @@ pub(super) fn forbid_resumption(config: &mut ServerConfig) {
 }
 
 /// Creates the verifier of the other side's certificates. Returns `None` if none are required.
-fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
+fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     let Some(trusted) = &security.trusted_ca_file else { return Ok(None) };
     let mut builder =
         WebPkiClientVerifier::builder_with_provider(Arc::new(authorities(trusted)?), provider());
@@ -127,7 +128,7 @@ fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, 
         // As in etcd, a certificate that no list covers is not revoked.
         builder = builder.with_crls(lists).allow_unknown_revocation_status();
     }
-    let inner = builder.build().map_err(|error| error.to_string())?;
+    let inner = builder.build().map_err(|error| TlsError(error.to_string()))?;
     Ok(Some(Arc::new(Verifier { inner, authorities, names: AllowedNames::of(security)? })))
 }
 
@@ -169,10 +170,10 @@ pub(super) struct AllowedNames {
 }
 
 impl AllowedNames {
-    pub(super) fn of(security: &Security) -> Result<AllowedNames, String> {
+    pub(super) fn of(security: &Security) -> Result<AllowedNames, TlsError> {
         let host = |name: &String| {
             ServerName::try_from(name.clone())
-                .map_err(|_| format!("allowed-hostname: {name:?} is not a host name"))
+                .map_err(|_| TlsError(format!("allowed-hostname: {name:?} is not a host name")))
         };
         let hosts = security.allowed_hostname.iter().map(host).collect::<Result<_, _>>()?;
         let common_names = security.allowed_cn.clone();

@@ -1,5 +1,6 @@
 //! Configurations that follow changes of their files, without a restart.
 
+use super::TlsError;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -14,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 /// A function that creates a configuration from files, or says why it cannot.
-type Load<T> = Box<dyn Fn() -> Result<T, String> + Send + Sync>;
+type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
 /// A configuration made from files. It is made again when they change.
 pub struct Reloading<T> {
@@ -37,8 +38,8 @@ impl<T> Reloading<T> {
     /// The message of `load`.
     pub(super) fn new(
         files: Vec<PathBuf>,
-        load: impl Fn() -> Result<T, String> + Send + Sync + 'static,
-    ) -> Result<Reloading<T>, String> {
+        load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
+    ) -> Result<Reloading<T>, TlsError> {
         // Read the stamps first: a change during the load then causes another load.
         let stamps = files.iter().map(|path| stamp(path)).collect();
         let current = Arc::new(load()?);
@@ -92,8 +93,8 @@ mod tests {
         fs::write(&path, "1").expect("written");
         let file = path.clone();
         let load = move || {
-            let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
-            text.parse::<u32>().map_err(|_| "it is not a number".to_owned())
+            let text = fs::read_to_string(&file).map_err(|error| TlsError(error.to_string()))?;
+            text.parse::<u32>().map_err(|_| TlsError("it is not a number".to_owned()))
         };
         let reloading = Reloading::new(vec![path.clone()], load).expect("a number");
         let look = || {

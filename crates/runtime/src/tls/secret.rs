@@ -4,6 +4,7 @@
 //! with a signature that it has the private one, and accepts no other key. The secret itself is never sent,
 //! and all traffic is encrypted as with certificates.
 
+use super::TlsError;
 use super::files::read;
 use super::port::forbid_resumption;
 use super::provider;
@@ -42,17 +43,17 @@ pub(super) struct SharedKey {
 
 impl SharedKey {
     /// Reads the secret from a file. White space at its ends is ignored.
-    pub(super) fn read(path: &Path) -> Result<SharedKey, String> {
+    pub(super) fn read(path: &Path) -> Result<SharedKey, TlsError> {
         let bytes = read(path)?;
         let secret = bytes.trim_ascii();
         if secret.len() < SECRET_BYTES_MIN {
-            return Err(format!(
+            return Err(TlsError(format!(
                 "the secret in {} is too short: use at least {SECRET_BYTES_MIN} random characters, such as \
                  the output of `openssl rand -hex 32`",
                 path.display()
-            ));
+            )));
         }
-        SharedKey::derive(secret).map_err(|error| format!("cannot use {}: {error}", path.display()))
+        SharedKey::derive(secret).map_err(|error| TlsError(format!("cannot use {}: {error}", path.display())))
     }
 
     fn derive(secret: &[u8]) -> Result<SharedKey, Error> {
@@ -71,10 +72,10 @@ impl SharedKey {
     }
 
     /// Returns the configuration of the accepting side.
-    pub(super) fn accepting(self) -> Result<ServerConfig, String> {
+    pub(super) fn accepting(self) -> Result<ServerConfig, TlsError> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| error.to_string())?
+            .map_err(|error| TlsError(error.to_string()))?
             .with_client_cert_verifier(self.verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(self.key)));
         forbid_resumption(&mut config);
@@ -82,10 +83,10 @@ impl SharedKey {
     }
 
     /// Returns the configuration of the dialling side.
-    pub(super) fn dialling(self) -> Result<ClientConfig, String> {
+    pub(super) fn dialling(self) -> Result<ClientConfig, TlsError> {
         Ok(ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| error.to_string())?
+            .map_err(|error| TlsError(error.to_string()))?
             .dangerous()
             .with_custom_certificate_verifier(self.verifier)
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(self.key))))
@@ -226,7 +227,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("secret");
         std::fs::write(&path, "  hunter2  \n").expect("written");
-        let error = SharedKey::read(&path).map(drop).expect_err("too short");
+        let TlsError(error) = SharedKey::read(&path).map(drop).expect_err("too short");
         assert!(error.contains("at least 32") && !error.contains("hunter2"), "{error}");
         std::fs::write(&path, format!("{}\n", "ab".repeat(32))).expect("written");
         assert!(SharedKey::read(&path).is_ok());

@@ -47,6 +47,7 @@ const READ_BYTES_MIN: usize = 4 << 10;
 /// Type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// A [`Hello`], the first frame of each side.
     Hello,
     /// The reason why a connection was refused, as text.
     Refusal,

@@ -52,7 +52,7 @@ impl Strangers {
 }
 
 /// A failed handshake.
-pub enum Refused {
+pub(crate) enum Refused {
     /// The peer is unreachable or closed the connection. Dialling continues without a log message.
     Unreachable,
     /// The peer refused the connection, or must not be trusted. Contains the reason.
@@ -145,7 +145,7 @@ impl Transcript {
 }
 
 /// Begins an incoming connection: performs the TLS handshake, if peers use TLS.
-pub async fn accept(tls: &PeerTls, socket: TcpStream) -> Result<Stream, Refused> {
+pub(crate) async fn accept(tls: &PeerTls, socket: TcpStream) -> Result<Stream, Refused> {
     let Some(config) = tls.accepting() else { return Ok(Stream::Plain(socket)) };
     let mut first = [0];
     if socket.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {

@@ -120,8 +120,11 @@ pub struct LinkFault {
 /// undo each other's changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultChange {
+    /// New value of [`LinkFault::block_in`].
     pub block_in: Option<bool>,
+    /// New value of [`LinkFault::block_out`].
     pub block_out: Option<bool>,
+    /// New value of [`LinkFault::delay`].
     pub delay: Option<Duration>,
 }
 
@@ -138,6 +141,7 @@ impl LinkFault {
 /// This member's end of the link to a peer.
 pub struct Link {
     pub(crate) peer: NodeId,
+    /// The current connection, if there is one.
     pub connection: Option<Connection>,
     fault: LinkFault,
     /// Client address of the peer, known after the first connection.
@@ -150,6 +154,7 @@ pub struct Link {
     stuck: bool,
     /// Number of messages queued for sending.
     pub messages_sent: u64,
+    /// Size of all received messages, in bytes.
     pub bytes_received: u64,
 }
 

@@ -13,10 +13,9 @@ pub(crate) use arriving::Arriving;
 pub use frame::{CHALLENGE_BYTES, FrameBuffer, Hello, Kind, Verdict, put_frame};
 pub(crate) use frame::{FRAME_BYTES_MAX, FrameError, MAGIC};
 pub(crate) use handshake::{
-    HELLO_TIMEOUT, Met, Purpose, Strangers, Transcript, answer_as, apply, connect, connection_key, expect,
-    first_frame, printable, refuse, send,
+    HELLO_TIMEOUT, Met, Purpose, Refused, Strangers, Transcript, accept, answer_as, apply, connect,
+    connection_key, expect, first_frame, printable, refuse, send,
 };
-pub use handshake::{Refused, accept};
 pub use link::{Connection, FaultChange, Link, LinkFault};
 pub(crate) use link::{LinkSender, tune};
 pub(crate) use secure::ReadHalf;

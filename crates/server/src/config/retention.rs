@@ -3,6 +3,7 @@
 use super::parse_duration;
 use serde::Deserialize;
 use std::time::Duration;
+use synod_runtime::config::InvalidValue;
 
 /// Unit of the history that automatic compaction keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -25,7 +26,7 @@ pub(crate) enum Retention {
 impl Retention {
     /// Parses the retention. `0` means that there is no automatic compaction. A period without a unit is in
     /// hours.
-    pub(crate) fn parse(mode: CompactionMode, text: &str) -> Result<Option<Retention>, String> {
+    pub(crate) fn parse(mode: CompactionMode, text: &str) -> Result<Option<Retention>, InvalidValue> {
         let number = text.parse::<u32>();
         if number == Ok(0) {
             return Ok(None);
@@ -33,7 +34,9 @@ impl Retention {
         Ok(Some(match mode {
             CompactionMode::Revision => {
                 let count = number.map_err(|_| {
-                    format!("{text:?} is not a number of revisions, such as 1000, which the mode requires")
+                    InvalidValue(format!(
+                        "{text:?} is not a number of revisions, such as 1000, which the mode requires"
+                    ))
                 })?;
                 Retention::Revisions(count.into())
             }
@@ -43,7 +46,9 @@ impl Retention {
                     Err(_) => parse_duration(text)?,
                 };
                 if period < Duration::from_secs(1) {
-                    return Err(format!("{text:?} is too short: use at least 1s, or 0 for no compaction"));
+                    return Err(InvalidValue(format!(
+                        "{text:?} is too short: use at least 1s, or 0 for no compaction"
+                    )));
                 }
                 Retention::Period(period)
             }

@@ -162,7 +162,7 @@ fn an_address_has_a_port_and_no_scheme() {
         ("10.0.0.1", "write host:port"),
         ("10.0.0.1:99999", "write host:port"),
     ] {
-        let error = check_form(address).expect_err("invalid");
+        let error = check_form(address).expect_err("invalid").to_string();
         assert!(error.contains(expected), "{address}: {error}");
     }
 }

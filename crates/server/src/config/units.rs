@@ -4,12 +4,13 @@ use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::time::Duration;
 use synod_replica::disk_space::Reserve;
+use synod_runtime::config::InvalidValue;
 
 /// Parses a duration: a number and `ns`, `us`, `ms`, `s`, `m` or `h`, as in `200ms` or `1.5s`.
 ///
 /// # Errors
 /// A message with the expected syntax.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     const UNITS: [(&str, f64); 6] =
         [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
     let (number, unit) = split_unit(text);
@@ -17,7 +18,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .iter()
         .find(|(name, _)| *name == unit)
         .and_then(|(_, factor)| Duration::try_from_secs_f64(number? * factor).ok())
-        .ok_or_else(|| format!("{text:?} is not a duration: write a number and a unit, such as 200ms or 5s"))
+        .ok_or_else(|| {
+            InvalidValue(format!(
+                "{text:?} is not a duration: write a number and a unit, such as 200ms or 5s"
+            ))
+        })
 }
 
 /// Parses a size in bytes: a number, alone or with `B`, `KiB`, `MiB`, `GiB`, `kB`, `MB` or `GB`, as in
@@ -25,7 +30,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 ///
 /// # Errors
 /// A message with the expected syntax.
-pub fn parse_size(text: &str) -> Result<u64, String> {
+pub fn parse_size(text: &str) -> Result<u64, InvalidValue> {
     const UNITS: [(&str, u64); 8] = [
         ("", 1),
         ("B", 1),
@@ -44,16 +49,18 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         .map(|((_, factor), number)| number * *factor as f64)
         .filter(|bytes| *bytes >= 0.0 && *bytes < u64::MAX as f64)
         .map(|bytes| bytes as u64)
-        .ok_or_else(|| format!("{text:?} is not a size: write a number and a unit, such as 64MiB"))
+        .ok_or_else(|| {
+            InvalidValue(format!("{text:?} is not a size: write a number and a unit, such as 64MiB"))
+        })
 }
 
 /// Parses a reserve: a size, as in `2GiB`, or a percentage of at most 50, as in `5%`.
-pub(super) fn parse_reserve(text: &str) -> Result<Reserve, String> {
+pub(super) fn parse_reserve(text: &str) -> Result<Reserve, InvalidValue> {
     let Some(percent) = text.trim().strip_suffix('%') else { return parse_size(text).map(Reserve::Bytes) };
     let percent = percent.trim().parse::<u8>().ok().filter(|percent| *percent <= 50);
-    percent
-        .map(Reserve::Percent)
-        .ok_or_else(|| format!("{text:?} is not a reserve: write a size such as 2GiB, or 0% to 50%"))
+    percent.map(Reserve::Percent).ok_or_else(|| {
+        InvalidValue(format!("{text:?} is not a reserve: write a size such as 2GiB, or 0% to 50%"))
+    })
 }
 
 fn split_unit(text: &str) -> (Option<f64>, &str) {

@@ -12,7 +12,6 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 use synod_protocols::NodeId;
-use synod_runtime::runtime::Event;
 use synod_runtime::transport::FaultChange;
 
 /// Maximum delay of a link.
@@ -48,9 +47,9 @@ pub(super) fn fault(member: &Member, body: &[u8]) -> Response<Content> {
     match changes(member, &request) {
         Ok(changes) => {
             for (peer, change) in changes {
-                member.tell(Event::Fault { peer, change });
+                member.inject_fault(peer, change);
             }
-            request.clock_ahead_ms.into_iter().for_each(|millis| member.tell(Event::ClockAhead(millis)));
+            request.clock_ahead_ms.into_iter().for_each(|millis| member.set_clock_ahead(millis));
             json_response(StatusCode::OK, &json!({"ok": true}))
         }
         Err(why) => text(StatusCode::BAD_REQUEST, &why),
@@ -79,7 +78,7 @@ fn changes(member: &Member, request: &FaultRequest) -> Result<LiteMap<NodeId, Fa
         at(name, &|fault| fault.block_out = Some(true))?;
     }
     for (name, delay) in &request.delay {
-        let delay = parse_duration(delay)?;
+        let delay = parse_duration(delay).map_err(|error| error.to_string())?;
         if delay > DELAY_MAX {
             return Err(format!("a delay of {delay:?} is too long: use at most {DELAY_MAX:?}"));
         }

@@ -49,8 +49,10 @@ pub(crate) fn database(
     use synod_runtime::tls::outgoing::client;
     let adapter = Postgres::new(url, participant, Timing::default())?;
     Ok(match shows_certificate {
-        true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),
-        false => adapter.with_tls(|| Ok(client(false)?.without_protocol())),
+        true => adapter.with_tls(|| Ok(client(true).map_err(|error| error.to_string())?.without_protocol())),
+        false => {
+            adapter.with_tls(|| Ok(client(false).map_err(|error| error.to_string())?.without_protocol()))
+        }
     })
 }
 

@@ -31,7 +31,7 @@ use index::{Cursor, DESCRIPTORS, Descriptor, descriptor_key, page_key};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
-use synod_etcd::LARGE_VALUES;
+use synod_replica::map::LARGE_VALUES;
 
 /// First byte of the tree's keys for the indexes. The map has no such keys.
 pub(super) const RESERVED: u8 = 0xff;

@@ -20,7 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("keyspaces", &["protocols", "replica"]),
     ("service", &["protocols", "replica", "etcd", "keyspaces"]),
     ("storage", &["protocols", "replica"]),
-    ("runtime", &["protocols", "replica", "keyspaces", "storage"]),
+    ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
     ("http", &[]),
     ("postgres", &["protocols"]),

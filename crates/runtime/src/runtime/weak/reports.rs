@@ -19,10 +19,14 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub enum Unkept {
     /// The keyspace does not run here, so this member knows nothing about its replicas.
     NotStarted {
+        /// Name of the keyspace.
         keyspace: String,
     },
+    /// The reports of the replicas show that data could be lost.
     Loss {
+        /// Name of the keyspace.
         keyspace: String,
+        /// The possible loss.
         loss: Loss,
     },
 }
