@@ -14,19 +14,22 @@ type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;
 fn campaign(name: &str) -> Option<Run> {
     let (world, fault) = name.split_once(':').map_or((name, None), |(world, fault)| (world, Some(fault)));
     match world {
-        "cluster" => {
+        "cluster" | "leases" => {
             let only = fault.map(str::parse).transpose().ok()?;
-            Some(Box::new(move |seed| cluster(seed, only)))
+            let leases = if world == "leases" { 4 } else { 0 };
+            Some(Box::new(move |seed| cluster(seed, only, leases)))
         }
         _ => None,
     }
 }
 
-/// Runs a cluster of three members. The protocols take turns.
-fn cluster(seed: u64, only: Option<Fault>) -> Option<String> {
+/// Runs a cluster of three members. The protocols take turns. `leases` is a number of additional clients.
+fn cluster(seed: u64, only: Option<Fault>, leases: u16) -> Option<String> {
     let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();
     let common = Swarm { protocol, nodes: 3, until: Span::secs(4), only };
-    let outcome = synod_sim::run(&swarm(seed, &common), &mut NoTrace).expect("the protocol is known");
+    let mut script = swarm(seed, &common);
+    script.leases += leases;
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
     let Failure { violation, script, .. } = Failure::of(&common, &outcome)?;
     Some(format!("{}: {}\n{outcome}\n{script}", violation.promise, violation.detail))
 }

@@ -225,6 +225,7 @@ pub(crate) trait World<'a>: Sized {
             | Due::Seek { .. }
             | Due::Lease { .. }
             | Due::Mvcc { .. }
+            | Due::Drill
             | Due::Probe => {}
         }
     }

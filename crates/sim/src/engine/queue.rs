@@ -34,6 +34,8 @@ pub(crate) enum Due {
     Lease { client: u16 },
     /// A client of the multi-version store sends its next request.
     Mvcc { client: u16 },
+    /// The operator takes a backup, restores it, or recovers a copy of a member.
+    Drill,
     /// The liveness probe sends its next request.
     Probe,
     /// An event that a world of bare processes scheduled.

@@ -100,6 +100,11 @@ impl MvccChecker {
         self.history.range(..=revision).next_back().expect("the history begins before all revisions").1
     }
 
+    /// True if these were the keys at this revision or a later one.
+    pub(crate) fn had_since(&self, revision: i64, keys: &Keys) -> bool {
+        self.keys_at(revision) == keys || self.history.range(revision..).any(|(_, later)| later == keys)
+    }
+
     /// Adds the next revision to the history.
     pub(crate) fn observe(&mut self, keys: Keys) {
         self.observed.current += 1;

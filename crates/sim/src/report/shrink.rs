@@ -198,6 +198,7 @@ impl Search<'_> {
     fn calm_clients(&mut self) {
         self.attempt_reseeded(|script| script.clients = None);
         self.attempt_reseeded(|script| script.mvcc = 0);
+        self.attempt(|script| script.drills = None);
         self.attempt_reseeded(|script| script.leases = 0);
         self.attempt_reseeded(|script| script.watchers = 0);
         let Some(workload) = self.best.clients else { return };

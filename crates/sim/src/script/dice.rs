@@ -24,6 +24,7 @@ pub(crate) enum Purpose {
     Probe,
     Swarm,
     Mvcc,
+    Drill,
 }
 
 /// Creates the generator for the `count`-th use for a purpose. `a` and `b` are members or clients.

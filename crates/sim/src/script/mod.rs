@@ -82,6 +82,8 @@ pub struct Script {
     /// Number of clients that use ranges, transactions, old revisions and compactions, up to
     /// [`CLIENTS_MAX`]. With them, the other clients write some large values too.
     pub mvcc: u16,
+    /// Interval at which the operator takes a backup, recovers a copy of a member, or restores the backup.
+    pub drills: Option<Span>,
     /// Liveness requirement, checked after the last fault or repair.
     pub progress: Option<Progress>,
     /// Timed actions, in order of time.
@@ -113,6 +115,7 @@ impl Default for Script {
             leases: 0,
             watchers: 0,
             mvcc: 0,
+            drills: None,
             progress: None,
             actions: Vec::new(),
         }
@@ -644,6 +647,9 @@ impl fmt::Display for Script {
         }
         if self.mvcc != default.mvcc {
             writeln!(f, "mvcc {}", self.mvcc)?;
+        }
+        if let Some(interval) = self.drills {
+            writeln!(f, "drills {interval}")?;
         }
         if let Some(Progress { elections }) = self.progress {
             writeln!(f, "expect progress within {elections} elections")?;

@@ -86,6 +86,7 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
     if only.is_none_or(|fault| !fault.is_story() && fault.expected() == Expected::Kept) {
         let mut rng = dice(seed, Purpose::Swarm, 2, 0, 0);
         script.mvcc = [0, 1, 2, 3][rng.below(4) as usize];
+        script.drills = rng.chance(1, 2).then(|| Span(swarm.until.0 / rng.between(6, 24)).max(election));
     }
     let end = swarm.until.0.saturating_sub(SETTLE_ELECTIONS * election.0).max(swarm.until.0 / 4);
     let mut faults = Draft::new(rng, &script, end, only);

@@ -78,6 +78,10 @@ impl Line<'_> {
             "mvcc" => {
                 script.mvcc = self.number("a number of clients", 0, CLIENTS_MAX.into(), "mvcc 3")? as u16
             }
+            "drills" => {
+                script.drills =
+                    Some(self.span("an interval", Span::millis(10), DURATION_MAX, "drills 500ms")?);
+            }
             "identity" => {
                 script.identity = match self.word("`on` or `off`", "identity off")? {
                     "on" => true,
@@ -96,7 +100,7 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `leases`, `watchers`, `expect` or `at`",
+                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }

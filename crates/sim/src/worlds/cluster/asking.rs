@@ -2,7 +2,7 @@
 
 use super::clients::{Ending, Machine, Who};
 use super::member::{Member, Membership, REQUEST_ELECTIONS};
-use super::{World, identity, leases, mvcc, operator, situations};
+use super::{World, drills, identity, leases, mvcc, operator, situations};
 use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
@@ -91,6 +91,9 @@ impl World<'_> {
     pub(super) fn on_reply(&mut self, index: u8, reply: synod_replica::Reply<Machine>) {
         if reply.ticket == identity::UNAWAITED {
             return;
+        }
+        if let Some(number) = drills::request_of(reply.ticket) {
+            return self.on_backup_reply(index, number, &reply.outcome);
         }
         if let Some(number) = mvcc::request_of(reply.ticket) {
             return self.on_mvcc_reply(number, reply.outcome);

@@ -8,6 +8,7 @@ mod asking;
 mod clients;
 mod coordination;
 pub(crate) mod disk;
+mod drills;
 mod faults;
 mod identity;
 mod io;
@@ -31,6 +32,7 @@ use crate::report::outcome::Outcome;
 use crate::script::Script;
 use asking::Progress;
 use clients::{Clients, Ending, Machine, Who};
+use drills::Drills;
 use leases::Leases;
 use member::Member;
 use mvcc::MvccClients;
@@ -48,6 +50,7 @@ pub(crate) struct World<'a> {
     flight: Flight<PeerMessage>,
     pub(crate) members: Vec<Member>,
     operator: Operator,
+    drills: Drills,
     /// The second of two processes with the same identity, while it has no connections.
     twin: Option<(u8, Member)>,
     /// Members that a peer has proved to have lost data, with the proof.
@@ -78,6 +81,7 @@ impl<'a> World<'a> {
             flight: Flight::new(PeerMessage::encode),
             members: (0..script.size()).map(|index| Member::new(protocol, script, index)).collect(),
             operator: Operator::default(),
+            drills: Drills::default(),
             twin: None,
             distrusted: Vec::new(),
             clients: Clients::new(script),
@@ -123,6 +127,7 @@ impl<'a> World<'a> {
         }
         self.begin_leases();
         self.begin_mvcc();
+        self.schedule_drill();
         if let Some((from, due)) = self.run.script.progress_window() {
             self.progress = Progress::new(from.0, due.0);
             self.run.queue.push(from.0, Due::Probe);
@@ -175,6 +180,7 @@ impl<'a> World<'a> {
                     self.seek(member);
                 }
             }
+            Due::Drill => self.on_drill(),
             Due::Probe => self.on_probe(),
             // Used only by worlds of bare processes.
             Due::Alarm { .. } => {}

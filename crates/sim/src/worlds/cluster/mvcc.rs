@@ -116,7 +116,8 @@ impl World<'_> {
     /// clients compact only revisions that they have seen.
     pub(super) fn observe_revisions(&mut self, index: u8) {
         let (checker, member) = (&mut self.mvcc.checker, &self.members[usize::from(index)]);
-        let Some(replica) = member.node.as_ref().filter(|_| self.run.script.mvcc > 0) else { return };
+        let is_needed = self.run.script.mvcc > 0 || self.run.script.drills.is_some();
+        let Some(replica) = member.node.as_ref().filter(|_| is_needed) else { return };
         let store = replica.machine().store();
         checker.observed.compacted = checker.observed.compacted.max(store.compacted_revision().0);
         for revision in checker.observed.current + 1..=store.revision().0 {

@@ -15,7 +15,6 @@ situations! {
         WRITE_TORN = "crash tore a write",
         DAMAGED_LOG_OPENED = "member started with a damaged log",
         START_REFUSED = "start refused",
-        DISK_FULL = "disk full",
     }
     /// Situations of the multi-version store.
     MVCC {
@@ -29,6 +28,13 @@ situations! {
         READ_COMPACTED = "compaction refused a read",
         LEASE_KEYS_REVOKED = "revocation deleted keys",
         PUT_WITHOUT_LEASE = "put came after the revocation of its lease",
+    }
+    /// Situations of restores and recoveries.
+    DRILLS {
+        RESTORED_WITH_LOSS = "restored cluster lacked later revisions",
+        RESTORED_AFTER_COMPACTION = "compacted history was restored",
+        RECOVERED_WITH_LOSS = "recovered cluster lacked committed entries",
+        RECOVERED_UNCOMMITTED = "recovery applied entries beyond the commit index",
     }
     /// Situations under the fault `members-change`.
     MEMBERSHIP {
@@ -45,19 +51,25 @@ situations! {
     OUTDATED_FILES {
         LOST_DATA_PROVED = "peer proved that a member lost data",
     }
+    /// Situations under the fault `disk-full`.
+    SPACE {
+        DISK_FULL = "disk full",
+    }
     /// Situations under the fault `log-cut`.
     TRUNCATION {
         LOST_END_DETECTED = "member detected that its log lost its end",
+        RECOVERED_DAMAGED = "damaged log was recovered",
     }
 }
 
 /// Returns the situations that a long campaign with this fault must reach. `None` stands for all faults.
 pub(crate) fn listed(only: Option<Fault>) -> Vec<Situation> {
     match only {
-        None => [REPLICATION, MVCC].concat(),
+        None => [REPLICATION, MVCC, DRILLS].concat(),
         Some(Fault::Churn) => MEMBERSHIP.to_vec(),
         Some(Fault::Replaced) => REPLACEMENT.to_vec(),
         Some(Fault::OldCopy | Fault::Twin) => OUTDATED_FILES.to_vec(),
+        Some(Fault::Full) => SPACE.to_vec(),
         Some(Fault::CutLog) => [OUTDATED_FILES, TRUNCATION].concat(),
         Some(_) => Vec::new(),
     }
