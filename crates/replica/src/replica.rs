@@ -163,7 +163,6 @@ impl<S: StateMachine> Replica<S> {
             Input::Disk(DiskReply::Removed { result, .. }) => self.on_removed(result, out),
             Input::Persisted { ticket, result } => self.on_persisted(now, ticket, result, out),
             Input::Resumed { after } => {
-                self.snapshots.serving.on_resumed(now, after);
                 self.leases.on_resumed(now, after, self.config.timing.election);
                 self.drive(now, LogInput::Request(LogRequest::Resumed { after }), out);
             }

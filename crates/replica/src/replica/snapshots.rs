@@ -39,6 +39,8 @@ struct Served<V> {
     view: V,
     opened: Time,
     used: Time,
+    /// True until the step that has opened the view is known to have ended.
+    is_new: bool,
 }
 
 pub(super) struct Serving<V> {
@@ -52,15 +54,19 @@ impl<V> Serving<V> {
         self.views.iter().map(|view| view.index).min()
     }
 
-    /// Excludes a long step from the age of all views. Writing a large view is such a step, and the view must
-    /// not expire before the peer has asked for its second part.
-    pub(super) fn on_resumed(&mut self, now: Time, after: Duration) {
-        for view in &mut self.views {
-            (view.opened, view.used) = (now.min(view.opened + after), now.min(view.used + after));
+    /// Excludes the step that has opened a view from its age. Writing a large view may take longer than
+    /// [`VIEW_IDLE`], and the view must not expire before the peer can ask for its second part.
+    fn after_opening(&mut self, now: Time) {
+        for view in self.views.iter_mut().filter(|view| view.is_new && view.opened < now) {
+            view.is_new = false;
+            if view.opened + VIEW_SHARED <= now {
+                (view.opened, view.used) = (now, now);
+            }
         }
     }
 
     pub(super) fn expire(&mut self, now: Time) {
+        self.after_opening(now);
         self.views.retain(|view| view.used + VIEW_IDLE > now);
     }
 
@@ -123,6 +129,7 @@ impl<S: StateMachine> Replica<S> {
         out: &mut Outbox<S>,
     ) {
         let SnapshotRequest { id, index, from, checksum } = request;
+        self.snapshots.serving.after_opening(now);
         let found = match id {
             Some(id) => self.snapshots.serving.views.iter().position(|view| view.id == id),
             None => self.view_of(now, index, out),
@@ -133,6 +140,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let served = &mut self.snapshots.serving.views[at];
         served.used = now;
+        served.is_new &= id.is_none();
         let manifest = if id.is_none() { served.manifest.clone() } else { Bytes::new() };
         let from = if id.is_none() { Bytes::new() } else { from };
         let before = if id.is_none() { 0 } else { checksum };
@@ -180,6 +188,7 @@ impl<S: StateMachine> Replica<S> {
             view,
             opened: now,
             used: now,
+            is_new: true,
         });
         Some(self.snapshots.serving.views.len() - 1)
     }

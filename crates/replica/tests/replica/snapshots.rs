@@ -276,6 +276,17 @@ fn a_snapshot_that_is_too_old_is_not_sent_and_a_closed_one_is_replaced() {
 }
 
 #[test]
+fn a_view_that_took_long_to_open_does_not_expire_at_once() {
+    let (mut source, mut target) = pair(30);
+    target.say([Op::Fetch(ME, 20)]);
+    sent(&mut target).into_iter().for_each(|request| deliver(&mut source, A, request));
+    source.wait(Duration::from_secs(11));
+    sent(&mut source).into_iter().for_each(|part| deliver(&mut target, ME, part));
+    assert!(talk(&mut source, &mut target, whole) > 0, "there are more parts");
+    assert_eq!(target.node.machine().commands.len(), 30);
+}
+
+#[test]
 fn another_source_takes_over() {
     let (mut source, mut target) = pair(30);
     target.say([Op::Fetch(B, 20)]);
@@ -339,6 +350,7 @@ fn the_log_waits_for_those_who_are_fetching() {
             source.persist();
         }
     };
+    source.wait(Duration::from_millis(1));
     fill(&mut source);
     assert_eq!(source.disk.ids()[0], 1, "what follows on the snapshot stays");
     source.wait(Duration::from_secs(11));
