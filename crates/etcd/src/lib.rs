@@ -93,6 +93,7 @@ mod parts;
 pub mod proto;
 mod range;
 mod refusal;
+pub mod service;
 mod store;
 mod txn;
 mod validate;

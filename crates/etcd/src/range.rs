@@ -1,5 +1,6 @@
 //! Reads of the current and of earlier revisions.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -65,8 +66,8 @@ struct Past {
 /// A range request that is read in parts, so that the caller can do other work in between.
 ///
 /// All parts read the same revision, whatever is written meanwhile.
-pub struct RangeReader<'a> {
-    request: &'a RangeRequest,
+pub struct RangeReader {
+    request: RangeRequest,
     /// Current revision at the beginning.
     now: i64,
     /// Revision to read.
@@ -74,11 +75,11 @@ pub struct RangeReader<'a> {
     /// First key of the next part.
     next: Option<Bytes>,
     count: i64,
-    wanted: Wanted<'a>,
+    wanted: Wanted<'static>,
     budget: Budget,
 }
 
-impl RangeReader<'_> {
+impl RangeReader {
     /// Returns the response, once [`Store::read_part`] has returned true.
     pub fn finish(self) -> RangeResponse {
         let (kvs, more) = self.wanted.finish();
@@ -91,12 +92,20 @@ impl<M: OrderedMap> Store<M> {
     ///
     /// # Errors
     /// A refusal if the request has no key, or if the revision is compacted or in the future.
-    pub fn begin_range<'a>(&self, request: &'a RangeRequest) -> Result<RangeReader<'a>, Refusal> {
+    pub fn begin_range(&self, request: &RangeRequest) -> Result<RangeReader, Refusal> {
         check_range(request)?;
         let now = self.meta.revision;
         let at = self.revision_to_read(request.revision, now)?;
-        let (wanted, budget) = (Wanted::new(request), Budget::of_response());
-        Ok(RangeReader { request, now, at, next: Some(request.key.clone()), count: 0, wanted, budget })
+        let (wanted, budget) = (Wanted::new(Cow::Owned(request.clone())), Budget::of_response());
+        Ok(RangeReader {
+            request: request.clone(),
+            now,
+            at,
+            next: Some(request.key.clone()),
+            count: 0,
+            wanted,
+            budget,
+        })
     }
 
     /// Reads the next part, with about `entries_max` entries of each table. Old versions and removed entries
@@ -106,14 +115,10 @@ impl<M: OrderedMap> Store<M> {
     ///
     /// # Errors
     /// As [`Store::range`].
-    pub fn read_part(
-        &self,
-        reader: &mut RangeReader<'_>,
-        entries_max: usize,
-    ) -> Result<bool, Error<M::Error>> {
+    pub fn read_part(&self, reader: &mut RangeReader, entries_max: usize) -> Result<bool, Error<M::Error>> {
         let now = self.meta.revision;
         if reader.at < self.meta.compacted && reader.request.revision <= 0 {
-            *reader = self.begin_range(reader.request)?;
+            *reader = self.begin_range(&reader.request)?;
         }
         let at = self.revision_to_read(reader.at, now)?;
         let Some(first) = reader.next.take() else { return Ok(true) };
@@ -151,7 +156,7 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<RangeResponse, Error<M::Error>> {
         check_range(request)?;
         let at = self.revision_to_read(request.revision, now)?;
-        let mut wanted = Wanted::new(request);
+        let mut wanted = Wanted::new(Cow::Borrowed(request));
         let mut count = 0;
         let mut next: Option<Bytes> = None;
         loop {
@@ -326,7 +331,7 @@ fn live(record: Option<&Bytes>) -> Option<&Bytes> {
 
 /// Collects the result of a range request.
 struct Wanted<'a> {
-    request: &'a RangeRequest,
+    request: Cow<'a, RangeRequest>,
     /// `None`: in order of the keys.
     sort: Option<(SortTarget, SortOrder)>,
     limit: Option<usize>,
@@ -340,7 +345,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    fn new(request: &'a RangeRequest) -> Self {
+    fn new(request: Cow<'a, RangeRequest>) -> Self {
         let sort = match (request.sort_target(), request.sort_order()) {
             // An unknown order means no order, as in etcd.
             _ if SortOrder::try_from(request.sort_order).is_err() => None,
@@ -423,7 +428,7 @@ impl<'a> Wanted<'a> {
     fn passes(&self, version: &Version) -> bool {
         let above = |bound: i64, revision: i64| bound != 0 && revision > bound;
         let below = |bound: i64, revision: i64| bound != 0 && revision < bound;
-        let request = self.request;
+        let request = &self.request;
         !(above(request.max_mod_revision, version.modified.main)
             || below(request.min_mod_revision, version.modified.main)
             || above(request.max_create_revision, version.created)

@@ -223,6 +223,11 @@ impl<M: OrderedMap> Store<M> {
         self.events.as_mut().map(mem::take).unwrap_or_default()
     }
 
+    /// Returns what [`Store::take_events`] would return, and keeps it.
+    pub fn recorded_events(&self) -> &[Event] {
+        self.events.as_deref().unwrap_or_default()
+    }
+
     /// Writes everything applied since the last commit to the map atomically.
     /// After a compaction it also removes some unreadable history; see [`Store::is_sweeping`].
     ///

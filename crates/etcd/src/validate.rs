@@ -63,6 +63,14 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Refusal> {
     }
 }
 
+/// Validates a transaction without writes.
+pub(crate) fn validate_read_txn(txn: &TxnRequest, limits: &Limits) -> Result<(), Refusal> {
+    if crate::message_len(txn) > limits.request_bytes_max {
+        return Err(Refusal::REQUEST_TOO_LARGE);
+    }
+    validate_txn(txn, limits, limits.txn_ops_max, TXN_DEPTH_MAX)
+}
+
 /// Validates a range request. [`Store::range`](crate::Store::range) does so itself, except for the size.
 ///
 /// # Errors

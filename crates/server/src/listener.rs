@@ -3,7 +3,7 @@
 mod secure;
 
 use crate::config::Config;
-use crate::etcd::{Calls, Member, api, audit, auto_compaction, disk_alarm, stall, sweep};
+use crate::etcd::{EtcdService, Member, api};
 use crate::http;
 use crate::transactions::Transactions;
 use crate::transport::{Caller, ClientConnection};
@@ -28,15 +28,19 @@ const CLIENT_IDLE: Duration = Duration::from_secs(30);
 const CLIENT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The client port, before it is opened.
-pub(crate) struct ClientPort;
+pub(crate) struct ClientPort {
+    /// Runs when the member has started, before the first client is accepted.
+    pub(crate) on_start: fn(&Rc<Member>),
+}
 
 /// The open client port, and its TLS configuration if it uses TLS.
 pub(crate) struct OpenPort {
+    port: ClientPort,
     listener: TcpListener,
     tls: Option<Rc<PortTls>>,
 }
 
-impl Listener<Calls> for ClientPort {
+impl Listener<EtcdService> for ClientPort {
     type Open = OpenPort;
 
     async fn open(self, config: &Config) -> Result<(OpenPort, Option<SocketAddr>), Error> {
@@ -50,10 +54,10 @@ impl Listener<Calls> for ClientPort {
                  To require certificates, see `synod cert --help`"
             );
         }
-        Ok((OpenPort { listener, tls: tls.map(Rc::new) }, Some(address)))
+        Ok((OpenPort { port: self, listener, tls: tls.map(Rc::new) }, Some(address)))
     }
 
-    async fn reject(OpenPort { listener, tls }: &OpenPort, waits: &Waits) {
+    async fn reject(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits) {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
@@ -75,11 +79,7 @@ impl Listener<Calls> for ClientPort {
     }
 
     fn serve(member: &Rc<Member>, open: OpenPort) {
-        spawn_local(audit::renew_budget(Rc::clone(member)));
-        spawn_local(auto_compaction::run(Rc::clone(member)));
-        spawn_local(disk_alarm::watch(Rc::clone(member)));
-        spawn_local(sweep::run(Rc::clone(member)));
-        spawn_local(stall::watch(Rc::clone(member)));
+        (open.port.on_start)(member);
         spawn_local(accept_clients(Rc::clone(member), Transactions::start(member), open));
     }
 }

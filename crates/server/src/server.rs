@@ -1,7 +1,7 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::etcd::Calls;
+use crate::etcd::{EtcdService, maintenance};
 use crate::listener::ClientPort;
 use std::net::SocketAddr;
 use synod_runtime::Error;
@@ -26,7 +26,9 @@ impl Server {
     pub fn start(config: Config) -> Result<Server, Error> {
         config.validate().map_err(Error::Config)?;
         raise_file_limit(config.client_connections_max);
-        let running = Running::begin(config.to_runtime(), config, |config| (Calls::new(config), ClientPort))?;
+        let port = ClientPort { on_start: maintenance::start };
+        let running =
+            Running::begin(config.to_runtime(), config, move |config| (EtcdService::new(config), port))?;
         let clients = running.addresses.clients.expect("the API has an address");
         Ok(Server { running, clients })
     }

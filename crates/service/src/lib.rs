@@ -13,9 +13,11 @@
 
 pub mod alarms;
 pub mod backup;
+mod etcd;
 mod machine;
 mod models;
 mod registration;
 
+pub use etcd::{etcd_reply, etcd_request};
 pub use machine::{ModelMachine, is_own};
 pub use models::{Answer, Machine, Models, Query, Response};

@@ -5,11 +5,9 @@
 //!
 //! [`disk_alarm`]: super::disk_alarm
 
-use super::api::{decode, refuse};
-use super::ask::ask;
-use super::{Member, auth};
+use super::api::refuse;
+use super::{Member, auth, driver, refusal_of};
 use crate::transport::grpc::Responder;
-use bytes::Bytes;
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::alarm_request::AlarmAction;
 use synod_etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -19,17 +17,8 @@ use synod_replica::Request;
 use synod_runtime::task::spawn_local;
 use synod_service::alarms::Command;
 
-/// True if a request only lists alarms. Every user may do that.
-pub(super) fn is_list(message: &Bytes) -> bool {
-    decode::<AlarmRequest>(message.clone()).is_ok_and(|request| request.action == AlarmAction::Get as i32)
-}
-
 /// Executes a call that is permitted now.
-pub(super) fn serve(member: &Rc<Member>, message: Bytes, responder: Responder) {
-    let request: AlarmRequest = match decode(message) {
-        Ok(request) => request,
-        Err(refusal) => return refuse(member, responder, &refusal),
-    };
+pub(super) fn serve(member: &Rc<Member>, request: AlarmRequest, responder: Responder) {
     if request.action == AlarmAction::Get as i32 {
         return respond(responder, raised(member, request.alarm()));
     }
@@ -67,7 +56,7 @@ async fn change(
     request: &AlarmRequest,
     checked: Option<u64>,
 ) -> Result<Vec<AlarmMember>, Refusal> {
-    auth::up_to_date(member).await?;
+    driver::catch_up(member).await?;
     auth::recheck(member, checked)?;
     let id = NodeId(request.member_id);
     let is_raised = match AlarmAction::try_from(request.action) {
@@ -82,6 +71,9 @@ async fn change(
     if !is_raised && (request.alarm() != AlarmType::Nospace || !has_alarm) {
         return Ok(Vec::new());
     }
-    ask(member, Request::Command(Command::LastingAlarm { member: id, is_raised }.to_log())).await?;
+    member
+        .request(Request::Command(Command::LastingAlarm { member: id, is_raised }.to_log()))
+        .await
+        .map_err(refusal_of)?;
     Ok(vec![no_space(id)])
 }

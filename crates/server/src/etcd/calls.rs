@@ -1,41 +1,37 @@
-//! Pending calls: waits for the node's answers and converts them into responses.
+//! The state of the etcd API at a member, with the calls that wait for the replica.
 
-use super::auth::Sessions;
-use super::changes::{Schemes, change_refusal};
+use super::Member;
+use super::auth::Logins;
+use super::changes::Schemes;
 use super::disk_alarm::DiskAlarm;
-use super::long_reads::READS_MAX;
-use super::session::Session;
-use super::txn_work::TxnWork;
-use super::watch::Watches;
+use super::driver::LONG_READS_MAX;
+use super::unary::{self, Recipient};
+use super::watch::Subscriptions;
 use crate::config::Config;
 use crate::transport::Clients;
 use crate::transport::grpc::Responder;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
-use synod_etcd::auth::Auth;
 use synod_etcd::proto::etcdserverpb::{
     Member as EtcdMember, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, MoveLeaderResponse, ResponseHeader,
 };
-use synod_etcd::{Code, Refusal, kv};
+use synod_etcd::service::{self, Call, ServiceConfig, ServiceState};
+use synod_etcd::{Code, Limits, Refusal, Revision};
 use synod_keyspaces::processes::ProposalId;
 use synod_keyspaces::{MustRun, Verdict};
-use synod_protocols::log::{Index, Member, Ticket};
+use synod_protocols::log::{Index, Member as LogMember, Ticket};
 use synod_protocols::{NodeId, Time};
 use synod_replica::{ClientError, ClusterId, Outcome, ReplicaStatus, Reply};
 use synod_runtime::os::clock;
-use synod_runtime::runtime::MemberInfo;
-pub(crate) use synod_runtime::runtime::RequestError as AskError;
-use synod_service::{Answer, Response};
+use synod_runtime::runtime::{MemberInfo, RequestError};
+use synod_service::{Response, etcd_reply};
 use tokio::sync::Semaphore;
 
 /// The replicated state machine: the etcd store and the keyspaces, stored in files.
 pub(crate) type Machine = synod_service::Machine;
-
-/// Response of a stopping member. Clients retry with another one.
-pub(crate) const STOPPED: Refusal =
-    Refusal { code: Code::Unavailable, message: std::borrow::Cow::Borrowed("etcdserver: server stopped") };
 
 /// Events of the member for the host of transactions and sagas.
 pub(crate) enum ProcessEvent {
@@ -51,24 +47,23 @@ pub(crate) enum ProcessEvent {
     Stop,
 }
 
-/// Pending calls, by ticket.
-pub(crate) struct Calls {
-    cluster: ClusterId,
-    member: NodeId,
+/// The etcd API of a member.
+pub(crate) struct EtcdService {
+    /// State of the pure service.
+    pub(super) state: ServiceState,
     schemes: Schemes,
     request_timeout: Duration,
-    waiting: HashMap<Ticket, Call>,
-    /// Deadlines of calls whose client stops waiting before the node's own timeout.
+    waiting: HashMap<Ticket, Waiter>,
+    /// Deadlines of calls whose client stops waiting before the replica's own timeout.
     deadlines: BTreeSet<(Time, Ticket)>,
-    pub(super) auth: Sessions,
+    pub(super) auth: Logins,
     /// Client connections, and the limits on them.
-    pub clients: Rc<Clients>,
+    pub(crate) clients: Rc<Clients>,
     pub(super) disk_alarm: DiskAlarm,
-    pub(super) txn_work: TxnWork,
     /// Permits for long reads.
-    pub(super) read_permits: Rc<Semaphore>,
-    pub figures: Figures,
-    pub(super) watches: Watches,
+    pub(super) read_permits: Arc<Semaphore>,
+    pub(crate) stats: Stats,
+    pub(super) subscriptions: Subscriptions,
     /// Sends events to the host of transactions and sagas. Does nothing until that host has started.
     tell_host: Box<dyn Fn(ProcessEvent)>,
     /// State last reported to the host: generation of the registry, and the processes that must run.
@@ -77,18 +72,17 @@ pub(crate) struct Calls {
 
 /// Number of finished calls since the member started, by result.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Figures {
-    pub commands: u64,
-    pub reads: u64,
-    pub refused: u64,
-    pub timed_out: u64,
-    pub failed: u64,
+pub(crate) struct Stats {
+    pub(crate) commands: u64,
+    pub(crate) reads: u64,
+    pub(crate) refused: u64,
+    pub(crate) timed_out: u64,
+    pub(crate) failed: u64,
 }
 
-/// Type of the response, for results that do not determine it.
+/// Type of the response to a call about the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ResponseKind {
-    Data,
+pub(super) enum ResponseKind {
     MemberList,
     MemberAdd,
     MemberRemove,
@@ -97,60 +91,78 @@ pub(crate) enum ResponseKind {
     MoveLeader,
 }
 
-/// Receiver of an answer.
-enum Call {
-    /// A client of the etcd API.
-    Etcd { asked: ResponseKind, responder: Responder, deadline: Option<Time>, session: Option<Session> },
+/// Receiver of a reply.
+enum Waiter {
+    /// A call of the service. It continues in a task of the member if the reply does not end it.
+    Call(Rc<Member>, Call, Recipient),
+    Members(ResponseKind, Recipient),
     /// A process on the log.
     Process(ProposalId),
 }
 
-impl Calls {
-    pub(crate) fn new(config: &Config) -> Calls {
-        Calls {
+impl Stats {
+    pub(super) fn count(&mut self, result: Result<&service::Response, &Refusal>) {
+        *match result {
+            Ok(service::Response::Command(_)) => &mut self.commands,
+            Ok(_) => &mut self.reads,
+            Err(why) if [Refusal::TIMEOUT, Refusal::DEADLINE_EXCEEDED].contains(why) => &mut self.timed_out,
+            Err(why) if why.code == Code::Unavailable => &mut self.failed,
+            Err(why) if [Refusal::BUSY, Refusal::NO_SPACE].contains(why) => &mut self.failed,
+            Err(_) => &mut self.refused,
+        } += 1;
+    }
+}
+
+impl EtcdService {
+    pub(crate) fn new(config: &Config) -> EtcdService {
+        EtcdService {
+            state: service_state(config, ClusterId(0), NodeId(0)),
             tell_host: Box::new(drop),
             told: Default::default(),
-            cluster: ClusterId(0),
-            member: NodeId(0),
             schemes: Schemes::of(config),
             request_timeout: config.request_timeout,
             waiting: HashMap::new(),
             deadlines: BTreeSet::new(),
-            auth: Sessions::default(),
+            auth: Logins::default(),
             clients: Clients::new(config),
             disk_alarm: DiskAlarm::default(),
-            txn_work: TxnWork::default(),
-            read_permits: Rc::new(Semaphore::new(READS_MAX)),
-            figures: Figures::default(),
-            watches: Watches::default(),
+            read_permits: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            stats: Stats::default(),
+            subscriptions: Subscriptions::default(),
         }
     }
 
-    /// Sets the cluster and member ids for response headers, once they are known.
-    pub(crate) fn belong_to(&mut self, cluster: ClusterId, member: NodeId) {
-        (self.cluster, self.member) = (cluster, member);
+    /// Sets the cluster and member ids for response headers, once they are known. No client is served before.
+    pub(super) fn belong_to(&mut self, config: &Config, cluster: ClusterId, member: NodeId) {
+        self.state = service_state(config, cluster, member);
     }
 
-    /// Registers a call until its answer arrives or `deadline`, which is set by the client, has passed.
-    pub(crate) fn wait(
+    /// Keeps a call until its reply arrives or its client's deadline has passed.
+    pub(super) fn wait_for_call(
         &mut self,
         ticket: Ticket,
-        asked: ResponseKind,
-        responder: Responder,
-        deadline: Option<Time>,
-        session: Option<Session>,
+        member: Rc<Member>,
+        call: Call,
+        recipient: Recipient,
     ) {
-        let now = clock::now();
-        let deadline = deadline.filter(|deadline| *deadline < now + self.request_timeout);
-        if let Some(deadline) = deadline {
-            self.deadlines.insert((deadline, ticket));
-        }
-        self.waiting.insert(ticket, Call::Etcd { asked, responder, deadline, session });
+        self.maybe_expire_early(ticket, &recipient);
+        self.waiting.insert(ticket, Waiter::Call(member, call, recipient));
+    }
+
+    /// Same as [`EtcdService::wait_for_call`], for a call about the members.
+    pub(super) fn wait_for_members(&mut self, ticket: Ticket, kind: ResponseKind, recipient: Recipient) {
+        self.maybe_expire_early(ticket, &recipient);
+        self.waiting.insert(ticket, Waiter::Members(kind, recipient));
+    }
+
+    fn maybe_expire_early(&mut self, ticket: Ticket, recipient: &Recipient) {
+        let deadline = recipient.deadline.filter(|deadline| *deadline < clock::now() + self.request_timeout);
+        self.deadlines.extend(deadline.map(|deadline| (deadline, ticket)));
     }
 
     /// Registers a proposal of a process on the log until its answer arrives.
     pub(crate) fn wait_for_process(&mut self, ticket: Ticket, proposal: ProposalId) {
-        self.waiting.insert(ticket, Call::Process(proposal));
+        self.waiting.insert(ticket, Waiter::Process(proposal));
     }
 
     /// Sets the receiver of [`ProcessEvent`]s.
@@ -174,12 +186,12 @@ impl Calls {
 
     /// Number of watchers, and number of those that have not received everything yet.
     pub(crate) fn watchers(&self) -> (usize, usize) {
-        self.watches.count()
+        (self.state.watchers().len(), self.state.watchers().behind())
     }
 
     /// Size of the recent changes that are kept for watchers, in bytes.
     pub(crate) fn recent_bytes(&self) -> usize {
-        self.watches.recent_bytes()
+        self.state.watchers().recent_bytes()
     }
 
     pub(crate) fn waiting(&self) -> usize {
@@ -196,46 +208,56 @@ impl Calls {
             self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now)
         {
             self.deadlines.remove(&(deadline, ticket));
-            if let Some(Call::Etcd { responder, .. }) = self.waiting.remove(&ticket) {
-                self.figures.timed_out += 1;
-                responder.refuse(&Refusal::new(Code::DeadlineExceeded, "context deadline exceeded"));
+            if let Some(Waiter::Call(_, _, recipient) | Waiter::Members(_, recipient)) =
+                self.waiting.remove(&ticket)
+            {
+                self.stats.timed_out += 1;
+                recipient.responder.refuse(&Refusal::DEADLINE_EXCEEDED);
             }
         }
     }
 
-    /// Refuses a client's read if users or roles have changed since it was permitted. This member may have
-    /// lagged behind then. The log does the same for commands.
-    pub(super) fn recheck(&mut self, reply: &mut Reply<Machine>, auth: &Auth) {
-        let permitted = self.auth.take_permitted(reply.ticket);
-        if !auth.still_permits(permitted)
-            && let Outcome::Answered { answer, .. } = &mut reply.outcome
-            && let Some(Call::Etcd { .. }) = self.waiting.get(&reply.ticket)
-        {
-            *answer = Answer::Store(Err(Refusal::AUTH_CHANGED));
-        }
-    }
-
-    /// Answers a call. Ignores answers to calls that have expired. `infos` returns the names and addresses of
-    /// members.
-    pub(crate) fn answer(
+    /// Passes a reply to its receiver. Ignores replies to calls that have expired. `infos` returns the names
+    /// and addresses of members.
+    pub(super) fn answer(
         &mut self,
         reply: Reply<Machine>,
-        status: &ReplicaStatus,
-        infos: impl FnOnce(&[Member]) -> Vec<MemberInfo>,
+        (machine, status): (&Machine, &ReplicaStatus),
+        infos: impl FnOnce(&[LogMember]) -> Vec<MemberInfo>,
     ) {
-        let (asked, responder) = match self.waiting.remove(&reply.ticket) {
-            Some(Call::Etcd { asked, responder, deadline, session }) => {
-                if let Some(deadline) = deadline {
-                    self.deadlines.remove(&(deadline, reply.ticket));
+        let Some(waiter) = self.waiting.remove(&reply.ticket) else { return };
+        if let Waiter::Call(_, _, recipient) | Waiter::Members(_, recipient) = &waiter
+            && let Some(deadline) = recipient.deadline
+        {
+            self.deadlines.remove(&(deadline, reply.ticket));
+        }
+        let index = match &reply.outcome {
+            Outcome::Applied { index, .. } | Outcome::Answered { index, .. } => *index,
+            Outcome::Changed { .. } | Outcome::Lease(_) | Outcome::Failed(_) => status.applied,
+        };
+        let (result, recipient) = match waiter {
+            Waiter::Call(member, mut call, recipient) => {
+                match call.on_reply(
+                    &mut self.state,
+                    machine.store(),
+                    status.log.epoch,
+                    etcd_reply(reply.outcome),
+                ) {
+                    Some(result) => (result, recipient),
+                    None => return unary::resume(member, call, None, recipient),
                 }
-                let index = match &reply.outcome {
-                    Outcome::Applied { index, .. } | Outcome::Answered { index, .. } => *index,
-                    Outcome::Changed { .. } | Outcome::Lease(_) | Outcome::Failed(_) => status.applied,
-                };
-                let token = session.map(|session| session.token(index));
-                (asked, token.into_iter().fold(responder, |responder, token| responder.in_session(&token)))
             }
-            Some(Call::Process(proposal)) => {
+            Waiter::Members(kind, recipient) => match reply.outcome {
+                Outcome::Changed { added, members } => {
+                    // As in etcd, it has no revision.
+                    let header = Some(self.state.header(status.log.epoch, Revision(0)));
+                    let members = infos(&members).into_iter().map(|info| self.schemes.listed(info)).collect();
+                    return answer_changed((kind, recipient.responder_at(index)), header, added, members);
+                }
+                Outcome::Failed(error) => (Err(error.into()), recipient),
+                _ => unreachable!("a request about the members is answered in kind"),
+            },
+            Waiter::Process(proposal) => {
                 let outcome = match reply.outcome {
                     Outcome::Applied {
                         index,
@@ -246,81 +268,37 @@ impl Calls {
                 };
                 return (self.tell_host)(ProcessEvent::Proposed(proposal, outcome));
             }
-            None => return,
         };
-        let header = |header: &mut ResponseHeader| {
-            header.cluster_id = self.cluster.0;
-            header.member_id = self.member.0;
-            header.raft_term = status.log.epoch.0;
-        };
-        let refusal = match reply.outcome {
-            Outcome::Applied { response: Response::Store(Ok(mut response)), .. } => {
-                header(response.header_mut());
-                self.figures.commands += 1;
-                responder.answer_command(&response);
-                return;
-            }
-            Outcome::Answered { answer: Answer::Store(Ok(answer)), .. } => {
-                self.figures.reads += 1;
-                match answer {
-                    kv::Answer::Range(mut response) => {
-                        header(response.header.get_or_insert_default());
-                        responder.answer(&response);
-                    }
-                    kv::Answer::Txn(mut response) => {
-                        header(response.header.get_or_insert_default());
-                        responder.answer(&response);
-                    }
-                    kv::Answer::Leases(mut response) => {
-                        header(response.header.get_or_insert_default());
-                        responder.answer(&response);
-                    }
-                    kv::Answer::LeaseKeys(_) => unreachable!("only tasks ask for the keys of a lease"),
-                }
-                return;
-            }
-            Outcome::Changed { added, members } => {
-                // As in etcd, it has no revision.
-                let mut its_header = ResponseHeader::default();
-                header(&mut its_header);
-                let members = infos(&members).into_iter().map(|info| self.schemes.listed(info)).collect();
-                return answer_changed((asked, responder), Some(its_header), added, members);
-            }
-            Outcome::Applied { response: Response::Store(Err(refusal)), .. }
-            | Outcome::Answered { answer: Answer::Store(Err(refusal)), .. } => {
-                self.figures.refused += 1;
-                refusal
-            }
-            Outcome::Failed(error) => {
-                match error {
-                    ClientError::Timeout => self.figures.timed_out += 1,
-                    _ => self.figures.failed += 1,
-                }
-                failure(error)
-            }
-            Outcome::Applied {
-                response: Response::Keyspaces(_) | Response::Alarms(_) | Response::Unknown,
-                ..
-            }
-            | Outcome::Answered { answer: Answer::Reached, .. }
-            | Outcome::Lease(_) => {
-                unreachable!("clients of the etcd API ask the store alone")
-            }
-        };
-        responder.refuse(&refusal);
+        self.stats.count(result.as_ref());
+        recipient.respond(index, result);
     }
 
     /// Tells all waiting clients that the member stops.
     pub(crate) fn stop(&mut self) {
         self.deadlines.clear();
         (self.tell_host)(ProcessEvent::Stop);
-        self.watches.stop();
-        for (_, call) in self.waiting.drain() {
-            if let Call::Etcd { responder, .. } = call {
-                responder.refuse(&STOPPED);
+        self.subscriptions.stop();
+        for (_, waiter) in self.waiting.drain() {
+            if let Waiter::Call(_, _, recipient) | Waiter::Members(_, recipient) = waiter {
+                recipient.responder.refuse(&Refusal::STOPPED);
             }
         }
     }
+}
+
+fn service_state(config: &Config, cluster: ClusterId, member: NodeId) -> ServiceState {
+    let bytes = usize::try_from(config.request_size_max).unwrap_or(usize::MAX);
+    ServiceState::new(ServiceConfig {
+        cluster,
+        member,
+        limits: Limits { request_bytes_max: bytes, value_bytes_max: bytes, txn_ops_max: config.txn_ops_max },
+        deletion_bytes_max: config.delete_buffer,
+        leases_max: config.leases_max,
+        auth_bytes_max: config.auth_quota,
+        ttl_min: service::ttl_min(config.election_timeout),
+        fragment_bytes_max: bytes,
+        part_entries: service::PART_ENTRIES,
+    })
 }
 
 fn answer_changed(
@@ -330,9 +308,7 @@ fn answer_changed(
     members: Vec<EtcdMember>,
 ) {
     match asked {
-        ResponseKind::Data | ResponseKind::MemberList => {
-            responder.answer(&MemberListResponse { header, members })
-        }
+        ResponseKind::MemberList => responder.answer(&MemberListResponse { header, members }),
         ResponseKind::MemberAdd => {
             let member = members.iter().find(|member| member.id == added.0).cloned();
             responder.answer_change(&MemberAddResponse { header, member, members });
@@ -345,26 +321,10 @@ fn answer_changed(
     }
 }
 
-/// Converts an error to etcd's messages and codes, which clients depend on.
-pub(crate) fn failure(error: ClientError) -> Refusal {
+/// Converts the error of a request to etcd's message and code.
+pub(crate) fn refusal_of(error: RequestError) -> Refusal {
     match error {
-        ClientError::NoLeader => Refusal::new(Code::Unavailable, "etcdserver: no leader"),
-        ClientError::Busy => Refusal::new(Code::ResourceExhausted, "etcdserver: too many requests"),
-        ClientError::DiskFull => {
-            Refusal::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
-        }
-        // Clients retry with another member.
-        ClientError::Damaged => Refusal::new(
-            Code::Unavailable,
-            "etcdserver: this member's log is damaged: use another member. Replace this one: run `synod \
-             member replace NAME`, then the command that it prints",
-        ),
-        ClientError::TooLarge => Refusal::REQUEST_TOO_LARGE,
-        ClientError::Timeout => Refusal::new(Code::Unavailable, "etcdserver: request timed out"),
-        ClientError::Unsupported => Refusal::new(
-            Code::Unimplemented,
-            "the consensus protocol of this cluster does not support this request",
-        ),
-        ClientError::Change(why) => change_refusal(why),
+        RequestError::Replica(error) => error.into(),
+        RequestError::Stopped => Refusal::STOPPED,
     }
 }

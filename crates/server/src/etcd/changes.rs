@@ -80,7 +80,7 @@ pub(crate) fn relocation(
     members: &[LogMember],
 ) -> Result<Change, Refusal> {
     let id = NodeId(request.id);
-    let unknown = || change_refusal(ChangeRefusal::Unknown(id));
+    let unknown = || Refusal::from(ChangeRefusal::Unknown(id));
     let member = members.iter().find(|member| member.id == id).ok_or_else(unknown)?;
     let record = record_of(charter, member).ok_or_else(unknown)?;
     let others = members.iter().filter(|other| other.id != id).filter_map(|other| record_of(charter, other));
@@ -130,33 +130,6 @@ pub(crate) fn addition(request: &MemberAddRequest, present: &[MemberInfo]) -> Re
         context: record.to_context(),
         promote: !request.is_learner,
     }))
-}
-
-/// Converts the refusal of a membership change to an error, with etcd's message if it has one.
-pub(crate) fn change_refusal(why: ChangeRefusal) -> Refusal {
-    let (code, text) = match why {
-        ChangeRefusal::InProgress | ChangeRefusal::Size => {
-            return Refusal::new(Code::FailedPrecondition, why.to_string());
-        }
-        ChangeRefusal::NotYet | ChangeRefusal::Changed(_) => {
-            return Refusal::new(Code::Unavailable, why.to_string());
-        }
-        ChangeRefusal::Unknown(_) => (Code::NotFound, "etcdserver: member not found"),
-        ChangeRefusal::AlreadyMember(_) => {
-            (Code::FailedPrecondition, "etcdserver: can only promote a learner member")
-        }
-        ChangeRefusal::IdUsed { .. } => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
-        ChangeRefusal::NotCaughtUp(_) => (
-            Code::FailedPrecondition,
-            "etcdserver: can only promote a learner member which is in sync with leader",
-        ),
-        ChangeRefusal::WouldLoseQuorum => (
-            Code::FailedPrecondition,
-            "etcdserver: re-configuration failed due to not enough started members",
-        ),
-        ChangeRefusal::CannotLead(_) => (Code::FailedPrecondition, "etcdserver: bad leader transferee"),
-    };
-    Refusal::new(code, format!("{text}\n{why}"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! operator chooses the time for each member.
 
 use super::api::refuse;
-use super::{Member, auth};
+use super::{Member, auth, driver};
 use crate::etcd::InFiles;
 use crate::transport::grpc::Responder;
 use std::fmt::Display;
@@ -38,7 +38,7 @@ pub(super) fn serve(member: &Rc<Member>, mut responder: Responder) {
 
 async fn defragment(member: &Member, checked: Option<u64>, responder: &mut Responder) -> Result<(), Refusal> {
     // The client may have compacted the history at another member.
-    auth::up_to_date(member).await?;
+    driver::catch_up(member).await?;
     auth::recheck(member, checked)?;
     while !flush_removals(member)? {
         pause(responder).await?;

@@ -1,49 +1,48 @@
-//! The replicated store: etcd API, keyspaces and sessions.
+//! The etcd API of a member: codecs and drivers for [`synod_etcd::service`], which makes the decisions.
 //!
-//! `calls.rs` tracks pending calls: those of etcd clients (`etcd.rs`), of this member's tasks, and of
-//! processes on the log. These processes run in the layer above, which receives [`ProcessEvent`]s.
+//! | file | content |
+//! |---|---|
+//! | `api.rs` | accepts gRPC calls, and executes those that need files, links or secrets |
+//! | `unary.rs`, `streams.rs` | begin a call, and send its responses |
+//! | `driver.rs`, `watch.rs` | carry out the steps of calls and watch streams, with back-pressure |
+//! | `calls.rs`, `service.rs` | [`EtcdService`]: calls that wait for the replica, and the hooks of the runtime |
+//! | `maintenance/` | background tasks |
 //!
-//! Calls that take longer than one request to the node run in tasks of their own (`streams.rs`): watches,
-//! leases, locks and elections. They make their requests as the call's user (`ask.rs`).
+//! Processes on the log run in the layer above, which receives [`ProcessEvent`]s.
 
 mod alarms;
 pub(crate) mod api;
 mod api_errors;
-mod ask;
 pub(crate) mod audit;
 mod auth;
-pub(crate) mod auto_compaction;
 mod calls;
 mod changes;
+mod client;
 mod defragment;
-pub(crate) mod disk_alarm;
+mod driver;
 mod files;
 mod label;
-mod lease;
-mod long_reads;
-mod permissions;
-mod recipes;
+pub(crate) mod maintenance;
 mod removal;
 mod service;
 pub(crate) mod session;
 mod snapshot;
-pub(crate) mod stall;
 mod streams;
-pub(crate) mod sweep;
-mod txn_work;
+mod unary;
 mod watch;
 
-pub(crate) use ask::{Client, Permission};
 pub(crate) use audit::Audited;
+pub(crate) use auth::Credentials;
 pub use auth::basic_authorization;
-pub(crate) use auth::{Credentials, is_access_refusal};
-pub(crate) use calls::{Calls, Machine, ProcessEvent, STOPPED};
+pub(crate) use calls::{EtcdService, Machine, ProcessEvent, refusal_of};
+pub(crate) use client::{Client, Permission};
 pub(crate) use files::InFiles;
-pub(crate) use permissions::Route;
-pub use permissions::{Access, PERMISSIONS};
+pub(crate) use maintenance::{disk_alarm, stall};
+pub(crate) use synod_etcd::service::Route;
+pub use synod_etcd::service::{Access, PERMISSIONS};
 pub(crate) use synod_runtime::runtime::RequestError as AskError;
 
 /// A member that serves the store.
-pub(crate) type Member = synod_runtime::runtime::Runtime<Calls>;
+pub(crate) type Member = synod_runtime::runtime::Runtime<EtcdService>;
 /// The state of such a member that only a turn changes.
-pub(crate) type Core = synod_runtime::runtime::Core<Calls>;
+pub(crate) type Core = synod_runtime::runtime::Core<EtcdService>;

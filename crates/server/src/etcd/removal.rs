@@ -4,23 +4,21 @@
 //! applied the log up to the call by then, so it knows all keyspaces and members.
 
 use super::Member;
-use super::api::{decode, refuse};
+use super::api::refuse;
 use super::calls::ResponseKind;
-use super::session::Session;
-use crate::transport::grpc::Responder;
-use bytes::Bytes;
+use super::unary::Recipient;
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::MemberRemoveRequest;
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::weak::Loss;
-use synod_protocols::{NodeId, Time};
+use synod_protocols::NodeId;
 use synod_replica::{Change, Request};
 use synod_runtime::runtime::weak::{self, Unkept};
 use synod_runtime::task::spawn_local;
 
 /// True if the member to remove may hold data of weak keyspaces, and the request is not forced.
-pub(super) fn needs_check(member: &Member, leaving: NodeId, request: Bytes) -> bool {
-    let is_forced = decode::<MemberRemoveRequest>(request).is_ok_and(|request| request.force);
+pub(super) fn needs_check(member: &Member, request: &MemberRemoveRequest) -> bool {
+    let (leaving, is_forced) = (NodeId(request.id), request.force);
     let members = member.member_infos();
     // The log refuses to remove the only member in any case.
     let has_started = members.len() > 1 && members.iter().any(|found| found.id == leaving && found.started);
@@ -28,13 +26,7 @@ pub(super) fn needs_check(member: &Member, leaving: NodeId, request: Bytes) -> b
 }
 
 /// Removes a member if others keep its data, in a task of its own.
-pub(super) fn serve(
-    member: &Rc<Member>,
-    leaving: NodeId,
-    responder: Responder,
-    deadline: Option<Time>,
-    session: Option<Session>,
-) {
+pub(super) fn serve(member: &Rc<Member>, leaving: NodeId, recipient: Recipient) {
     let member = Rc::clone(member);
     spawn_local(async move {
         match weak::keepers(&member, leaving).await {
@@ -42,11 +34,11 @@ pub(super) fn serve(
                 let kind = ResponseKind::MemberRemove;
                 let ticket =
                     member.submit(Request::Change(Change::RemoveIfKept { member: leaving, keepers }));
-                member.service_mut().wait(ticket, kind, responder, deadline, session);
+                member.service_mut().wait_for_members(ticket, kind, recipient);
             }
             Err(why) => {
                 let name = member.name_of(leaving);
-                refuse(&member, responder, &refusal(&name, why));
+                refuse(&member, recipient.responder, &refusal(&name, why));
             }
         }
     });

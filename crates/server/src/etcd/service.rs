@@ -1,6 +1,6 @@
 //! [`Service`] implementation of the store.
 
-use super::{Calls, Core, Machine, Member, label, watch};
+use super::{Core, EtcdService, Machine, Member, label, watch};
 use crate::config::Config;
 use crate::etcd::InFiles;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use tokio::sync::mpsc::UnboundedSender;
 const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
     disk has space, and start the member again";
 
-impl Service for Calls {
+impl Service for EtcdService {
     type Config = Config;
     type Machine = Machine;
 
@@ -29,7 +29,7 @@ impl Service for Calls {
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Machine, Error> {
-        self.belong_to(config.cluster_id(), config.id());
+        self.belong_to(config, config.cluster_id(), config.id());
         let refused = |why: String| Error::of_state(directory, why);
         let tell = move |ticket| {
             // Ignore send errors: the member has stopped.
@@ -56,25 +56,25 @@ impl Service for Calls {
     fn answer(member: &Member, core: &Core, replies: Vec<Reply<Machine>>) {
         let status = core.status();
         let mut calls = member.service_mut();
-        for mut reply in replies {
-            calls.recheck(&mut reply, core.state().store().auth());
-            calls.answer(reply, &status, |members| member.describe_members(core, members));
+        for reply in replies {
+            calls.answer(reply, (core.state(), &status), |members| member.describe_members(core, members));
         }
     }
 
     fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
         core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
         member.service_mut().applied(core.state());
-        watch::turned(member, core);
+        member.service_mut().state.on_applied(core.state_mut().store_mut());
+        watch::maybe_wake(member);
         Ok(())
     }
 
     fn deadline(&self) -> Option<Time> {
-        Calls::deadline(self)
+        EtcdService::deadline(self)
     }
 
     fn expire(&mut self, now: Time) {
-        Calls::expire(self, now);
+        EtcdService::expire(self, now);
     }
 
     fn on_role(&mut self, role: Role, _epoch: Epoch, _leader: Option<NodeId>) {
@@ -82,7 +82,7 @@ impl Service for Calls {
     }
 
     fn stop(&mut self) {
-        Calls::stop(self);
+        EtcdService::stop(self);
     }
 
     fn label(command: Bytes) -> Option<String> {

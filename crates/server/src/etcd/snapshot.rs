@@ -4,7 +4,7 @@
 //! state from the member part by part, because only the member's own thread can read it.
 
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
-use crate::etcd::calls::{AskError, Machine, STOPPED, failure};
+use crate::etcd::calls::{Machine, refusal_of};
 use crate::etcd::{InFiles, Member};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
@@ -85,7 +85,7 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
         let snapshot = match open(&member).await {
             Ok(opened) => opened,
             Err(refusal) => {
-                member.service_mut().figures.refused += 1;
+                member.service_mut().stats.refused += 1;
                 return responder.refuse(&refusal);
             }
         };
@@ -105,10 +105,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         Refusal::new(Code::ResourceExhausted, text)
     };
     let place = Place::take().ok_or_else(busy)?;
-    member.request(Request::Read(Query::Reached)).await.map_err(|error| match error {
-        AskError::Replica(error) => failure(error),
-        AskError::Stopped => STOPPED,
-    })?;
+    member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
     weak::catch_up(member).await.map_err(incomplete)?;
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
@@ -206,13 +203,13 @@ async fn send_all(
             _ = pulse.tick(), if !is_written => (early.split_to(early.len().min(1)), estimate),
         };
         if member.is_stopping() {
-            return Err(Some(STOPPED));
+            return Err(Some(Refusal::STOPPED));
         }
         send_blob(messages, wait, blob, remaining).await?;
     }
     match work.await {
         Ok(result) => result.map_err(|error| Some(unwritable(&error))),
-        Err(_) => Err(Some(STOPPED)),
+        Err(_) => Err(Some(Refusal::STOPPED)),
     }
 }
 

@@ -1,111 +1,65 @@
-//! gRPC calls that take longer than one request to the node: streams, and unary calls that may wait.
+//! gRPC calls with a task of their own: streams, and calls that may wait for any time.
 
-use super::api::decode;
-use super::ask::Client;
-use super::auth::Credentials;
-use super::calls::failure;
-use super::recipes::Observer;
-use super::watch::{Next, WatchSession};
-use super::{Member, Route, audit, lease, recipes};
+use super::driver::{Driver, Output};
+use super::unary::until;
+use super::{Client, Credentials, Member, audit, watch};
 use crate::transport::Caller;
 use crate::transport::grpc::{Disconnected, Messages, Requests, StreamedCall};
-use prost::Message;
-use std::future::pending;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_etcd::service::{Call, Response, Rpc, RpcKind};
 use synod_etcd::{Code, Refusal};
-use synod_protocols::Time;
-use synod_replica::ClientError;
-use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
 use tokio::time::sleep;
 
 /// Pause between two looks for a leader, and number of failed looks after which a call ends.
 const LEADER_LOOK_EVERY: Duration = Duration::from_secs(1);
 const LEADER_MISSED_MAX: u32 = 3;
-/// Number of responses after which other tasks run.
-const RESPONSES_AT_ONCE: usize = 64;
-
-/// A method that runs in a task of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Streamed {
-    Watch,
-    KeepAlive,
-    TimeToLive,
-    Lock,
-    Unlock,
-    Campaign,
-    Proclaim,
-    Leader,
-    Observe,
-    Resign,
-}
-
-impl Streamed {
-    /// Returns the method for a gRPC path.
-    pub(super) fn of(path: &str) -> Option<Streamed> {
-        Some(match path {
-            "/etcdserverpb.Watch/Watch" => Streamed::Watch,
-            "/etcdserverpb.Lease/LeaseKeepAlive" => Streamed::KeepAlive,
-            "/etcdserverpb.Lease/LeaseTimeToLive" => Streamed::TimeToLive,
-            "/v3lockpb.Lock/Lock" => Streamed::Lock,
-            "/v3lockpb.Lock/Unlock" => Streamed::Unlock,
-            "/v3electionpb.Election/Campaign" => Streamed::Campaign,
-            "/v3electionpb.Election/Proclaim" => Streamed::Proclaim,
-            "/v3electionpb.Election/Leader" => Streamed::Leader,
-            "/v3electionpb.Election/Observe" => Streamed::Observe,
-            "/v3electionpb.Election/Resign" => Streamed::Resign,
-            _ => return None,
-        })
-    }
-}
+/// Maximum number of unanswered requests of one pipelined stream. Further ones wait.
+const PIPELINED_MAX: usize = 1_024;
 
 /// Starts a call.
-pub(super) fn open<M>(
-    member: &Rc<Member>,
-    route: Route,
-    method: Streamed,
-    call: StreamedCall<M>,
-    caller: &Caller,
-) {
-    let StreamedCall { mut requests, mut responses, deadline, needs_leader, token, .. } = call;
-    let credentials = Credentials::new(caller, token.as_ref());
-    let client = Rc::new(Client { member: Rc::clone(member), credentials });
+pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller) {
+    let StreamedCall { method: rpc, mut requests, mut responses, deadline, needs_leader, token } = call;
+    let client = Client { member: Rc::clone(member), credentials: Credentials::new(caller, token.as_ref()) };
     spawn_local(async move {
-        let member = &client.member;
+        let (member, mut driver) = (&client.member, None);
         let serving = async {
             client.credentials.verify(member).await?;
-            // etcd's clients expect the refusal of a watcher in a response, so each request is checked.
-            if method != Streamed::Watch && client.is_restricted() {
-                client.permit(&|auth, user| route.access.check(auth, user)).await?;
+            match rpc.kind {
+                RpcKind::Watch => watch::serve(&client, &mut requests, &mut responses).await,
+                RpcKind::Pipelined => pipeline(&client, rpc, &mut requests, &mut responses).await,
+                RpcKind::Unary | RpcKind::Waiting => {
+                    let missing =
+                        || Refusal::new(Code::Internal, "grpc: the call has no message: send exactly one");
+                    let message = requests.next().await?.ok_or_else(missing)?;
+                    serve(driver.insert(begin(&client, rpc, message)), &mut responses).await
+                }
             }
-            serve(&client, method, &mut requests, &mut responses).await
         };
         let ended = tokio::select! {
             ended = serving => ended,
-            () = end_of_wait(deadline) => {
-                Err(Some(Refusal::new(Code::DeadlineExceeded, "context deadline exceeded")))
-            }
-            () = leader_lost(member), if needs_leader => Err(Some(failure(ClientError::NoLeader))),
+            () = until(deadline) => Err(Some(Refusal::DEADLINE_EXCEEDED)),
+            () = leader_lost(member), if needs_leader => Err(Some(Refusal::NO_LEADER)),
         };
         match ended {
             Ok(()) => responses.end(),
             Err(Some(refusal)) => {
-                member.service_mut().figures.refused += 1;
-                audit::refused(&client, route.name, &refusal);
+                member.service_mut().stats.refused += 1;
+                audit::refused(&client, rpc.route.name, &refusal);
                 responses.fail(&refusal);
             }
             // The client has disconnected.
-            Err(None) => {}
+            Err(None) => drop(responses),
+        }
+        drop(requests);
+        if let Some(driver) = driver {
+            driver.end().await;
         }
     });
-}
-
-async fn end_of_wait(deadline: Option<Time>) {
-    match deadline {
-        Some(deadline) => sleep(deadline.since(clock::now())).await,
-        None => pending().await,
-    }
 }
 
 /// Waits until the member has no leader: at once if there is none now, later only if none is found for some
@@ -119,82 +73,56 @@ async fn leader_lost(member: &Member) {
     }
 }
 
-async fn serve(
-    client: &Rc<Client>,
-    method: Streamed,
-    requests: &mut Requests,
-    responses: &mut Messages,
-) -> Result<(), Option<Refusal>> {
-    match method {
-        Streamed::Watch => watch(client, requests, responses).await,
-        Streamed::KeepAlive => lease::keep_alives(client, requests, responses).await,
-        Streamed::TimeToLive => unary(requests, responses, |ask| lease::time_to_live(client, ask)).await,
-        Streamed::Lock => unary(requests, responses, |ask| recipes::lock(client, ask)).await,
-        Streamed::Unlock => unary(requests, responses, |ask| recipes::unlock(client, ask)).await,
-        Streamed::Campaign => unary(requests, responses, |ask| recipes::campaign(client, ask)).await,
-        Streamed::Proclaim => unary(requests, responses, |ask| recipes::proclaim(client, ask)).await,
-        Streamed::Leader => unary(requests, responses, |ask| recipes::leader(client, ask)).await,
-        Streamed::Resign => unary(requests, responses, |ask| recipes::resign(client, ask)).await,
-        Streamed::Observe => {
-            let mut observer = Observer::new(client, only(requests).await?);
-            loop {
-                let response = tokio::select! {
-                    response = observer.next() => response?,
-                    () = responses.disconnected() => return Err(None),
-                };
-                responses.send(&response).await.map_err(|Disconnected| None)?;
-            }
+fn begin(Client { member, credentials }: &Client, rpc: Rpc, message: Bytes) -> Driver {
+    let login = credentials.login(member);
+    let call = Call::new(&mut member.service_mut().state, rpc, message, login);
+    Driver::new(member, call, None)
+}
+
+/// Sends the responses of a call, until its result or until the client disconnects.
+async fn serve(driver: &mut Driver, responses: &mut Messages) -> Result<(), Option<Refusal>> {
+    loop {
+        let (response, is_last) = tokio::select! {
+            response = next_response(driver) => response?,
+            () = responses.disconnected() => return Err(None),
+        };
+        responses.respond(&response).await.map_err(|Disconnected| None)?;
+        if is_last {
+            return Ok(());
         }
     }
 }
 
-/// Serves a call with one request and one response. Cancels it if the client disconnects.
-async fn unary<Q: Message + Default, A: Message, F: Future<Output = Result<A, Refusal>>>(
-    requests: &mut Requests,
-    responses: &mut Messages,
-    handle: impl FnOnce(Q) -> F,
-) -> Result<(), Option<Refusal>> {
-    let request = only(requests).await?;
-    let response = tokio::select! {
-        response = handle(request) => response?,
-        () = responses.disconnected() => return Err(None),
-    };
-    responses.send(&response).await.map_err(|Disconnected| None)
-}
-
-async fn only<Q: Message + Default>(requests: &mut Requests) -> Result<Q, Option<Refusal>> {
-    match requests.next().await? {
-        Some(message) => Ok(decode(message)?),
-        None => Err(Some(Refusal::new(Code::Internal, "grpc: the call has no message: send exactly one"))),
-    }
-}
-
-async fn watch(
-    client: &Rc<Client>,
+/// Serves a call for each message. They are answered in order, and do not wait for each other.
+async fn pipeline(
+    client: &Client,
+    rpc: Rpc,
     requests: &mut Requests,
     responses: &mut Messages,
 ) -> Result<(), Option<Refusal>> {
-    let mut session = WatchSession::open(client, responses.connection());
-    let (mut is_open, mut sent) = (true, 0);
-    loop {
+    let (mut calls, mut is_open) = (FuturesOrdered::new(), true);
+    while is_open || !calls.is_empty() {
         tokio::select! {
-            request = requests.next(), if is_open && !session.is_full() => match request? {
-                Some(message) => session.take(decode(message)?).await?,
-                // As in etcd, a client that sends no more requests still receives changes.
+            request = requests.next(), if is_open && calls.len() < PIPELINED_MAX => match request? {
+                Some(message) => {
+                    let mut driver = begin(client, rpc, message);
+                    calls.push_back(async move { next_response(&mut driver).await });
+                }
                 None => is_open = false,
             },
-            () = responses.disconnected(), if !is_open => return Err(None),
-            next = session.next() => {
-                let sending = match next? {
-                    Next::Notice(response) => responses.send(&response).await,
-                    Next::Changes(fragments) => responses.send_changes(fragments).await,
-                };
-                sending.map_err(|Disconnected| None)?;
-                sent += 1;
-                if sent % RESPONSES_AT_ONCE == 0 {
-                    tokio::task::yield_now().await;
-                }
+            Some(response) = calls.next(), if !calls.is_empty() => {
+                responses.respond(&response?.0).await.map_err(|Disconnected| None)?;
             }
         }
+    }
+    Ok(())
+}
+
+/// Returns a call's next response, and true if it is the last one.
+async fn next_response(driver: &mut Driver) -> Result<(Response, bool), Refusal> {
+    match driver.next().await {
+        Output::Send(response) => Ok((response, false)),
+        Output::Done(result) => Ok((result?, true)),
+        Output::Hash(_) | Output::Serve(_) => unreachable!("only unary calls need the host"),
     }
 }

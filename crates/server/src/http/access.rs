@@ -10,7 +10,7 @@
 //! - A write to a causal or eventual keyspace needs no quorum, and uses the last known permissions.
 
 use super::{Call, leader};
-use crate::etcd::{Access, AskError, Permission, is_access_refusal};
+use crate::etcd::{Access, AskError, Permission};
 use crate::participants::Description;
 use crate::transport::http1::ApiError;
 use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
@@ -168,7 +168,7 @@ fn refused(refusal: &Refusal, needed: &dyn Fn() -> String) -> ApiError {
         }
         _ if *refusal == Refusal::AUTH_FAILED => "the user name or the password is wrong: correct it",
         _ if *refusal == Refusal::INVALID_TOKEN => "the token is invalid or has expired: log in again",
-        _ if is_access_refusal(refusal) => return denied(&needed()),
+        _ if refusal.is_about_access() => return denied(&needed()),
         Refusal { code: Code::ResourceExhausted, .. } => return AskError::Replica(ClientError::Busy).into(),
         _ => {
             let why = "this member is stopping, so nothing was done: use another member";

@@ -265,7 +265,7 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::Calls;
+    use crate::etcd::EtcdService;
     use crate::{Config, MemberAddress, local_addresses};
     use std::net::SocketAddr;
     use synod_runtime::runtime::{Listener, Running};
@@ -273,7 +273,7 @@ mod tests {
     /// Starts a supervised task that panics, instead of serving clients.
     struct Panics;
 
-    impl Listener<Calls> for Panics {
+    impl Listener<EtcdService> for Panics {
         type Open = ();
 
         async fn open(self, _: &Config) -> Result<((), Option<SocketAddr>), Error> {
@@ -302,7 +302,8 @@ mod tests {
             segment_size: 1 << 20,
             ..Config::default()
         };
-        let running = Running::begin(config.to_runtime(), config, |config| (Calls::new(config), Panics));
+        let running =
+            Running::begin(config.to_runtime(), config, |config| (EtcdService::new(config), Panics));
         let error = running.expect("it starts").join().expect_err("it stops by itself").to_string();
         assert!(error.contains("(a panic) in transactions"), "{error}");
     }

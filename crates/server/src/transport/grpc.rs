@@ -467,6 +467,12 @@ impl Responder {
         poll_fn(|cx| Poll::Ready(self.respond.poll_reset(cx).is_ready())).await
     }
 
+    /// Waits until the client cancels the call or disconnects.
+    pub(crate) async fn abandoned(&mut self) {
+        // Both a reset and an error of the connection end the call.
+        let _ = poll_fn(|cx| self.respond.poll_reset(cx)).await;
+    }
+
     /// Sets a function that receives the result when the response is sent: the refusal, or `None`.
     pub(crate) fn on_end(mut self, told: impl FnOnce(Option<&Refusal>) + 'static) -> Responder {
         self.told = Some(Box::new(told));
@@ -485,10 +491,7 @@ impl Responder {
 
     /// Sends the result of a read as the response. Errors are ignored: the client has disconnected.
     pub(crate) fn answer(self, message: &impl Message) {
-        match self.request.count(encoded(message)) {
-            Ok(frame) => self.send(frame),
-            Err(refusal) => self.refuse(&refusal),
-        }
+        self.send_read(encoded(message));
     }
 
     /// Sends the result of a change as the response.
@@ -496,9 +499,20 @@ impl Responder {
         self.send_result(encoded(message));
     }
 
-    /// Sends the result of a command as the response.
-    pub(crate) fn answer_command(self, response: &synod_etcd::Response) {
-        self.send_result(frame(response.message_len(), |out| response.encode_message(out)));
+    /// Sends a response of the etcd service.
+    pub(crate) fn respond(self, response: &synod_etcd::service::Response) {
+        let frame = frame(response.message_len(), |out| response.encode_message(out));
+        match response {
+            synod_etcd::service::Response::Command(_) => self.send_result(frame),
+            _ => self.send_read(frame),
+        }
+    }
+
+    fn send_read(self, frame: Bytes) {
+        match self.request.count(frame) {
+            Ok(frame) => self.send(frame),
+            Err(refusal) => self.refuse(&refusal),
+        }
     }
 
     /// Sends the result of a request that was carried out. If there are too many unread answers, the client

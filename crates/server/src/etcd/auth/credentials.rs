@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use synod_etcd::Refusal;
+use synod_etcd::service::{self, Login};
 use synod_runtime::os::clock;
 
 /// Maximum number of passwords that a member remembers. It forgets all of them at this number.
@@ -69,37 +70,34 @@ impl Credentials {
         self.0.accepted.borrow().is_none().then_some(user)
     }
 
-    /// Returns the user: that of the token or password or, without them, that of the client's certificate.
-    /// A password must have been [verified](Credentials::verify).
-    pub(in crate::etcd) fn user(&self, member: &Member) -> Result<Option<String>, Refusal> {
-        let Some(proof) = &self.0.proof else { return Ok(self.name()) };
+    /// Returns the login: the token or password or, without them, the client's certificate. A password must
+    /// have been [verified](Credentials::verify).
+    pub(in crate::etcd) fn login(&self, member: &Member) -> Login {
+        let Some(proof) = &self.0.proof else {
+            return self.name().map_or(Login::Anonymous, Login::Certificate);
+        };
         let accepted = self.0.accepted.borrow().clone();
-        let token = accepted.or_else(|| match proof {
-            Proof::Token(text) => {
-                member.service_mut().auth.used.open(&crate::etcd::session::seal(member)?, text, clock::now())
-            }
-            Proof::Password { .. } => None,
+        let token = accepted.or_else(|| {
+            let Proof::Token(text) = proof else { return None };
+            let seal = crate::etcd::session::seal(member)?;
+            let token = member.service_mut().auth.used.open(&seal, text, clock::now())?;
+            let is_accepted = member.state().store().auth().accepts_token(&token.user, token.revision);
+            is_accepted.then(|| self.0.accepted.borrow_mut().insert(token).clone())
         });
-        let state = member.state();
-        let auth = state.store().auth();
-        match (token, proof) {
-            (Some(token), _) if auth.accepts_token(&token.user, token.revision) => {
-                Ok(Some(self.0.accepted.borrow_mut().insert(token).user.clone()))
-            }
-            (_, Proof::Token(_)) => Err(Refusal::INVALID_TOKEN),
-            // A client can be given its password before authentication is enabled.
-            (_, Proof::Password { .. }) if !auth.is_enabled() => Ok(None),
-            (_, Proof::Password { .. }) => Err(Refusal::AUTH_FAILED),
+        let verified = token.map(|Token { user, revision, .. }| service::Verified { user, revision });
+        match proof {
+            Proof::Token(_) => Login::Token(verified),
+            Proof::Password { .. } => Login::Password(verified),
         }
     }
 
-    /// Does the slow part of finding the user. Afterwards [`Credentials::user`] has the result.
+    /// Does the slow part of finding the user. Afterwards [`Credentials::login`] has the result.
     ///
     /// # Errors
     /// Too many passwords are waiting.
     pub(in crate::etcd) async fn verify(&self, member: &Member) -> Result<(), Refusal> {
         match &self.0.proof {
-            Some(_) if self.user(member).is_ok() => {}
+            Some(_) if self.login(member).user(member.state().store().auth()).is_ok() => {}
             Some(Proof::Token(text)) => {
                 if let Some(index) = tokens::index(text) {
                     // If this member remains behind, it refuses the token, and the client gets a new one.

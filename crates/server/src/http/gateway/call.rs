@@ -1,6 +1,6 @@
 //! gRPC client of this member, over a connection in memory.
 
-use crate::etcd::{Member, STOPPED, api};
+use crate::etcd::{Member, api};
 use crate::http::decoded;
 use crate::transport::Caller;
 use bytes::Bytes;
@@ -100,7 +100,7 @@ impl Responses {
             && self.answers.next_len().await.map_err(stopped)? > LARGE_BYTES
         {
             let permits = LARGE.with(Arc::clone);
-            self.large = Some(permits.acquire_owned().await.map_err(|_| STOPPED)?);
+            self.large = Some(permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)?);
         }
         match self.answers.next_encoded().await.map_err(stopped)? {
             Some(message) => Ok(Some(message)),
@@ -115,7 +115,7 @@ async fn enter(
     places_max: usize,
 ) -> Result<OwnedSemaphorePermit, Refusal> {
     let room = room.with(|room| Arc::clone(room.get_or_init(|| Arc::new(Semaphore::new(places_max)))));
-    room.acquire_owned().await.map_err(|_| STOPPED)
+    room.acquire_owned().await.map_err(|_| Refusal::STOPPED)
 }
 
 /// True for streams, and for calls that wait for a lock or an election. They must not keep others from being
@@ -126,7 +126,7 @@ fn is_long(method: &MethodDescriptor) -> bool {
 
 /// Converts an error of the connection, which breaks only when the member stops.
 fn stopped(_: NoAnswer) -> Refusal {
-    STOPPED
+    Refusal::STOPPED
 }
 
 /// Returns the call's error, if it has failed.

@@ -1,6 +1,5 @@
 //! Scheduling of conversions between JSON and protobuf.
 
-use crate::etcd::STOPPED;
 use std::sync::Arc;
 use synod_etcd::Refusal;
 use tokio::sync::Semaphore;
@@ -27,14 +26,14 @@ pub(super) async fn run<T: Send + 'static>(
         return convert();
     }
     let permits = LARGE.with(Arc::clone);
-    let permit = permits.acquire_owned().await.map_err(|_| STOPPED)?;
+    let permit = permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)?;
     let converting = spawn_blocking(move || {
         // The conversion continues if the client disconnects.
         let _permit = permit;
         convert()
     });
     // The conversion is cancelled only when the member stops.
-    converting.await.unwrap_or(Err(STOPPED))
+    converting.await.unwrap_or(Err(Refusal::STOPPED))
 }
 
 #[cfg(test)]

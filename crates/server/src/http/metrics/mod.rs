@@ -73,11 +73,11 @@ fn write_consensus(member: &Member, out: &mut Metrics) {
 fn write_clients(member: &Member, out: &mut Metrics) {
     let calls = member.service();
     let (clients, config) = (&calls.clients, &member.config);
-    out.counter("synod_commands_total", "Answered write requests.", calls.figures.commands);
-    out.counter("synod_reads_total", "Answered read requests.", calls.figures.reads);
-    out.counter("synod_requests_refused_total", "Invalid requests that were refused.", calls.figures.refused);
-    out.counter("synod_requests_timed_out_total", "Requests that timed out.", calls.figures.timed_out);
-    out.counter("synod_requests_failed_total", "Requests that could not be served.", calls.figures.failed);
+    out.counter("synod_commands_total", "Answered write requests.", calls.stats.commands);
+    out.counter("synod_reads_total", "Answered read requests.", calls.stats.reads);
+    out.counter("synod_requests_refused_total", "Invalid requests that were refused.", calls.stats.refused);
+    out.counter("synod_requests_timed_out_total", "Requests that timed out.", calls.stats.timed_out);
+    out.counter("synod_requests_failed_total", "Requests that could not be served.", calls.stats.failed);
     out.gauge("synod_requests_waiting", "Requests in progress.", calls.waiting());
     out.gauge("synod_client_connections", "Open client connections.", clients.connections());
     out.counter(

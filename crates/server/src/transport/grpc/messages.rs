@@ -66,10 +66,23 @@ impl Messages {
     /// Sends a message, and counts it as unread until the connection has sent it. Waits while there are too
     /// many unread answers, because a refusal would end the whole response. Has no timeout.
     pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Disconnected> {
-        let bytes = super::PREFIX_BYTES + message.encoded_len();
+        self.send_encoded(message.encoded_len(), || encoded(message)).await
+    }
+
+    /// Same as [`Messages::send`], for a response of the etcd service.
+    pub(crate) async fn respond(
+        &mut self,
+        response: &synod_etcd::service::Response,
+    ) -> Result<(), Disconnected> {
+        let len = response.message_len();
+        self.send_encoded(len, || super::frame(len, |out| response.encode_message(out))).await
+    }
+
+    async fn send_encoded(&mut self, len: usize, encode: impl Fn() -> Bytes) -> Result<(), Disconnected> {
+        let bytes = super::PREFIX_BYTES + len;
         let counted = loop {
             // Waiting messages share their values. Each encoded one is a copy.
-            match self.request.count_if_room(bytes, || encoded(message)) {
+            match self.request.count_if_room(bytes, &encode) {
                 Some(counted) => break counted,
                 None => tokio::select! {
                     () = sleep(ROOM_PAUSE) => {}

@@ -4,8 +4,8 @@
 //! keys can be a short message, so a client could send thousands of them in a moment. A member therefore
 //! accepts only as many costly transactions as it can execute beside its other work.
 
+use crate::TXN_COST_MAX;
 use std::time::Duration;
-use synod_etcd::TXN_COST_MAX;
 use synod_protocols::Time;
 
 /// Cost up to which a transaction is always accepted.

@@ -9,12 +9,11 @@
 //! The same measurement raises the lasting alarm of a member whose state exceeds a quota: of its size, or of
 //! the memory of its indexes.
 
-use super::{Calls, Member};
 use crate::etcd::InFiles;
+use crate::etcd::{EtcdService, Member};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_etcd::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 use synod_protocols::NodeId;
 use synod_protocols::log::MemberPart;
 use synod_replica::disk_space::{DiskSpace, must_refuse_writes};
@@ -232,20 +231,11 @@ pub(crate) fn problem(member: &Member) -> Option<String> {
     }
 }
 
-impl Calls {
+impl EtcdService {
     /// Free space at the last measurement.
     pub(crate) fn disk_alarm(&self) -> DiskAlarm {
         self.disk_alarm
     }
-}
-
-/// True if a transaction may put a key.
-pub(super) fn may_put(txn: &TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|RequestOp { request }| match request {
-        Some(request_op::Request::RequestPut(_)) => true,
-        Some(request_op::Request::RequestTxn(nested)) => may_put(nested),
-        _ => false,
-    })
 }
 
 #[cfg(test)]

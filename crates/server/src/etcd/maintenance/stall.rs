@@ -3,8 +3,8 @@
 //! The member still serves clients then, because new changes are in its log and in memory. When there is no
 //! more room in memory, it waits, and finally stops with an error.
 
-use super::Member;
 use crate::etcd::InFiles;
+use crate::etcd::Member;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;

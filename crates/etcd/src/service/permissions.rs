@@ -4,12 +4,12 @@
 //! etcd's JSON API makes gRPC calls, so it needs no entries of its own. For etcd's calls, the permissions are
 //! those of its newest patch releases. `docs/security.md` explains them to users.
 
+use crate::Refusal;
+use crate::auth::Auth;
+use crate::proto::authpb::Scope;
+use crate::proto::authpb::permission::Type;
 use Access::{Admin, AdminOrOwn, Any, Keys, Open, Read, User, Write};
 use Scope::{Coordinator, Events, Keyspace, Sagas, Transactions};
-use synod_etcd::Refusal;
-use synod_etcd::auth::Auth;
-use synod_etcd::proto::authpb::Scope;
-use synod_etcd::proto::authpb::permission::Type;
 
 /// The permission of a call or route, while authentication is enabled. The role `root` has all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,14 +117,16 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
 
 /// An entry of [`PERMISSIONS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Route {
+pub struct Route {
+    /// Path of a gRPC call, or method and path of an HTTP route.
     pub name: &'static str,
+    /// The permission that it needs.
     pub access: Access,
 }
 
 impl Route {
     /// Returns the entry with this name.
-    pub(crate) fn find(name: &str) -> Option<Route> {
+    pub fn find(name: &str) -> Option<Route> {
         PERMISSIONS.iter().find(|(known, _)| *known == name).map(|&(name, access)| Route { name, access })
     }
 }

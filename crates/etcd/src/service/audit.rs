@@ -1,0 +1,123 @@
+//! Subjects of calls, for the audit log. They omit passwords and the digests of tokens.
+
+use super::request::{Body, HostCall, MembersCall};
+use crate::Command;
+use crate::proto::authpb::Scope;
+use crate::proto::etcdserverpb::auth_change::Change;
+use bytes::Bytes;
+
+/// Maximum length of a key in an audit message, in bytes. Longer keys are truncated.
+const KEY_BYTES_MAX: usize = 100;
+
+pub(super) fn target(body: &Body) -> String {
+    match body {
+        Body::Command(Command::Compact(compaction), _) => format!("revision {}", compaction.revision),
+        Body::ChangeUsers(change) => of_users(change),
+        Body::Host(call) => match &**call {
+            HostCall::Members(call) => of_members(call),
+            HostCall::Authenticate(login) => format!("user {}", login.name),
+            HostCall::Alarm(request) => {
+                let (action, alarm) = (request.action().as_str_name(), request.alarm().as_str_name());
+                format!("{action} {alarm} of member {}", request.member_id)
+            }
+            HostCall::Status | HostCall::Defragment | HostCall::Snapshot => String::new(),
+        },
+        _ => String::new(),
+    }
+}
+
+fn of_members(call: &MembersCall) -> String {
+    match call {
+        MembersCall::List => String::new(),
+        MembersCall::Add(add) => format!("{} at {}", add.name, add.peer_urls.join(", ")),
+        MembersCall::Remove(remove) if remove.force => format!("member {}, forced", remove.id),
+        MembersCall::Remove(remove) => format!("member {}", remove.id),
+        MembersCall::Promote(promote) => format!("member {}", promote.id),
+        MembersCall::Update(update) => format!("member {} at {}", update.id, update.peer_urls.join(", ")),
+        MembersCall::MoveLeader(transfer) => format!("member {}", transfer.target_id),
+    }
+}
+
+fn of_users(change: &Change) -> String {
+    match change {
+        Change::Enable(_) | Change::Disable(_) => "permissions".to_owned(),
+        Change::UserAdd(add) => format!("user {}", add.name),
+        Change::UserDelete(delete) => format!("user {}", delete.name),
+        Change::UserChangePassword(change) => format!("user {}", change.name),
+        Change::UserGrantRole(grant) => format!("role {} to user {}", grant.role, grant.user),
+        Change::UserRevokeRole(revoke) => format!("role {} from user {}", revoke.role, revoke.name),
+        Change::RoleAdd(add) => format!("role {}", add.name),
+        Change::RoleDelete(delete) => format!("role {}", delete.role),
+        Change::RoleGrantPermission(grant) => {
+            let granted = grant.perm.clone().unwrap_or_default();
+            let subject = subject(granted.scope(), &granted.name, keys(&granted.key, &granted.range_end));
+            format!("{} of {subject} for role {}", granted.perm_type().as_str_name(), grant.name)
+        }
+        Change::RoleRevokePermission(revoked) => {
+            let subject = subject(revoked.scope(), &revoked.name, keys(&revoked.key, &revoked.range_end));
+            format!("{subject} from role {}", revoked.role)
+        }
+    }
+}
+
+/// Describes the subject of a permission.
+fn subject(scope: Scope, name: &str, keys: String) -> String {
+    match scope {
+        Scope::Store => keys,
+        _ => format!("{} {name} {keys}", scope.word()).trim_end().to_owned(),
+    }
+}
+
+/// Describes a range of keys as in a request of the etcd API.
+fn keys(first: &Bytes, end: &Bytes) -> String {
+    let shown = |key: &Bytes| key[..key.len().min(KEY_BYTES_MAX)].escape_ascii().to_string();
+    if end.is_empty() { shown(first) } else { format!("{} to {}", shown(first), shown(end)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::authpb::Permission;
+    use crate::proto::authpb::permission::Type;
+    use crate::proto::etcdserverpb::{
+        AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+        AuthUserChangePasswordRequest, MemberAddRequest,
+    };
+
+    #[test]
+    fn changes_of_the_members_are_described_without_tokens() {
+        let request = MemberAddRequest {
+            name: "n4".into(),
+            peer_urls: vec!["http://a:1".into()],
+            token_digest: vec![7; 32].into(),
+            ..Default::default()
+        };
+        assert_eq!(of_members(&MembersCall::Add(request)), "n4 at http://a:1");
+    }
+
+    #[test]
+    fn changes_of_users_and_roles_are_described_without_passwords() {
+        let (name, password) = (|| "ann".to_owned(), || "hunter2".to_owned());
+        let add = AuthUserAddRequest { name: name(), password: password(), ..Default::default() };
+        assert_eq!(of_users(&Change::UserAdd(add)), "user ann");
+        let change =
+            AuthUserChangePasswordRequest { name: name(), password: password(), ..Default::default() };
+        assert_eq!(of_users(&Change::UserChangePassword(change)), "user ann");
+        let mut permission = Permission { key: "a\n".into(), range_end: "b".into(), ..Default::default() };
+        permission.set_perm_type(Type::Readwrite);
+        let granted = |permission: Permission| {
+            let grant = AuthRoleGrantPermissionRequest { name: "ops".into(), perm: Some(permission) };
+            of_users(&Change::RoleGrantPermission(grant))
+        };
+        assert_eq!(granted(permission.clone()), "READWRITE of a\\n to b for role ops");
+        let scoped = Permission { scope: Scope::Keyspace.into(), name: "bank".into(), ..permission };
+        assert_eq!(granted(scoped), "READWRITE of keyspace bank a\\n to b for role ops");
+        let long = AuthRoleRevokePermissionRequest {
+            role: "ops".into(),
+            key: vec![b'k'; 1_000].into(),
+            ..Default::default()
+        };
+        let target = of_users(&Change::RoleRevokePermission(long));
+        assert!(target.len() < 200 && target.ends_with("from role ops"), "{target}");
+    }
+}

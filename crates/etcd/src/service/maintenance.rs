@@ -1,0 +1,165 @@
+//! Decisions of a member's background work: automatic compaction, and the pace of the sweep.
+
+use crate::proto::etcdserverpb::CompactionRequest;
+use crate::{Command, Revision, Store};
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::mem;
+use std::time::Duration;
+use synod_protocols::Time;
+use synod_replica::model::SharedMap;
+
+/// Number of observations in the period that is kept.
+const OBSERVATIONS: u32 = 10;
+/// Interval of observations if a number of revisions is kept.
+const REVISIONS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Pause between two steps of the sweep. An idle member then checks about 20,000 old versions a second.
+const STEP_PAUSE: Duration = Duration::from_millis(10);
+/// Pause between two steps while clients write. A step delays their requests, and their commits advance the
+/// sweep too.
+const STEP_PAUSE_BUSY: Duration = Duration::from_millis(50);
+/// Maximum number of revisions in a [`Sweeper::INTERVAL`] at which the member counts as idle.
+const IDLE_REVISIONS_MAX: i64 = 100;
+
+/// Automatic compaction of the history, as in etcd.
+///
+/// All members observe the revision, so that a new leader knows which revisions are old. The leader proposes
+/// the compactions. If one fails, the next observation leads to the same one.
+#[derive(Debug)]
+pub struct AutoCompaction(Kept);
+
+#[derive(Debug)]
+enum Kept {
+    /// The history of a period, with the revisions that were observed in it, oldest first.
+    Period(Duration, VecDeque<(Time, i64)>),
+    Revisions(i64),
+}
+
+impl AutoCompaction {
+    /// Keeps the history of a period.
+    pub fn keeping_period(period: Duration) -> AutoCompaction {
+        AutoCompaction(Kept::Period(period, VecDeque::new()))
+    }
+
+    /// Keeps the history of this number of revisions.
+    pub fn keeping_revisions(count: i64) -> AutoCompaction {
+        AutoCompaction(Kept::Revisions(count))
+    }
+
+    /// Returns the time between two calls of [`AutoCompaction::observe`].
+    pub fn interval(&self) -> Duration {
+        match self.0 {
+            Kept::Period(period, _) => period / OBSERVATIONS,
+            Kept::Revisions(_) => REVISIONS_INTERVAL,
+        }
+    }
+
+    /// Observes the revision. Returns the log entry that this member proposes now, if any.
+    pub fn observe(&mut self, now: Time, store: &Store<SharedMap>, is_leader: bool) -> Option<Bytes> {
+        let revision = self.old_revision(now, store.revision().0)?;
+        let compaction = Command::Compact(CompactionRequest { revision, physical: false });
+        (is_leader && revision > store.compacted_revision().0).then(|| compaction.encode())
+    }
+
+    /// Adds an observation, and returns the newest revision whose history is no longer kept.
+    fn old_revision(&mut self, now: Time, revision: i64) -> Option<i64> {
+        match &mut self.0 {
+            Kept::Revisions(count) => Some(revision - *count).filter(|old| *old > 0),
+            Kept::Period(period, observed) => {
+                let is_old = |(at, _): &(Time, i64)| now.since(*at) >= *period;
+                observed.push_back((now, revision));
+                while observed.get(1).is_some_and(is_old) {
+                    observed.pop_front();
+                }
+                observed.front().copied().filter(is_old).map(|(_, revision)| revision)
+            }
+        }
+    }
+}
+
+/// Removes compacted history and deleted keyspaces while clients write little or nothing.
+///
+/// Under load, commits advance the store's sweep, and full memtables take its removals to the disk. Without
+/// these steps, an idle member would never free the space.
+#[derive(Debug)]
+pub struct Sweeper {
+    /// Revision of the store at the last step.
+    revision: i64,
+    is_sweeping: bool,
+    /// Last compaction whose removals are on their way to the disk. `None` after further removals.
+    flushed: Option<Revision>,
+    /// Users and roles that are on their way to the disk, see [`Auth::checked`](crate::auth::Auth::checked).
+    permissions: Option<u64>,
+}
+
+/// Result of [`Sweeper::step`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SweepStep {
+    /// True if the host should let the data models sweep, see [`Store::sweep_if_idle`].
+    pub sweeps: bool,
+    /// True if the host should flush the state. It calls [`Sweeper::on_flushed`] if that has begun.
+    pub flushes: bool,
+    /// Time until the next step.
+    pub pause: Duration,
+}
+
+impl Default for Sweeper {
+    fn default() -> Sweeper {
+        Sweeper { revision: 0, is_sweeping: false, flushed: Some(Revision(-1)), permissions: None }
+    }
+}
+
+impl Sweeper {
+    /// Interval at which a member looks for a new compaction.
+    pub const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// Decides the next step. `is_sweeping` is true while any data model has something to remove. The sweep
+    /// waits while the disk `is_behind`: with long keys, it is faster than the disk.
+    pub fn step(&mut self, store: &Store<SharedMap>, is_sweeping: bool, is_behind: bool) -> SweepStep {
+        // After a crash, a member without a quorum cannot replay its log. It serves causal and eventual
+        // keyspaces by the stored permissions, so these must not be old.
+        let has_new_permissions = store.auth().checked() != self.permissions;
+        let written = store.revision().0 - mem::replace(&mut self.revision, store.revision().0);
+        self.is_sweeping = is_sweeping;
+        if !is_sweeping {
+            let has_removals =
+                written <= IDLE_REVISIONS_MAX && Some(store.compacted_revision()) > self.flushed;
+            let flushes = has_new_permissions || has_removals;
+            return SweepStep { sweeps: false, flushes, pause: Self::INTERVAL };
+        }
+        self.flushed = None;
+        // A few writes a second must not slow the sweep down.
+        let pause = if is_behind || written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE };
+        SweepStep { sweeps: !is_behind, flushes: has_new_permissions, pause }
+    }
+
+    /// Notes that the state of the last step is on its way to the disk.
+    pub fn on_flushed(&mut self, store: &Store<SharedMap>) {
+        self.permissions = store.auth().checked();
+        if !self.is_sweeping {
+            self.flushed = Some(store.compacted_revision());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_of_the_period_is_kept() {
+        let mut compaction = AutoCompaction::keeping_period(Duration::from_secs(10));
+        let mut at =
+            |second: u64, revision| compaction.old_revision(Time::from_millis(second * 1000), revision);
+        assert_eq!([at(0, 5), at(5, 7), at(9, 8)], [None; 3]);
+        assert_eq!([at(10, 9), at(14, 9), at(15, 9), at(40, 9)], [Some(5), Some(5), Some(7), Some(9)]);
+    }
+
+    #[test]
+    fn the_last_revisions_are_kept() {
+        let mut compaction = AutoCompaction::keeping_revisions(100);
+        let mut at = |revision| compaction.old_revision(Time::from_millis(0), revision);
+        assert_eq!([at(100), at(101), at(250)], [None, Some(1), Some(150)]);
+    }
+}

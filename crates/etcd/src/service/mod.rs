@@ -1,0 +1,182 @@
+//! The etcd v3 service without I/O: every decision between a client's request and the replica.
+//!
+//! The server and the simulator are its two hosts. A host owns one [`ServiceState`] for each running member,
+//! and drives two kinds of state machines:
+//!
+//! - A [`Call`] has one request. [`Call::new`] decodes and classifies it. [`Call::step`] authorises and
+//!   executes it, and returns the next [`Step`] for the host.
+//! - A [`WatchStream`] has any number of watchers. [`WatchStream::step`] returns the next [`WatchStep`].
+//!
+//! After each batch of applied commands, the host calls [`ServiceState::on_applied`], and wakes the streams
+//! that [`ServiceState::next_woken`] returns. Sockets, password hashes, timeouts of clients and back-pressure
+//! belong to the host.
+//!
+//! # Authorisation
+//! A member checks a request against its own users and roles, which may be stale. So:
+//!
+//! - A denial is final only after a linearizable read, because another member may have granted the
+//!   permission.
+//! - A command carries the revision of users and roles into the log, which refuses it if they have changed.
+//! - A read is refused in the same way if they have changed when its result is ready.
+//! - After such a refusal nothing was done, and the call begins again.
+//!
+//! Serializable reads and renewals of leases use the member's last known users and roles.
+
+mod audit;
+mod call;
+mod errors;
+mod lease;
+mod login;
+mod long_read;
+mod maintenance;
+mod operation;
+mod permissions;
+mod recipes;
+mod request;
+mod response;
+mod rpc;
+mod txn_work;
+mod users;
+mod watch_sets;
+mod watch_stream;
+
+pub use call::{Call, Step};
+pub use lease::ttl_min;
+pub use login::{Login, Verified};
+pub use maintenance::{AutoCompaction, SweepStep, Sweeper};
+pub use permissions::{Access, PERMISSIONS, Route};
+pub use request::{HostCall, MembersCall};
+pub use response::Response;
+pub use rpc::{Rpc, RpcKind, decode};
+pub use watch_sets::StreamId;
+pub use watch_stream::{WatchStep, WatchStream};
+
+use crate::kv::{Answer, Query};
+use crate::proto::etcdserverpb::ResponseHeader;
+use crate::{Limits, Outcome, Refusal, Revision, Store};
+use bytes::Bytes;
+use synod_protocols::log::Epoch;
+use synod_protocols::{NodeId, Time};
+use synod_replica::model::SharedMap;
+use synod_replica::{ClusterId, LeaseTime};
+use txn_work::TxnWork;
+use watch_sets::WatchSets;
+
+/// Default of [`ServiceConfig::part_entries`].
+pub const PART_ENTRIES: usize = 2_000;
+
+/// Settings of a member's service.
+#[derive(Clone, Debug)]
+pub struct ServiceConfig {
+    /// The cluster, for the headers of responses.
+    pub cluster: ClusterId,
+    /// This member, for the headers of responses.
+    pub member: NodeId,
+    /// Limits of a request.
+    pub limits: Limits,
+    /// Maximum memory of one deletion in bytes, see [`limited_entry`](crate::limited_entry).
+    pub deletion_bytes_max: u64,
+    /// Maximum number of leases. Further grants are refused.
+    pub leases_max: usize,
+    /// Maximum memory of users and roles, in bytes. Changes that need more are refused.
+    pub auth_bytes_max: u64,
+    /// Minimum time to live of a lease in seconds, see [`ttl_min`]. Shorter ones are raised to it.
+    pub ttl_min: i64,
+    /// Size in bytes above which a response is sent in fragments, to a watcher that accepts them.
+    pub fragment_bytes_max: usize,
+    /// Number of entries that a long read, or a watcher that reads the history, visits in one step.
+    pub part_entries: usize,
+}
+
+/// The state that all calls and streams of a member share. A crash loses it.
+#[derive(Debug)]
+pub struct ServiceState {
+    config: ServiceConfig,
+    txn_work: TxnWork,
+    /// Estimated memory that the proposed changes of users and roles add, in bytes.
+    auth_bytes_proposed: u64,
+    watches: WatchSets,
+}
+
+/// A member, as a call or a stream sees it during one step.
+pub struct Context<'a> {
+    /// The member's service.
+    pub state: &'a mut ServiceState,
+    /// The applied state. The service changes only its recording of events.
+    pub store: &'a mut Store<SharedMap>,
+    /// The member's clock.
+    pub now: Time,
+    /// Current epoch of the log, for the headers of responses.
+    pub epoch: Epoch,
+    /// True if commands that need disk space must be refused. Matters only if [`Call::may_write`].
+    pub is_out_of_space: bool,
+    /// Source of the ids of leases, which clients must not be able to predict.
+    pub random: &'a mut dyn FnMut() -> Result<u64, Refusal>,
+}
+
+/// A request of the service to its replica.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Request {
+    /// Proposes a log entry. Answered by [`Reply::Applied`].
+    Propose(Bytes),
+    /// Reads the store. Answered by [`Reply::Answered`].
+    Query(Query, Freshness),
+    /// Waits like a read, but reads nothing. Answered by [`Reply::Reached`].
+    Barrier(Freshness),
+    /// Returns the time of a lease. Answered by [`Reply::Lease`].
+    Lease {
+        /// Id of the lease.
+        id: i64,
+        /// True to renew the lease.
+        renews: bool,
+    },
+}
+
+/// Consistency of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// The read sees every write that was acknowledged before it began.
+    Linearizable,
+    /// The read sees this member's state, which may be stale. etcd calls it serializable.
+    Local,
+}
+
+/// Reply of the replica to a [`Request`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// Outcome of a proposed entry.
+    Applied(Outcome),
+    /// Answer to a query.
+    Answered(Result<Answer, Refusal>),
+    /// The barrier was passed.
+    Reached,
+    /// Time of a lease, or `None` if there is no such lease.
+    Lease(Option<LeaseTime>),
+    /// The request failed. After [`Refusal::TIMEOUT`] and [`Refusal::STOPPED`], it may still take effect.
+    Failed(Refusal),
+}
+
+impl ServiceState {
+    /// Creates the service of a member that starts.
+    pub fn new(config: ServiceConfig) -> ServiceState {
+        let (txn_work, watches) = (TxnWork::default(), WatchSets::default());
+        ServiceState { config, txn_work, auth_bytes_proposed: 0, watches }
+    }
+
+    /// Returns the header of a response at this revision.
+    pub fn header(&self, epoch: Epoch, Revision(revision): Revision) -> ResponseHeader {
+        let ServiceConfig { cluster, member, .. } = self.config;
+        ResponseHeader { cluster_id: cluster.0, member_id: member.0, revision, raft_term: epoch.0 }
+    }
+}
+
+impl Context<'_> {
+    /// Returns the header of a response at the current revision.
+    fn header(&self) -> ResponseHeader {
+        self.header_at(self.store.revision().0)
+    }
+
+    fn header_at(&self, revision: i64) -> ResponseHeader {
+        self.state.header(self.epoch, Revision(revision))
+    }
+}

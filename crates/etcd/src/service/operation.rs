@@ -1,0 +1,351 @@
+//! One operation on behalf of a user: authorisation, execution, and the second check of permissions.
+
+use super::errors::StoreError;
+use super::long_read::Reader;
+use super::request::{Body, HostCall};
+use super::{Access, Context, Freshness, Login, Reply, Request, Response, ServiceState, Step, lease, users};
+use crate::kv::{Answer, Query};
+use crate::proto::etcdserverpb::{RequestOp, ResponseHeader, TxnRequest, request_op};
+use crate::{
+    Code, Command, Error, Refusal, Revision, Store, TXN_COST_MAX, change_entry, checked_entry,
+    checked_lease_entry, limited_entry, validate,
+};
+use bytes::Bytes;
+use std::mem;
+use synod_protocols::log::Epoch;
+use synod_replica::LeaseTime;
+use synod_replica::model::SharedMap;
+
+#[derive(Debug)]
+pub(super) struct Operation {
+    body: Body,
+    phase: Phase,
+    /// Users and roles by which it was permitted, see [`Auth::checked`](crate::auth::Auth::checked).
+    checked: Option<u64>,
+    /// True if a recipe has made it, not a client.
+    is_nested: bool,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The next step checks the permissions.
+    Unauthorized {
+        has_caught_up: bool,
+    },
+    /// Waits for the newest users and roles.
+    CatchingUp,
+    /// Waits for the hash of a password.
+    Hashing,
+    Hashed(String),
+    /// Waits for the log. A change of users and roles reserves memory meanwhile, in bytes.
+    Proposed {
+        reserved: u64,
+    },
+    /// Waits for the answer to a query, a barrier, or the time of a lease.
+    Asked,
+    /// Waits for a renewal. As in etcd, the header's revision is older than any later end of the lease.
+    Renewing(ResponseHeader),
+    /// The next step reads the keys of a lease that has this time left.
+    Timed(LeaseTime),
+    ListingKeys(LeaseTime),
+    /// The barrier of a long read was passed.
+    Reached,
+    Reading(Option<Box<Reader>>),
+}
+
+const BEGINNING: Phase = Phase::Unauthorized { has_caught_up: false };
+
+impl Operation {
+    pub(super) fn new(body: Body, is_nested: bool) -> Operation {
+        Operation { body, phase: BEGINNING, checked: None, is_nested }
+    }
+
+    pub(super) fn body(&self) -> &Body {
+        &self.body
+    }
+
+    /// True if it begins again after [`Refusal::AUTH_CHANGED`]. A client whose request arrived before
+    /// authentication was enabled gets that refusal, and logs in.
+    pub(super) fn restarts(&self) -> bool {
+        self.is_nested || self.checked.is_some()
+    }
+
+    pub(super) fn step(&mut self, cx: &mut Context<'_>, access: Access, login: &Login) -> Step {
+        let step = match mem::replace(&mut self.phase, BEGINNING) {
+            Phase::Unauthorized { has_caught_up } => self.authorize(cx, access, login, has_caught_up),
+            Phase::Hashed(hash) => self.change_users(cx, hash),
+            Phase::Timed(time) => {
+                let Body::TimeToLive(asked) = &self.body else {
+                    unreachable!("only it reads keys of a lease")
+                };
+                let query = Request::Query(Query::LeaseKeys(asked.id), Freshness::Linearizable);
+                Ok(self.send(query, Phase::ListingKeys(time)))
+            }
+            phase @ (Phase::Reached | Phase::Reading(_)) => return self.read(cx, phase),
+            phase => unreachable!("an operation makes no step while it waits: {phase:?}"),
+        };
+        step.unwrap_or_else(|refusal| Step::Done(Err(refusal)))
+    }
+
+    pub(super) fn on_hashed(&mut self, hash: String) {
+        assert!(matches!(self.phase, Phase::Hashing), "a hash follows a password");
+        self.phase = Phase::Hashed(hash);
+    }
+
+    /// Returns the result, unless the operation needs another step.
+    pub(super) fn on_reply(
+        &mut self,
+        state: &mut ServiceState,
+        store: &Store<SharedMap>,
+        epoch: Epoch,
+        login: &Login,
+        reply: Reply,
+    ) -> Option<Result<Response, Refusal>> {
+        let phase = mem::replace(&mut self.phase, BEGINNING);
+        if let Phase::Proposed { reserved } = phase {
+            state.auth_bytes_proposed -= reserved;
+        }
+        let header = state.header(epoch, store.revision());
+        let complete = |of: &mut ResponseHeader| *of = state.header(epoch, Revision(of.revision));
+        let result = match (phase, reply, &self.body) {
+            (Phase::CatchingUp, Reply::Failed(refusal), body) => Err(not_caught_up(body, refusal)),
+            (_, Reply::Failed(refusal), _) => Err(refusal),
+            (Phase::CatchingUp, Reply::Reached, _) => {
+                return self.enter(Phase::Unauthorized { has_caught_up: true });
+            }
+            (Phase::Proposed { .. }, Reply::Applied(outcome), _) => outcome.map(|mut response| {
+                complete(response.header_mut());
+                Response::Command(response)
+            }),
+            (Phase::Asked, Reply::Answered(answer), _) => {
+                self.recheck(store).and(answer).map(|answer| response_to(answer, complete))
+            }
+            (Phase::Asked, Reply::Reached, Body::LongRead(_)) => return self.enter(Phase::Reached),
+            (Phase::Asked, Reply::Reached, Body::Users(query)) => {
+                self.recheck(store).and_then(|()| users::look_up(query, store.auth(), header))
+            }
+            (Phase::Renewing(header), Reply::Lease(time), Body::Renew(id)) => {
+                Ok(lease::renewed(header, *id, time))
+            }
+            (Phase::Asked, Reply::Lease(time), Body::TimeToLive(asked)) => match time {
+                Some(time) if asked.keys => return self.enter(Phase::Timed(time)),
+                time => Ok(lease::time_to_live(header, asked.id, time, Vec::new())),
+            },
+            (Phase::ListingKeys(time), Reply::Answered(answer), Body::TimeToLive(asked)) => answer
+                .and_then(|answer| readable_keys(answer, store, login))
+                .map(|keys| lease::time_to_live(header, asked.id, Some(time), keys)),
+            (phase, reply, _) => unreachable!("a request is answered in kind: {reply:?} in {phase:?}"),
+        };
+        self.unless_restarted(result)
+    }
+
+    fn enter(&mut self, phase: Phase) -> Option<Result<Response, Refusal>> {
+        self.phase = phase;
+        None
+    }
+
+    fn send(&mut self, request: Request, phase: Phase) -> Step {
+        self.phase = phase;
+        Step::Request(request)
+    }
+
+    /// Refuses a read if users or roles have changed since it was permitted: this member may have lagged
+    /// behind then. The log does the same for commands.
+    fn recheck(&self, store: &Store<SharedMap>) -> Result<(), Refusal> {
+        if store.auth().still_permits(self.checked) { Ok(()) } else { Err(Refusal::AUTH_CHANGED) }
+    }
+
+    fn unless_restarted(&self, result: Result<Response, Refusal>) -> Option<Result<Response, Refusal>> {
+        let restarts = self.restarts() && result.as_ref().err() == Some(&Refusal::AUTH_CHANGED);
+        (!restarts).then_some(result)
+    }
+
+    fn authorize(
+        &mut self,
+        cx: &mut Context<'_>,
+        access: Access,
+        login: &Login,
+        has_caught_up: bool,
+    ) -> Result<Step, Refusal> {
+        match self.body.authorize(access, login, cx.store, &cx.state.config.limits) {
+            Ok(()) if has_caught_up || self.body.is_checked_later() => {
+                self.checked = cx.store.auth().checked();
+                self.execute(cx, login)
+            }
+            Err(refusal) if has_caught_up || !refusal.is_denial() || self.body.is_local_read() => {
+                Err(refusal)
+            }
+            // Another member may have changed the permissions meanwhile.
+            _ => Ok(self.send(Request::Barrier(Freshness::Linearizable), Phase::CatchingUp)),
+        }
+    }
+
+    /// Begins the operation, which is valid and permitted.
+    fn execute(&mut self, cx: &mut Context<'_>, login: &Login) -> Result<Step, Refusal> {
+        let (request, phase) = match &self.body {
+            Body::Command(command, message) => {
+                admit(cx, command)?;
+                let encoded = message.as_ref().map(|message| Command::wrap(command.kind(), message));
+                let entry = self.entry(cx, login, command, encoded.unwrap_or_else(|| command.encode()))?;
+                if !self.restarts() {
+                    // The command shares the memory of a whole network buffer.
+                    self.body = Body::Proposed;
+                }
+                (Request::Propose(entry), Phase::Proposed { reserved: 0 })
+            }
+            Body::Grant(request) => {
+                let command = lease::grant(cx, *request)?;
+                validate(&command, &cx.state.config.limits)?;
+                admit(cx, &command)?;
+                let entry = self.entry(cx, login, &command, command.encode())?;
+                (Request::Propose(entry), Phase::Proposed { reserved: 0 })
+            }
+            Body::Query(query, freshness) => {
+                // A candidate reads its whole queue, and must not be refused for the length of it.
+                if let (Query::Txn(txn), false) = (query, self.is_nested) {
+                    admit_cost(cx, txn)?;
+                }
+                (Request::Query(query.clone(), *freshness), Phase::Asked)
+            }
+            Body::LongRead(read) => (Request::Barrier(read.freshness()), Phase::Asked),
+            Body::Users(_) => (Request::Barrier(Freshness::Linearizable), Phase::Asked),
+            Body::Renew(id) => (Request::Lease { id: *id, renews: true }, Phase::Renewing(cx.header())),
+            Body::TimeToLive(asked) => (Request::Lease { id: asked.id, renews: false }, Phase::Asked),
+            Body::ChangeUsers(change) => {
+                let Some(password) = users::password(change)?.map(str::to_owned) else {
+                    return self.change_users(cx, String::new());
+                };
+                self.phase = Phase::Hashing;
+                return Ok(Step::Hash(password));
+            }
+            Body::Host(call) => return Ok(Step::Serve((**call).clone())),
+            Body::Malformed(_) | Body::Proposed => unreachable!("it is never permitted"),
+        };
+        Ok(self.send(request, phase))
+    }
+
+    /// Adds to a command that it is permitted now, and this member's limit for deletions.
+    fn entry(
+        &self,
+        cx: &Context<'_>,
+        login: &Login,
+        command: &Command,
+        encoded: Bytes,
+    ) -> Result<Bytes, Refusal> {
+        let encoded = limited_entry(command, encoded, cx.state.config.deletion_bytes_max);
+        Ok(match self.checked {
+            None => encoded,
+            Some(revision) if command.guarded_leases().is_empty() => checked_entry(revision, &encoded),
+            Some(revision) => checked_lease_entry(revision, login.user(cx.store.auth())?, &encoded),
+        })
+    }
+
+    /// Proposes a change of users or roles. The log refuses it if they have changed since it was permitted.
+    fn change_users(&mut self, cx: &mut Context<'_>, hash: String) -> Result<Step, Refusal> {
+        let Body::ChangeUsers(change) = &self.body else { unreachable!("only such a change has a password") };
+        let change = users::with_hash(change, hash);
+        let ServiceState { config, auth_bytes_proposed, .. } = cx.state;
+        let reserved = cx.store.auth().check_room(&change, *auth_bytes_proposed, config.auth_bytes_max)?;
+        *auth_bytes_proposed += reserved;
+        let entry = change_entry(change);
+        let entry = self.checked.map_or(entry.clone(), |revision| checked_entry(revision, &entry));
+        Ok(self.send(Request::Propose(entry), Phase::Proposed { reserved }))
+    }
+
+    /// Reads the next part of a long read.
+    fn read(&mut self, cx: &Context<'_>, phase: Phase) -> Step {
+        let Body::LongRead(read) = &self.body else { unreachable!("only a long read has parts") };
+        let (part, reader): (Result<_, StoreError>, _) = match phase {
+            Phase::Reading(mut reader) => (read.read_part(cx, &mut reader), reader),
+            _ => (read.read_if_short(cx), None),
+        };
+        let result = match part {
+            Ok(Some(response)) => self.recheck(cx.store).map(|()| response),
+            Ok(None) => {
+                self.phase = Phase::Reading(reader);
+                return Step::ReadPart;
+            }
+            Err(Error::Refused(refusal)) => Err(refusal),
+            Err(error) => return Step::Fatal(error),
+        };
+        self.unless_restarted(result).map_or(Step::Yield, Step::Done)
+    }
+}
+
+/// Checks that the member has the disk space and the time for a command.
+fn admit(cx: &mut Context<'_>, command: &Command) -> Result<(), Refusal> {
+    // As in etcd, everything that ends leases or deletes keys is accepted without free space.
+    let grows = match command {
+        Command::Put(_) | Command::LeaseGrant(_) => true,
+        Command::Txn(txn) => may_put(txn),
+        _ => false,
+    };
+    match command {
+        _ if grows && cx.is_out_of_space => Err(Refusal::NO_SPACE),
+        Command::Txn(txn) => admit_cost(cx, txn),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the cost of a transaction before it is executed, here or on every member.
+fn admit_cost(cx: &mut Context<'_>, txn: &TxnRequest) -> Result<(), Refusal> {
+    let cost_max = cx.state.txn_work.cost_max(cx.now);
+    let (cost, result) = match cx.store.cost(txn, cost_max) {
+        Ok(cost) => (cost, Ok(())),
+        Err(Error::Refused(_)) if cost_max < TXN_COST_MAX => return Err(Refusal::BUSY),
+        // Counting was work too.
+        Err(Error::Refused(refusal)) => (TXN_COST_MAX, Err(refusal)),
+        // If the state cannot be read, the member stops when it applies its next command.
+        Err(_) => return Ok(()),
+    };
+    cx.state.txn_work.add(cx.now, cost);
+    result
+}
+
+fn may_put(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|RequestOp { request }| match request {
+        Some(request_op::Request::RequestPut(_)) => true,
+        Some(request_op::Request::RequestTxn(nested)) => may_put(nested),
+        _ => false,
+    })
+}
+
+/// Returns the refusal of an operation whose member could not catch up.
+fn not_caught_up(body: &Body, refusal: Refusal) -> Refusal {
+    match body {
+        // Nothing was proposed, but clients take a timeout for an unknown outcome.
+        Body::Host(call) if matches!(**call, HostCall::Members(_)) && refusal == Refusal::TIMEOUT => {
+            Refusal::new(
+                Code::Unavailable,
+                "this member is behind, so nothing was changed: use another member",
+            )
+        }
+        _ => refusal,
+    }
+}
+
+fn response_to(answer: Answer, complete: impl Fn(&mut ResponseHeader)) -> Response {
+    match answer {
+        Answer::Range(mut response) => {
+            complete(response.header.get_or_insert_default());
+            Response::Range(response)
+        }
+        Answer::Txn(mut response) => {
+            complete(response.header.get_or_insert_default());
+            Response::ReadTxn(response)
+        }
+        Answer::Leases(mut response) => {
+            complete(response.header.get_or_insert_default());
+            Response::Leases(response)
+        }
+        Answer::LeaseKeys(_) => unreachable!("no client's query is about the keys of a lease"),
+    }
+}
+
+/// Returns the keys of a lease if the user may read them. As in etcd, only they need more than a login.
+fn readable_keys(answer: Answer, store: &Store<SharedMap>, login: &Login) -> Result<Vec<Bytes>, Refusal> {
+    let Answer::LeaseKeys(keys) = answer else { unreachable!("a query is answered in kind: {answer:?}") };
+    let user = login.user(store.auth())?;
+    keys.iter().try_for_each(|key| store.auth().check_read(user, key, &[]))?;
+    Ok(keys)
+}

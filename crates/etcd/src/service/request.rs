@@ -1,0 +1,231 @@
+//! Decoded requests: their classes, their validation, and the permissions that they need.
+
+use super::errors::unreadable;
+use super::long_read::LongRead;
+use super::recipes::Recipe;
+use super::{Access, Freshness, Login};
+use crate::auth::Auth;
+use crate::kv::Query;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::auth_change::Change;
+use crate::proto::etcdserverpb::{
+    AlarmRequest, AuthRoleGetRequest, AuthUserGetRequest, AuthenticateRequest, HashKvRequest,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MoveLeaderRequest, RangeRequest, TxnRequest, request_op,
+};
+use crate::validate::validate_read_txn;
+use crate::{Command, CommandKind, Limits, Refusal, Revision, Store, validate, validate_range};
+use bytes::Bytes;
+use synod_replica::model::SharedMap;
+
+/// A call that the host executes once it is permitted, because it needs files, links or secrets.
+#[derive(Clone, Debug, PartialEq)]
+pub enum HostCall {
+    /// A call about the members.
+    Members(MembersCall),
+    /// Status of this member.
+    Status,
+    /// Lists, raises or disarms alarms.
+    Alarm(AlarmRequest),
+    /// Merges the files of the state.
+    Defragment,
+    /// Sends a backup.
+    Snapshot,
+    /// Creates a token.
+    Authenticate(AuthenticateRequest),
+}
+
+/// A call about the members of the cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub enum MembersCall {
+    /// Lists the members.
+    List,
+    /// Adds a member.
+    Add(MemberAddRequest),
+    /// Removes a member.
+    Remove(MemberRemoveRequest),
+    /// Promotes a learner.
+    Promote(MemberPromoteRequest),
+    /// Changes a member's peer address.
+    Update(MemberUpdateRequest),
+    /// Transfers the leadership.
+    MoveLeader(MoveLeaderRequest),
+}
+
+/// The first operation of a call, and the recipe that continues it.
+pub(super) struct Decoded {
+    pub(super) body: Option<Body>,
+    pub(super) recipe: Option<Box<Recipe>>,
+}
+
+/// Content of one operation.
+#[derive(Debug)]
+pub(super) enum Body {
+    /// A command for the log, with the client's own encoding of it.
+    Command(Command, Option<Bytes>),
+    /// A grant, whose id and time to live may still have to be chosen.
+    Grant(LeaseGrantRequest),
+    /// A read that the replica executes at once.
+    Query(Query, Freshness),
+    LongRead(LongRead),
+    Renew(i64),
+    TimeToLive(LeaseTimeToLiveRequest),
+    Users(UsersQuery),
+    ChangeUsers(Box<Change>),
+    Host(Box<HostCall>),
+    /// A request that is refused, after the permission of its method was checked.
+    Malformed(Refusal),
+    /// A command that was proposed and is never repeated. Its memory was released.
+    Proposed,
+}
+
+/// A read of users and roles.
+#[derive(Debug)]
+pub(super) enum UsersQuery {
+    Status,
+    Users,
+    Roles,
+    User(AuthUserGetRequest),
+    Role(AuthRoleGetRequest),
+}
+
+impl From<Body> for Decoded {
+    fn from(body: Body) -> Decoded {
+        Decoded { body: Some(body), recipe: None }
+    }
+}
+
+impl Body {
+    /// Classifies a range. A store with few keys may still have millions of deleted ones, so only a single
+    /// key is read at once.
+    pub(super) fn range(range: RangeRequest) -> Body {
+        let freshness = freshness(range.serializable);
+        match range.range_end.is_empty() {
+            true => Body::Query(Query::Range(range), freshness),
+            false => Body::LongRead(LongRead::Range(range)),
+        }
+    }
+
+    pub(super) fn hash(HashKvRequest { revision }: HashKvRequest) -> Body {
+        Body::LongRead(LongRead::Hash(Revision(revision)))
+    }
+
+    /// Decodes a command. A transaction without writes is a read, and needs no log entry.
+    pub(super) fn of_command(kind: CommandKind, message: Bytes) -> Result<Body, Refusal> {
+        let command = Command::decode_request(kind, message.clone())?;
+        let is_read_only = command.is_read_only();
+        Ok(match command {
+            Command::Txn(txn) if is_read_only => {
+                let freshness = freshness(is_serializable(&txn));
+                Body::Query(Query::Txn(txn), freshness)
+            }
+            command => Body::Command(command, Some(message)),
+        })
+    }
+
+    /// True if this member responds from its own state, without a quorum.
+    pub(super) fn is_local_read(&self) -> bool {
+        match self {
+            Body::Query(_, freshness) => *freshness == Freshness::Local,
+            Body::LongRead(LongRead::Range(range)) => range.serializable,
+            Body::Host(call) => **call == HostCall::Status || self.lists_alarms(),
+            _ => false,
+        }
+    }
+
+    pub(super) fn lists_alarms(&self) -> bool {
+        let Body::Host(call) = self else { return false };
+        matches!(&**call, HostCall::Alarm(alarm) if alarm.action == AlarmAction::Get as i32)
+    }
+
+    /// True if permissions are checked again after this member has caught up: by the log, or before the
+    /// response to a read. Otherwise the member catches up first.
+    pub(super) fn is_checked_later(&self) -> bool {
+        match self {
+            // The log accepts a compaction without a user, because members compact by themselves.
+            Body::Command(Command::Compact(_), _) => false,
+            Body::Host(call) => match &**call {
+                HostCall::Snapshot => false,
+                // A transfer of the leadership must also work if the leader is too slow to catch up.
+                HostCall::Members(call) => matches!(call, MembersCall::List | MembersCall::MoveLeader(_)),
+                _ => true,
+            },
+            _ => true,
+        }
+    }
+
+    /// Checks that the request is valid, and that its user may make it according to this member's state.
+    pub(super) fn authorize(
+        &self,
+        access: Access,
+        login: &Login,
+        store: &Store<SharedMap>,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        let auth = store.auth();
+        // As in etcd, only calls that would need more than a login refuse a token from before `auth disable`.
+        let needs_only_login = access == Access::User || matches!(self, Body::Renew(_) | Body::TimeToLive(_));
+        if access == Access::Open || needs_only_login && !auth.is_enabled() {
+            return self.validate(limits);
+        }
+        let user = login.user(auth)?;
+        access.check(auth, user)?;
+        if access == Access::AdminOrOwn && !self.is_own(auth, user) {
+            auth.check_admin(user)?;
+        }
+        self.validate(limits)?;
+        if access == Access::Keys && auth.is_enabled() { self.check_keys(store, user) } else { Ok(()) }
+    }
+
+    fn validate(&self, limits: &Limits) -> Result<(), Refusal> {
+        match self {
+            Body::Command(command, _) => validate(command, limits),
+            Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range)) => {
+                validate_range(range, limits)
+            }
+            Body::Query(Query::Txn(txn), _) => validate_read_txn(txn, limits),
+            Body::Malformed(refusal) => Err(refusal.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_keys(&self, store: &Store<SharedMap>, user: Option<&str>) -> Result<(), Refusal> {
+        let auth = store.auth();
+        match self {
+            Body::Command(command, _) => auth.check_command(user, command),
+            Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range)) => {
+                auth.check_read(user, &range.key, &range.range_end)
+            }
+            Body::Query(Query::Txn(txn), _) => auth.check_txn(user, txn),
+            Body::Query(Query::Leases, _) => store.check_keys_of_all_leases(user).map_err(unreadable),
+            Body::Renew(lease) => store.check_lease_keys(user, *lease).map_err(unreadable),
+            // A new lease has no keys. The keys of a time to live are checked when they have been read.
+            Body::Grant(_) | Body::TimeToLive(_) => Ok(()),
+            _ => auth.check_admin(user),
+        }
+    }
+
+    /// True if the request reads only its own user, one of that user's roles, or the alarms.
+    fn is_own(&self, auth: &Auth, user: Option<&str>) -> bool {
+        match self {
+            Body::Users(UsersQuery::User(asked)) => user == Some(&asked.name),
+            Body::Users(UsersQuery::Role(asked)) => {
+                user.and_then(|user| auth.user(user)).is_some_and(|user| user.roles.contains(&asked.role))
+            }
+            _ => self.lists_alarms(),
+        }
+    }
+}
+
+fn freshness(is_serializable: bool) -> Freshness {
+    if is_serializable { Freshness::Local } else { Freshness::Linearizable }
+}
+
+/// True if all reads of a read-only transaction are serializable, which means that they may be stale.
+fn is_serializable(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+        Some(request_op::Request::RequestRange(range)) => range.serializable,
+        Some(request_op::Request::RequestTxn(nested)) => is_serializable(nested),
+        _ => false,
+    })
+}

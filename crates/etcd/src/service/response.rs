@@ -1,0 +1,61 @@
+//! Responses of the service.
+
+use crate::proto::etcdserverpb::{
+    AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
+    HashKvResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse,
+    TxnResponse,
+};
+use crate::proto::v3electionpb::{CampaignResponse, LeaderResponse, ProclaimResponse, ResignResponse};
+use crate::proto::v3lockpb::{LockResponse, UnlockResponse};
+use bytes::BytesMut;
+use prost::Message;
+
+macro_rules! responses {
+    ($($variant:ident($message:ident),)*) => {
+        /// A message for the client, with a complete header.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum Response {
+            /// Response to a command, or to a change of users and roles.
+            Command(crate::Response),
+            $(#[doc = concat!("A `", stringify!($message), "`.")] $variant($message),)*
+        }
+
+        impl Response {
+            /// Length of the encoded message in bytes.
+            pub fn message_len(&self) -> usize {
+                match self {
+                    Response::Command(response) => response.message_len(),
+                    $(Response::$variant(message) => message.encoded_len(),)*
+                }
+            }
+
+            /// Appends the encoded message.
+            pub fn encode_message(&self, out: &mut BytesMut) {
+                match self {
+                    Response::Command(response) => response.encode_message(out),
+                    $(Response::$variant(message) => message.encode_raw(out),)*
+                }
+            }
+        }
+    };
+}
+
+responses! {
+    Range(RangeResponse),
+    ReadTxn(TxnResponse),
+    Hash(HashKvResponse),
+    Leases(LeaseLeasesResponse),
+    KeepAlive(LeaseKeepAliveResponse),
+    TimeToLive(LeaseTimeToLiveResponse),
+    Lock(LockResponse),
+    Unlock(UnlockResponse),
+    Campaign(CampaignResponse),
+    Proclaim(ProclaimResponse),
+    Resign(ResignResponse),
+    Leader(LeaderResponse),
+    AuthStatus(AuthStatusResponse),
+    User(AuthUserGetResponse),
+    Users(AuthUserListResponse),
+    Role(AuthRoleGetResponse),
+    Roles(AuthRoleListResponse),
+}

@@ -1,0 +1,198 @@
+//! The gRPC methods of the API, each with its decoder.
+
+use super::recipes;
+use super::request::{Body, Decoded, HostCall, MembersCall, UsersQuery};
+use super::{Freshness, Route};
+use crate::kv::Query;
+use crate::proto::etcdserverpb::LeaseKeepAliveRequest;
+use crate::proto::etcdserverpb::auth_change::Change;
+use crate::{Code, CommandKind, Refusal};
+use bytes::Bytes;
+use prost::Message;
+
+/// Decodes and classifies the request of one method.
+type Decoder = fn(Bytes) -> Result<Decoded, Refusal>;
+
+/// A supported gRPC method.
+#[derive(Clone, Copy, Debug)]
+pub struct Rpc {
+    /// The method's entry in the table of permissions.
+    pub route: Route,
+    /// The method's pattern of messages.
+    pub kind: RpcKind,
+    pub(super) decoder: Decoder,
+}
+
+/// Pattern of messages of a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RpcKind {
+    /// One [`Call`](super::Call) that ends within the request timeout, or a long read.
+    Unary,
+    /// One [`Call`](super::Call) with several requests to the replica. It may wait for any time, and may have
+    /// several responses.
+    Waiting,
+    /// One [`Call`](super::Call) for each message. The responses have the order of the requests.
+    Pipelined,
+    /// A [`WatchStream`](super::WatchStream).
+    Watch,
+}
+
+impl Rpc {
+    /// Returns the method with this gRPC path.
+    ///
+    /// # Errors
+    /// The method is not supported. That includes any method without an entry in the table of permissions.
+    pub fn of(path: &str) -> Result<Rpc, Refusal> {
+        let found = || {
+            let route = Route::find(path)?;
+            let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+            let (kind, decoder) = match service {
+                "etcdserverpb.KV" => (RpcKind::Unary, key_value(method)?),
+                "etcdserverpb.Lease" => lease(method)?,
+                "etcdserverpb.Watch" => (RpcKind::Watch, not_a_call as Decoder),
+                "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" => (RpcKind::Unary, cluster(method)?),
+                "etcdserverpb.Auth" => (RpcKind::Unary, users(method)?),
+                "v3lockpb.Lock" | "v3electionpb.Election" => (RpcKind::Waiting, recipe(method)?),
+                _ => return None,
+            };
+            Some(Rpc { route, kind, decoder })
+        };
+        found().ok_or_else(|| {
+            let path: String = path.chars().take(200).collect();
+            Refusal::new(Code::Unimplemented, format!("{path} is not supported by this version of Synod"))
+        })
+    }
+}
+
+/// Decodes a client's message.
+///
+/// # Errors
+/// The message is malformed.
+pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Refusal> {
+    M::decode(message)
+        .map_err(|error| Refusal::new(Code::InvalidArgument, format!("the request is malformed: {error}")))
+}
+
+fn key_value(method: &str) -> Option<Decoder> {
+    Some(match method {
+        "Range" => |message| Ok(Body::range(decode(message)?).into()),
+        "Put" => |message| command(CommandKind::Put, message),
+        "DeleteRange" => |message| command(CommandKind::DeleteRange, message),
+        "Txn" => |message| command(CommandKind::Txn, message),
+        "Compact" => |message| command(CommandKind::Compact, message),
+        _ => return None,
+    })
+}
+
+fn lease(method: &str) -> Option<(RpcKind, Decoder)> {
+    Some(match method {
+        "LeaseGrant" => (RpcKind::Unary, |message| Ok(Body::Grant(decode(message)?).into())),
+        "LeaseRevoke" => (RpcKind::Unary, |message| command(CommandKind::LeaseRevoke, message)),
+        "LeaseLeases" => (RpcKind::Unary, |_| Ok(Body::Query(Query::Leases, Freshness::Linearizable).into())),
+        "LeaseTimeToLive" => (RpcKind::Waiting, |message| Ok(Body::TimeToLive(decode(message)?).into())),
+        "LeaseKeepAlive" => (RpcKind::Pipelined, |message| {
+            Ok(Body::Renew(decode::<LeaseKeepAliveRequest>(message)?.id).into())
+        }),
+        _ => return None,
+    })
+}
+
+fn cluster(method: &str) -> Option<Decoder> {
+    Some(match method {
+        "MemberList" => |_| members(MembersCall::List),
+        "MemberAdd" => |message| members(MembersCall::Add(decode(message)?)),
+        "MemberRemove" => |message| members(MembersCall::Remove(decode(message)?)),
+        "MemberPromote" => |message| members(MembersCall::Promote(decode(message)?)),
+        "MemberUpdate" => |message| members(MembersCall::Update(decode(message)?)),
+        "MoveLeader" => |message| members(MembersCall::MoveLeader(decode(message)?)),
+        "Status" => |_| host(HostCall::Status),
+        "Alarm" => |message| host(HostCall::Alarm(decode(message)?)),
+        "Defragment" => |_| host(HostCall::Defragment),
+        "Snapshot" => |_| host(HostCall::Snapshot),
+        // The messages of Hash have the same fields as those of HashKV, and one less.
+        "Hash" | "HashKV" => |message| Ok(Body::hash(decode(message)?).into()),
+        _ => return None,
+    })
+}
+
+fn users(method: &str) -> Option<Decoder> {
+    Some(match method {
+        "Authenticate" => |message| host(HostCall::Authenticate(decode(message)?)),
+        "AuthStatus" => |_| look_up(UsersQuery::Status),
+        "UserList" => |_| look_up(UsersQuery::Users),
+        "RoleList" => |_| look_up(UsersQuery::Roles),
+        "UserGet" => |message| look_up(UsersQuery::User(decode(message)?)),
+        "RoleGet" => |message| look_up(UsersQuery::Role(decode(message)?)),
+        "AuthEnable" => |message| change(Change::Enable(decode(message)?)),
+        "AuthDisable" => |message| change(Change::Disable(decode(message)?)),
+        "UserAdd" => |message| change(Change::UserAdd(decode(message)?)),
+        "UserDelete" => |message| change(Change::UserDelete(decode(message)?)),
+        "UserChangePassword" => |message| change(Change::UserChangePassword(decode(message)?)),
+        "UserGrantRole" => |message| change(Change::UserGrantRole(decode(message)?)),
+        "UserRevokeRole" => |message| change(Change::UserRevokeRole(decode(message)?)),
+        "RoleAdd" => |message| change(Change::RoleAdd(decode(message)?)),
+        "RoleDelete" => |message| change(Change::RoleDelete(decode(message)?)),
+        "RoleGrantPermission" => |message| change(Change::RoleGrantPermission(decode(message)?)),
+        "RoleRevokePermission" => |message| change(Change::RoleRevokePermission(decode(message)?)),
+        _ => return None,
+    })
+}
+
+fn recipe(method: &str) -> Option<Decoder> {
+    Some(match method {
+        "Lock" => |message| Ok(recipes::lock(decode(message)?)),
+        "Unlock" => |message| Ok(recipes::unlock(decode(message)?)),
+        "Campaign" => |message| Ok(recipes::campaign(decode(message)?)),
+        "Proclaim" => |message| recipes::proclaim(decode(message)?),
+        "Resign" => |message| recipes::resign(decode(message)?),
+        "Leader" => |message| Ok(recipes::leader(&decode(message)?)),
+        "Observe" => |message| Ok(recipes::observe(&decode(message)?)),
+        _ => return None,
+    })
+}
+
+fn command(kind: CommandKind, message: Bytes) -> Result<Decoded, Refusal> {
+    Body::of_command(kind, message).map(Decoded::from)
+}
+
+fn host(call: HostCall) -> Result<Decoded, Refusal> {
+    Ok(Body::Host(Box::new(call)).into())
+}
+
+fn members(call: MembersCall) -> Result<Decoded, Refusal> {
+    host(HostCall::Members(call))
+}
+
+fn look_up(query: UsersQuery) -> Result<Decoded, Refusal> {
+    Ok(Body::Users(query).into())
+}
+
+fn change(change: Change) -> Result<Decoded, Refusal> {
+    Ok(Body::ChangeUsers(Box::new(change)).into())
+}
+
+fn not_a_call(_: Bytes) -> Result<Decoded, Refusal> {
+    Err(Refusal::new(Code::Internal, "a watch is a stream: open a `WatchStream`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::PERMISSIONS;
+
+    #[test]
+    fn every_call_with_a_permission_has_a_method() {
+        for (path, _) in PERMISSIONS.iter().filter(|(name, _)| name.starts_with('/')) {
+            assert!(Rpc::of(path).is_ok(), "{path}");
+        }
+    }
+
+    #[test]
+    fn unsupported_methods_are_named() {
+        for path in ["/etcdserverpb.Maintenance/Downgrade", "/nonsense", "GET /health"] {
+            let refusal = Rpc::of(path).expect_err("not offered");
+            assert_eq!(refusal.code, Code::Unimplemented);
+            assert!(refusal.message.starts_with(&format!("{path} is not supported")), "{refusal}");
+        }
+    }
+}

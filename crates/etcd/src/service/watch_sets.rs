@@ -1,0 +1,230 @@
+//! Sets of watchers that end together: those of a client's stream, of a lock, or of an election.
+//!
+//! [`Watchers`] knows what each watcher needs. A set asks it for the next changes whenever its client has
+//! room for them. After a batch of commands, the sets with new changes wait to be woken in turn. So writes do
+//! not wait for thousands of watchers.
+
+use super::ServiceState;
+use crate::{Code, HistoryReader, Refusal, Store, Watched, WatcherId, Watchers};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use synod_replica::model::SharedMap;
+
+/// Number of watchers without wanted changes that one step serves. Then the event loop runs.
+const FILTERED_AT_ONCE: usize = 16;
+
+/// Id of a set of watchers. It is unique within one incarnation of a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(u64);
+
+/// All sets of a member.
+#[derive(Debug, Default)]
+pub(super) struct WatchSets {
+    pub(super) watchers: Watchers,
+    sets: BTreeMap<StreamId, WatchSet>,
+    opened: u64,
+    /// Sets with new changes that were not woken yet.
+    waiting: BTreeSet<StreamId>,
+    /// Set that was woken last. The others have their turns first.
+    woken: StreamId,
+}
+
+#[derive(Debug, Default)]
+struct WatchSet {
+    /// Watcher that was served last. The others have their turns first.
+    served: Option<i64>,
+    /// Read of the history for that watcher.
+    history: History,
+}
+
+#[derive(Default)]
+enum History {
+    #[default]
+    Idle,
+    Reading(Option<HistoryReader>),
+    Found(Result<Watched, Refusal>),
+}
+
+/// State of a set, or the next changes of one of its watchers.
+pub(super) enum Polled {
+    /// Changes for the watcher with this id. Never [`Watched::Nothing`].
+    Watcher(i64, Watched),
+    /// A watcher needs [`ServiceState::read_history`].
+    History,
+    /// A watcher is behind, but the client has no room.
+    NoRoom,
+    /// Further watchers are behind. Finding nothing can take as long as finding changes.
+    Unfinished,
+    /// All watchers have received everything.
+    Synced,
+}
+
+impl ServiceState {
+    /// Passes the new changes to the watchers. Call this after every batch of commands, and after a snapshot.
+    pub fn on_applied(&mut self, store: &mut Store<SharedMap>) {
+        let woken = self.watches.watchers.update(store);
+        self.watches.waiting.extend(woken.into_iter().map(|id| StreamId(id.stream)));
+    }
+
+    /// True if [`ServiceState::next_woken`] has a stream.
+    pub fn has_woken(&self) -> bool {
+        !self.watches.waiting.is_empty()
+    }
+
+    /// Returns the next stream with new changes. A stream with constant changes does not delay the others.
+    pub fn next_woken(&mut self) -> Option<StreamId> {
+        self.watches.next_woken()
+    }
+
+    /// Reads the next part of the history for a stream. A read begins only if the client `has_room`. Returns
+    /// the size of the changes in bytes once the read is done. The stream's next step takes them.
+    pub fn read_history(
+        &mut self,
+        stream: StreamId,
+        store: &Store<SharedMap>,
+        has_room: bool,
+    ) -> Option<usize> {
+        let WatchSets { watchers, sets, .. } = &mut self.watches;
+        let Some(WatchSet { served: Some(watch), history }) = sets.get_mut(&stream) else { return Some(0) };
+        let History::Reading(reader) = history else { return Some(0) };
+        if reader.is_none() && !has_room {
+            *history = History::Idle;
+            return Some(0);
+        }
+        let part = watchers.next_part(stream.watcher(*watch), store, reader, self.config.part_entries);
+        if part.is_ok() && reader.is_some() {
+            return None;
+        }
+        let found = part.map(|watched| watched.unwrap_or(Watched::Nothing)).map_err(unreadable);
+        let bytes = match &found {
+            Ok(Watched::Events { events, .. }) => events.iter().map(Message::encoded_len).sum(),
+            _ => 0,
+        };
+        *history = History::Found(found);
+        Some(bytes)
+    }
+
+    /// True if a stream reads the history, or has not taken the result yet.
+    pub fn is_reading_history(&self, stream: StreamId) -> bool {
+        self.watches.sets.get(&stream).is_some_and(|set| !matches!(set.history, History::Idle))
+    }
+
+    /// Removes a stream with all of its watchers.
+    pub fn close(&mut self, stream: StreamId) {
+        self.watches.clear(stream);
+        self.watches.sets.remove(&stream);
+    }
+
+    /// Returns all watchers of the member, for their counters.
+    pub fn watchers(&self) -> &Watchers {
+        &self.watches.watchers
+    }
+}
+
+impl StreamId {
+    pub(super) fn watcher(self, watch: i64) -> WatcherId {
+        WatcherId { stream: self.0, watch }
+    }
+}
+
+impl WatchSets {
+    pub(super) fn open(&mut self) -> StreamId {
+        self.opened += 1;
+        self.sets.insert(StreamId(self.opened), WatchSet::default());
+        StreamId(self.opened)
+    }
+
+    fn next_woken(&mut self) -> Option<StreamId> {
+        let after = self.waiting.range(StreamId(self.woken.0 + 1)..).next();
+        self.woken = *after.or_else(|| self.waiting.first())?;
+        self.waiting.take(&self.woken)
+    }
+
+    pub(super) fn remove(&mut self, stream: StreamId, watch: i64) {
+        if let Some(set) = self.sets.get_mut(&stream).filter(|set| set.served == Some(watch)) {
+            set.history = History::Idle;
+        }
+        self.watchers.remove(stream.watcher(watch));
+    }
+
+    /// Removes all watchers of a set.
+    pub(super) fn clear(&mut self, stream: StreamId) {
+        self.sets.entry(stream).and_modify(|set| *set = WatchSet::default());
+        self.watchers.remove_stream(stream.0);
+    }
+
+    /// True if a watcher of a set begins at a revision that this member has not reached.
+    pub(super) fn has_future(&self, stream: StreamId) -> bool {
+        self.watchers.has_future(stream.0)
+    }
+
+    /// Returns the next changes of any watcher of a set.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub(super) fn poll(
+        &mut self,
+        stream: StreamId,
+        store: &Store<SharedMap>,
+        has_room: bool,
+    ) -> Result<Polled, Refusal> {
+        let set = self.sets.get_mut(&stream).expect("a stream makes no step after it was closed");
+        match (mem::take(&mut set.history), set.served) {
+            (History::Reading(reader), _) => {
+                set.history = History::Reading(reader);
+                return Ok(Polled::History);
+            }
+            (History::Found(found), Some(watch)) if found != Ok(Watched::Nothing) => {
+                return Ok(Polled::Watcher(watch, found?));
+            }
+            _ => {}
+        }
+        for _ in 0..FILTERED_AT_ONCE {
+            let Some(id) = self.watchers.next_behind(stream.0, set.served) else { return Ok(Polled::Synced) };
+            if !has_room {
+                return Ok(Polled::NoRoom);
+            }
+            set.served = Some(id.watch);
+            if self.watchers.needs_history(id) {
+                set.history = History::Reading(None);
+                return Ok(Polled::History);
+            }
+            match self.watchers.next_part(id, store, &mut None, 0).map_err(unreadable)? {
+                Some(Watched::Nothing) | None => {}
+                Some(watched) => return Ok(Polled::Watcher(id.watch, watched)),
+            }
+        }
+        Ok(Polled::Unfinished)
+    }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Refusal {
+    Refusal::new(Code::Internal, format!("the history cannot be read: {error}"))
+}
+
+impl std::fmt::Debug for History {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            History::Idle => "Idle",
+            History::Reading(_) => "Reading",
+            History::Found(_) => "Found",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_with_constant_changes_do_not_keep_the_others_waiting() {
+        let mut sets = WatchSets::default();
+        let all = [sets.open(), sets.open(), sets.open()];
+        let woken = all.map(|_| {
+            sets.waiting.extend(all);
+            sets.next_woken()
+        });
+        assert_eq!(woken, all.map(Some));
+    }
+}

@@ -1,0 +1,466 @@
+//! A client's stream of watches: requests in, responses out.
+
+use super::watch_sets::Polled;
+use super::{Context, Login, ServiceState, StreamId};
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::proto::mvccpb::Event;
+use crate::{KEY_BYTES_MAX, Refusal, Revision, Watched};
+use bytes::Bytes;
+use prost::Message;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use synod_protocols::Time;
+
+/// Interval of progress notifications for watchers without changes, as in etcd.
+const PROGRESS_EVERY: Duration = Duration::from_secs(10 * 60);
+/// Pause before a deferred progress request or a failed confirmation is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Pause before a stream looks again if its client has room for changes.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
+/// Maximum number of watchers of a member. More are cancelled at once, with the reason.
+const WATCHERS_MAX: usize = 1_000_000;
+/// Maximum size of the keys and ends of ranges of all watchers of a member, in bytes.
+const WATCHED_BYTES_MAX: usize = 256 << 20;
+/// Maximum number of unsent responses at which a stream takes further requests.
+const READY_MAX: usize = 1_024;
+/// Reason for the end of a watcher that needs compacted history.
+const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+/// Id in responses that belong to no watcher.
+const NO_WATCHER: i64 = -1;
+
+/// A client's stream, with any number of watchers.
+#[derive(Debug)]
+pub struct WatchStream {
+    id: StreamId,
+    login: Login,
+    watches: BTreeMap<i64, Watch>,
+    next_id: i64,
+    /// Steps to return before any further changes.
+    ready: VecDeque<WatchStep>,
+    /// A request that this member's users and roles deny. It is decided after the next catch-up.
+    denied: Option<RequestUnion>,
+    confirmations: Confirmations,
+    /// Number of requested progress notifications that wait until all watchers have received everything.
+    progress_asked: u32,
+    progress_at: Time,
+}
+
+/// The next thing that a host does for a [`WatchStream`].
+#[derive(Debug)]
+pub enum WatchStep {
+    /// Send a response without changes.
+    Notice(WatchResponse),
+    /// Send a response with changes, or its fragments. The client had room when their read began.
+    Changes(Vec<WatchResponse>),
+    /// Write to the audit log that a watcher was refused.
+    Refused(Refusal),
+    /// Begin a linearizable barrier, and pass its result to [`WatchStream::on_caught_up`]. The stream
+    /// continues meanwhile.
+    CatchUp,
+    /// Call [`ServiceState::read_history`] until it is done. The stream takes requests meanwhile.
+    ReadHistory,
+    /// Let the event loop run.
+    Yield,
+    /// Wait for a request, for the end of a catch-up, until the stream is woken, or until this time.
+    Wait(Time),
+}
+
+/// A watcher as its client knows it.
+#[derive(Clone, Copy, Debug)]
+struct Watch {
+    /// True if large responses may be sent in parts.
+    has_fragments: bool,
+    /// True if progress notifications were requested.
+    has_progress: bool,
+    /// True if nothing was sent since the last time for progress notifications.
+    is_idle: bool,
+    /// Number of the watcher among all that its stream has created.
+    number: u64,
+    /// Users and roles by which it was permitted, see [`Auth::checked`](crate::auth::Auth::checked).
+    checked: Option<u64>,
+}
+
+/// Finds out if the watchers of a stream were permitted by current users and roles.
+///
+/// A watcher begins at once, also without a leader. A catch-up follows. If users and roles are the same after
+/// it, the watcher is confirmed. Any other watcher is checked again before each response.
+#[derive(Debug, Default)]
+struct Confirmations {
+    /// Number of watchers that were created.
+    created: u64,
+    /// Number of watchers that were created before the last successful catch-up.
+    covered: u64,
+    in_progress: Option<CatchUp>,
+    /// Earliest time of the next catch-up after a failed one.
+    retry_at: Time,
+    /// For each state of users and roles, the last watcher that was created before a catch-up that found it.
+    found: BTreeMap<Option<u64>, u64>,
+}
+
+/// The state of a stream at the beginning of a catch-up.
+#[derive(Clone, Copy, Debug)]
+struct CatchUp {
+    created: u64,
+    has_denied: bool,
+}
+
+impl WatchStream {
+    /// Opens a stream. The host [closes](ServiceState::close) its [id](WatchStream::id) at the end.
+    pub fn open(state: &mut ServiceState, login: Login, now: Time) -> WatchStream {
+        WatchStream {
+            id: state.watches.open(),
+            login,
+            watches: BTreeMap::new(),
+            next_id: 0,
+            ready: VecDeque::new(),
+            denied: None,
+            confirmations: Confirmations::default(),
+            progress_asked: 0,
+            progress_at: now + PROGRESS_EVERY,
+        }
+    }
+
+    /// Returns the id by which the stream is woken.
+    pub fn id(&self) -> StreamId {
+        self.id
+    }
+
+    /// True if the stream can take a request. Otherwise its client has to read responses, or the last request
+    /// is not decided yet.
+    pub fn takes_requests(&self) -> bool {
+        self.ready.len() < READY_MAX && self.denied.is_none()
+    }
+
+    /// Handles a client's request. [`WatchStream::step`] returns the response.
+    ///
+    /// # Errors
+    /// The refusal that ends the stream.
+    ///
+    /// # Panics
+    /// Unless the stream [takes requests](WatchStream::takes_requests).
+    pub fn on_request(&mut self, cx: &mut Context<'_>, request: WatchRequest) -> Result<(), Refusal> {
+        assert!(self.takes_requests(), "the host waits with the next request");
+        let Some(mut request) = request.request_union else { return Ok(()) };
+        if let RequestUnion::CreateRequest(WatchCreateRequest { key, .. }) = &mut request
+            && key.is_empty()
+        {
+            // The smallest key, as in etcd.
+            *key = Bytes::from_static(&[0]);
+        }
+        match self.authorize(cx, &request) {
+            // Another member may have granted the permission meanwhile.
+            Err(refusal) if refusal.is_denial() => {
+                self.denied = Some(request);
+                Ok(())
+            }
+            permitted => self.execute(cx, request, permitted),
+        }
+    }
+
+    /// Handles the end of a [`WatchStep::CatchUp`].
+    ///
+    /// # Errors
+    /// The refusal that ends the stream.
+    ///
+    /// # Panics
+    /// If no catch-up is in progress.
+    pub fn on_caught_up(&mut self, cx: &mut Context<'_>, result: Result<(), Refusal>) -> Result<(), Refusal> {
+        let confirmations = &mut self.confirmations;
+        let begun = confirmations.in_progress.take().expect("a catch-up ends after it has begun");
+        match result {
+            Ok(()) => {
+                confirmations.found.insert(cx.store.auth().checked(), begun.created);
+                confirmations.covered = begun.created;
+            }
+            Err(_) => confirmations.retry_at = cx.now + RETRY_PAUSE,
+        }
+        let Some(request) = self.denied.take_if(|_| begun.has_denied) else { return Ok(()) };
+        let permitted = result.and_then(|()| self.authorize(cx, &request));
+        self.execute(cx, request, permitted)
+    }
+
+    /// Continues the stream. Changes are read only if the client `has_room` for them.
+    ///
+    /// # Errors
+    /// The refusal that ends the stream: the state cannot be read.
+    pub fn step(&mut self, cx: &mut Context<'_>, has_room: bool) -> Result<WatchStep, Refusal> {
+        if self.confirmations.maybe_begin(cx.now, self.denied.is_some()) {
+            return Ok(WatchStep::CatchUp);
+        }
+        loop {
+            if let Some(step) = self.ready.pop_front() {
+                return Ok(step);
+            }
+            match cx.state.watches.poll(self.id, cx.store, has_room)? {
+                Polled::Watcher(id, Watched::Events { events, through }) => {
+                    if let Some(responses) = self.on_events(cx, id, events, through) {
+                        return Ok(WatchStep::Changes(responses));
+                    }
+                }
+                Polled::Watcher(id, Watched::Compacted { revision }) => {
+                    self.cancel_compacted(cx, id, Revision(revision));
+                }
+                Polled::Watcher(_, Watched::Nothing) => {}
+                Polled::History => return Ok(WatchStep::ReadHistory),
+                Polled::Unfinished => return Ok(WatchStep::Yield),
+                Polled::NoRoom => return Ok(WatchStep::Wait(cx.now + ROOM_PAUSE)),
+                Polled::Synced if self.progress_asked > 0 && self.have_all_begun(cx) => {
+                    self.progress_asked -= 1;
+                    // Without watchers, no changes are recorded.
+                    let seen = Some(cx.state.watches.watchers.seen()).filter(|_| !self.watches.is_empty());
+                    return Ok(WatchStep::Notice(response(cx, NO_WATCHER, seen)));
+                }
+                Polled::Synced if cx.now >= self.progress_at => self.notify_progress(cx),
+                Polled::Synced => {
+                    let progress = (self.progress_asked > 0).then(|| cx.now + RETRY_PAUSE);
+                    let retries = progress.into_iter().chain(self.confirmations.due());
+                    return Ok(WatchStep::Wait(retries.fold(self.progress_at, Time::min)));
+                }
+            }
+        }
+    }
+
+    fn authorize(&self, cx: &Context<'_>, request: &RequestUnion) -> Result<(), Refusal> {
+        let auth = cx.store.auth();
+        match request {
+            RequestUnion::CreateRequest(create) => {
+                auth.check_read(self.login.user(auth)?, &create.key, &create.range_end)
+            }
+            // The response has the revision. Watchers that were permitted before may still ask for it.
+            RequestUnion::ProgressRequest(_) if self.watches.is_empty() && auth.is_enabled() => {
+                auth.check_user(self.login.user(auth)?)
+            }
+            RequestUnion::ProgressRequest(_) | RequestUnion::CancelRequest(_) => Ok(()),
+        }
+    }
+
+    fn execute(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: RequestUnion,
+        permitted: Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        match (request, permitted) {
+            (RequestUnion::CreateRequest(request), Ok(())) => self.create(cx, &request),
+            // etcd's clients expect the refusal of a watcher in a response.
+            (RequestUnion::CreateRequest(_), Err(refusal)) => {
+                let reason = reason_of(&refusal);
+                self.ready.push_back(WatchStep::Refused(refusal));
+                self.refuse(cx, reason);
+            }
+            (_, Err(refusal)) => return Err(refusal),
+            (RequestUnion::CancelRequest(cancel), Ok(())) => self.cancel(cx, cancel.watch_id, String::new()),
+            (RequestUnion::ProgressRequest(_), Ok(())) => {
+                self.progress_asked = self.progress_asked.saturating_add(1);
+            }
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, cx: &mut Context<'_>, request: &WatchCreateRequest) {
+        let id = match self.choose_id(cx, request) {
+            Ok(id) => id,
+            Err(reason) => return self.refuse(cx, reason.to_owned()),
+        };
+        let added = cx.state.watches.watchers.add(self.id.watcher(id), request, cx.store);
+        self.confirmations.created += 1;
+        let watch = Watch {
+            has_fragments: request.fragment,
+            has_progress: request.progress_notify,
+            is_idle: true,
+            number: self.confirmations.created,
+            checked: cx.store.auth().checked(),
+        };
+        self.watches.insert(id, watch);
+        self.notify(WatchResponse { created: true, ..response(cx, id, None) });
+        if let Err(compacted) = added {
+            self.cancel_compacted(cx, id, compacted);
+        }
+    }
+
+    fn choose_id(&mut self, cx: &Context<'_>, request: &WatchCreateRequest) -> Result<i64, &'static str> {
+        if request.start_revision < 0 {
+            return Err(COMPACTED);
+        }
+        if request.key.len().max(request.range_end.len()) > KEY_BYTES_MAX {
+            return Err("the watched key is longer than any key can be: use a shorter one");
+        }
+        let is_from_key = *request.range_end == [0];
+        if !request.range_end.is_empty() && !is_from_key && request.key >= request.range_end {
+            return Err("mvcc: watcher range is empty");
+        }
+        let watchers = &cx.state.watches.watchers;
+        if watchers.len() >= WATCHERS_MAX || watchers.key_bytes() >= WATCHED_BYTES_MAX {
+            return Err("this member has the maximum number of watchers: use another member");
+        }
+        if request.watch_id != 0 {
+            let is_new = !self.watches.contains_key(&request.watch_id);
+            return if is_new {
+                Ok(request.watch_id)
+            } else {
+                Err("mvcc: duplicate watch ID provided on the WatchStream")
+            };
+        }
+        while self.watches.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        Ok(self.next_id - 1)
+    }
+
+    /// Returns the responses with a watcher's changes, unless it has lost its permission.
+    fn on_events(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: i64,
+        events: Vec<Event>,
+        through: i64,
+    ) -> Option<Vec<WatchResponse>> {
+        if let Err(refusal) = self.recheck(cx, id) {
+            self.cancel(cx, id, reason_of(&refusal));
+            return None;
+        }
+        let response = WatchResponse { events, ..response(cx, id, Some(through)) };
+        let watch = self.watches.get_mut(&id)?;
+        watch.is_idle = false;
+        Some(match watch.has_fragments {
+            true => fragments(response, cx.state.config.fragment_bytes_max),
+            false => vec![response],
+        })
+    }
+
+    /// Checks the permission of a watcher that is not confirmed.
+    fn recheck(&self, cx: &Context<'_>, id: i64) -> Result<(), Refusal> {
+        let auth = cx.store.auth();
+        if !auth.is_enabled() || self.watches.get(&id).is_none_or(|watch| self.confirmations.confirm(watch)) {
+            return Ok(());
+        }
+        let (key, range_end) = cx.state.watches.watchers.keys_of(self.id.watcher(id)).unwrap_or_default();
+        auth.check_read(self.login.user(auth)?, &key, &range_end)
+    }
+
+    fn refuse(&mut self, cx: &Context<'_>, cancel_reason: String) {
+        let response = response(cx, NO_WATCHER, None);
+        self.notify(WatchResponse { created: true, canceled: true, cancel_reason, ..response });
+    }
+
+    /// Ends a watcher. As in etcd, there is no response if it does not exist.
+    fn cancel(&mut self, cx: &mut Context<'_>, id: i64, cancel_reason: String) {
+        if self.watches.remove(&id).is_some() {
+            cx.state.watches.remove(self.id, id);
+            self.notify(WatchResponse { canceled: true, cancel_reason, ..response(cx, id, None) });
+        }
+    }
+
+    fn cancel_compacted(&mut self, cx: &Context<'_>, id: i64, Revision(compact_revision): Revision) {
+        self.watches.remove(&id);
+        let cancel_reason = COMPACTED.to_owned();
+        self.notify(WatchResponse {
+            canceled: true,
+            compact_revision,
+            cancel_reason,
+            ..response(cx, id, None)
+        });
+    }
+
+    fn notify(&mut self, response: WatchResponse) {
+        self.ready.push_back(WatchStep::Notice(response));
+    }
+
+    /// Reports the progress of the watchers that had no changes since the last time. None is behind.
+    fn notify_progress(&mut self, cx: &Context<'_>) {
+        self.progress_at = cx.now + PROGRESS_EVERY;
+        let (seen, have_all_begun) = (cx.state.watches.watchers.seen(), self.have_all_begun(cx));
+        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.has_progress) {
+            if watch.is_idle && have_all_begun {
+                self.ready.push_back(WatchStep::Notice(response(cx, *id, Some(seen))));
+            }
+            watch.is_idle = true;
+        }
+    }
+
+    /// True unless a watcher begins at a revision that this member has not reached. A client resumes after
+    /// a progress notification, so none may be sent until then.
+    fn have_all_begun(&self, cx: &Context<'_>) -> bool {
+        !cx.state.watches.has_future(self.id)
+    }
+}
+
+impl Confirmations {
+    /// Returns the time of the next catch-up for new watchers, if one is needed.
+    fn due(&self) -> Option<Time> {
+        (self.in_progress.is_none() && self.created > self.covered).then_some(self.retry_at)
+    }
+
+    /// Returns true if a catch-up begins now.
+    fn maybe_begin(&mut self, now: Time, has_denied: bool) -> bool {
+        let begins = self.in_progress.is_none() && has_denied || self.due().is_some_and(|due| due <= now);
+        if begins {
+            self.in_progress = Some(CatchUp { created: self.created, has_denied });
+        }
+        begins
+    }
+
+    fn confirm(&self, watch: &Watch) -> bool {
+        self.found.get(&watch.checked).is_some_and(|last| watch.number <= *last)
+    }
+}
+
+/// Creates a response without content. Its revision is the current one, unless another one is given.
+fn response(cx: &Context<'_>, watch_id: i64, revision: Option<i64>) -> WatchResponse {
+    let header = revision.map_or_else(|| cx.header(), |revision| cx.header_at(revision));
+    WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() }
+}
+
+/// Returns the text of an error in Go, as in etcd. Its clients compare it.
+fn reason_of(Refusal { code, message }: &Refusal) -> String {
+    format!("rpc error: code = {code:?} desc = {message}")
+}
+
+/// Splits a response into parts of at most `bytes_max`, each with at least one event.
+fn fragments(mut response: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
+    if response.encoded_len() <= bytes_max {
+        return vec![response];
+    }
+    let events = std::mem::take(&mut response.events);
+    let empty = response.encoded_len();
+    let mut parts = vec![response.clone()];
+    let mut bytes = empty;
+    for event in events {
+        // The prefix of an event has at most six bytes.
+        let more = event.encoded_len() + 6;
+        let part = parts.last_mut().expect("there is one from the beginning");
+        if bytes + more > bytes_max && !part.events.is_empty() {
+            part.fragment = true;
+            parts.push(WatchResponse { events: vec![event], ..response.clone() });
+            bytes = empty + more;
+        } else {
+            part.events.push(event);
+            bytes += more;
+        }
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::mvccpb::KeyValue;
+
+    #[test]
+    fn a_large_response_is_split_between_events_and_the_last_part_is_marked() {
+        let event = |len: usize| {
+            let kv = KeyValue { key: vec![b'k'; len].into(), ..KeyValue::default() };
+            Event { kv: Some(kv), ..Event::default() }
+        };
+        let events: Vec<Event> = [10, 10, 500, 10, 10].map(event).into();
+        let response = WatchResponse { watch_id: 7, events: events.clone(), ..WatchResponse::default() };
+        assert_eq!(fragments(response.clone(), 10_000), std::slice::from_ref(&response));
+        let parts = fragments(response, 100);
+        assert_eq!(parts.iter().map(|part| part.events.len()).collect::<Vec<_>>(), [2, 1, 2]);
+        assert_eq!(parts.iter().map(|part| part.fragment).collect::<Vec<_>>(), [true, true, false]);
+        assert!(parts.iter().all(|part| part.watch_id == 7));
+        assert_eq!(parts.into_iter().flat_map(|part| part.events).collect::<Vec<_>>(), events);
+    }
+}

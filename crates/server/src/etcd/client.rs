@@ -1,0 +1,54 @@
+//! The client of a request, and checks of its permissions outside the etcd service.
+
+use super::Member;
+use super::auth::{self, Credentials};
+use std::rc::Rc;
+use synod_etcd::Refusal;
+use synod_etcd::auth::Auth;
+
+/// Check of a permission of a user.
+pub(crate) type Permission<'a> = &'a dyn Fn(&Auth, Option<&str>) -> Result<(), Refusal>;
+
+/// The client of a request, at this member.
+#[derive(Clone)]
+pub(crate) struct Client {
+    pub(crate) member: Rc<Member>,
+    pub(crate) credentials: Credentials,
+}
+
+impl Client {
+    /// True if this member knows that permissions are checked.
+    pub(crate) fn is_restricted(&self) -> bool {
+        auth::checked(&self.member).is_some()
+    }
+
+    /// Checks a permission with the users and roles that this member knows.
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub(crate) fn check(&self, permission: Permission<'_>) -> Result<(), Refusal> {
+        let login = self.credentials.login(&self.member);
+        let state = self.member.state();
+        let auth = state.store().auth();
+        permission(auth, login.user(auth)?)
+    }
+
+    /// Verifies the credentials, and checks a permission. Needs no quorum: without one, the last known users
+    /// and roles decide. Ignores the credentials while authentication is disabled.
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub(crate) async fn permit_locally(&self, permission: Permission<'_>) -> Result<(), Refusal> {
+        if !self.is_restricted() {
+            return Ok(());
+        }
+        self.credentials.verify(&self.member).await?;
+        match self.check(permission) {
+            Err(refusal) if refusal.is_denial() => {
+                auth::try_to_catch_up(&self.member).await;
+                self.check(permission)
+            }
+            checked => checked,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Carries out the steps of the service's state machines, in tasks of the member.
+
+use super::maintenance::disk_alarm;
+use super::watch::Subscription;
+use super::{Member, refusal_of};
+use futures_util::future::LocalBoxFuture;
+use std::rc::Rc;
+use std::sync::Arc;
+use synod_etcd::service::{Call, Context, Freshness, HostCall, Reply, Request, Response, Step};
+use synod_etcd::{Code, Refusal};
+use synod_runtime::Error;
+use synod_runtime::keys;
+use synod_runtime::os::clock;
+use synod_service::{etcd_reply, etcd_request};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::yield_now;
+
+/// Maximum number of long reads at the same time. Others wait.
+pub(super) const LONG_READS_MAX: usize = 4;
+
+/// A call that runs in a task.
+pub(super) struct Driver {
+    member: Rc<Member>,
+    pub(super) call: Call,
+    /// A step that the call made before the task began.
+    first: Option<Step>,
+    /// Reply to the request in progress.
+    reply: Option<LocalBoxFuture<'static, Reply>>,
+    /// Held from the first part of a long read to its last.
+    read_permit: Option<OwnedSemaphorePermit>,
+    subscription: Option<Subscription>,
+}
+
+/// A step that needs the call's client.
+pub(super) enum Output {
+    Hash(String),
+    Serve(HostCall),
+    Send(Response),
+    Done(Result<Response, Refusal>),
+}
+
+impl Driver {
+    pub(super) fn new(member: &Rc<Member>, call: Call, first: Option<Step>) -> Driver {
+        let subscription = call.stream().map(|stream| Subscription::new(member, stream, None));
+        Driver { member: Rc::clone(member), call, first, reply: None, read_permit: None, subscription }
+    }
+
+    /// Runs the call until its next output. If this is cancelled, a request in progress keeps its reply.
+    pub(super) async fn next(&mut self) -> Output {
+        self.run().await.unwrap_or_else(|refusal| Output::Done(Err(refusal)))
+    }
+
+    /// Ends the call. A candidate that still waits leaves its queue.
+    pub(super) async fn end(mut self) {
+        if self.call.end() {
+            self.next().await;
+        }
+    }
+
+    async fn run(&mut self) -> Result<Output, Refusal> {
+        loop {
+            if let Some(reply) = &mut self.reply {
+                let reply = reply.await;
+                self.reply = None;
+                let (member, epoch) = (&self.member, self.member.log_status().epoch);
+                let (machine, mut service) = (member.state(), member.service_mut());
+                if let Some(result) = self.call.on_reply(&mut service.state, machine.store(), epoch, reply) {
+                    return Ok(Output::Done(result));
+                }
+            }
+            if self.member.is_stopping() {
+                return Err(Refusal::STOPPED);
+            }
+            let step = self.first.take().unwrap_or_else(|| step(&self.member, &mut self.call));
+            if !matches!(step, Step::ReadPart) {
+                self.read_permit = None;
+            }
+            if let Some(output) = self.carry_out(step).await? {
+                return Ok(output);
+            }
+        }
+    }
+
+    async fn carry_out(&mut self, step: Step) -> Result<Option<Output>, Refusal> {
+        let stream = self.subscription.as_mut();
+        match step {
+            Step::Request(request) => {
+                let member = Rc::clone(&self.member);
+                self.reply = Some(Box::pin(async move { send(&member, request).await }));
+            }
+            Step::ReadPart if self.read_permit.is_none() => {
+                self.read_permit = Some(read_permit(&self.member).await?);
+                yield_now().await;
+            }
+            Step::ReadPart | Step::Yield => yield_now().await,
+            Step::ReadHistory => stream.expect("only a stream reads the history").read_history().await,
+            Step::Wait => stream.expect("only a stream is woken").woken().await,
+            Step::Hash(password) => return Ok(Some(Output::Hash(password))),
+            Step::Serve(call) => return Ok(Some(Output::Serve(call))),
+            Step::Send(response) => return Ok(Some(Output::Send(response))),
+            Step::Done(result) => return Ok(Some(Output::Done(result))),
+            Step::Fatal(error) => {
+                self.member.fail(Error::Fatal(format!("the state machine cannot be read: {error}")));
+                return Err(Refusal::STOPPED);
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Makes a call's next step.
+pub(super) fn step(member: &Member, call: &mut Call) -> Step {
+    // With little space left, the check asks the operating system.
+    let is_out_of_space = call.may_write() && disk_alarm::is_out_of_space(member);
+    with_context(member, |cx| {
+        cx.is_out_of_space = is_out_of_space;
+        call.step(cx)
+    })
+}
+
+/// Lends the member to a state machine of the service.
+pub(super) fn with_context<T>(member: &Member, step: impl FnOnce(&mut Context<'_>) -> T) -> T {
+    let epoch = member.log_status().epoch;
+    let (mut machine, mut service) = (member.state_mut(), member.service_mut());
+    let (state, store) = (&mut service.state, machine.store_mut());
+    step(&mut Context { state, store, now: clock::now(), epoch, is_out_of_space: false, random: &mut random })
+}
+
+/// Waits until this member has applied all writes that were acknowledged before now.
+pub(super) async fn catch_up(member: &Member) -> Result<(), Refusal> {
+    member
+        .request(etcd_request(Request::Barrier(Freshness::Linearizable)))
+        .await
+        .map(drop)
+        .map_err(refusal_of)
+}
+
+async fn send(member: &Member, request: Request) -> Reply {
+    let outcome = member.request(etcd_request(request)).await;
+    outcome.map_or_else(|error| Reply::Failed(refusal_of(error)), etcd_reply)
+}
+
+async fn read_permit(member: &Member) -> Result<OwnedSemaphorePermit, Refusal> {
+    let permits = Arc::clone(&member.service().read_permits);
+    // Each read that is waiting or in progress has a reference, and so has the service.
+    if Arc::strong_count(&permits) > member.config.requests_max {
+        return Err(Refusal::BUSY);
+    }
+    permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)
+}
+
+fn random() -> Result<u64, Refusal> {
+    keys::random().map(u64::from_le_bytes).map_err(|error| {
+        let text = format!("the operating system did not provide random numbers ({error}): try again");
+        Refusal::new(Code::Unavailable, text)
+    })
+}

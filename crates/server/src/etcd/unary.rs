@@ -1,0 +1,198 @@
+//! Calls with one request and one response.
+//!
+//! Most of them need one request to the replica, and have no task: [`EtcdService`](super::EtcdService) keeps
+//! them until the reply. The others continue in a task.
+
+use super::driver::{self, Driver, Output};
+use super::session::{self, ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
+use super::{Audited, Client, Credentials, Member, api, auth, refusal_of};
+use crate::transport::Caller;
+use crate::transport::grpc::{self, Responder};
+use http::HeaderValue;
+use std::future::pending;
+use std::rc::Rc;
+use synod_etcd::service::{Access, Call, HostCall, Response, Rpc, Step};
+use synod_etcd::{Code, Refusal};
+use synod_protocols::Time;
+use synod_protocols::log::Index;
+use synod_protocols::weak::TokenError;
+use synod_replica::Request;
+use synod_runtime::os::clock;
+use synod_runtime::task::spawn_local;
+use synod_service::etcd_request;
+use tokio::time::sleep;
+
+/// The client of a unary call, which waits for the response.
+pub(super) struct Recipient {
+    pub(super) responder: Responder,
+    /// Time at which the client stops waiting.
+    pub(super) deadline: Option<Time>,
+    pub(super) session: Option<Session>,
+}
+
+/// Begins a call once its user and its session are known. Most calls need not wait for that.
+pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller) {
+    let grpc::Call { method: rpc, message, responder, deadline, session, token } = call;
+    let client = Client { member: Rc::clone(member), credentials: Credentials::new(caller, token.as_ref()) };
+    let login = client.credentials.login(member);
+    // A client that asks for a new token may still send its old one.
+    let is_verified = rpc.route.access == Access::Open || login.user(member.state().store().auth()).is_ok();
+    let mut call = Call::new(&mut member.service_mut().state, rpc, message, login);
+    let audited = Audited::begin(&client, rpc.route.name, call.is_administrative(), call.audit_target());
+    let responder = responder.on_end(move |refusal| audited.end_call(refusal));
+    let mut recipient = Recipient { responder, deadline, session: None };
+    if is_verified && session.is_none() {
+        return dispatch(member, call, recipient);
+    }
+    spawn_local(async move {
+        let Client { member, credentials } = &client;
+        let prepared = async {
+            if !is_verified {
+                credentials.verify(member).await?;
+                call.log_in(credentials.login(member));
+            }
+            let Some(shown) = &session else { return Ok(None) };
+            join(member, shown, call.is_local_read(), deadline).await.map(Some)
+        };
+        match prepared.await {
+            Ok(None) => dispatch(member, call, recipient),
+            Ok(Some(session)) => {
+                // Token for an immediate response. A later response gets a newer one.
+                recipient.responder = recipient.responder.in_session(&session.token(member.applied_index()));
+                dispatch(member, call, Recipient { session: Some(session), ..recipient });
+            }
+            Err(refusal) => api::refuse(member, recipient.responder, &refusal),
+        }
+    });
+}
+
+/// Makes a call's next step, and continues it in a task unless that step is all it needs.
+fn dispatch(member: &Rc<Member>, mut call: Call, recipient: Recipient) {
+    match driver::step(member, &mut call) {
+        Step::Request(request) if !call.changes_users() => {
+            let ticket = member.submit(etcd_request(request));
+            member.service_mut().wait_for_call(ticket, Rc::clone(member), call, recipient);
+        }
+        Step::Serve(served) => serve(member, call, served, recipient),
+        Step::Done(result) => respond(member, recipient, result),
+        step => resume(Rc::clone(member), call, Some(step), recipient),
+    }
+}
+
+/// Continues a call in a task. `first` is a step that was not carried out yet.
+pub(super) fn resume(member: Rc<Member>, call: Call, first: Option<Step>, mut recipient: Recipient) {
+    spawn_local(async move {
+        let is_cancellable = !call.changes_users();
+        let mut driver = Driver::new(&member, call, first);
+        let result = loop {
+            let output = tokio::select! {
+                biased;
+                output = driver.next() => output,
+                () = until(recipient.deadline), if is_cancellable => break Err(Refusal::DEADLINE_EXCEEDED),
+                () = recipient.responder.abandoned(), if is_cancellable => return,
+            };
+            match output {
+                Output::Hash(password) => match auth::hash(&member, password, &mut recipient).await {
+                    Ok(hash) => driver.call.on_hashed(hash),
+                    Err(refusal) => break Err(refusal),
+                },
+                Output::Serve(served) => return serve(&member, driver.call, served, recipient),
+                Output::Done(result) => break result,
+                Output::Send(_) => unreachable!("a unary call has one response"),
+            }
+        };
+        respond(&member, recipient, result);
+    });
+}
+
+/// Waits until a client's deadline, or forever if it has none.
+pub(super) async fn until(deadline: Option<Time>) {
+    match deadline {
+        Some(deadline) => sleep(deadline.since(clock::now())).await,
+        None => pending().await,
+    }
+}
+
+/// Executes a permitted call that needs more than the service. It begins again if users or roles change
+/// before it has done anything.
+fn serve(member: &Rc<Member>, call: Call, served: HostCall, mut recipient: Recipient) {
+    if call.restarts() {
+        let (member, Recipient { deadline, session, .. }) = (Rc::clone(member), &recipient);
+        let (deadline, session) = (*deadline, *session);
+        recipient.responder = recipient.responder.again_after(Refusal::AUTH_CHANGED, move |responder| {
+            resume(member, call, None, Recipient { responder, deadline, session });
+        });
+    }
+    api::execute(member, served, recipient);
+}
+
+fn respond(member: &Member, recipient: Recipient, result: Result<Response, Refusal>) {
+    let applied = member.applied_index();
+    member.service_mut().stats.count(result.as_ref());
+    recipient.respond(applied, result);
+}
+
+impl Recipient {
+    /// Sends a result that reflects the log up to `index`.
+    pub(super) fn respond(self, index: Index, result: Result<Response, Refusal>) {
+        let responder = self.responder_at(index);
+        match result {
+            Ok(response) => responder.respond(&response),
+            Err(refusal) => responder.refuse(&refusal),
+        }
+    }
+
+    /// Returns the responder for a response that reflects the log up to `index`.
+    pub(super) fn responder_at(self, index: Index) -> Responder {
+        match self.session {
+            Some(session) => self.responder.in_session(&session.token(index)),
+            None => self.responder,
+        }
+    }
+}
+
+/// Returns the session of a call's token, or a new session. A local read first waits until this member has
+/// caught up with the session.
+async fn join(
+    member: &Member,
+    shown: &HeaderValue,
+    is_local_read: bool,
+    deadline: Option<Time>,
+) -> Result<Session, Refusal> {
+    let text = shown.to_str().map_err(|_| not_in_session(SessionError::Token(TokenError::Malformed)))?;
+    if text == NEW {
+        return Ok(Session { space: ETCD_STORE, seen: Index::ZERO, seal: seal(member).await? });
+    }
+    let seal = session::seal_of_shown(member).map_err(not_in_session)?;
+    let seen = seal.open_log_token(ETCD_STORE, text).map_err(not_in_session)?;
+    if is_local_read {
+        let left = deadline.map_or(WAIT, |deadline| deadline.since(clock::now()).min(WAIT));
+        session::catch_up(member, seen, left).await.map_err(not_in_session)?;
+    }
+    Ok(Session { space: ETCD_STORE, seen, seal })
+}
+
+/// Returns the seal for tokens. Creates the cluster's secret if there is none yet.
+pub(super) async fn seal(member: &Member) -> Result<Seal, Refusal> {
+    if session::seal(member).is_none() {
+        let secret = draw_secret().map_err(|error| {
+            let text = format!("the operating system did not provide random numbers ({error}): try again");
+            Refusal::new(Code::Unavailable, text)
+        })?;
+        member
+            .request(Request::Command(synod_keyspaces::Command::Seal { secret }.to_log()))
+            .await
+            .map_err(refusal_of)?;
+    }
+    session::seal(member).ok_or_else(|| not_in_session(SessionError::Busy))
+}
+
+/// Converts a session error to a gRPC error. On `Unavailable`, clients retry with another member.
+fn not_in_session(error: SessionError) -> Refusal {
+    let code = match error {
+        SessionError::TooLong | SessionError::Token(_) => Code::InvalidArgument,
+        SessionError::Behind { .. } => Code::Unavailable,
+        SessionError::Busy => Code::ResourceExhausted,
+    };
+    Refusal::new(code, error.to_string())
+}
