@@ -2,8 +2,7 @@
 //! module encodes and decodes it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-pub use synod_replica::map::LARGE_VALUES;
-use synod_replica::map::{CACHED_ROWS, MAP_KEY_BYTES_MAX, end_of_prefix};
+use synod_replica::map::{MAP_KEY_BYTES_MAX, end_of_prefix};
 
 use crate::proto::mvccpb::KeyValue;
 
@@ -11,7 +10,11 @@ use crate::proto::mvccpb::KeyValue;
 pub const KEY_BYTES_MAX: usize = MAP_KEY_BYTES_MAX - 1 - TERMINATOR.len() - STAMP_BYTES;
 
 /// First byte of the map keys of current values. Commands read these pairs before they write them.
-pub const CURRENT: u8 = CACHED_ROWS;
+pub const CURRENT: u8 = b'c';
+
+/// First byte of the map keys of large values. These pairs are written once, in ascending order of their
+/// keys, and only removed later. A storage engine therefore need not merge them with other pairs.
+pub const LARGE_VALUES: u8 = b'w';
 
 /// Length from which a value is stored apart from its record, in bytes. For shorter values, the additional
 /// pair would cost about as much as it saves.

@@ -49,10 +49,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 use synod_protocols::log::Ticket;
-use synod_replica::map::{CACHED_ROWS, OrderedMap, VisitWrite, WriteBatch, skip_removed};
+use synod_replica::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
 use tables::{Published, TableList, Tree};
 use tokio::sync::oneshot;
-use values::LARGE_KEYS;
 
 pub use error::StateError;
 pub use flush_schedule::FlushSlot;
@@ -77,6 +76,16 @@ const END_POLL: Duration = Duration::from_millis(1);
 /// to those.
 const WORKERS: usize = 1;
 
+/// First bytes of the keys that the engine stores in a special way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyPrefixes {
+    /// Keys that are read before most writes. The row cache has copies of their pairs.
+    pub cached: u8,
+    /// Keys with large values, which are written once and in ascending order. The values are in files beside
+    /// the tree. This prefix is part of the format: it must be the same whenever a map is opened.
+    pub large: u8,
+}
+
 /// Limits of the state engine's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateOptions {
@@ -95,8 +104,9 @@ impl Default for StateOptions {
 /// An ordered map in memory and files.
 pub struct FileMap {
     path: PathBuf,
+    prefixes: KeyPrefixes,
     memtable: Memtable,
-    /// Copies of pairs whose keys begin with [`CACHED_ROWS`].
+    /// Copies of pairs with the prefix [`KeyPrefixes::cached`].
     row_cache: RefCell<RowCache>,
     /// Maximum size of all memtables, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
@@ -151,9 +161,11 @@ impl FileMap {
     /// If it fails, the next commit or [`FileMap::check`] returns the error.
     pub fn open(
         path: &Path,
+        prefixes: KeyPrefixes,
         options: StateOptions,
         persisted: impl Fn(Ticket) + Send + 'static,
     ) -> Result<FileMap, StateError> {
+        assert!(prefixes.cached.max(prefixes.large) < values::RESERVED, "no key begins with 0xff");
         // Treat an empty directory like a missing one.
         if fs::remove_dir(path).is_ok() || !path.exists() {
             create(path)?;
@@ -167,7 +179,7 @@ impl FileMap {
             .worker_threads(WORKERS)
             .manual_journal_persist(true)
             .open()?;
-        let tree = snapshot::open_tree(&database, path, inventory)?;
+        let tree = snapshot::open_tree(&database, path, inventory, prefixes.large)?;
         let tables = Published::new(&tree);
         let progress = Arc::new(Progress::new());
         let incremental_sync = IncrementalSync::start(path, Arc::clone(&progress))?;
@@ -196,6 +208,7 @@ impl FileMap {
         let flusher = thread::Builder::new().name(STATE_THREAD.to_owned()).spawn(run)?;
         Ok(FileMap {
             path: path.to_owned(),
+            prefixes,
             memtable: Memtable::default(),
             row_cache: RefCell::new(RowCache::new(row_cache_bytes as usize)),
             buffer_bytes: usize::try_from(options.buffer_bytes).unwrap_or(usize::MAX),
@@ -469,11 +482,6 @@ fn merged(
     }
 }
 
-/// True if the row cache is responsible for a key.
-fn is_cached(key: &[u8]) -> bool {
-    key.first() == Some(&CACHED_ROWS)
-}
-
 fn borrowed(writes: &WriteBatch) -> impl Iterator<Item = memtable::Write<'_>> {
     writes.iter().map(|(key, value)| (&key[..], value.map(|value| &value[..])))
 }
@@ -482,7 +490,7 @@ impl OrderedMap for FileMap {
     type Error = StateError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if !is_cached(key) {
+        if key.first() != Some(&self.prefixes.cached) {
             return self.get_uncached(key);
         }
         let mut row_cache = self.row_cache.borrow_mut();
@@ -515,10 +523,11 @@ impl OrderedMap for FileMap {
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         self.settle(false)?;
         self.memtable.write(&mut borrowed(&writes));
-        for (key, value) in writes.range(&[CACHED_ROWS], Some(&[CACHED_ROWS + 1])) {
+        let KeyPrefixes { cached, large } = self.prefixes;
+        for (key, value) in writes.range(&[cached], Some(&[cached + 1])) {
             self.row_cache.get_mut().set(key, value.map(|value| &value[..]));
         }
-        if writes.range(LARGE_KEYS.0, Some(LARGE_KEYS.1)).any(|(_, value)| value.is_none()) {
+        if writes.range(&[large], Some(&[large + 1])).any(|(_, value)| value.is_none()) {
             self.has_removals.store(true, Ordering::Relaxed);
         }
         if self.is_memtable_waiting() {
@@ -539,8 +548,11 @@ impl OrderedMap for FileMap {
 }
 
 #[cfg(test)]
+const TEST_PREFIXES: KeyPrefixes = KeyPrefixes { cached: b'c', large: b'w' };
+
+#[cfg(test)]
 fn open_for_test(path: &Path) -> Result<FileMap, StateError> {
-    FileMap::open(path, StateOptions::default(), |_| {})
+    FileMap::open(path, TEST_PREFIXES, StateOptions::default(), |_| {})
 }
 
 #[cfg(test)]

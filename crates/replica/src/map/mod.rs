@@ -14,8 +14,7 @@ pub use any::{AnyMap, AnyView, MapError};
 pub use error::ModelError;
 pub use memory::MemoryState;
 pub use ordered::{
-    CACHED_ROWS, LARGE_VALUES, MAP_KEY_BYTES_MAX, MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes,
-    end_of_prefix, skip_removed,
+    MAP_KEY_BYTES_MAX, MemoryMap, OrderedMap, VisitWrite, WriteBatch, Writes, end_of_prefix, skip_removed,
 };
 pub use overlay::Overlay;
 pub use state::{StateMap, read_pairs, read_part};

@@ -12,14 +12,6 @@ use bytes::Bytes;
 /// Maximum length of a key of an [`OrderedMap`], in bytes: a common limit of storage engines.
 pub const MAP_KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// First byte of the keys that commands read before they write them. A storage engine should cache these
-/// pairs.
-pub const CACHED_ROWS: u8 = b'c';
-
-/// First byte of the keys of large values. These pairs are written once, in ascending order of their keys,
-/// and only removed later. A storage engine therefore need not merge them with other pairs.
-pub const LARGE_VALUES: u8 = b'w';
-
 /// An ordered map from byte strings to byte strings. [`MemoryMap`] is used in the simulator, a storage engine
 /// on servers.
 ///

@@ -35,12 +35,10 @@ impl Service for EtcdService {
             // Ignore send errors: the member has stopped.
             let _ = persisted.send((ticket, Ok(())));
         };
-        let map =
-            FileMap::open(&directory.state(), config.state_options(), tell).map_err(|error| {
-                match error.is_denial() {
-                    true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
-                    false => refused(error.to_string()),
-                }
+        let map = FileMap::open(&directory.state(), super::files::PREFIXES, config.state_options(), tell)
+            .map_err(|error| match error.is_denial() {
+                true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
+                false => refused(error.to_string()),
             })?;
         Machine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
     }

@@ -390,7 +390,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().expect("opens");
         let tree = database.keyspace("pairs", KeyspaceCreateOptions::default).expect("created");
-        let published = Published::new(&Tree::open(&database, tree.clone()).expect("opens"));
+        let published = Published::new(&Tree::open(&database, tree.clone(), b'w').expect("opens"));
         let key = |i| format!("k{i:06}").into_bytes();
         let mut run = tree.start_ingestion().expect("begins");
         (0..=DELETED_PAIRS_MIN).for_each(|i| run.write(key(i), "v").expect("written"));

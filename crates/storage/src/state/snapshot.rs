@@ -126,6 +126,7 @@ pub(super) fn open_tree(
     database: &fjall::Database,
     path: &Path,
     Inventory { current, list_sequence }: Inventory,
+    large: u8,
 ) -> Result<Tree, StateError> {
     // After a restart, fjall continues from the numbers in the trees themselves, and uses the ids of removed
     // trees again. The old removal could then hide a new tree in the list, and the next start would delete
@@ -133,7 +134,7 @@ pub(super) fn open_tree(
     database.supervisor.seqno.fetch_max(list_sequence);
     // The last process may have been killed before its change of the pointer was durable.
     sync_directory(path)?;
-    let tree = Tree::open(database, database.keyspace(&current, options)?)?;
+    let tree = Tree::open(database, database.keyspace(&current, options)?, large)?;
     for other in database.list_keyspace_names() {
         if *other != *current {
             remove_tree(database, &other)?;
@@ -203,7 +204,8 @@ impl StateMap for FileMap {
             };
             let number = (1..).find(unused).unwrap_or_default();
             let name = format!("{FIRST_TREE}-{number}");
-            let tree = Tree::open(&self.database, self.database.keyspace(&name, options)?)?;
+            let tree =
+                Tree::open(&self.database, self.database.keyspace(&name, options)?, self.prefixes.large)?;
             self.staging = Some(Staging {
                 name,
                 tree,
@@ -517,9 +519,12 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let told = Arc::new(AtomicU64::new(0));
         let tell = Arc::clone(&told);
-        let mut map = FileMap::open(directory.path(), Default::default(), move |ticket: Ticket| {
-            tell.store(ticket.0, Ordering::SeqCst)
-        })
+        let mut map = FileMap::open(
+            directory.path(),
+            crate::state::TEST_PREFIXES,
+            Default::default(),
+            move |ticket: Ticket| tell.store(ticket.0, Ordering::SeqCst),
+        )
         .expect("opens");
         let wait_for = |map: &mut FileMap, ticket| {
             let begun = Instant::now();

@@ -6,7 +6,7 @@
 //! because a memtable stays in memory until the list with its tables is published.
 
 use super::StateError;
-use super::values::{LARGE_KEYS, RESERVED, ValueFiles, is_large};
+use super::values::{RESERVED, ValueFiles};
 use crate::sync_directory;
 use bytes::Bytes;
 use fjall::{Database, Keyspace, Slice};
@@ -29,10 +29,10 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub(super) fn open(database: &Database, keyspace: Keyspace) -> Result<Tree, StateError> {
+    pub(super) fn open(database: &Database, keyspace: Keyspace, large: u8) -> Result<Tree, StateError> {
         // fjall does not sync the name of a new tree's folder.
         sync_directory(keyspace.path().parent().expect("it is in the state's folder"))?;
-        Ok(Tree { values: Arc::new(Mutex::new(ValueFiles::open(database, &keyspace)?)), keyspace })
+        Ok(Tree { values: Arc::new(Mutex::new(ValueFiles::open(database, &keyspace, large)?)), keyspace })
     }
 
     /// Locks the value files. No run is added to the tree meanwhile.
@@ -68,7 +68,7 @@ impl TableList {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if is_large(key) {
+        if self.values.is_large(key) {
             return self.values.get(&self.runs, key);
         }
         // Copied, because a slice would keep its whole block in memory.
@@ -77,7 +77,8 @@ impl TableList {
 
     /// Returns the pairs from `from` (inclusive) to `to` (exclusive; `None` means the end).
     pub(super) fn range(&self, from: &[u8], to: Option<&[u8]>) -> Pairs<'_> {
-        let ((first_large, after_large), end) = (LARGE_KEYS, &[RESERVED][..]);
+        let prefix = self.values.prefix;
+        let (first_large, after_large, end) = (&[prefix][..], &[prefix + 1][..], &[RESERVED][..]);
         let to = to.map_or(end, |to| to.min(end));
         if to <= first_large {
             return self.runs.range(from, to);
@@ -228,7 +229,9 @@ mod tests {
         for (keys, len) in [(2_000, 1_000), (150_000, 6)] {
             let directory = tempfile::tempdir().expect("a directory");
             let config = crate::state::StateOptions { cache_bytes: 1 << 20, ..Default::default() };
-            let mut map = super::super::FileMap::open(directory.path(), config, |_| {}).expect("opens");
+            let mut map =
+                super::super::FileMap::open(directory.path(), crate::state::TEST_PREFIXES, config, |_| {})
+                    .expect("opens");
             let key = |number: usize| Bytes::from(format!("{number:.<len$}"));
             let mut writes = WriteBatch::default();
             (0..keys).for_each(|number| writes.put(key(number), "value".into()));

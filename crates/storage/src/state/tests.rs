@@ -188,7 +188,8 @@ fn a_memtable_that_cannot_be_stored_is_reported_with_its_cause() {
     let directory = tempfile::tempdir().expect("a directory");
     let (tell, persisted) = mpsc::channel();
     let tell = move |ticket| tell.send(ticket).expect("the test listens");
-    let mut map = FileMap::open(directory.path(), StateOptions::default(), tell).expect("opens");
+    let mut map = FileMap::open(directory.path(), crate::state::TEST_PREFIXES, StateOptions::default(), tell)
+        .expect("opens");
     fs::remove_dir_all(map.tree.keyspace.path().join("tables")).expect("removed");
     map.commit(batch(&[("a", Some("1"))])).expect("commits");
     synod_replica::map::StateMap::persist(&mut map, Ticket(1)).expect("begins");
@@ -232,7 +233,8 @@ fn stored_values_survive_reopening() {
 fn the_map_is_behind_before_a_commit_would_wait() {
     let directory = tempfile::tempdir().expect("a directory");
     let config = StateOptions { buffer_bytes: 8 << 20, ..StateOptions::default() };
-    let mut map = FileMap::open(directory.path(), config, |_| {}).expect("opens");
+    let mut map =
+        FileMap::open(directory.path(), crate::state::TEST_PREFIXES, config, |_| {}).expect("opens");
     let tree = map.tree.clone();
     let blocked = tree.values();
     let mut commits = 0;

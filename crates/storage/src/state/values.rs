@@ -31,21 +31,13 @@ use index::{Cursor, DESCRIPTORS, Descriptor, descriptor_key, page_key};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
-use synod_replica::map::LARGE_VALUES;
 
 /// First byte of the tree's keys for the indexes. The map has no such keys.
 pub(super) const RESERVED: u8 = 0xff;
-/// First key of the large values, and the first key after them.
-pub(super) const LARGE_KEYS: (&[u8], &[u8]) = (&[LARGE_VALUES], &[LARGE_VALUES + 1]);
 /// Name of the folder with the files. It is in the tree's folder, so fjall removes it with the tree.
 const FOLDER: &str = "large-values";
 /// Size at which a file is complete, in bytes. Further values of the same memtable begin another one.
 const FILE_BYTES: u64 = 32 << 20;
-
-/// True if the value of this key is in a file, and not in the tree.
-pub(super) fn is_large(key: &[u8]) -> bool {
-    key.first() == Some(&LARGE_VALUES)
-}
 
 /// The value files of a tree after one run. The files exist at least as long as this list.
 ///
@@ -53,6 +45,8 @@ pub(super) fn is_large(key: &[u8]) -> bool {
 #[derive(Clone)]
 pub(super) struct ValueFiles {
     folder: PathBuf,
+    /// First byte of the keys whose values are in the files.
+    pub(super) prefix: u8,
     /// In order of their first keys. Their ranges overlap only if keys were not written in ascending order.
     files: Vec<Indexed>,
     next_number: u64,
@@ -79,13 +73,14 @@ impl ValueFiles {
     ///
     /// # Errors
     /// Errors of the disk, and files that are missing or have the wrong length. Nothing is removed then.
-    pub(super) fn open(database: &Database, tree: &Keyspace) -> Result<ValueFiles, StateError> {
+    pub(super) fn open(database: &Database, tree: &Keyspace, prefix: u8) -> Result<ValueFiles, StateError> {
         let folder = tree.path().join(FOLDER);
         let mut files = Vec::new();
         for pair in tree.prefix(DESCRIPTORS) {
             let (key, value) = pair.into_inner()?;
             let number = key[DESCRIPTORS.len()..].try_into().map(u64::from_be_bytes);
-            let (Ok(number), Some(descriptor)) = (number, Descriptor::decode(&value)) else {
+            let descriptor = Descriptor::decode(&value).filter(|found| found.first().starts_with(&[prefix]));
+            let (Ok(number), Some(descriptor)) = (number, descriptor) else {
                 return Err(damaged(&folder, "the descriptor of a file is invalid").into());
             };
             let file = ValueFile::existing(&folder, number, descriptor.bytes)?;
@@ -104,13 +99,18 @@ impl ValueFiles {
             }
         }
         let next_number = numbers.iter().max().map_or(1, |number| number + 1);
-        let mut opened = ValueFiles { folder, files, next_number };
+        let mut opened = ValueFiles { folder, prefix, files, next_number };
         opened.sort();
         for old in old_files {
             make_room(database, tree, &Merges::default(), || {})?;
             pointers::convert(old, tree, &mut opened)?;
         }
         Ok(opened)
+    }
+
+    /// True if the value of this key is in a file, and not in the tree.
+    pub(super) fn is_large(&self, key: &[u8]) -> bool {
+        key.first() == Some(&self.prefix)
     }
 
     fn sort(&mut self) {
@@ -210,7 +210,7 @@ impl ValueFiles {
                 return Err(io::Error::other("a key of the state begins with the reserved byte 0xff").into());
             }
             bytes += record.value.map_or(0, |value| value.len() as u64);
-            match (is_large(record.key), record.value) {
+            match (self.is_large(record.key), record.value) {
                 (true, Some(value)) => self.writer(&mut writers, advance)?.append(record.key, value)?,
                 (true, None) => {}
                 (false, _) => match record.shared() {

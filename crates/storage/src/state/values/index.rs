@@ -6,7 +6,7 @@
 use super::super::StateError;
 use super::super::tables::Runs;
 use super::file::{Pointer, damaged};
-use super::{Indexed, RESERVED, is_large};
+use super::{Indexed, RESERVED};
 use bytes::Bytes;
 use std::sync::Arc;
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
@@ -85,8 +85,7 @@ impl Descriptor {
         let live_bytes = reader.varint("a size").ok()?.min(bytes);
         let pages: Arc<[Bytes]> = reader.list("pages", |reader| reader.bytes("a key")).ok()?.into();
         let (last, removed) = (reader.bytes("a key").ok()?, Arc::new(reader.bytes("bits").ok()?.to_vec()));
-        let is_valid =
-            pages.first().is_some_and(|first| is_large(first) && *first <= last) && reader.remaining() == 0;
+        let is_valid = pages.first().is_some_and(|first| *first <= last) && reader.remaining() == 0;
         is_valid.then_some(Descriptor {
             bytes,
             live,
