@@ -127,6 +127,7 @@ impl DedupTable {
             Err(_) if sender.sequence != 1 => return Verdict::Gap,
             Err(at) => {
                 self.rows.insert(at, (sender.member, sender.start, 1));
+                assert!(self.rows.is_sorted_by(|one, next| one.0 < next.0), "each member has one row");
                 return Verdict::Apply;
             }
         };

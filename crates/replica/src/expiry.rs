@@ -85,7 +85,7 @@ impl Expiry {
     pub fn set(&mut self, now: Time, id: i64, ttl: Option<Duration>) {
         if let Some(old) = self.leases.remove(&id) {
             self.order.remove(&(old.at, id));
-            self.expired -= usize::from(old.is_expired);
+            self.expired = self.expired.checked_sub(old.is_expired.into()).expect("it was counted");
         }
         if let Some(ttl) = ttl {
             self.count(id, Counted { ttl, at: now + with_drift(ttl), is_expired: false });
@@ -166,6 +166,7 @@ impl Expiry {
     fn count(&mut self, id: i64, counted: Counted) {
         self.order.insert((counted.at, id));
         self.leases.insert(id, counted);
+        assert_eq!(self.order.len(), self.leases.len(), "each lease has one end");
     }
 }
 

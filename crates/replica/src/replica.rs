@@ -207,6 +207,12 @@ impl<S: StateMachine> Replica<S> {
             self.store(now, out);
             self.append(now, out);
         }
+        // A replica that stops may have been interrupted between two positions.
+        if !self.stopped {
+            self.state.assert_invariants();
+            let writer = &self.log.writer;
+            assert!(writer.durable() <= writer.last_sequence(), "a frame is durable before it was written");
+        }
         // The host takes the replies now.
         self.clients.reply_bytes = 0;
         // A stopped member drains its recorder as well: its last inputs are the most useful.

@@ -8,8 +8,8 @@ use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::versions::{Versions, raised};
 use bytes::Bytes;
-use synod_protocols::Time;
 use synod_protocols::log::{Committed, Index, Payload};
+use synod_protocols::{DecodeError, Time};
 
 /// The state machine and its position in the log.
 pub(super) struct AppliedState<S> {
@@ -45,6 +45,15 @@ impl<S> AppliedState<S> {
 }
 
 impl<S: StateMachine> AppliedState<S> {
+    /// Checks the order of the log positions: truncated, committed to the state, applied, delivered.
+    pub(super) fn assert_invariants(&self) {
+        let truncated = self.log_start.base.as_ref().map_or(Index::ZERO, |base| base.index);
+        assert!(truncated <= self.committed.applied, "the log is truncated beyond the stored state");
+        assert!(self.stored <= self.committed.applied, "the protocol was told of a commit that was not made");
+        assert!(self.committed.applied <= self.metadata.applied, "the applied index has decreased");
+        assert!(self.metadata.applied <= self.delivered, "an entry was applied before it was committed");
+    }
+
     /// Commits all applied entries with their metadata.
     pub(super) fn commit(&mut self) -> Result<(), S::Error> {
         self.scratch.clear();
@@ -133,7 +142,13 @@ pub(super) fn stored_metadata<S: StateMachine>(
         .map_err(|error| StartError::Machine(format!("the state machine cannot be read: {error}")))?;
     let Some(Stored { replicated, own }) = stored else { return Ok(Default::default()) };
     versions.check(&replicated).map_err(|why| StartError::Foreign { what: why.to_string() })?;
-    let decoded = Metadata::decode(replicated).and_then(|metadata| Ok((metadata, LogStart::decode(own)?)));
+    let decoded = Metadata::decode(replicated).and_then(|metadata| {
+        let start = LogStart::decode(own)?;
+        match start.base.as_ref().filter(|base| base.index > metadata.applied) {
+            Some(base) => Err(DecodeError::Invalid { what: "the log's start", value: base.index.0 }),
+            None => Ok((metadata, start)),
+        }
+    });
     decoded.map_err(|why| {
         StartError::Machine(format!(
             "its metadata cannot be decoded: {why}. If another version of Synod wrote them, use that version"

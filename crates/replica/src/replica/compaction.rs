@@ -94,6 +94,7 @@ impl<S: StateMachine> Replica<S> {
         if let Err(why) = result {
             return self.stop(format!("the state machine cannot write its state to disk: {why}"), out);
         }
+        assert!(point.index <= self.state.stored, "the log is truncated beyond the persisted state");
         self.state.machine.persisted(ticket);
         // An installed snapshot may cover more by now.
         if self.state.log_start.base.as_ref() == Some(&point) {

@@ -368,6 +368,7 @@ impl<S: StateMachine> Replica<S> {
             self.state.machine.unstage();
             return;
         }
+        assert!(point.index >= self.state.metadata.applied, "a snapshot does not turn the state back");
         self.state.log_start.base = Some(point.clone());
         self.state.log_start.installed = point.index;
         self.state.log_start_encoded = self.state.log_start.encode();
