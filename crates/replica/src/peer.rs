@@ -2,12 +2,11 @@
 
 use crate::any_log::{AnyMessage, LogProtocol};
 use crate::changes::{Change, Changed, decode_change, decode_changed, encode_change, encode_changed};
-use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime, ModelId};
+use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime};
 use bytes::Bytes;
-use std::time::Duration;
 use synod_protocols::log::{Index, Refusal};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
-use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader};
+use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader, Wire};
 
 /// A message between two nodes of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -291,20 +290,12 @@ impl PeerMessage {
             PeerMessage::LeaseAsks { incarnation, asks } => {
                 out.push(LEASE_ASKS);
                 put_varint(out, incarnation.0);
-                put_list(out, asks, |ask, out| {
-                    put_varint(out, ask.number);
-                    out.push(ask.model.0);
-                    put_varint(out, ask.lease as u64);
-                    out.push(u8::from(ask.renews));
-                });
+                asks.encode(out);
             }
             PeerMessage::LeaseAnswers { incarnation, answers } => {
                 out.push(LEASE_ANSWERS);
                 put_varint(out, incarnation.0);
-                put_list(out, answers, |(number, time), out| {
-                    put_varint(out, *number);
-                    encode_lease_time(*time, out);
-                });
+                answers.encode(out);
             }
             PeerMessage::Busy { leader } => {
                 out.push(BUSY);
@@ -361,18 +352,11 @@ impl PeerMessage {
             }),
             LEASE_ASKS => Ok(PeerMessage::LeaseAsks {
                 incarnation: Incarnation(input.varint("a question's incarnation")?),
-                asks: input.list("questions about leases", |input| {
-                    let number = input.varint("a question's number")?;
-                    let model = ModelId(input.byte("a data model")?);
-                    let lease = input.varint("a lease")? as i64;
-                    Ok(LeaseAsk { number, model, lease, renews: input.flag("whether to renew")? })
-                })?,
+                asks: Wire::decode(input)?,
             }),
             LEASE_ANSWERS => Ok(PeerMessage::LeaseAnswers {
                 incarnation: Incarnation(input.varint("an answer's incarnation")?),
-                answers: input.list("answers about leases", |input| {
-                    Ok((input.varint("an answer's number")?, decode_lease_time(input)?))
-                })?,
+                answers: Wire::decode(input)?,
             }),
             BUSY => Ok(PeerMessage::Busy { leader: NodeId(input.varint("a busy member's leader")?) }),
             other => Err(DecodeError::Invalid { what: "a peer message's kind", value: u64::from(other) }),
@@ -394,24 +378,6 @@ fn decode_id(input: &mut Reader) -> Result<Option<SnapshotId>, DecodeError> {
         number => {
             Some(SnapshotId { incarnation: Incarnation(input.varint("a snapshot's incarnation")?), number })
         }
-    })
-}
-
-/// Encodes `None` as 0. Granted times are at least one millisecond.
-fn encode_lease_time(time: Option<LeaseTime>, out: &mut Vec<u8>) {
-    put_varint(out, time.map_or(0, |time| u64::try_from(time.granted.as_millis()).unwrap_or(u64::MAX)));
-    if let Some(time) = time {
-        put_varint(out, u64::try_from(time.left.as_millis()).unwrap_or(u64::MAX));
-    }
-}
-
-fn decode_lease_time(input: &mut Reader) -> Result<Option<LeaseTime>, DecodeError> {
-    Ok(match input.varint("a lease's time to live")? {
-        0 => None,
-        granted => Some(LeaseTime {
-            granted: Duration::from_millis(granted),
-            left: Duration::from_millis(input.varint("a lease's time left")?),
-        }),
     })
 }
 

@@ -1,8 +1,8 @@
 //! Types that the messages between members and the interface of a node share.
 
 use std::time::Duration;
-use synod_protocols::Time;
 use synod_protocols::log::ChangeRefusal;
+use synod_protocols::{DecodeError, Reader, Time, Wire, wire_format};
 
 /// Random id of a cluster. Members, logs and connections of different clusters never mix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +67,31 @@ pub struct LeaseAsk {
     pub lease: i64,
     /// True to renew the lease, false to return only the time left.
     pub renews: bool,
+}
+
+wire_format!(struct LeaseAsk { number, model, lease, renews });
+
+impl Wire for ModelId {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.0);
+    }
+
+    fn decode(input: &mut Reader) -> Result<ModelId, DecodeError> {
+        input.byte("a data model").map(ModelId)
+    }
+}
+
+/// Both times are in milliseconds.
+impl Wire for LeaseTime {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        (millis(self.granted), millis(self.left)).encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<LeaseTime, DecodeError> {
+        let (granted, left) = Wire::decode(input)?;
+        Ok(LeaseTime { granted: Duration::from_millis(granted), left: Duration::from_millis(left) })
+    }
 }
 
 /// Returns the earlier of two deadlines; `None` if there is neither.

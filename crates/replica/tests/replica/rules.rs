@@ -407,7 +407,7 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
                 incarnation: synod_protocols::Incarnation(2),
                 asks: vec![LeaseAsk { number: 7, model: ModelId(0), lease: 300, renews: true }],
             },
-            b"\x08\x02\x01\x07\x00\xac\x02\x01",
+            b"\x08\x02\x01\x07\x00\xd8\x04\x01",
         ),
         (PeerMessage::Busy { leader: synod_protocols::NodeId(2) }, b"\x0a\x02"),
         (
@@ -415,7 +415,7 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
                 incarnation: synod_protocols::Incarnation(2),
                 answers: vec![(7, None), (8, Some(LeaseTime { granted: SECOND, left: SECOND / 2 }))],
             },
-            b"\x09\x02\x02\x07\x00\x08\xe8\x07\xf4\x03",
+            b"\x09\x02\x02\x07\x00\x08\x01\xe8\x07\xf4\x03",
         ),
     ];
     for (message, bytes) in messages {
