@@ -2,7 +2,7 @@
 //!
 //! To add a data model, implement [`DataModel`](synod_replica::model::DataModel), and add it to the list in
 //! `models.rs`. Its documentation says what the model then gets. The compiler checks that the tags and
-//! prefixes of the models do not overlap.
+//! prefixes of the models do not overlap. `tests/locks.rs` is a small example with leases and time.
 //!
 //! | model | tags of commands | prefixes of map keys |
 //! |---|---|---|
@@ -17,6 +17,8 @@ mod etcd;
 mod machine;
 mod models;
 mod registration;
+#[cfg(test)]
+mod tests;
 
 pub use etcd::{etcd_reply, etcd_request};
 pub use machine::{ModelMachine, is_own};
