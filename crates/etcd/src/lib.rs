@@ -27,8 +27,8 @@
 //! 1. Before a member proposes a client's request as a [`Command`], it calls [`validate`].
 //! 2. It applies committed commands with [`Store::apply_entry`]. Later commands see the writes of earlier
 //!    ones.
-//! 3. It passes the writes to the map with [`Store::commit`]. In a replica, the store is a data model ([`kv`]),
-//!    and its writes reach the map atomically with the applied index.
+//! 3. It passes the writes to the map with [`Store::commit`]. In a replica, the store is a data model
+//!    ([`kv`]), and its writes reach the map atomically with the applied index.
 //!
 //! If the map loses its latest commits in a crash, the member replays them from the replicated log. After an
 //! error that is not a refusal, the member must stop.

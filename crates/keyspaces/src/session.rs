@@ -100,7 +100,8 @@ pub struct Seal {
 }
 
 impl Seal {
-    /// Returns the seal for all tokens of a cluster. `None` until a keyspace or a session has created a secret.
+    /// Returns the seal for all tokens of a cluster. `None` until a keyspace or a session has created a
+    /// secret.
     pub fn of(registry: &Registry, cluster: ClusterId) -> Option<Seal> {
         Some(Seal { secret: Secret(registry.secret()?.0), cluster: weak::ClusterId(cluster.0) })
     }

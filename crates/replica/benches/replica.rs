@@ -1,4 +1,4 @@
-//! Costs of a node and its protocol alone: three members of Raft in one thread. Messages are passed in
+//! Costs of a replica and its protocol alone: three members of Raft in one thread. Messages are passed in
 //! memory, and the disk and the state machine discard everything.
 //!
 //! `cargo bench -p synod-replica --bench replica`. On Linux, times are processor times, so other load on the

@@ -1,6 +1,6 @@
 //! Replicated logs behind a trait object.
 //!
-//! This is the only code of a member that is compiled for each protocol. The node, the server and the
+//! This is the only code of a member that is compiled for each protocol. The replica, the server and the
 //! simulator are compiled once. The price is one allocation for each message and each record.
 
 use bytes::Bytes;

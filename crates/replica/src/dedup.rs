@@ -1,8 +1,8 @@
 //! Deduplication: every command applies at most once.
 //!
 //! A command enters the log in an *envelope* with the member that received it from a client, the start of
-//! that member, and a sequence number. The leader adds its time. The replicated table holds, for every member,
-//! its latest start and the last applied command. A command applies only if it is the next one:
+//! that member, and a sequence number. The leader adds its time. The replicated table holds, for every
+//! member, its latest start and the last applied command. A command applies only if it is the next one:
 //!
 //! - A duplicate is skipped.
 //! - A command that follows a lost one is skipped by all members. Its sender sends both again.

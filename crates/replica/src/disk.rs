@@ -1,4 +1,4 @@
-//! Disk interface of the log, and the disk commands of a node.
+//! Disk interface of the log, and the disk commands of a replica.
 //!
 //! The server implements [`Disk`] on files. The simulator's implementation injects faults: lost unsynced
 //! writes, torn writes, bit rot, stalls, a full disk and false success. Calls are synchronous. The server
@@ -68,7 +68,7 @@ pub trait Disk {
     fn remove(&mut self, segment: SegmentId) -> Result<(), DiskFault>;
 }
 
-/// A disk operation requested by a node. Each is answered by one [`DiskReply`] with the same ticket.
+/// A disk operation requested by a replica. Each is answered by one [`DiskReply`] with the same ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskCommand {
     /// Writes to a segment and syncs it. At most one append is in flight.

@@ -16,7 +16,8 @@
 //!
 //! # Limits
 //!
-//! Incarnations are not log entries, so that a start never needs a quorum. Some cases therefore remain undetected:
+//! Incarnations are not log entries, so that a start never needs a quorum. Some cases therefore remain
+//! undetected:
 //!
 //! - an older copy whose lost data was reported only to peers that are unreachable now
 //! - two processes on copies of one directory that reach different peers first

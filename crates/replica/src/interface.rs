@@ -1,4 +1,4 @@
-//! Types that a node and its host exchange.
+//! Types that a replica and its host exchange.
 
 pub use crate::types::{ClientError, ClusterId, LeaseTime, ModelId, WallTime};
 
@@ -32,7 +32,7 @@ pub enum Bootstrap {
     Refused,
 }
 
-/// Configuration of a node.
+/// Configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
     /// The cluster.
@@ -51,7 +51,7 @@ pub struct ReplicaConfig {
     pub priority: u8,
     /// Lease for reads, if enabled. All members must have the same setting.
     pub lease: Option<Lease>,
-    /// Limits of the node.
+    /// Limits of the replica.
     pub limits: ReplicaLimits,
     /// Seed of this start's random numbers.
     pub seed: u64,
@@ -65,7 +65,7 @@ pub struct ReplicaConfig {
     pub record: bool,
 }
 
-/// Limits of a node.
+/// Limits of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaLimits {
     /// Maximum time that a client waits before it gets [`ClientError::Timeout`]. Default 5 s.
@@ -74,9 +74,9 @@ pub struct ReplicaLimits {
     pub requests_max: usize,
     /// Maximum bytes of waiting commands. Further clients get [`ClientError::Busy`]. Default 64 MiB.
     pub request_bytes_max: usize,
-    /// Maximum bytes of replies between two calls of [`Replica::flush`](crate::Replica::flush). Further reads get
-    /// [`ClientError::Busy`]. Further commands with a large response get [`ClientError::Timeout`], although
-    /// they are applied. Default 256 MiB.
+    /// Maximum bytes of replies between two calls of [`Replica::flush`](crate::Replica::flush). Further reads
+    /// get [`ClientError::Busy`]. Further commands with a large response get [`ClientError::Timeout`],
+    /// although they are applied. Default 256 MiB.
     pub reply_bytes_max: usize,
     /// Maximum size of one command in bytes. A larger one gets [`ClientError::TooLarge`]. Default 4 MiB.
     pub command_bytes_max: usize,
@@ -159,7 +159,7 @@ impl fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-/// An event that the host passes to a node.
+/// An event that the host passes to a replica.
 #[derive(Debug)]
 pub enum Input<S: StateMachine> {
     /// A peer's introduction, the first message of each connection. Messages from a peer whose introduction
@@ -211,9 +211,10 @@ pub enum Input<S: StateMachine> {
         after: Duration,
     },
     /// The reading of the host's wall clock. The replica extrapolates it until the next one. While it leads,
-    /// it writes the time into each command, see [`StateMachine::apply`]. Before the first reading, that is 0.
+    /// it writes the time into each command, see [`StateMachine::apply`]. Before the first reading, that is
+    /// 0.
     WallClock(WallTime),
-    /// The node's deadline has passed.
+    /// The replica's deadline has passed.
     Timeout,
 }
 
@@ -331,8 +332,8 @@ pub enum Notice {
     Fatal(String),
 }
 
-/// Effects that a node requests. After each flush, hosts carry them out in the order of the fields and clear
-/// them.
+/// Effects that a replica requests. After each flush, hosts carry them out in the order of the fields and
+/// clear them.
 #[derive(Debug)]
 pub struct Outbox<S: StateMachine> {
     /// Disk commands, in order. Each is answered by [`Input::Disk`].

@@ -4,8 +4,8 @@
 //! longer for the entries after it. If they were removed meanwhile, it would fetch one snapshot after the
 //! other, and never catch up.
 //!
-//! Protocols read these entries back through the node. So the node knows which ones are still needed, without
-//! knowing the peers' progress.
+//! Protocols read these entries back through the replica. So the replica knows which ones are still needed,
+//! without knowing the peers' progress.
 
 use crate::segments::Segments;
 use std::time::Duration;

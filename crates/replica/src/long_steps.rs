@@ -2,7 +2,7 @@
 //!
 //! An election would not help then, because the next leader has to apply the same command. So the host sends
 //! [`PeerMessage::Busy`] from another thread, and passes [`Input::Resumed`](crate::Input::Resumed) to the
-//! node afterwards.
+//! replica afterwards.
 //!
 //! A member that hangs must still be replaced. So a step counts only while the process uses processor time,
 //! and only up to a limit. A wrong decision delays or causes an election, and never affects safety.
@@ -18,7 +18,7 @@ const ELECTIONS_MAX: u32 = 60;
 /// Minimum share of one core that a busy process has used during the step, as a divisor.
 const PROCESSOR_SHARE_DIVISOR: u32 = 20;
 
-/// Observes the turns of a host's event loop. A turn passes inputs to the node, and flushes it.
+/// Observes the turns of a host's event loop. A turn passes inputs to the replica, and flushes it.
 #[derive(Debug)]
 pub struct LongSteps {
     election: Duration,

@@ -6,7 +6,7 @@ use crate::types::WallTime;
 use bytes::Bytes;
 use synod_protocols::log::{Index, Ticket};
 
-/// Metadata that a state machine stores for the node, beside its own data.
+/// Metadata that a state machine stores for the replica, beside its own data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
     /// Metadata that is equal on all members with the same applied index.
@@ -25,7 +25,7 @@ pub struct PersistError(pub String);
 ///
 /// [`StateMachine::commit`] need not sync. A crash may lose commits if two conditions hold: commands and
 /// metadata are lost together, and later commits are lost before earlier ones. The log then replays them.
-/// Before the node truncates the log it calls [`StateMachine::persist`].
+/// Before the replica truncates the log it calls [`StateMachine::persist`].
 pub trait StateMachine {
     /// A read-only request.
     type Query: std::fmt::Debug + Clone;
@@ -67,8 +67,8 @@ pub trait StateMachine {
         usize::MAX
     }
 
-    /// Returns the approximate memory of the changes since the last commit, in bytes. The node commits early
-    /// if it exceeds [`ReplicaLimits::commit_bytes_max`](crate::ReplicaLimits::commit_bytes_max).
+    /// Returns the approximate memory of the changes since the last commit, in bytes. The replica commits
+    /// early if it exceeds [`ReplicaLimits::commit_bytes_max`](crate::ReplicaLimits::commit_bytes_max).
     fn uncommitted_bytes(&self) -> usize {
         0
     }
@@ -76,21 +76,21 @@ pub trait StateMachine {
     /// Returns the metadata of the last successful commit or installed snapshot.
     fn metadata(&self) -> Result<Option<Stored>, Self::Error>;
 
-    /// Stores all changes since the last commit together with the node's metadata, atomically.
+    /// Stores all changes since the last commit together with the replica's metadata, atomically.
     fn commit(&mut self, stored: Stored) -> Result<(), Self::Error>;
 
     /// Begins to make all commits so far durable, and returns at once.
     ///
     /// On completion the host passes [`Input::Persisted`](crate::Input::Persisted) with this ticket to the
-    /// node. How the host learns of the completion is up to host and state machine. At most one persist is in
-    /// flight.
+    /// replica. How the host learns of the completion is up to host and state machine. At most one persist is
+    /// in flight.
     fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error>;
 
     /// Called when the persist with this ticket is complete.
     fn persisted(&mut self, _ticket: Ticket) {}
 
     /// Returns the state as of the last commit. Later commits do not change the view. Only a few views exist
-    /// at a time. For a peer's snapshot, the node first commits everything that is applied.
+    /// at a time. For a peer's snapshot, the replica first commits everything that is applied.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
 
     /// Reads the part of a view that begins at `from`; empty means the beginning.
@@ -101,7 +101,7 @@ pub trait StateMachine {
 
     /// Continues to store the staged parts, without waiting. Returns true if `next` would not wait for them.
     ///
-    /// The node repeats the call until then, because a member that waits cannot answer its peers.
+    /// The replica repeats the call until then, because a member that waits cannot answer its peers.
     fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
         Ok(true)
     }
@@ -115,7 +115,7 @@ pub trait StateMachine {
     /// Discards the staged parts.
     fn unstage(&mut self);
 
-    /// Replaces the state by the staged one, together with the node's metadata.
+    /// Replaces the state by the staged one, together with the replica's metadata.
     ///
     /// The result is durable on return. A crash leaves either the old state or the new one. This ends a
     /// [`StateMachine::persist`] in flight; the host need not answer it.

@@ -1,4 +1,4 @@
-//! Metadata that the node stores with the state machine, atomically with its data.
+//! Metadata that the replica stores with the state machine, atomically with its data.
 //!
 //! [`Metadata`] is *replicated*: it is equal on all members with the same applied index, and is part of each
 //! snapshot. It holds the applied index, and the membership, time and deduplication table at that index.

@@ -8,7 +8,7 @@ use synod_protocols::log::{Index, Refusal};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
 use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader, Wire};
 
-/// A message between two nodes of one cluster.
+/// A message between two replicas of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     /// A protocol message.
@@ -147,7 +147,7 @@ pub struct Manifest {
     pub cluster: ClusterId,
     /// Name of the protocol that wrote the log.
     pub protocol: String,
-    /// The node's replicated metadata: the covered index, the membership and the deduplication table.
+    /// The replica's replicated metadata: the covered index, the membership and the deduplication table.
     pub metadata: Bytes,
 }
 

@@ -1,8 +1,8 @@
 //! Flight recorder: records every input of one incarnation of the protocol, for a deterministic replay.
 //!
-//! A tape begins with the configuration and the records from which the process was recovered. The inputs
+//! A recording begins with the configuration and the records from which the process was recovered. The inputs
 //! follow. A process is deterministic, so nothing else is needed. `docs/formats.md` documents the layout. A
-//! tape that was truncated by a crash is read up to that point.
+//! recording that was truncated by a crash is read up to that point.
 
 use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogInput, LogProtocol};
 use crate::changes::{decode_membership_change, encode_membership_change};
@@ -16,7 +16,7 @@ use synod_protocols::log::{
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
 use synod_protocols::{DecodeError, LinkSession, NodeId, Reader as Cursor, Recovery, StorageFault, Time};
 
-/// First bytes of every tape.
+/// First bytes of every recording.
 const MAGIC: &[u8; 8] = b"SYNODTAP";
 /// Version of the layout that this code reads and writes.
 pub const TAPE_VERSION: u8 = 3;
@@ -63,7 +63,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a tape for the incarnation that begins now.
+    /// Creates a recording for the incarnation that begins now.
     pub fn new(header: &Header) -> Recorder {
         let mut tape = Recorder { out: MAGIC.to_vec(), item: Vec::new(), last: header.now };
         tape.out.push(TAPE_VERSION);
@@ -111,18 +111,18 @@ impl Recorder {
     }
 }
 
-/// Reason why a tape cannot be replayed.
+/// Reason why a recording cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordingError {
-    /// The bytes are not a tape.
+    /// The bytes are not a recording.
     NotATape,
-    /// The tape has this other format version.
+    /// The recording has this other format version.
     Version(u8),
-    /// The tape is of another protocol.
+    /// The recording is of another protocol.
     Protocol {
         /// Protocol of the reader.
         expected: &'static str,
-        /// Protocol on the tape.
+        /// Protocol on the recording.
         found: String,
     },
     /// An item cannot be decoded.
@@ -161,7 +161,7 @@ impl fmt::Display for RecordingError {
 
 impl std::error::Error for RecordingError {}
 
-/// Reads a tape: the initial state, the records, then the inputs.
+/// Reads a recording: the initial state, the records, then the inputs.
 #[derive(Debug)]
 pub struct Reader {
     header: Header,
@@ -170,10 +170,10 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Opens a tape and reads its initial state.
+    /// Opens a recording and reads its initial state.
     ///
     /// # Errors
-    /// Bytes that are not a tape of this version.
+    /// Bytes that are not a recording of this version.
     pub fn open(tape: Bytes) -> Result<Reader, RecordingError> {
         if !tape.starts_with(MAGIC) || tape.len() == MAGIC.len() {
             return Err(RecordingError::NotATape);
@@ -244,12 +244,12 @@ impl Reader {
 /// Callback of [`replay`]. It gets the time, the input, the effects, and the process after the step.
 pub type Visit<'a> = &'a mut dyn FnMut(Time, Option<&LogInput>, &LogEffects, &dyn AnyLog);
 
-/// Replays a tape and returns the number of inputs.
+/// Replays a recording and returns the number of inputs.
 ///
 /// `visit` is called once after the recovery, without an input, and then after every input.
 ///
 /// # Errors
-/// A tape that cannot be read, or that is of another protocol.
+/// A recording that cannot be read, or that is of another protocol.
 pub fn replay(protocol: LogProtocol, tape: Bytes, visit: Visit<'_>) -> Result<u64, RecordingError> {
     let mut reader = Reader::open(tape)?;
     let header = reader.header().clone();

@@ -110,7 +110,7 @@ impl<S: StateMachine> Replica<S> {
         let ReplicaLimits { segment_bytes, batch_bytes_max, .. } = config.limits;
         let mut writer = Writer::new(identity, segment_bytes, batch_bytes_max, end, index);
         writer.push_started(start);
-        let mut node = Replica {
+        let mut replica = Replica {
             protocol,
             log_status: process.status(),
             process,
@@ -134,12 +134,12 @@ impl<S: StateMachine> Replica<S> {
             stopped: false,
             config,
         };
-        node.absorb(now, out);
-        node.drive_returns(now, out);
-        if node.log.writer.segments().lacks_restated() {
-            node.restate();
+        replica.absorb(now, out);
+        replica.drive_returns(now, out);
+        if replica.log.writer.segments().lacks_restated() {
+            replica.restate();
         }
-        Ok(node)
+        Ok(replica)
     }
 
     /// Handles one input. `now` must not decrease.
@@ -221,7 +221,7 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Time at which the node needs [`Input::Timeout`], if any.
+    /// Time at which the replica needs [`Input::Timeout`], if any.
     pub fn deadline(&self) -> Option<Time> {
         if self.stopped {
             return None;

@@ -1,4 +1,4 @@
-//! Types that the messages between members and the interface of a node share.
+//! Types that the messages between members and the interface of a replica share.
 
 use std::time::Duration;
 use synod_protocols::log::ChangeRefusal;

@@ -62,7 +62,8 @@ impl Digests {
     pub fn reports(&self, own: NodeId, replica: &Replica, since: Time) -> Vec<(NodeId, Report)> {
         let current = self.0.iter().filter(|(_, (at, _))| *at >= since);
         let mut reports: Vec<_> = current.map(|(id, (_, report))| (*id, report.clone())).collect();
-        // A damaged replica does not report to others either. `synod recover` can still use a part of its data.
+        // A damaged replica does not report to others either. `synod recover` can still use a part of its
+        // data.
         if *replica.status() != ReplicaStatus::Damaged {
             reports.push((own, Report { is_complete: replica.is_complete(), seen: replica.seen().clone() }));
         }

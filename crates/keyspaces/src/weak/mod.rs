@@ -1,10 +1,10 @@
 //! One member's replica of a causal or eventual keyspace, without I/O: log frames, group commit, release of
 //! effects.
 //!
-//! [`WeakNode`] runs a causal or eventual process, as [`Replica`](synod_replica::Replica) runs a replicated log. It is
-//! simpler: the process itself holds the objects, so there is no state machine. Nothing is read back from the
-//! log while it runs, and no requests are forwarded. Its log has the same frames, and the same scan recovers
-//! it.
+//! [`WeakNode`] runs a causal or eventual process, as [`Replica`](synod_replica::Replica) runs a replicated
+//! log. It is simpler: the process itself holds the objects, so there is no state machine. Nothing is read
+//! back from the log while it runs, and no requests are forwarded. Its log has the same frames, and the same
+//! scan recovers it.
 //!
 //! # The log
 //!
@@ -64,8 +64,8 @@ pub struct WeakNodeConfig {
     pub replica: weak::Config,
     /// Meaning of a log without records.
     pub blank: Blank,
-    /// Random [salt](synod_replica::frame) for a new log. An existing log keeps its own. Clients must not be able to
-    /// predict it.
+    /// Random [salt](synod_replica::frame) for a new log. An existing log keeps its own. Clients must not be
+    /// able to predict it.
     pub salt: u64,
     /// Size of one segment in bytes. A larger write gets a segment of its own size.
     pub segment_bytes: u64,
@@ -364,7 +364,7 @@ impl<P: WeakReplica> WeakNode<P> {
         self.writer.as_ref().is_some_and(|writer| writer.durable() > self.last_blank_frame)
     }
 
-    /// Time at which the node needs [`WeakNode::flush`] even if nothing arrives.
+    /// Time at which the replica needs [`WeakNode::flush`] even if nothing arrives.
     pub fn deadline(&self) -> Option<Time> {
         let all = [self.process.deadline(), self.full_until, self.mark_at];
         if self.is_stopped { None } else { all.into_iter().flatten().min() }

@@ -132,7 +132,7 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
-/// Reads the node's metadata from the state machine. `versions` are those that this member supports.
+/// Reads the replica's metadata from the state machine. `versions` are those that this member supports.
 pub(super) fn stored_metadata<S: StateMachine>(
     machine: &S,
     versions: Versions,

@@ -25,7 +25,7 @@ pub(super) struct Compaction {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Tells the node if its disk has little free space. The log then keeps no entries for peers that lag.
+    /// Tells the replica if its disk has little free space. The log then keeps no entries for peers that lag.
     pub fn set_short_of_space(&mut self, is_short: bool) {
         self.log.lagging.is_short_of_space = is_short;
     }

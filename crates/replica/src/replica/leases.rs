@@ -20,7 +20,7 @@ use std::time::Duration;
 use synod_protocols::log::{Index, LogRequest, LogStatus, Role, Ticket};
 use synod_protocols::{Incarnation, NodeId, Time};
 
-/// Ticket of the commands that the node proposes itself. Nobody waits for them.
+/// Ticket of the commands that the replica proposes itself. Nobody waits for them.
 pub(super) const OWN_COMMANDS: Ticket = Ticket(u64::MAX);
 /// Maximum number of leases in one command that expires them.
 const EXPIRE_MAX: usize = 1_000;

@@ -62,13 +62,17 @@ pub fn salvage<S: StateMachine>(
     config.log.tail_bytes_max = usize::MAX;
     let (id, founders) = (config.id, config.members.clone());
     let (now, mut out) = (Time(1), Outbox::default());
-    let mut node = Replica::start_for(Purpose::Salvage, protocol, config, disk, machine, now, &mut out)?;
-    let committed = node.log_status.committed.max(node.state.metadata.applied);
-    if node.log.damaged {
-        let runs = intact_runs(protocol, &node.config, disk, &node.state.log_start)?;
-        node.apply_runs(now, &runs, &mut out);
+    let mut replica = Replica::start_for(Purpose::Salvage, protocol, config, disk, machine, now, &mut out)?;
+    let committed = replica.log_status.committed.max(replica.state.metadata.applied);
+    if replica.log.damaged {
+        let runs = intact_runs(protocol, &replica.config, disk, &replica.state.log_start)?;
+        replica.apply_runs(now, &runs, &mut out);
     } else {
-        node.on_committed(now, entries(node.process(), node.applied().next(), Index(u64::MAX)), &mut out);
+        replica.on_committed(
+            now,
+            entries(replica.process(), replica.applied().next(), Index(u64::MAX)),
+            &mut out,
+        );
     }
     let (mut losses, mut failure) = (Vec::new(), None);
     for notice in out.notices {
@@ -81,7 +85,7 @@ pub fn salvage<S: StateMachine>(
     if let Some(why) = failure {
         return Err(StartError::Machine(why));
     }
-    let AppliedState { mut metadata, mut machine, .. } = node.state;
+    let AppliedState { mut metadata, mut machine, .. } = replica.state;
     if metadata.applied == Index::ZERO {
         return Err(StartError::Blank);
     }

@@ -200,7 +200,7 @@ impl<S: StateMachine> Replica<S> {
     /// Between two calls of [`Replica::flush`], the last commit covers every entry that was applied.
     ///
     /// # Errors
-    /// Errors of the state machine. The node continues.
+    /// Errors of the state machine. The replica continues.
     pub fn view(&mut self) -> Result<(Metadata, S::View), S::Error> {
         Ok((self.state.committed.clone(), self.state.machine.view()?))
     }

@@ -9,7 +9,7 @@ use synod_protocols::Time;
 
 impl<S: StateMachine> Replica<S> {
     /// Proposes the newest version that all members support, if it is newer than the cluster's. A member
-    /// counts once it was connected since this node started. The proposal is repeated until it is applied,
+    /// counts once it was connected since this replica started. The proposal is repeated until it is applied,
     /// which does no harm.
     pub(super) fn raise_version(&mut self, now: Time, out: &mut Outbox<S>) {
         let (newest, current) = (self.config.limits.versions.newest, self.state.metadata.version);

@@ -1,4 +1,4 @@
-//! Duties of the node to its clients: every request is answered once, and correctly.
+//! Duties of the replica to its clients: every request is answered once, and correctly.
 
 use crate::disk::MemoryDisk;
 use crate::host::{A, B, Host, ME, config};

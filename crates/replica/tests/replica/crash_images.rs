@@ -152,8 +152,8 @@ pub(crate) fn frames(disk: &MemoryDisk, segment: SegmentId) -> Vec<(usize, Frame
     }
 }
 
-/// Incarnations a node on a disk. Returns the number of recovered notes, the number of reported losses, and the
-/// messages for people.
+/// Incarnations a replica on a disk. Returns the number of recovered notes, the number of reported losses,
+/// and the messages for people.
 fn damage(disk: &MemoryDisk) -> (u64, u64, Vec<String>) {
     let host = Host::start(disk.clone(), List::default()).expect("something is left to go on with");
     let told = host.notices.iter().filter_map(|notice| match notice {
@@ -294,8 +294,8 @@ fn interrupted_starts() -> impl Iterator<Item = MemoryDisk> {
     })
 }
 
-/// Incarnations a member, which writes its start at the position of a lost one. Checks that no crash then changes
-/// the number of its notes, and returns that number.
+/// Incarnations a member, which writes its start at the position of a lost one. Checks that no crash then
+/// changes the number of its notes, and returns that number.
 fn notes_after_a_start(disk: MemoryDisk) -> u64 {
     let mut host = Host::start(disk, List::default()).expect("nothing is damaged");
     host.settle();

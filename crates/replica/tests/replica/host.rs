@@ -1,4 +1,4 @@
-//! A host for one node with the scripted protocol.
+//! A host for one replica with the scripted protocol.
 
 use crate::disk::MemoryDisk;
 use crate::founder::founder;

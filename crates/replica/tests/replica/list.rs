@@ -15,7 +15,7 @@ pub(crate) const ANSWER_BYTES: usize = 1 << 20;
 pub(crate) struct List {
     pub(crate) commands: Vec<Bytes>,
     stored: Option<Stored>,
-    /// Each commit: the number of commands so far, and the node's metadata.
+    /// Each commit: the number of commands so far, and the replica's metadata.
     commits: Vec<(usize, Stored)>,
     /// Number of commits that a crash cannot undo.
     pub(crate) durable: usize,

@@ -1,4 +1,4 @@
-//! Integration tests of the node through its public interface.
+//! Integration tests of the replica through its public interface.
 
 mod changes;
 mod clients;

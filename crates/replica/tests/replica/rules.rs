@@ -1,5 +1,5 @@
-//! Duties of the node to the protocol: the durability rule, group commit, disk faults, and entries that the
-//! protocol requests.
+//! Duties of the replica to the protocol: the durability rule, group commit, disk faults, and entries that
+//! the protocol requests.
 
 use crate::disk::MemoryDisk;
 use crate::host::{A, B, Host, ME, config, script};

@@ -1,5 +1,5 @@
 //! A replicated log that executes the instructions in its messages, and otherwise commits immediately. It
-//! separates the behaviour of the node from that of a real protocol.
+//! separates the behaviour of the replica from that of a real protocol.
 
 use bytes::Bytes;
 use synod_protocols::log::{Committed, Entries, Entry, *};
