@@ -210,7 +210,7 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
         )));
     }
 
-    /// Incarnations an incarnation from the records of all earlier ones. Also returns the held inputs, which
+    /// Starts an incarnation from the records of all earlier ones. Also returns the held inputs, which
     /// the caller must pass to [`Hosted::step`] next.
     pub(super) fn begin(
         &mut self,

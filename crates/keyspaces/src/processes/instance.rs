@@ -48,7 +48,7 @@ impl<P: Process> Default for Output<P> {
 }
 
 impl<P: Checkpoint<Ask = (), Answer = ()>> Instance<P> {
-    /// Incarnations an incarnation from the records of all earlier ones.
+    /// Starts an incarnation from the records of all earlier ones.
     pub(super) fn begin(
         id: NodeId,
         incarnation: Index,

@@ -235,7 +235,7 @@ impl ProcessHost {
         self.leads = leads;
     }
 
-    /// Incarnations the processes that must run according to the log. It is not enough to do this after an
+    /// Starts the processes that must run according to the log. It is not enough to do this after an
     /// election: a new leader may not have applied its whole log yet, and entries of an earlier leader's
     /// processes may still follow.
     fn want_what_must_run(&mut self, now: Time, must_run: &MustRun, out: &mut Outbox) {

@@ -7,7 +7,7 @@ use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 /// A log entry of a process on the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// Incarnations an incarnation of the process. Its number is the index of this entry.
+    /// Starts an incarnation of the process. Its number is the index of this entry.
     Begin {
         /// Member that runs the incarnation.
         member: NodeId,

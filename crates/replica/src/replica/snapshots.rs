@@ -208,7 +208,7 @@ impl<S: StateMachine> Replica<S> {
 
 /// Receiving snapshots.
 impl<S: StateMachine> Replica<S> {
-    /// Incarnations to fetch a snapshot from a peer, at the protocol's request.
+    /// Starts to fetch a snapshot from a peer, at the protocol's request.
     pub(super) fn begin_fetch(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
         if from == self.config.id || self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
             return;

@@ -83,18 +83,23 @@ fn write(protocol: &str, target: &Path) {
     let compaction = pb::CompactionRequest { revision: COMPACTED, physical: false };
     let _: pb::CompactionResponse =
         call(&endpoint, "/etcdserverpb.KV/Compact", &compaction, CALL).expect("compacted");
-    let mut api = Api::to(&endpoint);
-    let model = json!({ "model": "causal" });
-    let (code, answer) = api.ask("PUT", "/v1/keyspaces/feed", &Session::default(), Some(&model));
-    assert!(code < 300, "{answer}");
-    until("the keyspace has begun", || (api.figures("feed")["status"] == "member").then_some(()));
-    api.put("feed", "a", "1", &mut Session::default()).expect("put");
+    fill_feed(&endpoint);
 
     let summary = contents(&endpoint);
     cluster.down(0);
     copy(&cluster.configs[0].data_dir, &target.join("data"));
     fs::remove_file(target.join("data/LOCK")).expect("removed");
     fs::write(target.join("contents.txt"), summary).expect("written");
+}
+
+/// Creates a causal keyspace with one key.
+fn fill_feed(endpoint: &str) {
+    let mut api = Api::to(endpoint);
+    let model = json!({ "model": "causal" });
+    let (code, answer) = api.ask("PUT", "/v1/keyspaces/feed", &Session::default(), Some(&model));
+    assert!(code < 300, "{answer}");
+    until("the keyspace has begun", || (api.figures("feed")["status"] == "member").then_some(()));
+    api.put("feed", "a", "1", &mut Session::default()).expect("put");
 }
 
 /// Starts a member on a copy of a stored directory. Compares its contents, and writes to it.
@@ -137,4 +142,20 @@ fn stored_data_of_every_release_are_read() {
             read(protocol, &release.join(protocol));
         }
     }
+}
+
+/// The fuzzer of snapshot files begins with this sample. `SYNOD_BLESS=1` replaces one of an older format.
+#[test]
+fn the_sample_of_a_backup_is_restored() {
+    let sample = stored().with_file_name("etcd").join("synod.snapshot");
+    if std::env::var_os("SYNOD_BLESS").is_some() && synod_server::verify_snapshot(&sample).is_err() {
+        let mut cluster = member("raft");
+        cluster.up(0);
+        let endpoint = cluster.endpoint(0);
+        ["a", "b"].into_iter().for_each(|key| _ = put_surely(&endpoint, key, "1"));
+        fill_feed(&endpoint);
+        crate::backup::save(&endpoint, &sample);
+    }
+    let (cluster, _) = crate::backup::restored("raft", &sample);
+    assert_eq!(get_surely(&cluster.endpoint(0), "b"), Some("1".into()));
 }
