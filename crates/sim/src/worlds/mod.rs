@@ -61,3 +61,10 @@ pub fn run_with<P: ReplicatedLog>(script: &Script, sink: &mut dyn Sink) -> Outco
 pub(crate) fn protocol_named(name: &str) -> Result<LogProtocol, UnknownProtocol> {
     LogProtocol::named(name).ok_or_else(|| UnknownProtocol(name.into()))
 }
+
+/// Returns the wall clock of a member whose monotonic clock shows `now`. The members differ by whole seconds,
+/// so that a new leader's clock can be behind the time of the log.
+fn wall_clock(now: synod_protocols::Time, member: u64) -> synod_replica::WallTime {
+    const START_MS: u64 = 1_700_000_000_000;
+    synod_replica::WallTime(START_MS + now.0 / 1_000_000 + member % 4 * 1_000)
+}

@@ -264,14 +264,14 @@ impl Member {
         };
         let machine = Machine::open(AnyMap::new(self.map.clone()))
             .map_err(|error| StartError::Machine(error.to_string()))?;
-        self.node = Some(Replica::start(
-            self.protocol,
-            config,
-            &mut self.disk,
-            machine,
-            self.state.clock.at(now),
+        let local = self.state.clock.at(now);
+        let mut replica = Replica::start(self.protocol, config, &mut self.disk, machine, local, out)?;
+        replica.step(
+            local,
+            synod_replica::Input::WallClock(crate::worlds::wall_clock(local, index.into())),
             out,
-        )?);
+        );
+        self.node = Some(replica);
         Ok(())
     }
 
