@@ -16,7 +16,7 @@
 //!
 //! # Limits
 //!
-//! Incarnations are not log entries, so that a start never needs a quorum. Some cases therefore remain
+//! Starts are not log entries, so that a start never needs a quorum. Some cases therefore remain
 //! undetected:
 //!
 //! - an older copy whose lost data was reported only to peers that are unreachable now
@@ -159,7 +159,7 @@ impl Incarnations {
         if starts().any(|(start, _)| start.incarnation == last && start.nonce != met.start.nonce) {
             return Err(Distrust::Copy { start: last });
         }
-        // Incarnations that this member did not meet added frames too, which would hide a loss.
+        // Starts that this member did not meet added frames too, which would hide a loss.
         let since = starts().filter(|(start, _)| start.incarnation > last);
         let recovered = since.map(|(_, recovered)| recovered).min().unwrap_or(met.synced);
         if recovered < met.synced {

@@ -98,7 +98,7 @@ impl<M: OrderedMap> Overlay<M> {
         }
     }
 
-    /// Incarnations recording writes, so that they can be rolled back.
+    /// Starts recording writes, so that they can be rolled back.
     pub fn begin(&mut self) {
         assert!(self.undo.is_none(), "transactions do not nest in the overlay");
         self.undo = Some(Vec::new());

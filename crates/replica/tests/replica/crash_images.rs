@@ -152,7 +152,7 @@ pub(crate) fn frames(disk: &MemoryDisk, segment: SegmentId) -> Vec<(usize, Frame
     }
 }
 
-/// Incarnations a replica on a disk. Returns the number of recovered notes, the number of reported losses,
+/// Starts a replica on a disk. Returns the number of recovered notes, the number of reported losses,
 /// and the messages for people.
 fn damage(disk: &MemoryDisk) -> (u64, u64, Vec<String>) {
     let host = Host::start(disk.clone(), List::default()).expect("something is left to go on with");
@@ -294,7 +294,7 @@ fn interrupted_starts() -> impl Iterator<Item = MemoryDisk> {
     })
 }
 
-/// Incarnations a member, which writes its start at the position of a lost one. Checks that no crash then
+/// Starts a member, which writes its start at the position of a lost one. Checks that no crash then
 /// changes the number of its notes, and returns that number.
 fn notes_after_a_start(disk: MemoryDisk) -> u64 {
     let mut host = Host::start(disk, List::default()).expect("nothing is damaged");

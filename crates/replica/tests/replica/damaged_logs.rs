@@ -1,4 +1,4 @@
-//! Incarnations on logs with damaged bytes at random places.
+//! Starts on logs with damaged bytes at random places.
 
 #[path = "../../../protocols/tests/driver/damage.rs"]
 mod damage;

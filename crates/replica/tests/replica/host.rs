@@ -60,7 +60,7 @@ impl Host {
         Host::start_with(config(), disk, machine)
     }
 
-    /// Incarnations a member without its first flush.
+    /// Starts a member without its first flush.
     pub(crate) fn start_unflushed(disk: MemoryDisk) -> Host {
         Host::begin(config(), disk, List::default()).expect("nothing is damaged")
     }
@@ -97,7 +97,7 @@ impl Host {
         })
     }
 
-    /// Incarnations a member and completes its first sync.
+    /// Starts a member and completes its first sync.
     pub(crate) fn running() -> Host {
         let mut host = Host::start(MemoryDisk::default(), List::default()).expect("a blank disk is fine");
         host.settle();

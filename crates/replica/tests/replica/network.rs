@@ -178,7 +178,7 @@ impl System for Cluster {
 pub(crate) struct Network(Engine<'static, Cluster>);
 
 impl Network {
-    /// Incarnations three members.
+    /// Starts three members.
     pub(crate) fn new(protocol: LogProtocol, limits: ReplicaLimits) -> Network {
         let member = |id: &NodeId| Member {
             node: None,

@@ -19,9 +19,9 @@ pub(crate) enum Op {
     Early(NodeId, u64),
     /// Follows this leader in this epoch.
     Follow(u64, NodeId),
-    /// Incarnations or stops refusing proposals.
+    /// Starts or stops refusing proposals.
     Refuse(bool),
-    /// Incarnations or stops delaying the commit of proposals.
+    /// Starts or stops delaying the commit of proposals.
     Stall(bool),
     /// Requests entries from the host.
     Ask(u64, u64),

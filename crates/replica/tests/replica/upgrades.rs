@@ -13,7 +13,7 @@ fn release(versions: Versions) -> ReplicaLimits {
     ReplicaLimits { versions, ..ReplicaLimits::default() }
 }
 
-/// Incarnations a member that is down, as a release with these versions.
+/// Starts a member that is down, as a release with these versions.
 fn restart(network: &mut Network, id: NodeId, versions: Versions) {
     network.cluster().member(id).limits = release(versions);
     network.act(&format!("restart {id}"));
