@@ -5,7 +5,7 @@ use synod_service::Machine;
 use synod_storage::state::{FileMap, KeyPrefixes};
 
 /// The tables of the etcd store that the engine stores in a special way.
-pub(super) const PREFIXES: KeyPrefixes =
+pub(crate) const PREFIXES: KeyPrefixes =
     KeyPrefixes { cached: synod_etcd::CURRENT, large: synod_etcd::LARGE_VALUES };
 
 /// Access to the [`FileMap`] below a member's state. Drop a mutable guard before the state is read.

@@ -36,7 +36,7 @@ pub(crate) use auth::Credentials;
 pub use auth::basic_authorization;
 pub(crate) use calls::{EtcdService, Machine, ProcessEvent, refusal_of};
 pub(crate) use client::{Client, Permission};
-pub(crate) use files::InFiles;
+pub(crate) use files::{InFiles, PREFIXES};
 pub(crate) use maintenance::{disk_alarm, stall};
 pub(crate) use synod_etcd::service::Route;
 pub use synod_etcd::service::{Access, PERMISSIONS};

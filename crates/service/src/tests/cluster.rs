@@ -93,6 +93,12 @@ impl<M: DataModel> Cluster<M> {
         }
     }
 
+    /// Stops a member for good, and returns its state.
+    pub(super) fn remove(&mut self, at: usize) -> AnyMap {
+        self.crash(at);
+        self.members[at].map.take().expect("it is down")
+    }
+
     pub(super) fn set_clock(&mut self, at: usize, time: WallTime) {
         self.members[at].inputs.push(Input::WallClock(time));
         self.settle();

@@ -5,7 +5,9 @@
 mod cluster;
 mod locks;
 
+use crate::ModelMachine;
 use crate::alarms::{self, Alarms};
+use crate::backup::OtherPairs;
 use crate::registration::data_models;
 use bytes::Bytes;
 use cluster::TICK;
@@ -15,12 +17,14 @@ use synod_etcd::proto::etcdserverpb::auth_change::Change;
 use synod_etcd::proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, LeaseGrantRequest, PutRequest,
 };
-use synod_etcd::{Store, StoredChange, change_entry};
+use synod_etcd::{Store, change_entry};
 use synod_keyspaces::Keyspaces;
 use synod_protocols::NodeId;
 use synod_protocols::catalogue::REPLICATED_LOGS;
+use synod_replica::leases::LeaseOwner;
+use synod_replica::map::{AnyMap, MemoryState, OrderedMap, WriteBatch};
 use synod_replica::model::{DataModel, SharedMap};
-use synod_replica::{LeaseTime, Outcome, Request, WallTime};
+use synod_replica::{LeaseTime, Outcome, Request, StateMachine, WallTime};
 
 data_models! {
     struct Models {
@@ -166,7 +170,22 @@ fn a_model_sees_the_alarms_and_the_revision_of_the_users() {
 }
 
 #[test]
-fn a_backup_copies_every_prefix_that_the_etcd_store_does_not_own() {
-    let mut others = (0..=u8::MAX).filter(|prefix| !Store::<SharedMap>::PREFIXES.contains(prefix));
-    assert!(others.all(|prefix| StoredChange::NOT_IMPORTED.iter().any(|range| range.contains(&prefix))));
+fn a_backup_has_the_pairs_and_leases_of_every_model() {
+    let mut cluster = Cluster::new("raft");
+    let leader = cluster.leader();
+    acquire(&mut cluster, leader, 1, 1_500);
+    let held = lock(&cluster, leader, 1);
+    let mut source = ModelMachine::<Models>::open(cluster.remove(leader)).expect("the state is intact");
+    let view = source.view().expect("memory does not fail");
+    let read = |from: &Bytes| Ok(source.read(&view, from, 10).expect("memory does not fail"));
+    let (mut pairs, mut writes) = (OtherPairs::open(&read), WriteBatch::default());
+    while let Some((key, value)) = pairs.next_pair().expect("the state is intact") {
+        writes.put(key, value);
+    }
+    let mut map = AnyMap::new(MemoryState::default());
+    map.commit(writes).expect("memory does not fail");
+    let mut restored = ModelMachine::<Models>::open(map).expect("the backup is intact");
+    let locks = &mut restored.models_mut().locks;
+    assert_eq!(locks.query(1), Ok(Some(held.expect("it is acquired"))));
+    assert_eq!(locks.leases().ttl(1), Some(Duration::from_millis(1_500)));
 }
