@@ -102,8 +102,8 @@ pub fn restore_etcd(
     Ok(sole_member(protocol, FIRST_MEMBER, new))
 }
 
-/// Founds a cluster from the state and the whole log of the stopped member `old`, see [`salvage`]. The cluster
-/// and the member keep their ids. The log is not changed.
+/// Founds a cluster from the state and the whole log of the stopped member `old`, see [`salvage`]. The
+/// cluster and the member keep their ids. The log is not changed.
 ///
 /// `key` is the key of the new directory, so that the old members refuse it. The new `secret` ends all
 /// tokens, because a token may stand for writes or a user that are lost.

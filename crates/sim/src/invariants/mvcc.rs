@@ -120,7 +120,10 @@ impl MvccChecker {
 
     /// Records that a request is sent.
     pub(crate) fn begin(&mut self, call: Call) {
-        let has_revoked_lease = matches!(&call, Call::Write(Command::Put(put)) if self.leases.get(&put.lease) == Some(&Lease::Revoked));
+        let has_revoked_lease = match &call {
+            Call::Write(Command::Put(put)) => self.leases.get(&put.lease) == Some(&Lease::Revoked),
+            _ => false,
+        };
         if let Call::Write(Command::LeaseRevoke(revoke)) = &call {
             self.leases.insert(revoke.id, Lease::Revoking);
         }

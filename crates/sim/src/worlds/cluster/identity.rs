@@ -1,8 +1,8 @@
 //! Identity of data directories: admission of blank ones, and verification of members that restart.
 //!
 //! The decisions are made by the server's code: [`synod_replica::founding`] and
-//! [`Replica::judge`](synod_replica::Replica::judge). Here, queries about a blank directory and their answers take no
-//! time. The tests of `founding` deliver them in every order.
+//! [`Replica::judge`](synod_replica::Replica::judge). Here, queries about a blank directory and their
+//! answers take no time. The tests of `founding` deliver them in every order.
 
 use super::{World, situations};
 use crate::engine::queue::Due;
