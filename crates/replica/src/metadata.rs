@@ -217,7 +217,8 @@ mod tests {
         assert_eq!(
             bytes,
             Bytes::from_static(
-                b"\x03\xc8\x01\x07\x03abc\xac\x02\x02\x01\x01\x09\0\0\0\0\0\0\0\x01\x03\x02\x09\0\0\0\0\0\0\0\x01"
+                b"\x03\xc8\x01\x07\x03abc\xac\x02\x02\
+                  \x01\x01\x09\0\0\0\0\0\0\0\x01\x03\x02\x09\0\0\0\0\0\0\0\x01"
             )
         );
         assert_eq!(Metadata::decode(bytes), Ok(metadata()));
