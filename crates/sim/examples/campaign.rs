@@ -5,7 +5,7 @@
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
-use synod_sim::{Failure, Fault, NoTrace, PROTOCOLS, Span, Swarm, swarm};
+use synod_sim::{Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, keyspaces, swarm, weak};
 
 /// Runs one seed of a campaign. Returns the violation, with a summary in its first line.
 type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;
@@ -18,6 +18,14 @@ fn campaign(name: &str) -> Option<Run> {
             let only = fault.map(str::parse).transpose().ok()?;
             let leases = if world == "leases" { 4 } else { 0 };
             Some(Box::new(move |seed| cluster(seed, only, leases)))
+        }
+        "keyspaces" => {
+            let faults = Faults::parse(fault.unwrap_or("all"), &keyspaces::FAULTS).ok()?;
+            Some(Box::new(move |seed| transactions(seed, faults)))
+        }
+        "weak" => {
+            let faults = Faults::parse(fault.unwrap_or("all"), &weak::FAULTS).ok()?;
+            Some(Box::new(move |seed| weak_keyspace(seed, faults)))
         }
         _ => None,
     }
@@ -32,6 +40,21 @@ fn cluster(seed: u64, only: Option<Fault>, leases: u16) -> Option<String> {
     let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
     let Failure { violation, script, .. } = Failure::of(&common, &outcome)?;
     Some(format!("{}: {}\n{outcome}\n{script}", violation.promise, violation.detail))
+}
+
+/// Runs reads beside transactions and sagas on two clusters. The protocols take turns.
+fn transactions(seed: u64, faults: Faults) -> Option<String> {
+    let outcome =
+        keyspaces::run(&keyspaces::Scenario { faults, ..keyspaces::Scenario::new(seed) }, &mut NoTrace);
+    Some(format!("{}\n{outcome}", outcome.violations.first()?))
+}
+
+/// Runs a causal and an eventual keyspace.
+fn weak_keyspace(seed: u64, faults: Faults) -> Option<String> {
+    [weak::Level::Causal, weak::Level::Eventual].into_iter().find_map(|level| {
+        let outcome = weak::run(&weak::Matrix::scenario(level, faults, seed), &mut NoTrace);
+        Some(format!("{}\n{}", outcome.violations.first()?, outcome.scenario.command()))
+    })
 }
 
 fn main() -> ExitCode {

@@ -145,13 +145,11 @@ impl<S: Service> ReplicaHost<S> {
     }
 
     /// True if a fault has destroyed synced data. The member may then abstain or refuse to start for good.
-    #[expect(dead_code, reason = "for the worlds of keyspaces")]
     pub(crate) fn has_lost_data(&self) -> bool {
         self.has_lost_data
     }
 
     /// Returns the reason why the last incarnation has not started, or has stopped by itself.
-    #[expect(dead_code, reason = "for the worlds of keyspaces")]
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }

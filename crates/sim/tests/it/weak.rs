@@ -7,10 +7,10 @@ use synod_check::history::History;
 use synod_check::judge::{Object, judge};
 use synod_check::linearizable::Limits;
 use synod_sim::weak::{
-    CapScenario, Cell, FAULTS, Level, Matrix, Scenario, SideStats, Slice, cap, judged, record_cap, run,
-    separate,
+    CapScenario, Cell, FAULTS, Level, Matrix, SITUATIONS, Scenario, SideStats, Slice, cap, judged,
+    record_cap, run, separate,
 };
-use synod_sim::{Fault, Faults, Lines, NoTrace, Trace};
+use synod_sim::{Fault, Faults, Lines, NoTrace, Situations, Trace};
 
 /// Runs the matrix of these levels and all faults. `SYNOD_SEEDS=200 cargo test -p synod-sim --test it weak`
 /// runs more seeds. Every promise must be kept, every fault must occur, and each run must answer a minimum
@@ -58,6 +58,18 @@ fn causal_members_keep_every_promise_under_every_fault() {
 #[test]
 fn eventual_members_keep_every_promise_under_every_fault() {
     all_kept(&[Level::Eventual], 8, 25);
+}
+
+#[test]
+fn changes_of_members_reach_every_situation() {
+    let faults = vec![Faults::Only(Fault::Churn), Faults::Only(Fault::Wipe)];
+    let matrix = Matrix { levels: vec![Level::Eventual], faults, seeds: 60, threads: 1 };
+    let mut situations = Situations::default();
+    for cell in matrix.run(&|_, _| {}) {
+        assert!(cell.as_expected, "{cell:?}");
+        situations.add(&cell.situations);
+    }
+    assert_eq!(situations.missing(SITUATIONS), [], "\n{situations}");
 }
 
 /// A simulator that detects no violation would pass the other tests, so this one expects violations.

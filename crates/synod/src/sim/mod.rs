@@ -4,6 +4,7 @@ mod bank;
 mod cap;
 mod costs;
 mod failover;
+mod keyspaces;
 mod matrix;
 mod weak;
 
@@ -111,6 +112,9 @@ pub enum SimCommand {
     /// Run four consistency levels under faults, and check each against its model
     #[command(after_help = weak::EXAMPLE)]
     Weak(weak::Weak),
+    /// Run reads beside transactions and sagas on two clusters, under faults
+    #[command(after_help = keyspaces::EXAMPLE)]
+    Keyspaces(keyspaces::Keyspaces),
     /// Measure what each consistency level costs in one partition (CAP)
     #[command(after_help = cap::EXAMPLE)]
     Cap(cap::CapOptions),
@@ -147,6 +151,7 @@ pub fn run(options: &Sim) -> Done {
         Some(SimCommand::Costs(costs)) => return costs::run(costs),
         Some(SimCommand::Failover(options)) => return failover::run(options),
         Some(SimCommand::Weak(weak)) => return weak::run(weak),
+        Some(SimCommand::Keyspaces(options)) => return keyspaces::run(options),
         Some(SimCommand::Cap(cap)) => return cap::run(cap),
         None => {}
     }

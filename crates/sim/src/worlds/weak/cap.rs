@@ -1,8 +1,8 @@
 //! Measures the CAP trade-off: the effect of one network partition on each consistency level.
 //!
 //! One member is isolated from the others for a while. Each session uses its own member, so one side of the
-//! partition is a minority of one member. All figures come from the sessions' requests. The load ends
-//! together with the partition. After that, the time until all members converge is measured.
+//! partition is a minority of one member. All figures come from the sessions' requests. The partition
+//! ends with the last request. After that, the time until all members converge is measured.
 
 use super::world::run_with;
 use super::{Level, Scenario};
@@ -125,7 +125,7 @@ pub struct CapRecording {
     pub cap: Cap,
     /// Start of the partition, in milliseconds since the start of the load.
     pub split_ms: f64,
-    /// End of the partition and the load, in milliseconds since the start of the load.
+    /// End of the load, in milliseconds since its start. The partition ends with the last request.
     pub end_ms: f64,
     /// Length of a slice, in milliseconds. The last one may be shorter.
     pub slice_ms: f64,
@@ -153,9 +153,9 @@ impl CapScenario {
         Timing { heartbeat: longer(heartbeat), election: longer(election) }
     }
 
-    /// Returns the time of the first request. A leader is elected by then, if the level has one.
-    fn begin(&self) -> Duration {
-        self.timing().election.saturating_mul(5) / 2
+    /// Returns the time of the first request. A keyspace on the log is created by then.
+    fn begin(&self, level: Level) -> Duration {
+        self.timing().election.saturating_mul(if level.is_on_log() { 10 } else { 5 }) / 2
     }
 }
 
@@ -174,7 +174,7 @@ pub fn record_cap(level: Level, what: &CapScenario, slice: Duration) -> CapRecor
     let span = what.calm + what.partition;
     let mut slices = vec![Slice::default(); span.as_nanos().div_ceil(slice.as_nanos()) as usize];
     for one in seen {
-        let at = one.at.saturating_sub(what.begin()).as_nanos() / slice.as_nanos();
+        let at = one.at.saturating_sub(what.begin(level)).as_nanos() / slice.as_nanos();
         let Some(slice) = slices.get_mut(at as usize) else { continue };
         let side = if one.is_alone { &mut slice.alone } else { &mut slice.others };
         side.count(&one);
@@ -190,15 +190,16 @@ pub fn record_cap(level: Level, what: &CapScenario, slice: Duration) -> CapRecor
 
 /// Returns the summary and all requests of the sessions.
 fn measure(level: Level, what: &CapScenario) -> (Cap, Vec<Seen>) {
-    let split = what.begin() + what.calm;
+    let split = what.begin(level) + what.calm;
     let end = split + what.partition;
     let scenario = Scenario {
         sessions: 2 * what.members,
         roams: false,
         give_up: Duration::from_secs(1),
         think: Duration::from_millis(40),
-        begin: what.begin(),
+        begin: what.begin(level),
         span: end,
+        drains: true,
         timing: what.timing(),
         latency: (what.delay, what.delay),
         sync: what.sync,

@@ -97,6 +97,14 @@ pub(super) fn actions(scenario: &Scenario, script: &Script) -> Vec<Timed> {
     swarm::faults(script, &drawn(scenario), victim, Span(scenario.span.as_nanos() as u64))
 }
 
+/// Returns the time at which the operator replaces all founders. This happens in half of the runs in which
+/// members change. No disk is lost in them, because that may be the one with the last complete replica.
+pub(super) fn replacement(scenario: &Scenario) -> Option<Time> {
+    let (kinds, mut rng) = (drawn(scenario), Rng::new(scenario.seed ^ 0x2e91));
+    let is_wanted = kinds.contains(&Fault::Churn) && !kinds.into_iter().any(loses_disk) && rng.chance(1, 2);
+    is_wanted.then(|| Time(rng.below(scenario.span.as_nanos() as u64)))
+}
+
 /// Returns the changes of wall clocks: time, member, and nanoseconds ahead of the true time.
 pub(super) fn clocks(scenario: &Scenario) -> Vec<(Time, NodeId, i64)> {
     let Scenario { members, seed, span, .. } = *scenario;

@@ -16,7 +16,7 @@
 use super::Level;
 use litemap::LiteMap;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use synod_check::history::Call;
 use synod_protocols::Rng;
 use synod_protocols::types::{NodeId, Time};
@@ -166,14 +166,16 @@ impl Ledger {
     }
 
     /// Checks the final content of a key, which is the same at all members. Returns all violations.
-    /// `forgotten` lists the members whose last writes may be lost.
+    /// `forgotten` lists the members whose writes may be lost, from a time on.
     pub(super) fn at_rest(
         &mut self,
         key: &str,
         content: &Content,
-        forgotten: &BTreeSet<NodeId>,
+        forgotten: &BTreeMap<NodeId, Time>,
     ) -> Vec<String> {
-        for written in self.written.iter_mut().filter(|written| forgotten.contains(&written.at)) {
+        let may_be_lost =
+            |written: &Written| forgotten.get(&written.at).is_some_and(|since| written.ended >= Some(*since));
+        for written in self.written.iter_mut().filter(|written| may_be_lost(written)) {
             written.fate = if written.fate == Fate::Done { Fate::Unknown } else { written.fate };
         }
         let mut wrong = Vec::new();

@@ -5,6 +5,7 @@ use super::{Level, Scenario, run};
 use crate::engine::seeds::each_seed;
 use crate::report::event::NoTrace;
 use crate::report::fault_table;
+use crate::report::situations::Situations;
 use crate::script::swarm::Faults;
 use serde::Serialize;
 use std::fmt;
@@ -50,6 +51,9 @@ pub struct Cell {
     /// True if the result is as expected: no violations, or at least one under a fault that no member can
     /// tolerate.
     pub as_expected: bool,
+    /// Situations that the runs have reached.
+    #[serde(skip)]
+    pub situations: Situations,
     /// First seed with a violation, and its description.
     pub example: Option<(u64, String)>,
 }
@@ -59,6 +63,7 @@ struct Run {
     faults: u64,
     requests: [u64; 3],
     same_ms: Option<u64>,
+    situations: Situations,
     violation: Option<String>,
 }
 
@@ -94,6 +99,7 @@ impl Matrix {
                     faults: outcome.faults,
                     requests: [outcome.answered, outcome.refused, outcome.unanswered],
                     same_ms: outcome.convergence.map(|span| span.as_millis() as u64),
+                    situations: outcome.situations,
                     violation: outcome.violations.into_iter().next(),
                 }
             }),
@@ -105,7 +111,10 @@ impl Matrix {
         let sum = |of: fn(&Run) -> u64| runs.iter().map(of).sum();
         let mut spans: Vec<u64> = runs.iter().filter_map(|run| run.same_ms).collect();
         spans.sort_unstable();
+        let mut situations = Situations::default();
+        runs.iter().for_each(|run| situations.add(&run.situations));
         Cell {
+            situations,
             level: level.to_string(),
             fault: fault.to_string(),
             runs: runs.len() as u64,

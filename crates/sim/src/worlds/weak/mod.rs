@@ -3,30 +3,29 @@
 //! [`run`] is a pure function of a [`Scenario`]. There are members of one consistency level, sessions that
 //! read and write, occasional membership changes, and faults drawn from the seed.
 //!
-//! Causal and eventual members are the processes of `synod_protocols::weak` on the server's own node, with a
-//! simulated disk (`hosted.rs`). Linearizable and sequential members are Raft with a map as state machine
-//! (`ordered.rs`). Linearizable reads are confirmed by a quorum; sequential reads are local and use session
-//! tokens.
+//! All members run the server's own code on a simulated disk. Causal and eventual ones are replicas of one
+//! keyspace (`weak_host.rs`). Linearizable and sequential ones have a keyspace on Raft (`on_log.rs`). As over
+//! HTTP, they redirect writes to the leader.
 //!
 //! At the end, all faults stop. The members must then converge to the same state and accept writes. The
 //! checker tests the sessions' history against the consistency models of the level.
 //!
-//! [`Matrix`] runs every level under every one of the [`FAULTS`]. A simulated operator replaces members with
-//! damaged disks, as the documentation recommends (`operator.rs`).
+//! [`Matrix`] runs every level under every one of the [`FAULTS`]. A simulated operator adds, removes and
+//! replaces causal and eventual members (`operator.rs`).
 //!
 //! [`separate`] finds a small history that satisfies one level but not the next stronger one. [`cap`]
 //! measures the effects of a partition on each level.
 
 mod cap;
 mod faults;
-mod hosted;
 mod kinds;
 mod matrix;
 mod member;
+mod on_log;
 mod operator;
-mod ordered;
 mod outcome;
 mod separate;
+mod weak_host;
 mod world;
 
 pub use cap::{Cap, CapRecording, CapScenario, SLICE_MIN, Side, SideStats, Slice, cap, record_cap};
@@ -37,6 +36,7 @@ pub use separate::{Separation, judged, separate};
 pub use synod_keyspaces::Model as Level;
 pub use world::run;
 
+use crate::report::situations::{Situation, situations};
 use crate::script::swarm::Faults;
 use crate::script::units::Span;
 use crate::script::{Delay, Script, Transport};
@@ -47,6 +47,18 @@ use synod_protocols::weak::Kind;
 
 /// Maximum number of founding members.
 pub const MEMBERS_MAX: u64 = 9;
+
+situations! {
+    /// The list behind [`SITUATIONS`].
+    ALL {
+        LAST_REPLICA_KEPT = "removal of the last complete replica delayed",
+        FOUNDERS_REPLACED = "all founders replaced",
+        REMOVAL_FORCED = "damaged member replaced by force",
+    }
+}
+
+/// Situations that a campaign with changes of members and lost disks must reach at the weak levels.
+pub const SITUATIONS: &[Situation] = ALL;
 
 /// Returns the consistency models that histories of a level must satisfy.
 fn models(level: Level) -> &'static [Consistency] {
@@ -84,10 +96,12 @@ pub struct Scenario {
     pub give_up: Duration,
     /// Maximum pause of a session between a response and its next request.
     pub think: Duration,
-    /// Time of the first request. A leader is elected by then, if the level has one.
+    /// Time of the first request. A keyspace on the log is created by then.
     pub begin: Duration,
     /// End of the load and the faults.
     pub span: Duration,
+    /// True if the faults last beyond `span`, until all open requests have ended.
+    pub drains: bool,
     /// Minimum and maximum latency of a message.
     pub latency: (Duration, Duration),
     /// Duration of a disk sync.
@@ -111,8 +125,9 @@ impl Scenario {
             roams: true,
             give_up: Duration::from_secs(3),
             think: Duration::from_millis(120),
-            begin: Duration::from_millis(500),
+            begin: Duration::from_millis(if level.is_on_log() { 1_000 } else { 500 }),
             span: Duration::from_secs(3),
+            drains: false,
             latency: (Duration::from_millis(1), Duration::from_millis(20)),
             sync: Duration::from_millis(2),
             timing: Timing::default(),

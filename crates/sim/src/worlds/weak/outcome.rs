@@ -1,6 +1,7 @@
 //! The outcome of a run of one consistency level.
 
 use super::Scenario;
+use crate::report::situations::Situations;
 use crate::report::trace::{TRACE_VERSION, Trace};
 use serde_json::{Value, json};
 use std::fmt;
@@ -30,6 +31,8 @@ pub struct Outcome {
     pub faults: u64,
     /// Time from the last fault until the members converged; `None` if they did not.
     pub convergence: Option<Duration>,
+    /// Situations that the run has reached.
+    pub situations: Situations,
     /// Violations of the consistency level.
     pub violations: Vec<String>,
     /// History of the sessions' operations.

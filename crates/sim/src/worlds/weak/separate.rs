@@ -44,11 +44,12 @@ pub fn separate(level: Level, seeds: Range<u64>) -> Option<Separation> {
     let place = Level::ALL.iter().position(|other| *other == level)?;
     let stronger = *Level::ALL.get(place.checked_sub(1)?)?;
     for (tried, seed) in (1..).zip(seeds) {
+        let usual = Scenario::new(level, 3, seed, Faults::None);
         let scenario = Scenario {
-            span: Duration::from_millis(1_100),
+            span: usual.begin + Duration::from_millis(600),
             keys: 2,
             think: Duration::from_millis(40),
-            ..Scenario::new(level, 3, seed, Faults::None)
+            ..usual
         };
         let history = run(&scenario, &mut NoTrace).history;
         if lies_between(&history, level, stronger) {

@@ -1,24 +1,25 @@
 //! The world of the consistency levels: sessions that read and write, and the checks at the end.
 
-use super::faults::clocks;
+use super::faults::{clocks, replacement};
 use super::kinds::{self, Fate, Ledger};
-use super::member::{Home, Member as Hosted, Members, Start, TODAY};
-use super::operator::{Change, Operator};
-use super::ordered::Ordered;
+use super::member::{Member, Output, Start, TODAY};
+use super::operator::Operator;
 use super::outcome::{Outcome, broken};
+use super::weak_host::WeakHost;
 use super::{Level, Scenario, models};
 use crate::engine::hosts::index;
-use crate::engine::{Hosts, Machine as _, MachineInput, Machines as _, Run, World, member};
+use crate::engine::{Hosts, MachineInput, Machines as _, Run, World, member};
 use crate::report::event::{Event, Sink};
-use crate::script::{Member, OperatorChange, Script, Timed};
+use crate::script::{self, OperatorChange, Script, Timed};
+use crate::worlds::keyspaces::member::KeyspaceMember;
 use bytes::Bytes;
 use litemap::LiteMap;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_check::history::{Call, Handle, Header, Nanos, Outcome as Ended, Recorder, Reply};
 use synod_protocols::log::Ticket;
 use synod_protocols::weak::{
-    Causal, Content, Event as Told, Eventual, Kind, Name, Refusal, Request, WallTime, Write,
+    Causal, Content, Event as Told, Eventual, Kind, Name, Refusal, ReplicaStatus, Request, WallTime, Write,
 };
 use synod_protocols::{NodeId, Rng, Time};
 
@@ -37,10 +38,10 @@ pub(super) fn run_with(scenario: &Scenario, more: &[Timed], sink: &mut dyn Sink)
     match scenario.level {
         Level::Linearizable | Level::Sequential => {
             let scenario = Scenario { kind: Kind::Register, ..*scenario };
-            Replicas::<Ordered>::new(scenario, &script, sink).play()
+            Replicas::<KeyspaceMember>::new(scenario, &script, sink).play()
         }
-        Level::Causal => Replicas::<Causal>::new(*scenario, &script, sink).play(),
-        Level::Eventual => Replicas::<Eventual>::new(*scenario, &script, sink).play(),
+        Level::Causal => Replicas::<WeakHost<Causal>>::new(*scenario, &script, sink).play(),
+        Level::Eventual => Replicas::<WeakHost<Eventual>>::new(*scenario, &script, sink).play(),
     }
 }
 
@@ -49,7 +50,7 @@ pub(super) fn run_with(scenario: &Scenario, more: &[Timed], sink: &mut dyn Sink)
 const TRUE_TIME: i64 = 60_000_000_000;
 
 /// A scheduled event of this world.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Alarm {
     /// A session starts its next request.
     Ask(u64),
@@ -59,6 +60,16 @@ pub(super) enum Alarm {
     Clock(NodeId, i64),
     /// The operator continues with unfinished membership changes.
     Operate,
+    /// The operator begins to replace all founders.
+    ReplaceFounders,
+    /// A new member starts for the first time.
+    Start(NodeId),
+    /// A removed member is switched off.
+    Retire(NodeId),
+    /// A redirected request arrives at this member.
+    Redirected(Ticket, NodeId),
+    /// The answer of this member to a redirected request arrives at its session.
+    Answered(NodeId, Box<Output>),
 }
 
 struct Session {
@@ -74,14 +85,16 @@ struct OpenRequest {
     handle: Handle,
     call: Call,
     key: String,
+    /// The member beside which the session runs, and which it has asked first.
     at: NodeId,
+    request: Request,
     /// Number of the write, unless the request is a read.
     write: Option<usize>,
 }
 
-pub(super) struct Replicas<'a, P: Hosted> {
+pub(super) struct Replicas<'a, M: Member> {
     pub(super) scenario: Scenario,
-    pub(super) hosts: Members<'a, P>,
+    pub(super) hosts: Hosts<'a, M, Alarm>,
     /// Random numbers for the sessions. They are separate from those for faults, so that an additional fault
     /// does not change the workload.
     rng: Rng,
@@ -97,8 +110,8 @@ pub(super) struct Replicas<'a, P: Hosted> {
     violations: Vec<String>,
 }
 
-impl<'a, P: Hosted> Replicas<'a, P> {
-    fn new(scenario: Scenario, script: &'a Script, sink: &'a mut dyn Sink) -> Replicas<'a, P> {
+impl<'a, M: Member> Replicas<'a, M> {
+    fn new(scenario: Scenario, script: &'a Script, sink: &'a mut dyn Sink) -> Replicas<'a, M> {
         let Scenario { level, kind, members, seed, .. } = scenario;
         // Every member may have to be replaced, and more may join.
         let room = 2 * script.size() + 1;
@@ -113,7 +126,7 @@ impl<'a, P: Hosted> Replicas<'a, P> {
             recorder: Recorder::new(Header::new(kinds::object(kind))),
             sessions: (0..scenario.sessions).map(session).collect(),
             ledger: Ledger::new(kind, level),
-            operator: Operator::default(),
+            operator: Operator::new(members, seed),
             untold: LiteMap::new(),
             tickets: 0,
             counts: (0, 0, 0),
@@ -127,9 +140,9 @@ impl<'a, P: Hosted> Replicas<'a, P> {
     /// Adds a machine with a blank disk, without starting it.
     pub(super) fn install(&mut self, id: NodeId, joins: bool) {
         let Scenario { level, members, seed, timing, .. } = self.scenario;
-        let founders = (1..=members).map(NodeId).collect();
-        let start = Start { level, id, founders, incarnation: 0, seed, wall_at_zero: TODAY, timing };
-        self.hosts.add(Box::new(P::Home::new(start, joins)));
+        let peers = (1..=members).map(NodeId).collect();
+        let start = Start { level, id, peers, seed, wall_at_zero: TODAY, timing, is_retired: false };
+        self.hosts.add(Box::new(M::create(start, joins)));
     }
 
     fn play(mut self) -> Outcome {
@@ -141,14 +154,20 @@ impl<'a, P: Hosted> Replicas<'a, P> {
         for (at, id, ahead) in clocks(&self.scenario) {
             self.hosts.alarm(at, Alarm::Clock(id, ahead));
         }
+        if let Some(at) = replacement(&self.scenario) {
+            self.hosts.alarm(at, Alarm::ReplaceFounders);
+        }
         self.advance(end);
+        while self.scenario.drains && self.sessions.values().any(|session| session.asked.is_some()) {
+            self.advance(self.hosts.now() + Duration::from_millis(1));
+        }
         let faults = self.hosts.run.counts.faults;
         self.as_machines().recover();
         self.hosts.ids().for_each(|id| self.set_clock(id, TRUE_TIME));
         let healed = self.hosts.now();
         let mut convergence = None;
         while self.hosts.now() < healed + TIMEOUT {
-            match self.is_at_rest() && self.are_newcomers_in() {
+            match self.is_at_rest() && self.are_changes_complete() {
                 true => drop(convergence.get_or_insert(self.hosts.now().since(healed))),
                 false => convergence = None,
             }
@@ -173,12 +192,24 @@ impl<'a, P: Hosted> Replicas<'a, P> {
 
     /// True if all running members have converged.
     fn is_at_rest(&self) -> bool {
-        let processes = self.hosts.machines().filter_map(|(_, home)| home.process());
-        let mut all = processes.filter(|process| process.counts());
+        let mut all = self.hosts.machines().map(|(_, member)| member).filter(|member| member.counts());
         all.next().is_none_or(|first| all.all(|other| first.agrees_with(other)))
     }
 
-    pub(super) fn ticket(&mut self) -> Ticket {
+    pub(super) fn request(&mut self, id: NodeId, request: Request) {
+        if let Some(request) = M::request(self.scenario.level, request) {
+            self.feed(id, MachineInput::Request(request));
+        }
+    }
+
+    /// True if `to` is running, and messages can pass between the two members.
+    pub(super) fn is_connected(&self, from: NodeId, to: NodeId) -> bool {
+        let (one, other) = (index(from), index(to));
+        let mut cuts = self.hosts.run.network.cuts();
+        self.hosts.machine(to).is_up() && !cuts.any(|cut| cut == (one, other) || cut == (other, one))
+    }
+
+    fn ticket(&mut self) -> Ticket {
         self.tickets += 1;
         Ticket(self.tickets)
     }
@@ -186,8 +217,12 @@ impl<'a, P: Hosted> Replicas<'a, P> {
     /// Sets a member's wall clock relative to the true time, for this and all later incarnations.
     fn set_clock(&mut self, id: NodeId, ahead: i64) {
         let wall_at_zero = TODAY.saturating_add_signed(ahead);
-        self.hosts.machine_mut(id).set_clock(wall_at_zero);
-        self.feed(id, MachineInput::Request(Request::SetClock { wall_at_zero: WallTime(wall_at_zero) }));
+        self.hosts
+            .machine_mut(id)
+            .start_mut()
+            .into_iter()
+            .for_each(|start| start.wall_at_zero = wall_at_zero);
+        self.request(id, Request::SetClock { wall_at_zero: WallTime(wall_at_zero) });
         let text = format!("the wall clock of {id} is set {ahead} ns ahead");
         self.as_machines().fault_text("clock", Some(member(index(id))), None, text);
     }
@@ -203,15 +238,15 @@ impl<'a, P: Hosted> Replicas<'a, P> {
     }
 }
 
-impl<'a, P: Hosted> World<'a> for Replicas<'a, P> {
-    type Machine = P::Home;
+impl<'a, M: Member> World<'a> for Replicas<'a, M> {
+    type Machine = M;
     type Alarm = Alarm;
 
-    fn hosts(&self) -> &Members<'a, P> {
+    fn hosts(&self) -> &Hosts<'a, M, Alarm> {
         &self.hosts
     }
 
-    fn hosts_mut(&mut self) -> &mut Members<'a, P> {
+    fn hosts_mut(&mut self) -> &mut Hosts<'a, M, Alarm> {
         &mut self.hosts
     }
 
@@ -221,6 +256,12 @@ impl<'a, P: Hosted> World<'a> for Replicas<'a, P> {
             Alarm::GiveUp(session, ticket) => self.give_up(session, ticket),
             Alarm::Clock(id, ahead) => self.set_clock(id, ahead),
             Alarm::Operate => self.operate(),
+            Alarm::ReplaceFounders => self.replace_founders(),
+            Alarm::Start(id) if !self.hosts.machine(id).is_up() => self.start(index(id)),
+            Alarm::Start(_) => {}
+            Alarm::Retire(id) => self.retire(id),
+            Alarm::Redirected(ticket, id) => self.send(ticket, id),
+            Alarm::Answered(id, output) => self.on_output(id, *output),
         }
     }
 
@@ -230,15 +271,15 @@ impl<'a, P: Hosted> World<'a> for Replicas<'a, P> {
     }
 
     fn stepped(&mut self, id: NodeId) {
-        self.look_after_disk(id);
+        self.maybe_replace_damaged(id);
     }
 
     /// Members are numbered in the order in which they join, whatever number the script gives.
     fn on_change(&mut self, change: OperatorChange) {
         match change {
-            OperatorChange::Add { .. } => self.want(Change::Add),
-            OperatorChange::Remove(Member(n)) if usize::from(n) <= self.hosts.ids().count() => {
-                self.want(Change::Remove(NodeId(n.into())));
+            OperatorChange::Add { .. } => self.add_member(Duration::ZERO),
+            OperatorChange::Remove(script::Member(n)) if usize::from(n) <= self.hosts.ids().count() => {
+                self.request_removal(NodeId(n.into()));
             }
             // These levels have no leader, and members are learners only for a short time.
             OperatorChange::Remove(_)
@@ -247,53 +288,29 @@ impl<'a, P: Hosted> World<'a> for Replicas<'a, P> {
         }
     }
 
-    fn hear(&mut self, id: NodeId, event: Told) {
-        self.operator.hear(&event);
-        if let Told::Written { ticket, .. } = event {
-            self.untold.remove(&ticket);
-        }
-        let is_served = matches!(event, Told::Written { .. } | Told::Read { .. });
-        if is_served && self.hosts.machine(id).is_damaged() {
-            self.complain(format!(
-                "{id} serves requests, although its disk has lost data that it may have acknowledged"
-            ));
-        }
-        if is_served && self.hosts.machine(id).process().is_some_and(P::is_joining) {
-            self.complain(format!("{id} serves requests, although it has not caught up"));
-        }
-        let is_behind = matches!(event, Told::Refused { why: Refusal::Behind { .. }, .. });
-        let (ticket, outcome, token, content) = match event {
-            Told::Written { ticket, token } => (ticket, Ended::Ok(Reply::none()), token, None),
-            Told::Read { ticket, mut contents, token } => {
-                let content = contents.pop().expect("one was asked for");
-                (ticket, Ended::Ok(Reply::value(kinds::shown(&content))), token, Some(content))
+    fn hear(&mut self, id: NodeId, event: M::Event) {
+        let Some(output) = M::output(event) else { return };
+        let asked = output.ticket().and_then(|ticket| self.open_request(ticket));
+        match asked.map(|(_, asked)| asked.at).filter(|at| *at != id) {
+            None => self.on_output(id, output),
+            Some(at) if self.hosts.run.network.cuts().any(|cut| cut == (index(id), index(at))) => {}
+            Some(_) => {
+                let at = self.arrival();
+                self.hosts.alarm(at, Alarm::Answered(id, Box::new(output)));
             }
-            Told::Refused { ticket, why } => (ticket, Ended::fail(&why.to_string()), None, None),
-            _ => return,
-        };
-        let is_it = |session: &Session| session.asked.as_ref().is_some_and(|asked| asked.ticket == ticket);
-        let Some((number, session)) = self.sessions.iter().find(|(_, session)| is_it(session)) else {
-            return;
-        };
-        let (number, asked) = (*number, session.asked.as_ref().expect("just seen"));
-        let wrong = content.and_then(|content| self.ledger.read(&session.name, &asked.key, &content));
-        wrong.into_iter().for_each(|what| self.complain(what));
-        self.answer(number, outcome, token);
-        if is_behind && !self.forgotten().is_empty() {
-            self.begin_anew(number);
         }
     }
 }
 
 /// Sessions.
-impl<P: Hosted> Replicas<'_, P> {
+impl<M: Member> Replicas<'_, M> {
     pub(super) fn ask(&mut self, number: u64) {
         if self.hosts.now() >= Time::ZERO + self.scenario.span {
             return;
         }
         let roams = self.rng.chance(1, 3) && self.scenario.roams;
-        let (home, members) = (self.sessions[&number].home, self.scenario.members);
-        let at = if roams { NodeId(1 + self.rng.below(members)) } else { home };
+        let (home, members) = (self.sessions[&number].home, &self.operator.committed.present);
+        let at = if roams { members[self.rng.below(members.len() as u64) as usize] } else { home };
         let key = format!("k{}", self.rng.below(self.scenario.keys));
         let is_write = self.rng.chance(2, 5);
         let ticket = self.ticket();
@@ -313,13 +330,80 @@ impl<P: Hosted> Replicas<'_, P> {
         };
         let handle = self.recorder.invoke_on(Nanos(now.0), &session.name, &at.to_string(), call.clone());
         show(&mut self.hosts.run, &session.name, ticket, &call, at, None);
-        session.asked = Some(OpenRequest { ticket, handle, call, key, at, write });
-        match self.hosts.machine(at).is_up() {
-            true => {
-                self.hosts.alarm(now + self.scenario.give_up, Alarm::GiveUp(number, ticket));
-                self.feed(at, MachineInput::Request(request));
+        session.asked = Some(OpenRequest { ticket, handle, call, key, at, request, write });
+        self.hosts.alarm(now + self.scenario.give_up, Alarm::GiveUp(number, ticket));
+        self.send(ticket, at);
+    }
+
+    /// Sends an open request to a member.
+    fn send(&mut self, ticket: Ticket, to: NodeId) {
+        let Some((number, asked)) = self.open_request(ticket) else { return };
+        match self.is_connected(asked.at, to) {
+            true => self.request(to, asked.request.clone()),
+            false => self.answer(number, Ended::fail("the member is down or unreachable"), None),
+        }
+    }
+
+    /// Returns the request with this ticket and the number of its session, unless it has ended.
+    fn open_request(&self, ticket: Ticket) -> Option<(u64, &OpenRequest)> {
+        let mut open =
+            self.sessions.iter().filter_map(|(number, session)| Some((*number, session.asked.as_ref()?)));
+        open.find(|(_, asked)| asked.ticket == ticket)
+    }
+
+    /// Returns the time at which a message arrives that a session and another member than its own exchange.
+    fn arrival(&mut self) -> Time {
+        let (min, max) = self.scenario.latency;
+        self.hosts.now()
+            + Duration::from_nanos(self.rng.between(min.as_nanos() as u64, max.as_nanos() as u64))
+    }
+
+    fn on_output(&mut self, id: NodeId, output: Output) {
+        let open = output.ticket().and_then(|ticket| self.open_request(ticket));
+        match (output, open.map(|(number, _)| number)) {
+            (Output::Event(event), _) => self.on_event(id, event),
+            (Output::Broken(why), _) => self.complain(format!("{id}: {why}")),
+            (_, None) => {}
+            (Output::Refused { why, .. }, Some(number)) => self.answer(number, Ended::fail(&why), None),
+            (Output::Unknown { ticket }, Some(number)) => self.give_up(number, ticket),
+            (Output::Redirect { ticket, leader }, Some(_)) => {
+                let at = self.arrival();
+                self.hosts.alarm(at, Alarm::Redirected(ticket, leader));
             }
-            false => self.answer(number, Ended::fail("the member is down"), None),
+        }
+    }
+
+    fn on_event(&mut self, id: NodeId, event: Told) {
+        if let Told::Written { ticket, .. } = event {
+            self.untold.remove(&ticket);
+        }
+        let is_served = matches!(event, Told::Written { .. } | Told::Read { .. });
+        if is_served && self.hosts.machine(id).is_damaged() {
+            self.complain(format!(
+                "{id} serves requests, although its disk has lost data that it may have acknowledged"
+            ));
+        }
+        let status = self.hosts.machine(id).weak().map(|(replica, _)| replica.status());
+        if is_served && matches!(status, Some(ReplicaStatus::Joining { .. })) {
+            self.complain(format!("{id} serves requests, although it has not caught up"));
+        }
+        let is_behind = matches!(event, Told::Refused { why: Refusal::Behind { .. }, .. });
+        let (ticket, outcome, token, content) = match event {
+            Told::Written { ticket, token } => (ticket, Ended::Ok(Reply::none()), token, None),
+            Told::Read { ticket, mut contents, token } => {
+                let content = contents.pop().expect("one was asked for");
+                (ticket, Ended::Ok(Reply::value(kinds::shown(&content))), token, Some(content))
+            }
+            Told::Refused { ticket, why } => (ticket, Ended::fail(&why.to_string()), None, None),
+            _ => return,
+        };
+        let Some((number, asked)) = self.open_request(ticket) else { return };
+        let (name, key) = (&self.sessions[&number].name, asked.key.clone());
+        let wrong = content.and_then(|content| self.ledger.read(name, &key, &content));
+        wrong.into_iter().for_each(|what| self.complain(what));
+        self.answer(number, outcome, token);
+        if is_behind && !self.forgotten().is_empty() {
+            self.begin_anew(number);
         }
     }
 
@@ -332,10 +416,10 @@ impl<P: Hosted> Replicas<'_, P> {
     }
 
     /// Returns the members whose last writes may be lost, because they were removed or their logs were
-    /// truncated.
-    fn forgotten(&self) -> BTreeSet<NodeId> {
-        let cut = self.hosts.machines().filter(|(_, home)| home.is_cut()).map(|(id, _)| id);
-        cut.chain(self.operator.removed.iter().copied()).collect()
+    /// truncated. Each has the time from which on that is possible.
+    fn forgotten(&self) -> BTreeMap<NodeId, Time> {
+        let cut = self.hosts.machines().filter(|(_, home)| home.is_cut()).map(|(id, _)| (id, Time::ZERO));
+        self.operator.removed.clone().into_iter().chain(cut).collect()
     }
 
     /// Continues with a new session. This is necessary if the result of a request is unknown, or if the
@@ -405,9 +489,9 @@ fn show(run: &mut Run<'_>, session: &str, ticket: Ticket, call: &Call, at: NodeI
 }
 
 /// The final test.
-impl<P: Hosted> Replicas<'_, P> {
+impl<M: Member> Replicas<'_, M> {
     pub(super) fn members_at_rest(&self) -> Vec<NodeId> {
-        let counts = |id: &NodeId| self.hosts.machine(*id).process().is_some_and(P::counts);
+        let counts = |id: &NodeId| self.hosts.machine(*id).counts();
         self.hosts.ids().filter(counts).collect()
     }
 
@@ -417,7 +501,7 @@ impl<P: Hosted> Replicas<'_, P> {
             let ticket = self.ticket();
             let write = Write::Put { key: "at rest".into(), value: id.to_string().into() };
             self.untold.insert(ticket, id);
-            self.feed(id, MachineInput::Request(Request::Write { ticket, token: None, writes: vec![write] }));
+            self.request(id, Request::Write { ticket, token: None, writes: vec![write] });
         }
     }
 
@@ -433,10 +517,7 @@ impl<P: Hosted> Replicas<'_, P> {
             let handle = self.recorder.invoke(Nanos(self.hosts.now().0), "the last", Call::put("k0", "last"));
             let write = Write::Put { key: "k0".into(), value: "last".into() };
             let ticket = self.ticket();
-            self.feed(
-                first,
-                MachineInput::Request(Request::Write { ticket, token: None, writes: vec![write] }),
-            );
+            self.request(first, Request::Write { ticket, token: None, writes: vec![write] });
             handle
         });
         self.advance(self.hosts.now() + Duration::from_secs(1));
@@ -452,8 +533,8 @@ impl<P: Hosted> Replicas<'_, P> {
             let mut shown: Option<Content> = None;
             // A removed member may have learned of its removal only now, so the list is read again.
             for id in self.members_at_rest() {
-                let process = self.hosts.machine(id).process().expect("it counts");
-                let content = process.content(&name);
+                let (replica, _) = self.hosts.machine(id).weak().expect("it counts");
+                let content = replica.store().read(&name);
                 let (now, call) = (Nanos(self.hosts.now().0), kinds::read(kind, &key));
                 let handle = self.recorder.invoke_on(now, &format!("at {id}"), &id.to_string(), call);
                 self.recorder.complete(now, handle, Ended::Ok(Reply::value(kinds::shown(&content))));
@@ -470,7 +551,7 @@ impl<P: Hosted> Replicas<'_, P> {
         let failures = self
             .hosts
             .machines()
-            .filter_map(|(id, home)| Some(format!("{id} cannot be started: {}", home.failure()?)));
+            .filter_map(|(id, home)| Some(format!("{id} has failed: {}", home.unexplained_failure()?)));
         failures.collect::<Vec<String>>().into_iter().for_each(|what| self.complain(what));
         let Scenario { level, kind, .. } = self.scenario;
         let recorder = std::mem::replace(&mut self.recorder, Recorder::new(Header::new("kv")));
@@ -490,6 +571,7 @@ impl<P: Hosted> Replicas<'_, P> {
             messages: self.hosts.run.counts.messages,
             faults,
             convergence,
+            situations: self.hosts.run.situations,
             violations: self.violations,
             history,
         }

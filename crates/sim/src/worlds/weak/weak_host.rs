@@ -3,16 +3,18 @@
 //! The server's own code handles frames, group commit, recovery from torn or corrupted logs, compaction, and
 //! full or failing disks. Only the disk and the clock are simulated.
 
-use super::member::{Home, Start, config};
+use super::Level;
+use super::member::{Member, Output, Start};
 use crate::engine::machine::{InputOf, Write};
 use crate::engine::{Machine, MachineInput, OutboxOf};
 use crate::script::DiskAction;
 use crate::worlds::cluster::disk::{SimDisk, UnsyncedAppend};
 use crate::worlds::cluster::member::{decoded, frames_in};
 use bytes::Bytes;
+use synod_keyspaces::weak::Digests;
 use synod_keyspaces::weak::{Blank, WeakNode, WeakNodeConfig, WeakOutbox};
-use synod_protocols::weak::{Event, Message, Record, Request, WeakReplica};
-use synod_protocols::{Describe, Input, Rng, Time, Wire};
+use synod_protocols::weak::{self, Event, Message, Record, Request, WallTime, WeakReplica};
+use synod_protocols::{Describe, Incarnation, Input, Rng, Time, Wire};
 use synod_replica::frame::{FrameKind, restated_record};
 use synod_replica::{Disk, DiskCommand, DiskReply};
 
@@ -22,16 +24,17 @@ const SEGMENT_BYTES: u64 = 1024;
 const COMPACT_BYTES: u64 = 4 * SEGMENT_BYTES;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
-/// A replica with its node and disk.
-pub(super) struct Hosted<P: WeakReplica> {
+/// A replica, with its disk.
+pub(super) struct WeakHost<P: WeakReplica> {
     start: Start,
     joins: bool,
     node: Option<WeakNode<P>>,
+    digests: Digests,
     disk: SimDisk,
     /// The append that waits for its sync, and the result of its write.
     pending: Option<UnsyncedAppend>,
     /// True after the first sync. An empty disk then means lost data.
-    has_lived: bool,
+    has_synced: bool,
     is_cut: bool,
     /// Reason why the last start failed.
     failure: Option<String>,
@@ -46,7 +49,7 @@ fn described(bytes: &Bytes, is_first: bool) -> Vec<(&'static str, String)> {
     for (kind, body) in frames_in(bytes, is_first) {
         let records = match kind {
             FrameKind::Records => body,
-            FrameKind::Restated => restated_record(body).expect("a node writes whole frames"),
+            FrameKind::Restated => restated_record(body).expect("a replica writes whole frames"),
             _ => continue,
         };
         all.extend(decoded(records, Record::decode).map(|record| (record.name(), record.detail())));
@@ -54,17 +57,16 @@ fn described(bytes: &Bytes, is_first: bool) -> Vec<(&'static str, String)> {
     all
 }
 
-impl<P: WeakReplica + 'static> Home for Hosted<P> {
-    type Process = P;
-
-    fn new(start: Start, joins: bool) -> Hosted<P> {
-        Hosted {
+impl<P: WeakReplica + 'static> Member for WeakHost<P> {
+    fn create(start: Start, joins: bool) -> WeakHost<P> {
+        WeakHost {
             start,
             joins,
             node: None,
+            digests: Digests::default(),
             disk: SimDisk::new(),
             pending: None,
-            has_lived: false,
+            has_synced: false,
             is_cut: false,
             failure: None,
             writes: 0,
@@ -72,15 +74,35 @@ impl<P: WeakReplica + 'static> Home for Hosted<P> {
         }
     }
 
-    fn process(&self) -> Option<&P> {
-        self.node.as_ref().map(WeakNode::process)
+    fn request(_: Level, request: Request) -> Option<Request> {
+        Some(request)
     }
 
-    fn set_clock(&mut self, wall_at_zero: u64) {
-        self.start.wall_at_zero = wall_at_zero;
+    fn output(event: Event) -> Option<Output> {
+        Some(Output::Event(event))
     }
 
-    /// A damaged log stays damaged, because the node no longer writes to it.
+    fn counts(&self) -> bool {
+        self.weak().is_some_and(|(replica, _)| replica.is_complete())
+    }
+
+    fn agrees_with(&self, other: &WeakHost<P>) -> bool {
+        self.weak().zip(other.weak()).is_some_and(|((own, _), (other, _))| {
+            own.seen() == other.seen()
+                && own.store().root() == other.store().root()
+                && own.store().tombstones() == 0
+        })
+    }
+
+    fn weak(&self) -> Option<(&weak::Replica, &Digests)> {
+        Some((self.node.as_ref()?.process().replica(), &self.digests))
+    }
+
+    fn start_mut(&mut self) -> Option<&mut Start> {
+        Some(&mut self.start)
+    }
+
+    /// A damaged log stays damaged, because the replica no longer writes to it.
     fn is_damaged(&self) -> bool {
         self.node.as_ref().is_some_and(|node| node.damage().is_some())
     }
@@ -89,15 +111,15 @@ impl<P: WeakReplica + 'static> Home for Hosted<P> {
         self.is_cut
     }
 
-    fn failure(&self) -> Option<&str> {
+    fn unexplained_failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 }
 
-impl<P: WeakReplica> Hosted<P> {
-    /// Runs a step of the node. The node itself holds back what must wait for a sync, so all its output may
+impl<P: WeakReplica> WeakHost<P> {
+    /// Runs a step of the replica. It holds back what must wait for a sync, so all its output may
     /// leave at once.
-    fn with(
+    fn run_step(
         &mut self,
         now: Time,
         out: &mut OutboxOf<Self>,
@@ -108,10 +130,10 @@ impl<P: WeakReplica> Hosted<P> {
         step(node, &mut outbox);
         node.flush(now, &mut outbox);
         self.steps += 1;
-        self.take(now, outbox, out);
+        self.execute(now, outbox, out);
     }
 
-    fn take(&mut self, now: Time, outbox: WeakOutbox, out: &mut OutboxOf<Self>) {
+    fn execute(&mut self, now: Time, outbox: WeakOutbox, out: &mut OutboxOf<Self>) {
         out.sends.extend(outbox.sends.into_iter().map(|(to, message)| (to, message, false)));
         out.events.extend(outbox.events);
         for command in outbox.disk {
@@ -127,23 +149,28 @@ impl<P: WeakReplica> Hosted<P> {
                 // These commands need no sync.
                 other => {
                     let reply = other.execute(&mut self.disk);
-                    self.with(now, out, |node, outbox| node.on_disk(now, reply, outbox));
+                    self.run_step(now, out, |node, outbox| node.on_disk(now, reply, outbox));
                 }
             }
         }
     }
 }
 
-impl<P: WeakReplica> Machine for Hosted<P> {
+impl<P: WeakReplica> Machine for WeakHost<P> {
     type Message = Message;
     type Request = Request;
     type Event = Event;
 
     fn start(&mut self, incarnation: u32, now: Time, out: &mut OutboxOf<Self>) {
+        let Start { id, ref peers, wall_at_zero, is_retired: false, .. } = self.start else { return };
         let config = WeakNodeConfig {
-            replica: config(&Start { incarnation: incarnation.into(), ..self.start.clone() }),
+            replica: weak::Config {
+                incarnation: Incarnation(incarnation.into()),
+                wall_at_zero: WallTime(wall_at_zero),
+                ..weak::Config::new(id, peers.clone())
+            },
             blank: match self.joins {
-                _ if self.has_lived => Blank::Lost,
+                _ if self.has_synced => Blank::Lost,
                 true => Blank::Joins,
                 false => Blank::Founds,
             },
@@ -152,13 +179,13 @@ impl<P: WeakReplica> Machine for Hosted<P> {
             batch_bytes_max: BATCH_BYTES_MAX,
             compact_bytes: COMPACT_BYTES,
         };
-        self.writes = 0;
+        (self.writes, self.digests) = (0, Digests::default());
         let mut outbox = WeakOutbox::default();
         match WeakNode::start(config, &mut self.disk, now, &mut outbox) {
             Ok(mut node) => {
                 node.flush(now, &mut outbox);
                 (self.node, self.failure) = (Some(node), None);
-                self.take(now, outbox, out);
+                self.execute(now, outbox, out);
             }
             Err(error) => self.failure = Some(error.to_string()),
         }
@@ -174,26 +201,29 @@ impl<P: WeakReplica> Machine for Hosted<P> {
 
     fn step(&mut self, now: Time, input: InputOf<Self>, out: &mut OutboxOf<Self>) {
         let input = match input {
-            MachineInput::Message { from, message } => Input::Message { from, message },
+            MachineInput::Message { from, message } => {
+                self.digests.on_message(now, from, &message);
+                Input::Message { from, message }
+            }
             MachineInput::LinkUp { peer, session } => Input::LinkUp { peer, session },
             MachineInput::LinkDown { peer } => Input::LinkDown { peer },
             MachineInput::Request(request) => Input::Request(request),
-            // The flush in `with` is all that a timeout requires.
-            MachineInput::Timeout => return self.with(now, out, |_, _| {}),
+            // The flush in `run_step` is all that a timeout requires.
+            MachineInput::Timeout => return self.run_step(now, out, |_, _| {}),
         };
-        self.with(now, out, |node, outbox| node.step(now, input, outbox));
+        self.run_step(now, out, |node, outbox| node.step(now, input, outbox));
     }
 
-    /// Reports the result of the append to the node. Returns false if the sync failed, so that the member
+    /// Reports the result of the append to the replica. Returns false if the sync failed, so that the member
     /// stops.
     fn synced(&mut self, _: u32, now: Time, out: &mut OutboxOf<Self>) -> bool {
         let Some(append) = self.pending.take() else { return true };
         let is_failing = self.disk.faults_mut().fail;
         let (ticket, result) = append.sync(&mut self.disk);
-        self.has_lived |= result.is_ok();
+        self.has_synced |= result.is_ok();
         let has_failed = is_failing && result.is_err();
         let reply = DiskReply::Appended { ticket, result };
-        self.with(now, out, |node, outbox| node.on_disk(now, reply, outbox));
+        self.run_step(now, out, |node, outbox| node.on_disk(now, reply, outbox));
         !has_failed
     }
 
@@ -201,7 +231,7 @@ impl<P: WeakReplica> Machine for Hosted<P> {
         self.pending.is_some().then_some(self.writes)
     }
 
-    /// The node itself detects a full disk.
+    /// The replica itself detects a full disk.
     fn waits_for_room(&self) -> bool {
         false
     }
@@ -223,7 +253,7 @@ impl<P: WeakReplica> Machine for Hosted<P> {
             DiskAction::Rot => self.disk.rot(rng).is_some(),
             DiskAction::Wipe => {
                 self.disk.wipe();
-                self.has_lived
+                self.has_synced
             }
             DiskAction::Cut => {
                 self.disk.cut(rng);
