@@ -224,6 +224,8 @@ pub(crate) trait World<'a>: Sized {
             | Due::Operator { .. }
             | Due::Seek { .. }
             | Due::Lease { .. }
+            | Due::Actor { .. }
+            | Due::Task { .. }
             | Due::Mvcc { .. }
             | Due::Drill
             | Due::Probe => {}

@@ -36,6 +36,10 @@ pub(crate) enum Due {
     Mvcc { client: u16 },
     /// The operator takes a backup, restores it, or recovers a copy of a member.
     Drill,
+    /// A client of watches, locks, long reads or users has its turn.
+    Actor { slot: u16 },
+    /// A call or a stream makes its next step, or notices that its client has left.
+    Task { task: u32, is_left: bool },
     /// The liveness probe sends its next request.
     Probe,
     /// An event that a world of bare processes scheduled.

@@ -201,6 +201,9 @@ impl Search<'_> {
         self.attempt(|script| script.drills = None);
         self.attempt_reseeded(|script| script.leases = 0);
         self.attempt_reseeded(|script| script.watchers = 0);
+        self.attempt_reseeded(|script| script.readers = 0);
+        self.attempt_reseeded(|script| script.users = 0);
+        self.attempt_reseeded(|script| script.auto_compaction = None);
         let Some(workload) = self.best.clients else { return };
         for clients in 1..workload.clients {
             if self.attempt_reseeded(|script| script.clients.iter_mut().for_each(|all| all.clients = clients))

@@ -25,6 +25,8 @@ pub(crate) enum Purpose {
     Swarm,
     Mvcc,
     Drill,
+    Actor,
+    Task,
 }
 
 /// Creates the generator for the `count`-th use for a purpose. `a` and `b` are members or clients.

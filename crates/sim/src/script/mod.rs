@@ -75,10 +75,16 @@ pub struct Script {
     /// Workload of the clients, if there are any.
     pub clients: Option<Workload>,
     /// Number of clients that hold a lease of one second, renew it a few times and abandon it, up to
-    /// [`CLIENTS_MAX`].
+    /// [`CLIENTS_MAX`]. They also queue for locks and elections.
     pub leases: u16,
-    /// Number of clients that watch all keys, up to [`CLIENTS_MAX`].
+    /// Number of clients with a stream of watches, up to [`CLIENTS_MAX`].
     pub watchers: u16,
+    /// Number of clients that read ranges and hashes in parts, up to [`CLIENTS_MAX`].
+    pub readers: u16,
+    /// Number of users whose permissions an administrator changes, up to [`CLIENTS_MAX`].
+    pub users: u16,
+    /// Period whose history the automatic compaction keeps, if there is one.
+    pub auto_compaction: Option<Span>,
     /// Number of clients that use ranges, transactions, old revisions and compactions, up to
     /// [`CLIENTS_MAX`]. With them, the other clients write some large values too.
     pub mvcc: u16,
@@ -114,6 +120,9 @@ impl Default for Script {
             clients: None,
             leases: 0,
             watchers: 0,
+            readers: 0,
+            users: 0,
+            auto_compaction: None,
             mvcc: 0,
             drills: None,
             progress: None,
@@ -644,6 +653,15 @@ impl fmt::Display for Script {
         }
         if self.watchers != default.watchers {
             writeln!(f, "watchers {}", self.watchers)?;
+        }
+        if self.readers != default.readers {
+            writeln!(f, "readers {}", self.readers)?;
+        }
+        if self.users != default.users {
+            writeln!(f, "users {}", self.users)?;
+        }
+        if let Some(period) = self.auto_compaction {
+            writeln!(f, "auto-compaction {period}")?;
         }
         if self.mvcc != default.mvcc {
             writeln!(f, "mvcc {}", self.mvcc)?;

@@ -88,6 +88,9 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
         script.mvcc = [0, 1, 2, 3][rng.below(4) as usize];
         script.drills = rng.chance(1, 2).then(|| Span(swarm.until.0 / rng.between(6, 24)).max(election));
     }
+    if only.is_none() {
+        add_service_clients(&mut script);
+    }
     let end = swarm.until.0.saturating_sub(SETTLE_ELECTIONS * election.0).max(swarm.until.0 / 4);
     let mut faults = Draft::new(rng, &script, end, only);
     match only {
@@ -184,6 +187,16 @@ fn workload(rng: &mut Rng, election: Span) -> Workload {
     };
     let clients = rng.between(1, 6) as u16;
     Workload { clients, every: Span(election.0 / rng.between(2, 20)), keys: rng.between(1, 4) as u32, mix }
+}
+
+/// Adds clients of watches, locks, elections, long reads and users to half of the scripts.
+fn add_service_clients(script: &mut Script) {
+    let mut rng = dice(script.seed, Purpose::Swarm, 3, 0, 0);
+    if rng.chance(1, 2) {
+        (script.watchers, script.readers) = (rng.below(3) as u16, rng.below(3) as u16);
+        (script.leases, script.users) = (3 * rng.below(3) as u16, rng.below(3) as u16);
+        script.auto_compaction = rng.chance(1, 2).then(|| Span(script.election.0 * rng.between(1, 6)));
+    }
 }
 
 /// Enables lease reads and makes sure that the workload has reads.

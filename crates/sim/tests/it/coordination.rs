@@ -8,7 +8,7 @@ use synod_sim::{NoTrace, Script, Span, Swarm};
 
 const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
 
-/// True if a client acquired a lock, and got a fencing token.
+/// True if a client was elected, and got a fencing token. The history has only the first campaign of a lease.
 fn is_acquired(operation: &Operation) -> bool {
     let token = match &operation.outcome {
         Outcome::Ok(reply) => reply.value.as_ref().is_some_and(|value| value.is_number()),
@@ -42,7 +42,7 @@ fn locks_leases_and_watches_keep_their_guarantees_under_random_faults() {
             assert!(outcome.passed(), "replay: SYNOD_SEED={seed} SYNOD_SEEDS=1\n{outcome}");
             acquired += outcome.coordination.operations.iter().filter(|found| is_acquired(found)).count();
         }
-        assert!(acquired as u64 > 2 * count, "{protocol}: {acquired}");
+        assert!(acquired as u64 > count, "{protocol}: {acquired}");
     }
 }
 

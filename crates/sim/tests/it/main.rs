@@ -9,6 +9,7 @@ mod identity;
 mod keyspaces;
 mod leases;
 mod members;
+mod services;
 mod swarm;
 mod topologies;
 mod watches;

@@ -82,6 +82,17 @@ impl Line<'_> {
                 script.drills =
                     Some(self.span("an interval", Span::millis(10), DURATION_MAX, "drills 500ms")?);
             }
+            "readers" => {
+                script.readers =
+                    self.number("a number of clients", 0, CLIENTS_MAX.into(), "readers 2")? as u16;
+            }
+            "users" => {
+                script.users = self.number("a number of users", 0, CLIENTS_MAX.into(), "users 2")? as u16;
+            }
+            "auto-compaction" => {
+                script.auto_compaction =
+                    Some(self.span("a period", Span::millis(1), DURATION_MAX, "auto-compaction 1s")?)
+            }
             "identity" => {
                 script.identity = match self.word("`on` or `off`", "identity off")? {
                     "on" => true,
@@ -100,7 +111,7 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `expect` or `at`",
+                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `auto-compaction`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }

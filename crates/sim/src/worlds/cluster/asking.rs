@@ -1,12 +1,12 @@
 //! Client requests, and the liveness probe.
 
-use super::clients::{Ending, Machine, Who};
+use super::clients::{Ask, Ending, Machine, Who};
 use super::member::{Member, Membership, REQUEST_ELECTIONS};
-use super::{World, drills, identity, leases, mvcc, operator, situations};
+use super::services::{self, Caller, Output};
+use super::{World, drills, identity, operator, situations};
 use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
-use synod_replica::Input;
 
 /// Timeout of a client operation, in election timeouts.
 const CLIENT_ELECTIONS: u64 = 15;
@@ -51,7 +51,8 @@ impl World<'_> {
         }
         let index = self.clients.operations[operation as usize].member;
         let Member { state, resumed_at, .. } = &self.members[usize::from(index)];
-        let waited = state.clock.passed(self.clients.began(operation).max(*resumed_at), self.run.now);
+        let since = self.waits_since(Caller::Operation(operation)).unwrap_or(self.run.now);
+        let waited = state.clock.passed(since.max(*resumed_at), self.run.now);
         if !state.paused && waited > u64::from(REQUEST_ELECTIONS) * self.run.script.election.0 {
             let why = format!("n{} did not answer a request within its timeout", index + 1);
             self.checkers.violation(self.run.now, "request timeout", why);
@@ -63,7 +64,7 @@ impl World<'_> {
 
     /// Returns the first suitable member from `wanted` on. Clients try the next member if a connection is
     /// refused, and skip removed members.
-    fn next_after(&self, wanted: u8, is_fit: impl Fn(&Member) -> bool) -> Option<u8> {
+    pub(super) fn next_after(&self, wanted: u8, is_fit: impl Fn(&Member) -> bool) -> Option<u8> {
         let size = self.members.len() as u8;
         (0..size).map(|i| (wanted + i) % size).find(|index| {
             let member = &self.members[usize::from(*index)];
@@ -83,9 +84,11 @@ impl World<'_> {
             }
             return;
         }
-        let (ticket, request) = self.clients.request(number);
-        self.run.note_digest(11, index.into(), ticket.0);
-        self.feed(index, Input::Client { ticket, request });
+        self.run.note_digest(11, index.into(), number.into());
+        match self.clients.request(number) {
+            Ask::Read(range) => self.call_range((index, Caller::Operation(number)), &range),
+            Ask::Write(command) => self.call_command((index, Caller::Operation(number)), &command),
+        }
     }
 
     pub(super) fn on_reply(&mut self, index: u8, reply: synod_replica::Reply<Machine>) {
@@ -95,27 +98,17 @@ impl World<'_> {
         if let Some(number) = drills::request_of(reply.ticket) {
             return self.on_backup_reply(index, number, &reply.outcome);
         }
-        if let Some(number) = mvcc::request_of(reply.ticket) {
-            return self.on_mvcc_reply(number, reply.outcome);
-        }
-        if let Some(request) = leases::request_of(reply.ticket) {
-            return self.on_lease_reply(request, reply.outcome);
+        if services::is_own_ticket(reply.ticket) {
+            return self.on_task_reply(index, reply.ticket, reply.outcome);
         }
         if let Some(attempt) = operator::attempt_of(reply.ticket) {
-            return self.on_operator_reply(attempt, reply.outcome);
+            self.on_operator_reply(attempt, reply.outcome);
         }
-        let number = reply.ticket.0 as u32;
-        if let synod_replica::Outcome::Applied { index: entry, .. } = &reply.outcome {
-            self.checkers.on_acknowledged(self.run.now, index, entry.0);
-        }
-        if self.clients.count_reply(number) > 1 {
-            let why = format!("n{} answered a request twice", index + 1);
-            self.checkers.violation(self.run.now, "exactly once", why);
-        }
-        if !self.clients.is_open(number) {
-            return;
-        }
-        let ending = self.clients.judge(number, reply.outcome);
+    }
+
+    pub(super) fn on_operation_output(&mut self, number: u32, output: Output) {
+        let (Output::Done(result), true) = (output, self.clients.is_open(number)) else { return };
+        let ending = self.clients.judge(number, result);
         self.end_operation(number, ending);
         if let Who::Client(client) = self.clients.operations[number as usize].who {
             self.client_is_free(client, number);

@@ -8,15 +8,17 @@ use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome as Answ
 use synod_etcd::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
-use synod_etcd::{Command, LARGE_VALUE_BYTES_MIN, Response, kv};
-use synod_protocols::log::Ticket;
-use synod_replica::{ClientError, Outcome, Request};
-use synod_service::{Answer, Query};
+use synod_etcd::{Command, LARGE_VALUE_BYTES_MIN, Refusal, Response, service};
+use synod_replica::ClientError;
 
 /// State machine of a simulated member: the one of the server.
 pub(crate) type Machine = synod_service::Machine;
-/// Request of a client to a member.
-pub(crate) type Ask = Request<<Machine as synod_replica::StateMachine>::Query>;
+
+/// Request of an operation.
+pub(crate) enum Ask {
+    Read(RangeRequest),
+    Write(Command),
+}
 
 /// Origin of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,8 +92,6 @@ pub(crate) struct Clients {
     pub(crate) operations: Vec<Operation>,
     /// All operations before this one have ended.
     first_open: u32,
-    /// Number of replies to each operation.
-    replies: Vec<u32>,
     recorder: Recorder,
 }
 
@@ -111,7 +111,6 @@ impl Clients {
             seen: vec![None; keys as usize],
             operations: Vec::new(),
             first_open: 0,
-            replies: Vec::new(),
             recorder: Recorder::new(header),
         }
     }
@@ -226,12 +225,11 @@ impl Clients {
         operation.handle =
             Some(self.recorder.invoke_on(Nanos(now), name, MEMBERS[usize::from(operation.member)], call));
         self.operations.push(operation);
-        self.replies.push(0);
         (self.operations.len() - 1) as u32
     }
 
-    /// Returns the request of an operation. The ticket is the operation's number.
-    pub(crate) fn request(&self, number: u32) -> (Ticket, Ask) {
+    /// Returns the request of an operation.
+    pub(crate) fn request(&self, number: u32) -> Ask {
         let operation = &self.operations[number as usize];
         let key = Bytes::copy_from_slice(operation.key.as_bytes());
         let put = |key| {
@@ -240,24 +238,18 @@ impl Clients {
         };
         let command = match operation.what {
             What::Get => {
-                return (Ticket(number.into()), read(RangeRequest { key, ..RangeRequest::default() }));
+                return Ask::Read(RangeRequest { key, ..RangeRequest::default() });
             }
             What::Put => Command::Put(put(key)),
             What::Delete => Command::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }),
             What::Cas => Command::Txn(cas(put(key), operation.expect.as_deref())),
         };
-        (Ticket(number.into()), Request::Command(command.encode()))
+        Ask::Write(command)
     }
 
     /// Returns the start time of an operation.
     pub(crate) fn began(&self, number: u32) -> u64 {
         self.operations[number as usize].began
-    }
-
-    /// Counts a reply to an operation. Returns the number of its replies.
-    pub(crate) fn count_reply(&mut self, number: u32) -> u32 {
-        self.replies[number as usize] += 1;
-        self.replies[number as usize]
     }
 
     /// True if the client is still waiting for a response.
@@ -275,21 +267,18 @@ impl Clients {
     }
 
     /// Converts a member's reply to the result of an operation.
-    pub(crate) fn judge(&self, number: u32, outcome: Outcome<Machine>) -> Ending {
-        let what = self.operations[number as usize].what;
-        match outcome {
-            Outcome::Failed(error) => failed(what, error),
-            Outcome::Answered { answer, .. } => answered(answer),
-            Outcome::Changed { .. } | Outcome::Lease(_) => Ending::Ok(None),
-            Outcome::Applied { response: synod_service::Response::Store(Ok(response)), .. } => {
-                Ending::Ok(match (what, response) {
-                    (What::Cas, Response::Txn(txn)) => Some(txn.succeeded.to_string()),
-                    (What::Delete, Response::DeleteRange(deleted)) => Some((deleted.deleted > 0).to_string()),
-                    _ => None,
-                })
+    pub(crate) fn judge(&self, number: u32, result: Result<service::Response, Refusal>) -> Ending {
+        Ending::Ok(match result {
+            Err(refusal) => return failed(self.operations[number as usize].what, &refusal),
+            Ok(service::Response::Range(range)) => {
+                range.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
             }
-            Outcome::Applied { .. } => Ending::Fail("refused by the store"),
-        }
+            Ok(service::Response::Command(Response::Txn(txn))) => Some(txn.succeeded.to_string()),
+            Ok(service::Response::Command(Response::DeleteRange(deletion))) => {
+                Some((deletion.deleted > 0).to_string())
+            }
+            Ok(_) => None,
+        })
     }
 
     /// Ends an operation and records the result. The operation must be open.
@@ -336,33 +325,21 @@ fn key_name(i: u32) -> Arc<str> {
     }
 }
 
-fn read(range: RangeRequest) -> Ask {
-    Request::Read(Query::Store(kv::Query::Range(range)))
-}
-
-fn answered(answer: Answer) -> Ending {
-    match answer {
-        Answer::Store(Ok(kv::Answer::Range(range))) => {
-            let value =
-                range.kvs.into_iter().next().map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-            Ending::Ok(value)
-        }
-        Answer::Store(_) | Answer::Reached => Ending::Fail("refused by the store"),
+fn failed(what: What, refusal: &Refusal) -> Ending {
+    if *refusal == Refusal::TIMEOUT && what != What::Get {
+        return Ending::Unknown("timeout");
     }
-}
-
-fn failed(what: What, error: ClientError) -> Ending {
-    match error {
-        ClientError::NoLeader => Ending::Fail("no leader"),
-        ClientError::Busy => Ending::Fail("busy"),
-        ClientError::DiskFull => Ending::Fail("disk full"),
-        ClientError::Damaged => Ending::Fail("log damaged"),
-        ClientError::TooLarge => Ending::Fail("too large"),
-        ClientError::Unsupported => Ending::Fail("not offered"),
-        ClientError::Change(_) => Ending::Fail("refused by the log"),
-        ClientError::Timeout if what == What::Get => Ending::Fail("timeout"),
-        ClientError::Timeout => Ending::Unknown("timeout"),
-    }
+    let reasons = [
+        (ClientError::NoLeader, "no leader"),
+        (ClientError::Busy, "busy"),
+        (ClientError::DiskFull, "disk full"),
+        (ClientError::Damaged, "log damaged"),
+        (ClientError::TooLarge, "too large"),
+        (ClientError::Unsupported, "not offered"),
+        (ClientError::Timeout, "timeout"),
+    ];
+    let known = reasons.into_iter().find(|(error, _)| Refusal::from(*error) == *refusal);
+    Ending::Fail(known.map_or("refused by the store", |(_, reason)| reason))
 }
 
 /// Builds a compare-and-set: writes if the key has the expected value. `None` expects that the key does not

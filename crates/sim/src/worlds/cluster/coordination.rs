@@ -1,23 +1,19 @@
-//! History of the clients that hold locks with leases, and of those that watch. The checker judges it as it
-//! judges the history of real processes.
+//! History of the clients with leases, of their campaigns in elections, and of those that watch. The checker
+//! judges it as it judges the history of real processes.
 
-use super::clients::{Ask, MEMBERS, Machine};
+use super::clients::MEMBERS;
 use super::leases;
 use crate::script::units::SECOND;
 use crate::script::{Action, Script};
-use bytes::Bytes;
 use serde_json::{Value, json};
 use synod_check::answer::Answer;
-use synod_check::history::{Call, Header, History, Nanos, Outcome as Answered, Recorder, Reply};
+use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome as Answered, Recorder, Reply};
 use synod_check::judge::{Consistency, Object, judge};
 use synod_check::linearizable::Limits;
-use synod_etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use synod_etcd::proto::etcdserverpb::request_op::Request as Operation;
-use synod_etcd::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use synod_etcd::Refusal;
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::proto::mvccpb::event::EventType;
-use synod_etcd::{Command, Response};
-use synod_replica::{ClientError, Outcome, Request};
+use synod_etcd::service::Response;
 
 /// Creates the recorder. The header tells the checker how wrong the clocks of this script may be.
 pub(super) fn recorder(script: &Script) -> Recorder {
@@ -43,56 +39,47 @@ pub(super) fn violation(history: &History) -> Option<String> {
     })
 }
 
-/// Returns the request that creates a lock's key if it does not exist. `value` is unique.
-pub(super) fn acquire(lock: &str, value: &str, lease: i64) -> (Call, Ask) {
-    let mut call = Call { key: Some(lock.into()), value: Some(value.into()), ..Call::new("acquire") };
+/// Records the beginning of the first campaign with a lease. It writes a key of its own, with a unique value.
+pub(super) fn record_acquire(
+    recorder: &mut Recorder,
+    now: u64,
+    (client, member): (u16, u8),
+    key: &str,
+    lease: i64,
+) -> Handle {
+    let mut call = Call { key: Some(key.into()), value: Some(holder(lease).into()), ..Call::new("acquire") };
     call.more.insert("lease".into(), lease.to_string().into());
-    let put = PutRequest { key: bytes(lock), value: bytes(value), lease, ..PutRequest::default() };
-    (call, txn(lock, CompareTarget::Create, TargetUnion::CreateRevision(0), Operation::RequestPut(put)))
+    recorder.invoke_on(Nanos(now), &format!("candidate{client}"), MEMBERS[usize::from(member)], call)
 }
 
-/// Returns the request that deletes a lock's key if it still has this value.
-pub(super) fn release(lock: &str, value: &str) -> (Call, Ask) {
-    let call = Call { key: Some(lock.into()), expect: Some(value.into()), ..Call::new("release") };
-    let delete = DeleteRangeRequest { key: bytes(lock), ..DeleteRangeRequest::default() };
-    let expected = TargetUnion::Value(bytes(value));
-    (call, txn(lock, CompareTarget::Value, expected, Operation::RequestDeleteRange(delete)))
+/// Records the end of that campaign, with its fencing token. Without one, it may still have written its key.
+pub(super) fn record_acquired(recorder: &mut Recorder, now: u64, handle: Handle, token: Option<i64>) {
+    let outcome = token.map_or(Answered::unknown("not elected"), |token| Answered::Ok(Reply::value(token)));
+    recorder.complete(Nanos(now), handle, outcome);
 }
 
-fn txn(lock: &str, target: CompareTarget, union: TargetUnion, operation: Operation) -> Ask {
-    let compare = Compare {
-        result: CompareResult::Equal.into(),
-        target: target.into(),
-        key: bytes(lock),
-        target_union: Some(union),
-        ..Compare::default()
-    };
-    let success = vec![RequestOp { request: Some(operation) }];
-    let txn = TxnRequest { compare: vec![compare], success, failure: Vec::new() };
-    Request::Command(Command::Txn(txn).encode())
+/// Records that the key of that campaign may be deleted. No response tells if it was.
+pub(super) fn record_release(recorder: &mut Recorder, now: u64, client: u16, key: &str, lease: i64) {
+    let call = Call { key: Some(key.into()), expect: Some(holder(lease).into()), ..Call::new("release") };
+    let handle = recorder.invoke(Nanos(now), &format!("candidate{client}"), call);
+    recorder.complete(Nanos(now), handle, Answered::unknown("resigned"));
 }
 
-fn bytes(text: &str) -> Bytes {
-    Bytes::copy_from_slice(text.as_bytes())
+/// Returns the value that the first campaign with a lease writes.
+pub(super) fn holder(lease: i64) -> String {
+    format!("holder{lease}")
 }
 
-/// Converts the reply to a request about a lease or a lock.
-pub(super) fn answered(outcome: &Outcome<Machine>) -> Answered {
-    match outcome {
-        Outcome::Applied {
-            response: synod_service::Response::Store(Ok(Response::LeaseGrant(granted))),
-            ..
-        } => Answered::Ok(Reply::value(granted.ttl)),
-        Outcome::Applied { response: synod_service::Response::Store(Ok(Response::Txn(txn))), .. }
-            if txn.succeeded =>
-        {
-            Answered::Ok(Reply::value(txn.header.as_ref().map_or(0, |header| header.revision)))
+/// Converts the result of a grant or a renewal.
+pub(super) fn answered(result: &Result<Response, Refusal>) -> Answered {
+    match result {
+        Ok(Response::Command(synod_etcd::Response::LeaseGrant(granted))) => {
+            Answered::Ok(Reply::value(granted.ttl))
         }
-        Outcome::Applied { response: synod_service::Response::Store(Ok(Response::Txn(_))), .. }
-        | Outcome::Lease(None) => Answered::Ok(Reply::value(false)),
-        Outcome::Lease(Some(time)) => Answered::Ok(Reply::value(time.granted.as_secs())),
-        Outcome::Failed(ClientError::Timeout) => Answered::unknown("timeout"),
-        _ => Answered::fail("refused"),
+        Ok(Response::KeepAlive(renewed)) if renewed.ttl > 0 => Answered::Ok(Reply::value(renewed.ttl)),
+        Ok(_) => Answered::Ok(Reply::value(false)),
+        Err(refusal) if *refusal == Refusal::TIMEOUT => Answered::unknown("timeout"),
+        Err(_) => Answered::fail("refused"),
     }
 }
 

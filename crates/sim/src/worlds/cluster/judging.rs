@@ -1,11 +1,16 @@
 //! Evaluation of a run at its end: linearizability, safety and progress.
 
 use super::asking::Progress;
-use super::{World, coordination, watching};
+use super::{World, coordination};
 use crate::engine::Machines;
 use crate::invariants::histories::{miscounted_put, outcome};
 use crate::report::outcome::Outcome;
+use bytes::Bytes;
+use synod_etcd::proto::etcdserverpb::WatchCreateRequest;
+use synod_etcd::proto::mvccpb::Event;
+use synod_etcd::{Store, Watched, WatcherId, Watchers};
 use synod_protocols::log::Role;
+use synod_replica::model::SharedMap;
 
 impl World<'_> {
     /// Evaluates the run and returns its outcome.
@@ -34,7 +39,7 @@ impl World<'_> {
         if let Some(newest) = nodes.max_by_key(|node| node.applied()) {
             let is_compacted = newest.machine().store().compacted_revision().0 > 2;
             let is_complete = newest.applied().0 >= self.checkers.committed() && !is_compacted;
-            let changes = watching::all_changes(newest.machine_mut().store_mut());
+            let changes = all_changes(newest.machine_mut().store_mut());
             if let Some(why) = miscounted_put(&history, &changes, is_complete) {
                 self.checkers.violation(self.run.now, "exactly once", why);
             }
@@ -107,4 +112,21 @@ impl World<'_> {
             None => Some(true),
         }
     }
+}
+
+/// Returns all changes that a store has applied.
+fn all_changes(store: &mut Store<SharedMap>) -> Vec<Event> {
+    let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
+    let first = store.compacted_revision().0.max(2);
+    let all = || Bytes::from_static(&[0]);
+    let request =
+        WatchCreateRequest { key: all(), range_end: all(), start_revision: first, ..Default::default() };
+    watchers.add(id, &request, store).expect("this revision is not compacted");
+    let mut changes = Vec::new();
+    while let Watched::Events { events, .. } =
+        watchers.next(id, store).expect("the simulated map can be read")
+    {
+        changes.extend(events);
+    }
+    changes
 }

@@ -1,7 +1,8 @@
 //! Clients with leases, and two promises: a lease never ends early, and it ends soon after its client has
-//! stopped renewing it. The clients also hold locks, whose keys belong to their leases.
+//! stopped renewing it. They also use their leases for locks and elections, see [`super::services`].
 
-use super::clients::{MEMBERS, Machine};
+use super::clients::MEMBERS;
+use super::services::{Caller, Output, root};
 use super::{World, coordination};
 use crate::engine::Machines;
 use crate::engine::queue::Due;
@@ -9,14 +10,11 @@ use crate::script::dice::{Purpose, dice};
 use crate::script::units::{SECOND, Span};
 use crate::script::{Action, ClockFault, Script};
 use synod_check::history::{Call, Handle, Nanos};
-use synod_etcd::proto::etcdserverpb::LeaseGrantRequest;
-use synod_etcd::{Command, Response};
-use synod_protocols::log::Ticket;
+use synod_etcd::Command;
+use synod_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use synod_etcd::service::Response;
 use synod_replica::expiry::DRIFT_PPM;
-use synod_replica::{Input, Outcome, Request};
 
-/// First ticket of these clients, above those of the operator.
-const TICKETS_FROM: u64 = 1 << 40;
 /// Time to live of every lease in seconds, the shortest possible.
 pub(super) const TTL: i64 = 1;
 /// Time between two requests of a client, in nanoseconds.
@@ -26,12 +24,6 @@ const RENEWALS_MAX: u64 = 12;
 /// Time for a request that was sent to take effect, and for the expiry of a lease to be proposed again, in
 /// election timeouts.
 pub(super) const SETTLE_ELECTIONS: u64 = 25;
-
-/// Returns the client and the number of a request, or `None` if the ticket belongs to others.
-pub(super) fn request_of(ticket: Ticket) -> Option<(u16, u64)> {
-    let rest = ticket.0.checked_sub(TICKETS_FROM)?;
-    Some((rest as u16, rest >> 16))
-}
 
 #[derive(Debug)]
 pub(super) struct Leases {
@@ -43,12 +35,12 @@ pub(super) struct Leases {
     requests: u64,
 }
 
-/// A client with at most one lease and one lock at a time.
+/// A client with at most one lease at a time.
 #[derive(Debug, Default)]
 struct Client {
     /// Id of the lease. Ids are never used again.
     lease: i64,
-    /// Log index of its grant. `None` until the client knows that it has the lease.
+    /// A log index at or after its grant. `None` until the client knows that it has the lease.
     granted: Option<u64>,
     /// Virtual time up to which the client relies on the lease.
     relies_until: u64,
@@ -58,10 +50,6 @@ struct Client {
     open: Option<Handle>,
     /// Number of further requests before the client abandons the lease.
     renewals: u64,
-    /// True if the last request is to acquire the lock.
-    acquires: bool,
-    /// Number of the request that acquired the lock.
-    lock: Option<u64>,
 }
 
 impl Leases {
@@ -93,11 +81,6 @@ pub(super) fn lasts(script: &Script) -> u64 {
     left / 1000 * allowed / fastest * 1000
 }
 
-/// Returns the value of a lock's key after this request has acquired it.
-fn holder(number: u64) -> String {
-    format!("holder{number}")
-}
-
 impl World<'_> {
     pub(super) fn begin_leases(&mut self) {
         for client in 0..self.run.script.leases {
@@ -115,28 +98,14 @@ impl World<'_> {
         if of.granted.is_some() && of.renewals == 0 {
             return;
         }
-        let lock = format!("lock{}", client / 2);
-        let mut rng = dice(self.run.script.seed, Purpose::Client, client.into(), 4, number);
-        let of_lease = |op: &str, lease: i64| Call { key: Some(lease.to_string().into()), ..Call::new(op) };
-        of.acquires = of.granted.is_some() && of.lock.is_none() && rng.chance(1, 2);
-        let (call, request) = match (of.granted, of.lock) {
+        let is_grant = of.granted.is_none();
+        if is_grant {
             // The outcome of the last grant may be unknown. That lease then ends by itself.
-            (None, _) => {
-                (of.lease, of.lock) = (number as i64, None);
-                let grant = Command::LeaseGrant(LeaseGrantRequest { id: of.lease, ttl: TTL });
-                let call = Call { value: Some(TTL.into()), ..of_lease("grant", of.lease) };
-                (call, Request::Command(grant.encode()))
-            }
-            _ if of.acquires => coordination::acquire(&lock, &holder(number), of.lease),
-            (Some(_), Some(held)) if rng.chance(1, 8) => {
-                of.lock = None;
-                coordination::release(&lock, &holder(held))
-            }
-            (Some(_), _) => (
-                of_lease("renew", of.lease),
-                Request::Lease { model: synod_etcd::kv::MODEL, lease: of.lease, renews: true },
-            ),
-        };
+            of.lease = number as i64;
+        }
+        let (id, operation) = (of.lease, if is_grant { "grant" } else { "renew" });
+        let value = is_grant.then(|| TTL.into());
+        let call = Call { key: Some(id.to_string().into()), value, ..Call::new(operation) };
         of.renewals = of.renewals.saturating_sub(1);
         of.asked = (number, now);
         let size = self.members.len() as u64;
@@ -144,17 +113,35 @@ impl World<'_> {
         let mut members = (0..size).map(|i| ((first + i) % size) as u8);
         let asked = members.find(|index| self.members[usize::from(*index)].is_up());
         if let Some(index) = asked {
-            let ticket = Ticket(TICKETS_FROM + (number << 16) + u64::from(client));
             let (name, node) = (format!("lease{client}"), MEMBERS[usize::from(index)]);
             let open = self.coordination.invoke_on(Nanos(now), &name, node, call);
             self.leases.clients[usize::from(client)].open = Some(open);
             self.run.note_digest(10, index.into(), number);
-            self.feed(index, Input::Client { ticket, request });
+            let at = (index, Caller::Lease(client, number));
+            match is_grant {
+                true => self.call_command(at, &Command::LeaseGrant(LeaseGrantRequest { id, ttl: TTL })),
+                false => {
+                    self.call(at, "/etcdserverpb.Lease/LeaseKeepAlive", &LeaseKeepAliveRequest { id }, root())
+                }
+            }
         }
     }
 
-    /// Handles a reply. Replies to earlier requests are ignored.
-    pub(super) fn on_lease_reply(&mut self, (client, number): (u16, u64), outcome: Outcome<Machine>) {
+    /// Returns the lease that a client has.
+    pub(super) fn lease_of(&self, client: u16) -> Option<i64> {
+        let of = &self.leases.clients[usize::from(client)];
+        of.granted.map(|_| of.lease)
+    }
+
+    /// True if a client may rely on this lease now.
+    pub(super) fn relies_on(&self, client: u16, lease: i64) -> bool {
+        self.lease_of(client) == Some(lease)
+            && self.run.now < self.leases.clients[usize::from(client)].relies_until
+    }
+
+    /// Handles a result. Those of earlier requests are ignored.
+    pub(super) fn on_lease_output(&mut self, index: u8, (client, number): (u16, u64), output: Output) {
+        let Output::Done(result) = output else { return };
         let lasts = self.leases.lasts;
         let of = &mut self.leases.clients[usize::from(client)];
         let (last, sent) = of.asked;
@@ -162,30 +149,23 @@ impl World<'_> {
             return;
         }
         if let Some(open) = of.open.take() {
-            self.coordination.complete(Nanos(self.run.now), open, coordination::answered(&outcome));
+            self.coordination.complete(Nanos(self.run.now), open, coordination::answered(&result));
         }
-        match outcome {
-            Outcome::Applied { response: synod_service::Response::Store(Ok(Response::Txn(txn))), .. }
-                if txn.succeeded =>
-            {
-                of.lock = of.acquires.then_some(number);
-            }
-            Outcome::Applied {
-                index,
-                response: synod_service::Response::Store(Ok(Response::LeaseGrant(_))),
-            } => {
-                (of.granted, of.relies_until) = (Some(index.0), sent + lasts);
+        match result {
+            Ok(Response::Command(_)) => {
+                let replica = self.members[usize::from(index)].node.as_ref().expect("it has responded");
+                (of.granted, of.relies_until) = (Some(replica.applied().0), sent + lasts);
                 let seed = self.run.script.seed;
                 of.renewals = dice(seed, Purpose::Client, client.into(), 3, number).below(RENEWALS_MAX);
             }
-            Outcome::Lease(Some(_)) => of.relies_until = sent + lasts,
-            Outcome::Lease(None) if self.run.now < of.relies_until => {
+            Ok(Response::KeepAlive(renewed)) if renewed.ttl > 0 => of.relies_until = sent + lasts,
+            Ok(_) if self.run.now < of.relies_until => {
                 let why = format!("lease {} was reported as expired before its time", of.lease);
                 self.checkers.violation(self.run.now, "leases", why);
             }
             // Nobody renews the lease any more.
-            Outcome::Lease(None) => of.renewals = 0,
-            _ => {}
+            Ok(_) => of.renewals = 0,
+            Err(_) => {}
         }
     }
 
@@ -201,7 +181,7 @@ impl World<'_> {
             if of.granted.is_none_or(|granted| applied < granted) || known.ttl(of.lease).is_some() {
                 continue;
             }
-            (of.granted, of.lock) = (None, None);
+            of.granted = None;
             self.run.counts.leases += 1;
             if now < of.relies_until {
                 let early = Span(of.relies_until - now);

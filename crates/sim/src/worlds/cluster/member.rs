@@ -262,8 +262,9 @@ impl Member {
             salt: self.state.incarnation.into(),
             record: cfg!(test),
         };
-        let machine = Machine::open(AnyMap::new(self.map.clone()))
+        let mut machine = Machine::open(AnyMap::new(self.map.clone()))
             .map_err(|error| StartError::Machine(error.to_string()))?;
+        machine.store_mut().record_events(super::services::has_ledger(script));
         let local = self.state.clock.at(now);
         let mut replica = Replica::start(self.protocol, config, &mut self.disk, machine, local, out)?;
         replica.step(

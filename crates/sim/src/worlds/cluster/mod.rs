@@ -18,11 +18,11 @@ pub(crate) mod machine;
 pub(crate) mod member;
 mod mvcc;
 mod operator;
+mod services;
 pub(crate) mod show;
 pub(crate) mod situations;
 #[cfg(test)]
 mod tests;
-mod watching;
 
 use crate::engine::queue::Due;
 use crate::engine::{Flight, Machines, Run, member};
@@ -37,11 +37,11 @@ use leases::Leases;
 use member::Member;
 use mvcc::MvccClients;
 use operator::Operator;
+use services::Services;
 use synod_check::history::Recorder;
 use synod_protocols::log::{LogStatus, Role, Ticket};
 use synod_protocols::{LinkSession, NodeId};
 use synod_replica::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage, StartError};
-use watching::Watching;
 
 /// The complete state of a simulated cluster.
 pub(crate) struct World<'a> {
@@ -58,7 +58,7 @@ pub(crate) struct World<'a> {
     pub(crate) clients: Clients,
     mvcc: MvccClients,
     leases: Leases,
-    watching: Watching,
+    services: Services,
     /// History of the clients with leases, and of those that watch.
     coordination: Recorder,
     pub(crate) checkers: Checkers,
@@ -87,7 +87,7 @@ impl<'a> World<'a> {
             clients: Clients::new(script),
             mvcc: MvccClients::new(script.mvcc),
             leases: Leases::new(script),
-            watching: Watching::new(script.watchers, script.size().into()),
+            services: Services::new(script),
             coordination: coordination::recorder(script),
             checkers: Checkers::new(protocol, script.nodes, script.size(), script.limits.alpha),
             reported: 0,
@@ -126,6 +126,7 @@ impl<'a> World<'a> {
             }
         }
         self.begin_leases();
+        self.begin_services();
         self.begin_mvcc();
         self.schedule_drill();
         if let Some((from, due)) = self.run.script.progress_window() {
@@ -167,6 +168,8 @@ impl<'a> World<'a> {
             }
             Due::Client { client } => self.on_client(client),
             Due::Lease { client } => self.on_lease(client),
+            Due::Actor { slot } => self.on_actor(slot),
+            Due::Task { task, is_left } => self.on_task(task, is_left),
             Due::Mvcc { client } => self.on_mvcc_client(client),
             Due::ClientTimeout { client, operation } => self.on_client_timeout(client, operation),
             Due::Script { line } => {
@@ -279,6 +282,7 @@ impl<'a> World<'a> {
     /// outcome.
     fn disconnect(&mut self, index: u8) {
         self.run.network.on_crash(self.run.now, index, &mut self.run.queue);
+        self.lose_tasks(index);
         for operation in self.clients.open_at(index) {
             self.end_operation(operation, Ending::Unknown("connection lost"));
             if let Who::Client(client) = self.clients.operations[operation as usize].who {
@@ -353,13 +357,13 @@ impl<'a> World<'a> {
         }
         self.checkers.on_state(self.run.now, index, applied.0, self.members[at].map.digest());
         self.observe_revisions(index);
+        self.on_applied(index);
         if !self.outbox.replies.is_empty() {
             let mut replies = std::mem::take(&mut self.outbox.replies);
             replies.drain(..).for_each(|reply| self.on_reply(index, reply));
             self.outbox.replies = replies;
         }
         self.observe_leases(index);
-        self.observe_watchers(index);
         self.look_for_leader(index, status.role, status.epoch.0);
         self.report_violations();
         if let Some(why) = fatal {

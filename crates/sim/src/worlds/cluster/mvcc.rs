@@ -4,22 +4,17 @@
 mod requests;
 
 use super::World;
-use super::clients::Machine;
 use super::member::Membership;
+use super::services::{Caller, Output};
 use super::situations as situation;
 use crate::engine::queue::Due;
 use crate::invariants::mvcc::{Answer, Call, Keys, MvccChecker};
 use crate::report::situations::Situation;
 use crate::script::dice::{Purpose, dice};
 pub(super) use requests::all_keys;
-use synod_etcd::proto::etcdserverpb::RangeResponse;
-use synod_etcd::{Command, LARGE_VALUE_BYTES_MIN, Refusal, Response, kv};
-use synod_protocols::log::Ticket;
-use synod_replica::{ClientError, Input, Outcome, Request};
-use synod_service::Query;
+use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use synod_etcd::{Code, Command, LARGE_VALUE_BYTES_MIN, Refusal, Response, service};
 
-/// Tickets of these clients, between those of the operator and of the clients with leases.
-const TICKETS: std::ops::Range<u64> = 1 << 36..1 << 37;
 /// Time after which a client sends its next request without an answer, in election timeouts. A later answer
 /// is still checked.
 const WAIT_ELECTIONS: u64 = 3;
@@ -37,11 +32,6 @@ impl MvccClients {
     pub(super) fn new(clients: u16) -> MvccClients {
         MvccClients { checker: MvccChecker::new(), waiting: vec![None; clients.into()] }
     }
-}
-
-/// Returns the number of a request, or `None` if the ticket belongs to others.
-pub(super) fn request_of(ticket: Ticket) -> Option<usize> {
-    TICKETS.contains(&ticket.0).then(|| (ticket.0 - TICKETS.start) as usize)
 }
 
 /// Returns the pairs of a response by their keys.
@@ -75,35 +65,45 @@ impl World<'_> {
         let Some(index) = (0..size).map(|i| ((first + i) % size) as u8).find(serves) else { return };
         let (number, call) = (self.mvcc.checker.next_number(), requests::draw(rng, &self.mvcc.checker));
         *waiting = Some((number, now + WAIT_ELECTIONS * election));
-        let request = match call.clone() {
-            Call::Read(range) => Request::Read(Query::Store(kv::Query::Range(range))),
-            Call::LocalRead(range) => Request::LocalRead(Query::Store(kv::Query::Range(range))),
-            Call::Write(command) => Request::Command(command.encode()),
-        };
-        self.mvcc.checker.begin(call);
-        let ticket = Ticket(TICKETS.start + number as u64);
-        self.run.note_digest(11, index.into(), ticket.0);
-        self.feed(index, Input::Client { ticket, request });
+        self.mvcc.checker.begin(call.clone());
+        self.run.note_digest(11, index.into(), number as u64);
+        let at = (index, Caller::Mvcc(number));
+        match call {
+            Call::Read(range) => self.call_range(at, &RangeRequest { serializable: false, ..range }),
+            Call::LocalRead(range) => self.call_range(at, &RangeRequest { serializable: true, ..range }),
+            Call::Write(command) => self.call_command(at, &command),
+        }
     }
 
-    pub(super) fn on_mvcc_reply(&mut self, number: usize, outcome: Outcome<Machine>) {
+    pub(super) fn on_mvcc_output(&mut self, number: usize, output: Output) {
+        let Output::Done(result) = output else { return };
         for waiting in &mut self.mvcc.waiting {
             waiting.take_if(|(awaited, _)| *awaited == number);
         }
-        let answer = match outcome {
-            Outcome::Failed(ClientError::Timeout) => return,
-            Outcome::Failed(_) => return self.mvcc.checker.on_failed(number),
-            Outcome::Applied { response: synod_service::Response::Store(result), .. } => {
-                result.map_or_else(Answer::Refused, Answer::Written)
+        let mut answer = match result {
+            Err(refusal) if refusal == Refusal::TIMEOUT => return,
+            // The member or its users have refused it, not the store.
+            Err(refusal)
+                if matches!(refusal.code, Code::Unavailable | Code::ResourceExhausted)
+                    || [Refusal::USER_EMPTY, Refusal::AUTH_CHANGED].contains(&refusal) =>
+            {
+                return self.mvcc.checker.on_failed(number);
             }
-            Outcome::Answered {
-                answer: synod_service::Answer::Store(Ok(kv::Answer::Range(range))), ..
-            } => Answer::Read(range),
-            Outcome::Answered { answer: synod_service::Answer::Store(Err(refusal)), .. } => {
-                Answer::Refused(refusal)
-            }
-            other => unreachable!("a request for keys was answered by {other:?}"),
+            Err(refusal) => Answer::Refused(refusal),
+            Ok(service::Response::Command(response)) => Answer::Written(response),
+            Ok(service::Response::ReadTxn(txn)) => Answer::Written(Response::Txn(txn)),
+            Ok(service::Response::Range(range)) => Answer::Read(range),
+            Ok(other) => unreachable!("a request for keys was answered by {other:?}"),
         };
+        // The model knows no members.
+        let keep_revision = |header: &mut ResponseHeader| {
+            *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
+        };
+        match &mut answer {
+            Answer::Read(range) => keep_revision(range.header.get_or_insert_default()),
+            Answer::Written(response) => keep_revision(response.header_mut()),
+            Answer::Refused(_) => {}
+        }
         for situation in situations_of(&self.mvcc.checker, number, &answer) {
             self.run.reach(situation);
         }

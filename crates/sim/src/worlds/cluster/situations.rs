@@ -65,7 +65,7 @@ situations! {
 /// Returns the situations that a long campaign with this fault must reach. `None` stands for all faults.
 pub(crate) fn listed(only: Option<Fault>) -> Vec<Situation> {
     match only {
-        None => [REPLICATION, MVCC, DRILLS].concat(),
+        None => [REPLICATION, MVCC, DRILLS, super::services::situations::ALL].concat(),
         Some(Fault::Churn) => MEMBERSHIP.to_vec(),
         Some(Fault::Replaced) => REPLACEMENT.to_vec(),
         Some(Fault::OldCopy | Fault::Twin) => OUTDATED_FILES.to_vec(),
