@@ -7,8 +7,8 @@
 //! Without names, it searches for all bugs. The copy contains all of them behind branches (see
 //! [`synod_mutants::patch`]), so it is built once. The variable `SYNOD_BUG` enables one of them.
 //!
-//! The copy and its build stay in the temporary directory, or in `SYNOD_PLANTED_DIR`. Only changed files are
-//! written there, so the next build is incremental.
+//! The copy and its build stay in `target/planted`, or in `SYNOD_PLANTED_DIR`. Only changed files are written
+//! there, so the next build is incremental.
 //!
 //! A bug's file names a campaign of the simulator's example `campaign`, and a maximum number of seeds. Allow
 //! several times the number that was needed, so that other random numbers still find the bug.
@@ -62,7 +62,7 @@ fn main() -> io::Result<ExitCode> {
     }
     searches.retain(|search| names.is_empty() || names.contains(&search.bug.name));
 
-    let copy = env::var_os("SYNOD_PLANTED_DIR").map_or(env::temp_dir().join("synod-planted"), PathBuf::from);
+    let copy = env::var_os("SYNOD_PLANTED_DIR").map_or(workspace().join("target/planted"), PathBuf::from);
     fs::create_dir_all(&copy)?;
     let lock = fs::File::create(copy.join("lock"))?;
     lock.lock()?;
