@@ -209,6 +209,8 @@ impl World<'_> {
         let (now, lease) = (self.run.now, self.candidate(client).lease);
         coordination::record_acquired(&mut self.coordination, now, handle, token);
         if token.is_none() {
+            // A repeated call could write the same value again, which the checker takes for a second holder.
+            self.candidate(client).spent = lease;
             // The member may delete the key.
             coordination::record_release(
                 &mut self.coordination,
