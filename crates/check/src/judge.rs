@@ -425,7 +425,7 @@ impl<'a> Judge<'a, '_> {
             Object::Mutex => self.check(&Lock::mutex()),
             Object::Lock => self.check(&Lock::fenced(history)),
             Object::Election => self.check(&Election),
-            Object::Bank => self.check(&bank(history)?),
+            Object::Bank => self.check(&Bank::of(history)?),
             Object::ListAppend | Object::RwRegister | Object::Watch => {
                 return self.answer(Consistency::StrictSerializable);
             }
@@ -474,7 +474,7 @@ impl<'a> Judge<'a, '_> {
             Object::Mutex => self.search(&Lock::mutex()),
             Object::Lock => self.search(&Lock::fenced(history)),
             Object::Election => self.search(&Election),
-            Object::Bank => self.search(&bank(history)?),
+            Object::Bank => self.search(&Bank::of(history)?),
             Object::ListAppend | Object::RwRegister | Object::Watch => {
                 Ok(self.list_append(Consistency::Sequential))
             }
@@ -519,9 +519,4 @@ fn observed_answer(
         SnapshotIsolation => order(&serial::without_sessions(observed), false, true),
         other => Answer::Unknown(format!("{other} does not apply to single reads and writes")),
     }
-}
-
-fn bank(history: &History) -> Result<Bank, Error> {
-    Bank::of(history)
-        .map_err(|problem| Error::Malformed { line: 1, problem: format!("`initial`: {problem}") })
 }

@@ -214,7 +214,7 @@ fn watcher(header: &Header, limits: FollowLimits) -> Result<Watcher, String> {
         Object::Election => (Typed::boxed(Election), true),
         Object::Set => (Typed::boxed(Set::of(&history)), false),
         Object::Etcd => (Typed::boxed(Etcd::of(&history)), false),
-        Object::Bank => (Typed::boxed(Bank::of(&history)?), false),
+        Object::Bank => (Typed::boxed(Bank::of(&history).map_err(|error| error.to_string())?), false),
         Object::ListAppend | Object::RwRegister => {
             return Err("transactions cannot be followed; judge the complete history instead".into());
         }

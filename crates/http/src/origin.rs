@@ -124,13 +124,28 @@ impl fmt::Display for Refused {
     }
 }
 
+/// A text that is not an origin. The message shows the expected format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidOrigin(String);
+
+impl std::fmt::Display for InvalidOrigin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for InvalidOrigin {}
+
 /// Validates and normalizes the origin of a web page, such as `https://example.org:8080`.
 ///
 /// # Errors
-/// A message with the expected format.
-pub fn parse_origin(text: &str) -> Result<String, String> {
-    let wrong =
-        || format!("{text:?} is not an origin: write scheme://host[:port], such as https://example.org:8080");
+/// The text is not an origin.
+pub fn parse_origin(text: &str) -> Result<String, InvalidOrigin> {
+    let wrong = || {
+        InvalidOrigin(format!(
+            "{text:?} is not an origin: write scheme://host[:port], such as https://example.org:8080"
+        ))
+    };
     let (scheme, rest) = text.split_once("://").ok_or_else(wrong)?;
     let is_scheme = !scheme.is_empty()
         && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
@@ -273,7 +288,7 @@ mod tests {
             "null",
             "http://a b",
         ] {
-            assert!(parse_origin(text).is_err_and(|why| why.contains("scheme://host")), "{text}");
+            assert!(parse_origin(text).is_err_and(|why| why.to_string().contains("scheme://host")), "{text}");
         }
     }
 }

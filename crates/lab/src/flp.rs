@@ -84,7 +84,7 @@ pub(crate) fn play(schedule: &Schedule) -> Result<View, String> {
     let mut ballots = 0;
     let mut served = [0_u64; MEMBERS];
     for (text, number) in schedule.steps.iter().zip(1..) {
-        let step: Step = text.parse()?;
+        let step: Step = text.parse().map_err(|error: synod_sim::Invalid| error.to_string())?;
         if !now.enabled().contains(&step) {
             return Err(format!("step {number}, {text}, is not possible at this point"));
         }

@@ -51,3 +51,15 @@ pub struct Damage {
     /// Decision of the coordinator.
     pub decided: Decision,
 }
+
+/// Failure of a request to a database. The message is for the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueryError(pub(crate) String);
+
+impl std::fmt::Display for QueryError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for QueryError {}

@@ -9,4 +9,4 @@ mod database;
 
 #[cfg(feature = "adapter")]
 pub use adapter::{Cannot, CannotUrl, LoadTls, Postgres, Reply};
-pub use database::{Damage, InDoubt, Timing};
+pub use database::{Damage, InDoubt, QueryError, Timing};

@@ -1,7 +1,5 @@
 //! Types for the transfer of a snapshot, shared by state machines and their maps.
 
-#[cfg(doc)]
-use crate::StateMachine;
 use bytes::Bytes;
 
 /// A part of a snapshot.
@@ -18,13 +16,13 @@ pub struct Part {
 #[error("{0}")]
 pub struct InvalidPart(pub String);
 
-/// The call that follows [`StateMachine::poll_staging`].
+/// The call that follows [`StateMachine::poll_staging`](crate::StateMachine::poll_staging).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StagingStep {
-    /// [`StateMachine::stage`].
+    /// [`StateMachine::stage`](crate::StateMachine::stage).
     Stage,
-    /// [`StateMachine::unstage`].
+    /// [`StateMachine::unstage`](crate::StateMachine::unstage).
     Unstage,
-    /// [`StateMachine::install`].
+    /// [`StateMachine::install`](crate::StateMachine::install).
     Install,
 }

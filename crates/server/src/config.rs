@@ -212,8 +212,11 @@ impl Config {
         }
         self.check_limits(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);
-        let origins =
-            self.allow_origin.iter().filter_map(|text| synod_http::origin::parse_origin(text).err());
+        let origins = self
+            .allow_origin
+            .iter()
+            .filter_map(|text| synod_http::origin::parse_origin(text).err())
+            .map(|error| error.to_string());
         problems.extend(origins.map(|why| format!("allow-origin: {why}")));
         if problems.is_empty() { Ok(()) } else { Err(problems) }
     }

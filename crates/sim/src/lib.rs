@@ -11,6 +11,7 @@
 
 mod campaign;
 mod engine;
+mod invalid;
 mod invariants;
 mod report;
 pub mod script;
@@ -20,6 +21,7 @@ pub use campaign::matrix::{Cell, Matrix};
 pub use campaign::{Campaign, CampaignReport, FAILURES_MAX, Failure, Progress, Shard, replay_command};
 pub use campaign::{costs, failover};
 pub use engine::MARKS_MAX;
+pub use invalid::Invalid;
 pub use invariants::log::VIOLATIONS_MAX;
 pub use report::event::{Event, LOG_SHOWN, Lines, Mark, NoTrace, NodeState, Sink};
 pub use report::outcome::{Counts, Linearizable, Outcome, Verdict, Violation};

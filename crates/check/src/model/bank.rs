@@ -82,19 +82,21 @@ impl Bank {
     ///
     /// Errors: `initial` is not null, an object of integers or "unknown"; or it is "unknown" although
     /// overdrafts are refused.
-    pub fn of(history: &History) -> Result<Bank, String> {
+    pub fn of(history: &History) -> Result<Bank, crate::Error> {
+        let malformed =
+            |problem: String| crate::Error::Malformed { line: 1, problem: format!("`initial`: {problem}") };
         let covered = history.header.more.get("overdraft") == Some(&Value::Bool(false));
         let initial = match &history.header.initial {
             Value::Null => Some(Vec::new()),
             Value::String(unknown) if unknown == UNKNOWN_BALANCES => None,
-            other => Some(balances(other)?),
+            other => Some(balances(other).map_err(malformed)?),
         };
         if covered && initial.is_none() {
-            return Err(
+            return Err(malformed(
                 "the initial balances must be known if `overdraft` is false; add the balance of each \
                 account to `initial`"
                     .into(),
-            );
+            ));
         }
         Ok(Bank { initial, covered })
     }

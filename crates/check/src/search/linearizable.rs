@@ -377,10 +377,22 @@ fn linearization_points(part: &Part<'_>, order: &[u32]) -> impl Iterator<Item = 
 /// let wrong = Witness { order: vec![OperationIndex(0)] };
 /// assert!(verify(&KeyValue::new(), &history, &wrong).is_err()); // nobody wrote the 1 that it read
 /// ```
-pub fn verify<M: Model>(model: &M, history: &History, witness: &Witness) -> Result<(), String> {
-    let parts = divide(&mut Decoded::new(model), history).map_err(|error| error.to_string())?;
-    verify_parts(&parts, history, witness)
+pub fn verify<M: Model>(model: &M, history: &History, witness: &Witness) -> Result<(), WrongWitness> {
+    let parts = divide(&mut Decoded::new(model), history).map_err(|error| WrongWitness(error.to_string()))?;
+    verify_parts(&parts, history, witness).map_err(WrongWitness)
 }
+
+/// Reason why an order of operations does not prove that a history is linearizable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WrongWitness(String);
+
+impl std::fmt::Display for WrongWitness {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for WrongWitness {}
 
 fn verify_parts(parts: &[Part<'_>], history: &History, witness: &Witness) -> Result<(), String> {
     let mut place = vec![None; history.operations.len()];

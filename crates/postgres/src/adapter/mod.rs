@@ -224,7 +224,7 @@ impl Postgres {
     ///
     /// # Errors
     /// A message for the user, if the database cannot be queried.
-    pub fn in_doubt(&self) -> Reply<'_, Result<Vec<InDoubt>, String>> {
+    pub fn in_doubt(&self) -> Reply<'_, Result<Vec<InDoubt>, crate::QueryError>> {
         Box::pin(async move {
             let found = async {
                 let session = self.sessions.to_decide().await?;
@@ -232,7 +232,7 @@ impl Postgres {
                 self.sessions.give_back(session);
                 Ok(rows)
             };
-            let rows = found.await.map_err(words)?;
+            let rows = found.await.map_err(words).map_err(crate::QueryError)?;
             let in_doubt = |row: tokio_postgres::Row| {
                 let txn = Name::parse(row.try_get(0).ok()?, self.participant)?;
                 let seconds: f64 = row.try_get(1).ok()?;

@@ -17,6 +17,7 @@
 use super::marks::{self, Name};
 use super::session::Failure;
 use super::{Damage, Postgres, Reply, Turn, words};
+use crate::QueryError;
 use synod_protocols::commit::{CannotResolve, Decision, HeuristicDecision, Refusal, TxnId};
 
 /// Manual resolution and inspection.
@@ -30,8 +31,8 @@ impl Postgres {
         &self,
         txn: TxnId,
         decision: Decision,
-    ) -> Reply<'_, Result<Result<(), CannotResolve>, String>> {
-        Box::pin(async move {
+    ) -> Reply<'_, Result<Result<(), CannotResolve>, QueryError>> {
+        let resolved = async move {
             let Some(name) = Name::of(txn, self.participant) else { return Ok(Err(CannotResolve::Unknown)) };
             let busy = || format!("{txn} is being processed: try again");
             let _turn = Turn::take(self, txn).ok_or_else(busy)?;
@@ -55,7 +56,8 @@ impl Postgres {
                     words(failure)
                 )),
             }
-        })
+        };
+        Box::pin(async move { resolved.await.map_err(QueryError) })
     }
 
     /// Lists manual resolutions that the coordinator has not confirmed, at most 1,000, the oldest first. They
@@ -64,7 +66,7 @@ impl Postgres {
     ///
     /// # Errors
     /// A message for the user, if the database cannot be queried.
-    pub fn heuristics(&self) -> Reply<'_, Result<Vec<HeuristicDecision>, String>> {
+    pub fn heuristics(&self) -> Reply<'_, Result<Vec<HeuristicDecision>, QueryError>> {
         Box::pin(async move {
             let found = async {
                 let session = self.sessions.to_decide().await?;
@@ -72,7 +74,7 @@ impl Postgres {
                 self.sessions.give_back(session);
                 Ok(notes)
             };
-            found.await.map_err(words)
+            found.await.map_err(words).map_err(QueryError)
         })
     }
 

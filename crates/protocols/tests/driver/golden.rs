@@ -96,7 +96,8 @@ fn common<D: Driver>(world: &mut D, words: &[&str], node: Names) -> Result<bool,
         ["crash", id, durable] => world.crash(node(id)?, number(durable)? as usize),
         ["crash" | "cut" | "isolate" | "heal" | "timeout" | "disk", ..] | ["restart", _] => {
             let name = |word: &&str| node(word).map_or_else(|_| (*word).to_owned(), |id| id.to_string());
-            fault(world, words.iter().map(name).collect::<Vec<_>>().join(" ").parse()?)?;
+            let action = words.iter().map(name).collect::<Vec<_>>().join(" ").parse();
+fault(world, action.map_err(|error: synod_sim::Invalid| error.to_string())?)?;
         }
         ["expect", rest @ ..] => return expect(world, rest, node),
         _ => return Ok(false),

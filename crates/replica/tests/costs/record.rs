@@ -1,4 +1,4 @@
-//! Figures in a text file: a line with the names of the columns, and a line for each measurement.
+//! Stats in a text file: a line with the names of the columns, and a line for each measurement.
 
 use std::fmt::Write;
 use std::path::Path;

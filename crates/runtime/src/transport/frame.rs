@@ -221,7 +221,7 @@ pub const CHALLENGE_BYTES: usize = 32;
 impl Hello {
     /// Checks that two members can talk to each other. The error is a message for the operators of both.
     /// `known` is true if this member knows the other one.
-    pub fn check(&self, theirs: &Hello, known: bool) -> Result<(), String> {
+    pub(crate) fn check(&self, theirs: &Hello, known: bool) -> Result<(), String> {
         let who = &theirs.name;
         if theirs.cluster != self.cluster {
             return Err(format!(

@@ -135,7 +135,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
 }
 
 /// The client of `synod` tries another member then.
-fn incomplete(why: String) -> Refusal {
+fn incomplete(why: weak::Incomplete) -> Refusal {
     let text = format!("a snapshot of this member would be incomplete, so use another member: {why}");
     Refusal::new(Code::Unavailable, text)
 }

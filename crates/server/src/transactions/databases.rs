@@ -141,7 +141,9 @@ impl Databases {
 }
 
 async fn read_state(adapter: &Postgres) -> Result<DatabaseState, String> {
-    let (in_doubt, heuristics) = (adapter.in_doubt().await?, adapter.heuristics().await?);
+    let (in_doubt, heuristics) = (adapter.in_doubt().await, adapter.heuristics().await);
+    let in_doubt = in_doubt.map_err(|error| error.to_string())?;
+    let heuristics = heuristics.map_err(|error| error.to_string())?;
     let branch = |one: InDoubt| PreparedBranch { txn: one.txn, age: one.age, tables: one.locks };
     Ok(DatabaseState {
         prepared: in_doubt.into_iter().map(branch).collect(),

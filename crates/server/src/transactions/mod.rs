@@ -160,7 +160,7 @@ impl Transactions {
                     Ok(())
                 }
                 Ok(Err(why)) => Err(refused(format!("{txn}: {why}"))),
-                Err(why) => Err(HostError::refused("cannot-take-part", why)),
+                Err(why) => Err(HostError::refused("cannot-take-part", why.to_string())),
             };
             // Ignore send errors: the client has left.
             let _ = client.send(outcome);

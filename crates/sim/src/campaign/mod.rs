@@ -5,6 +5,7 @@ pub mod costs;
 pub mod failover;
 pub(crate) mod matrix;
 
+use crate::Invalid;
 use crate::report::event::NoTrace;
 use crate::report::outcome::{Counts, Linearizable, Outcome, Violation};
 use crate::report::situations::{Situation, Situations};
@@ -31,17 +32,17 @@ pub struct Shard {
 }
 
 impl std::str::FromStr for Shard {
-    type Err = String;
+    type Err = Invalid;
 
     /// Parses a shard such as `3/8`.
-    fn from_str(text: &str) -> Result<Shard, String> {
+    fn from_str(text: &str) -> Result<Shard, Invalid> {
         let parts = text.split_once('/').and_then(|(i, n)| Some((i.parse().ok()?, n.parse().ok()?)));
         match parts {
             Some((index, count)) if (1..=count).contains(&index) => Ok(Shard { index, count }),
-            _ => Err(format!(
+            _ => Err(Invalid(format!(
                 "found `{text}`, expected a part and the number of parts, beginning with 1/1; for example: \
                  `3/8`"
-            )),
+            ))),
         }
     }
 }

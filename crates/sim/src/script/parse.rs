@@ -7,6 +7,7 @@ mod action;
 mod line;
 mod setting;
 
+use crate::Invalid;
 use crate::script::units::{Share, Span};
 use crate::script::{
     ACTIONS_MAX, Action, Member, NODES_MAX, NetworkChange, SCRIPT_BYTES_MAX, Script, Timed, Transport,
@@ -95,13 +96,13 @@ impl FromStr for Script {
 
 /// Parses the part of an `at` line after the time, such as `crash n2`.
 impl FromStr for Action {
-    type Err = String;
+    type Err = Invalid;
 
-    fn from_str(text: &str) -> Parsed<Action> {
+    fn from_str(text: &str) -> Result<Action, Invalid> {
         let words: Vec<&str> = std::iter::once("at").chain(text.split_whitespace()).collect();
         let mut line = Line::after_keyword(&words, NODES_MAX);
-        let action = line.action()?;
-        line.end().map(|()| action)
+        let action = line.action().map_err(Invalid)?;
+        line.end().map(|()| action).map_err(Invalid)
     }
 }
 

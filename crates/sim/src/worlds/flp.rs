@@ -37,6 +37,7 @@ mod findings;
 pub use findings::Findings;
 
 use super::processes::{SINGLE_PAXOS, run_single_paxos};
+use crate::Invalid;
 use crate::report::event::NoTrace;
 use crate::script::units::Span;
 use crate::script::{Action, Delay, HandOperation, MANUAL_KEY, Member, Script, Timed};
@@ -177,10 +178,10 @@ impl fmt::Display for Step {
 }
 
 impl FromStr for Step {
-    type Err = String;
+    type Err = Invalid;
 
-    fn from_str(text: &str) -> Result<Step, String> {
-        let wrong = || format!("`{text}` is not a step: `d17` delivers message 17, `w2` wakes n2");
+    fn from_str(text: &str) -> Result<Step, Invalid> {
+        let wrong = || Invalid(format!("`{text}` is not a step: `d17` delivers message 17, `w2` wakes n2"));
         let number = |rest: &str| rest.parse().map_err(|_| wrong());
         match text.split_at_checked(1) {
             Some(("d", rest)) => Ok(Step::Deliver(number(rest)?)),

@@ -482,8 +482,8 @@ impl Weak {
     ///
     /// # Errors
     /// [`Weak::missing_data`].
-    pub fn contents(&self) -> Result<Vec<(KeyspaceId, Contents)>, String> {
-        self.missing_data().map_or(Ok(()), Err)?;
+    pub fn contents(&self) -> Result<Vec<(KeyspaceId, Contents)>, super::Incomplete> {
+        self.missing_data().map(super::Incomplete).map_or(Ok(()), Err)?;
         Ok(self.hosted.iter().map(|(id, hosted)| (*id, hosted.replica.state().contents())).collect())
     }
 

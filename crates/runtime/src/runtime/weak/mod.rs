@@ -135,3 +135,8 @@ async fn ask<S: Service>(
         }
     }
 }
+
+/// Reason why a member lacks data of a weak keyspace. The message is for the operator.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Incomplete(String);

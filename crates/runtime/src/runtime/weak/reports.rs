@@ -64,7 +64,7 @@ pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result
 ///
 /// # Errors
 /// The reason why it lacks some, for people.
-pub async fn catch_up<S: Service>(member: &Runtime<S>) -> Result<(), String> {
+pub async fn catch_up<S: Service>(member: &Runtime<S>) -> Result<(), super::Incomplete> {
     let since = await_digests(member).await;
     let reported = wanted(&member.core.borrow().weak, |hosted| {
         let mut all = CausalContext::new();
@@ -87,6 +87,7 @@ pub async fn catch_up<S: Service>(member: &Runtime<S>) -> Result<(), String> {
         Ok(())
     })
     .await
+    .map_err(super::Incomplete)
 }
 
 /// Waits for new digests of all connected members. Returns the time since which digests count as current.

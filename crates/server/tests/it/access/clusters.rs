@@ -1,7 +1,7 @@
 //! Transactions between two clusters that both check permissions.
 
 use super::*;
-use crate::transactions::between::Door;
+use crate::transactions::between::Proxy;
 use Type::Readwrite;
 use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId};
 use synod_protocols::{NodeId, Wire};
@@ -118,7 +118,7 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
     // A proxy learns the token, so that the test can send a message that the coordinator has forgotten.
     let (seen, sent) = std::sync::mpsc::channel();
     let (hq, behind) = (pair.there.user("hq"), pair.there.user("hq"));
-    let proxy = Door::open(move |request| {
+    let proxy = Proxy::open(move |request| {
         let method = if request.body.is_empty() { "GET" } else { "POST" };
         let answer =
             behind.http(method, &request.path, &serde_json::from_slice(&request.body).unwrap_or_default());

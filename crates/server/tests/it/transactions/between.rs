@@ -15,14 +15,14 @@ use synod_protocols::{Describe, Wire};
 use synod_server::participants::{Envelope, MESSAGES_PATH, To};
 
 /// A web server on its own thread. Its handler may block.
-pub(crate) struct Door {
+pub(crate) struct Proxy {
     pub(crate) url: String,
     over: Option<tokio::sync::oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Door {
-    pub(crate) fn open(answer: impl Fn(&WebRequest) -> Answered + Send + Sync + 'static) -> Door {
+impl Proxy {
+    pub(crate) fn open(answer: impl Fn(&WebRequest) -> Answered + Send + Sync + 'static) -> Proxy {
         let (over, is_over) = tokio::sync::oneshot::channel();
         let (url, known) = channel();
         let answer = Arc::new(answer);
@@ -43,11 +43,11 @@ impl Door {
             // Handlers that are still blocked are abandoned.
             runtime.shutdown_background();
         });
-        Door { url: known.recv().expect("an address"), over: Some(over), thread: Some(thread) }
+        Proxy { url: known.recv().expect("an address"), over: Some(over), thread: Some(thread) }
     }
 }
 
-impl Drop for Door {
+impl Drop for Proxy {
     fn drop(&mut self) {
         drop(self.over.take());
         let _ = self.thread.take().map(std::thread::JoinHandle::join);
@@ -129,7 +129,7 @@ struct Link {
 /// The only connection between the members of two clusters.
 pub(crate) struct Between {
     link: Arc<Link>,
-    _doors: [Door; 2],
+    _doors: [Proxy; 2],
 }
 
 impl Between {
@@ -138,7 +138,7 @@ impl Between {
         let link = Arc::new(Link { here, there, urls: OnceLock::new(), state: Mutex::default() });
         let doors = [Side::Here, Side::There].map(|side| {
             let link = Arc::clone(&link);
-            Door::open(move |asked| link.carry(side, asked))
+            Proxy::open(move |asked| link.carry(side, asked))
         });
         link.urls.set((doors[0].url.clone(), doors[1].url.clone())).expect("set once");
         Between { link, _doors: doors }

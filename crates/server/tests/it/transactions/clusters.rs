@@ -1,6 +1,6 @@
 //! Transactions between keyspaces of two clusters, and recovery after one of the clusters was down.
 
-use super::between::Door;
+use super::between::Proxy;
 use super::*;
 use crate::outside::web::{Answered, WebRequest};
 use std::time::Duration;
@@ -277,8 +277,8 @@ enum Lost {
 }
 
 /// Starts a proxy to a member that drops these messages.
-fn gate(to: String, lost: Lost) -> Door {
-    Door::open(move |asked| pass(&to, asked, lost))
+fn gate(to: String, lost: Lost) -> Proxy {
+    Proxy::open(move |asked| pass(&to, asked, lost))
 }
 
 fn pass(to: &str, asked: &WebRequest, lost: Lost) -> Answered {

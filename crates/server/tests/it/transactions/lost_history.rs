@@ -1,6 +1,6 @@
 //! Ids, revisions and tokens of clusters that continue from the same older data, one after the other.
 
-use super::between::Door;
+use super::between::Proxy;
 use super::clusters::{self, banks, named, urls};
 use super::databases::{self, Ledger};
 use super::*;
@@ -35,10 +35,10 @@ fn go_back(cluster: &mut Cluster, older: &Path, name: &str) {
 }
 
 /// Registers a service that accepts everything. Returns it with the idempotency keys that it receives.
-fn shop(endpoint: &str) -> (Door, Arc<Mutex<HashSet<String>>>) {
+fn shop(endpoint: &str) -> (Proxy, Arc<Mutex<HashSet<String>>>) {
     let keys = Arc::new(Mutex::new(HashSet::new()));
     let received = Arc::clone(&keys);
-    let door = Door::open(move |asked| {
+    let door = Proxy::open(move |asked| {
         let key = asked.headers.get("idempotency-key").and_then(|key| key.to_str().ok());
         received.lock().expect("no panic").extend(key.map(str::to_owned));
         Some((200, None, "{}".into()))

@@ -2,7 +2,7 @@
 //! without any request to the cluster. Each test observes this from outside, at a service, a coordinator or a
 //! database.
 
-use super::between::Door;
+use super::between::Proxy;
 use super::clusters::{Orders, prepare};
 use super::database_steps::Wire;
 use super::databases::{Ledger, payment};
@@ -38,7 +38,7 @@ fn a_saga_completes_after_a_restart_of_all_members(protocol: &str) {
     let (tell, asked) = channel();
     let (tell, is_open) = (Mutex::new(tell), Arc::new(AtomicBool::new(false)));
     let opened = Arc::clone(&is_open);
-    let shop = Door::open(move |asked| {
+    let shop = Proxy::open(move |asked| {
         // Ignore send errors: the test may have ended.
         let _ = tell.lock().expect("no panic").send(asked.path.clone());
         let status = if opened.load(Ordering::Relaxed) { 200 } else { 503 };
@@ -75,7 +75,7 @@ fn a_prepared_transaction_ends_after_a_restart_of_all_members(protocol: &str) {
     let (tell, said) = channel();
     let tell = Mutex::new(tell);
     // The coordinator has decided, and answers every question with a commit.
-    let door = Door::open(move |asked| {
+    let door = Proxy::open(move |asked| {
         let envelope = Envelope::decode(&asked.body).expect("an envelope");
         let asks = envelope.messages.iter().any(|message| matches!(message, Message::Ask { .. }));
         let decide = || {

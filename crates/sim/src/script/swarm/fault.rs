@@ -1,5 +1,6 @@
 //! Kinds of faults and their names.
 
+use crate::Invalid;
 use std::fmt;
 use std::str::FromStr;
 
@@ -286,12 +287,12 @@ impl fmt::Display for Fault {
 }
 
 impl FromStr for Fault {
-    type Err = String;
+    type Err = Invalid;
 
-    fn from_str(text: &str) -> Result<Fault, String> {
+    fn from_str(text: &str) -> Result<Fault, Invalid> {
         Fault::ALL.into_iter().find(|fault| fault.name() == text).ok_or_else(|| {
             let names = Fault::ALL.map(Fault::name).join(", ");
-            format!("there is no fault `{text}`; use one of {names}")
+            Invalid(format!("there is no fault `{text}`; use one of {names}"))
         })
     }
 }
@@ -312,12 +313,12 @@ impl Faults {
     ///
     /// # Errors
     /// Returns a message that lists all valid names.
-    pub fn parse(text: &str, offered: &[Fault]) -> Result<Faults, String> {
+    pub fn parse(text: &str, offered: &[Fault]) -> Result<Faults, Invalid> {
         let only = || offered.iter().find(|fault| fault.name() == text).map(|fault| Faults::Only(*fault));
         let found = [Faults::None, Faults::All].into_iter().find(|faults| faults.name() == text);
         found.or_else(only).ok_or_else(|| {
             let names: Vec<&str> = offered.iter().map(|fault| fault.name()).collect();
-            format!("there is no fault `{text}`; use one of none, {}, all", names.join(", "))
+            Invalid(format!("there is no fault `{text}`; use one of none, {}, all", names.join(", ")))
         })
     }
 

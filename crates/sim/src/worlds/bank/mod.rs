@@ -38,6 +38,7 @@ pub use resource::{Bank, BankOp};
 pub use service::{Amount, BankService, Movement, ServiceConfig, ServiceEvent, ServiceRecord};
 pub use world::run;
 
+use crate::Invalid;
 use crate::script::swarm::Faults;
 use crate::script::units::Span;
 use crate::script::{Delay, Script, Transport};
@@ -123,12 +124,12 @@ impl fmt::Display for Protocol {
 }
 
 impl FromStr for Protocol {
-    type Err = String;
+    type Err = Invalid;
 
-    fn from_str(name: &str) -> Result<Protocol, String> {
+    fn from_str(name: &str) -> Result<Protocol, Invalid> {
         let known = || Protocol::ALL.map(|protocol| protocol.to_string()).join(", ");
         let found = Protocol::ALL.into_iter().find(|protocol| protocol.to_string() == name);
-        found.ok_or_else(|| format!("there is no protocol `{name}`; use one of {}", known()))
+        found.ok_or_else(|| Invalid(format!("there is no protocol `{name}`; use one of {}", known())))
     }
 }
 
@@ -162,11 +163,12 @@ impl fmt::Display for Log {
 }
 
 impl FromStr for Log {
-    type Err = String;
+    type Err = Invalid;
 
-    fn from_str(name: &str) -> Result<Log, String> {
-        let known =
-            || format!("there is no replicated log `{name}`; use one of {}", REPLICATED_LOGS.join(", "));
+    fn from_str(name: &str) -> Result<Log, Invalid> {
+        let known = || {
+            Invalid(format!("there is no replicated log `{name}`; use one of {}", REPLICATED_LOGS.join(", ")))
+        };
         replicated_log(name).map(Log).ok_or_else(known)
     }
 }

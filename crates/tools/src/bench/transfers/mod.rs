@@ -108,7 +108,7 @@ enum Step {
 }
 
 /// Results of a row.
-struct Figures {
+struct Stats {
     /// Time in which transfers were counted.
     span: Duration,
     failed: u64,
@@ -292,9 +292,9 @@ async fn commit(session: &mut Session, request: &Value) -> Result<Value, CallErr
 
 /// Runs closed-loop clients until the time is up. If no transfer has succeeded by then, waits up to
 /// [`TIMEOUT`] for the first one.
-async fn load(options: &BenchTransfers, cluster: &Supervisor, row: &Row) -> Figures {
+async fn load(options: &BenchTransfers, cluster: &Supervisor, row: &Row) -> Stats {
     let figures =
-        Figures { span: options.span, failed: 0, latencies: Histogram::default(), last_error: None };
+        Stats { span: options.span, failed: 0, latencies: Histogram::default(), last_error: None };
     let figures = Rc::new(RefCell::new(figures));
     let counted_from = Instant::now() + WARMUP;
     let until = counted_from + options.span;
@@ -395,7 +395,7 @@ fn steps(from: &Place, to: &Place, is_atomic: bool, rng: &mut Rng, accounts: u32
     vec![alone(from, source, -amount), alone(to, target, amount)]
 }
 
-fn print_row(options: &BenchTransfers, row: &Row, figures: &Figures) {
+fn print_row(options: &BenchTransfers, row: &Row, figures: &Stats) {
     let rate = figures.latencies.count() as f64 / figures.span.as_secs_f64();
     let [p50, p99] = [0.5, 0.99].map(|quantile| figures.latencies.quantile(quantile).as_secs_f64() * 1e3);
     if options.json {
