@@ -1,7 +1,7 @@
 //! Clients of the members' APIs, and everything else that the commands of `synod` share.
 //!
-//! [`grpc`] calls etcd's API, and [`api`] Synod's own over HTTP/1.1. Both try one endpoint after the other, and
-//! never repeat a write whose outcome is unknown. The crate has no stable interface.
+//! [`grpc`] calls etcd's API, and [`api`] Synod's own over HTTP/1.1. Both try one endpoint after the other,
+//! and never repeat a write whose outcome is unknown. The crate has no stable interface.
 
 #![allow(missing_docs, reason = "only the commands use these items, and they have clear names")]
 

@@ -123,8 +123,8 @@ impl Connection {
         self.send(method, first.iter().map(frame), false).await
     }
 
-    /// Same as [`Connection::exchange`], for messages with their [prefixes](frame_encoded). If `is_complete` is
-    /// true, no more requests follow.
+    /// Same as [`Connection::exchange`], for messages with their [prefixes](frame_encoded). If `is_complete`
+    /// is true, no more requests follow.
     ///
     /// # Errors
     /// As [`Connection::call`].

@@ -18,8 +18,11 @@ pub struct Call {
     /// The operation in progress. A lock or an election is a sequence of them.
     operation: Option<Operation>,
     /// The recipe, and the result of its last operation until it has taken it.
-    recipe: Option<Box<(Recipe, Option<Result<Response, Refusal>>)>>,
+    recipe: Option<Box<(Recipe, Option<Ended>)>>,
 }
+
+/// Result of an operation.
+type Ended = Result<Response, Refusal>;
 
 /// The next thing that a host does for a [`Call`].
 #[derive(Debug)]
@@ -53,6 +56,8 @@ impl Call {
     pub fn new(state: &mut ServiceState, rpc: Rpc, message: Bytes, login: Login) -> Call {
         let Decoded { body, recipe } =
             (rpc.decoder)(message).unwrap_or_else(|why| Body::Malformed(why).into());
+        // A decoded transaction may be a hundred times as large as its message, and a call may wait.
+        let body = body.map(|body| body.without_invalid_txn(&state.config.limits));
         let access = rpc.route.access;
         let operation = body.map(|body| Operation::new(body, recipe.is_some()));
         let recipe = recipe.map(|mut recipe| {
@@ -60,11 +65,6 @@ impl Call {
             Box::new((*recipe, None))
         });
         Call { access, login, operation, recipe }
-    }
-
-    /// Replaces the login, after the host has verified it. Call this before the first step.
-    pub fn log_in(&mut self, login: Login) {
-        self.login = login;
     }
 
     /// Continues the call. Do not call it while a [`Step::Request`] or [`Step::Hash`] has no reply.

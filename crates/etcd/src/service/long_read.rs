@@ -21,6 +21,7 @@ pub(super) enum LongRead {
 }
 
 /// Progress of a long read.
+#[expect(clippy::large_enum_variant, reason = "a member has few long reads, and most are ranges")]
 pub(super) enum Reader {
     Range(RangeReader),
     Hash(HashReader),

@@ -177,6 +177,16 @@ impl Body {
         if access == Access::Keys && auth.is_enabled() { self.check_keys(store, user) } else { Ok(()) }
     }
 
+    /// Replaces a transaction that exceeds the limits by its refusal.
+    pub(super) fn without_invalid_txn(self, limits: &Limits) -> Body {
+        match &self {
+            Body::Command(Command::Txn(_), _) | Body::Query(Query::Txn(_), _) => {
+                self.validate(limits).map_or_else(Body::Malformed, |()| self)
+            }
+            _ => self,
+        }
+    }
+
     fn validate(&self, limits: &Limits) -> Result<(), Refusal> {
         match self {
             Body::Command(command, _) => validate(command, limits),
@@ -228,4 +238,20 @@ fn is_serializable(txn: &TxnRequest) -> bool {
         Some(request_op::Request::RequestTxn(nested)) => is_serializable(nested),
         _ => false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_with_too_many_operations_is_not_kept() {
+        let kept = |operations: usize| {
+            let body =
+                Body::of_command(CommandKind::Txn, b"\x12\x05\x0a\x03\x0a\x01k".repeat(operations).into());
+            body.expect("ranges of one key").without_invalid_txn(&Limits::default())
+        };
+        assert!(matches!(kept(2), Body::Query(..)));
+        assert!(matches!(kept(100_000), Body::Malformed(_)));
+    }
 }

@@ -121,6 +121,11 @@ impl WatchStream {
         }
     }
 
+    /// Replaces the login, if the host knows more about it than when the stream was opened.
+    pub fn log_in(&mut self, login: Login) {
+        self.login = login;
+    }
+
     /// Returns the id by which the stream is woken.
     pub fn id(&self) -> StreamId {
         self.id

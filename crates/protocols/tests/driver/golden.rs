@@ -97,7 +97,7 @@ fn common<D: Driver>(world: &mut D, words: &[&str], node: Names) -> Result<bool,
         ["crash" | "cut" | "isolate" | "heal" | "timeout" | "disk", ..] | ["restart", _] => {
             let name = |word: &&str| node(word).map_or_else(|_| (*word).to_owned(), |id| id.to_string());
             let action = words.iter().map(name).collect::<Vec<_>>().join(" ").parse();
-fault(world, action.map_err(|error: synod_sim::Invalid| error.to_string())?)?;
+            fault(world, action.map_err(|error: synod_sim::Invalid| error.to_string())?)?;
         }
         ["expect", rest @ ..] => return expect(world, rest, node),
         _ => return Ok(false),

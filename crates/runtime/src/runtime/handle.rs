@@ -19,6 +19,9 @@ use synod_replica::metadata::Metadata;
 use synod_replica::{ClientError, Outcome, Readiness, Replica, ReplicaStatus, Reply, Request, StateMachine};
 use tokio::sync::oneshot;
 
+/// Result of [`Runtime::view`].
+type View<M> = Result<(Metadata, <M as StateMachine>::View), <M as StateMachine>::Error>;
+
 /// Reason why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestError {
@@ -84,7 +87,7 @@ impl<S: Service> Runtime<S> {
     /// The failure of the state machine.
     pub fn view(
         &self,
-    ) -> Result<(Metadata, <S::Machine as StateMachine>::View), <S::Machine as StateMachine>::Error> {
+    ) -> View<S::Machine> {
         self.core.borrow_mut().node.view()
     }
 

@@ -37,26 +37,33 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
     let login = client.credentials.login(member);
     // A client that asks for a new token may still send its old one.
     let is_verified = rpc.route.access == Access::Open || login.user(member.state().store().auth()).is_ok();
-    let mut call = Call::new(&mut member.service_mut().state, rpc, message, login);
+    let call = Call::new(&mut member.service_mut().state, rpc, message.clone(), login);
     let audited = Audited::begin(&client, rpc.route.name, call.is_administrative(), call.audit_target());
     let responder = responder.on_end(move |refusal| audited.end_call(refusal));
     let mut recipient = Recipient { responder, deadline, session: None };
     if is_verified && session.is_none() {
         return dispatch(member, call, recipient);
     }
+    // A client without a verified login holds only its message while it waits, and not the decoded request.
+    let call = is_verified.then_some(call);
     spawn_local(async move {
         let Client { member, credentials } = &client;
         let prepared = async {
-            if !is_verified {
-                credentials.verify(member).await?;
-                call.log_in(credentials.login(member));
-            }
-            let Some(shown) = &session else { return Ok(None) };
-            join(member, shown, call.is_local_read(), deadline).await.map(Some)
+            let call = match call {
+                Some(call) => call,
+                None => {
+                    credentials.verify(member).await?;
+                    let login = credentials.login(member);
+                    Call::new(&mut member.service_mut().state, rpc, message, login)
+                }
+            };
+            let Some(shown) = &session else { return Ok((call, None)) };
+            let session = join(member, shown, call.is_local_read(), deadline).await?;
+            Ok((call, Some(session)))
         };
         match prepared.await {
-            Ok(None) => dispatch(member, call, recipient),
-            Ok(Some(session)) => {
+            Ok((call, None)) => dispatch(member, call, recipient),
+            Ok((call, Some(session))) => {
                 // Token for an immediate response. A later response gets a newer one.
                 recipient.responder = recipient.responder.in_session(&session.token(member.applied_index()));
                 dispatch(member, call, Recipient { session: Some(session), ..recipient });
@@ -68,6 +75,10 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
 
 /// Makes a call's next step, and continues it in a task unless that step is all it needs.
 fn dispatch(member: &Rc<Member>, mut call: Call, recipient: Recipient) {
+    // No turn would end the call any more, and it would keep the member and its files open.
+    if member.is_stopping() {
+        return respond(member, recipient, Err(Refusal::STOPPED));
+    }
     match driver::step(member, &mut call) {
         Step::Request(request) if !call.changes_users() => {
             let ticket = member.submit(etcd_request(request));

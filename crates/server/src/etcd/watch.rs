@@ -94,6 +94,8 @@ pub(super) async fn serve(
             request = requests.next(), if takes_requests => match request? {
                 Some(message) => {
                     let request = decode(message)?;
+                    // The member may have been too far behind to know the token.
+                    stream.log_in(client.credentials.login(member));
                     with_context(member, |cx| stream.on_request(cx, request))?;
                 }
                 // As in etcd, a client that sends no more requests still receives changes.

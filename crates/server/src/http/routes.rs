@@ -1,7 +1,7 @@
 //! The routes of the HTTP API.
 //!
-//! A new route needs a line in [`router`], a description in its area's `paths()`, and an entry in the table of
-//! permissions. It is not served without all three.
+//! A new route needs a line in [`router`], a description in its area's `paths()`, and an entry in the table
+//! of permissions. It is not served without all three.
 
 use super::{
     Answer, Call, Connection, fault, gateway, handle, health, keys, keyspaces, messages, metrics, observe,

@@ -210,7 +210,7 @@ impl Task {
         out.notices.into_iter().for_each(|notice| self.report(notice));
         for Reply { ticket, result } in out.replies {
             // Ignore send errors: the client has timed out, and was told that the outcome is unknown.
-            let _ = self.clients.remove(&ticket).map(|client| client.send(result));
+            if let Some(client) = self.clients.remove(&ticket) { let _ = client.send(result); }
         }
     }
 

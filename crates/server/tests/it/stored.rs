@@ -152,7 +152,7 @@ fn the_sample_of_a_backup_is_restored() {
         let mut cluster = member("raft");
         cluster.up(0);
         let endpoint = cluster.endpoint(0);
-        ["a", "b"].into_iter().for_each(|key| _ = put_surely(&endpoint, key, "1"));
+        ["a", "b"].into_iter().for_each(|key| put_surely(&endpoint, key, "1"));
         fill_feed(&endpoint);
         crate::backup::save(&endpoint, &sample);
     }

@@ -29,16 +29,16 @@ pub struct Cluster {
 
 /// Resource usage of all members together.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Stats {
+pub struct Counters {
     pub processor: Duration,
     /// Messages between members, of every kind.
     pub messages: u64,
 }
 
-impl Stats {
+impl Counters {
     /// Returns the usage since `before`.
-    pub fn since(self, before: Stats) -> Stats {
-        Stats {
+    pub fn since(self, before: Counters) -> Counters {
+        Counters {
             processor: self.processor.saturating_sub(before.processor),
             messages: self.messages.saturating_sub(before.messages),
         }
@@ -103,9 +103,9 @@ impl Cluster {
         self.supervisor.endpoints()
     }
 
-    pub async fn figures(&mut self) -> Result<Stats, Failure> {
+    pub async fn figures(&mut self) -> Result<Counters, Failure> {
         let used = self.supervisor.pids().into_iter().filter_map(Usage::of).map(|usage| usage.processor);
-        let mut figures = Stats { processor: used.sum(), messages: 0 };
+        let mut figures = Counters { processor: used.sum(), messages: 0 };
         for i in 0..self.clients.len() {
             let status = self.status(i).await?;
             let peers = status["peers"].as_object().into_iter().flatten();

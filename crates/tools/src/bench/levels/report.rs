@@ -1,6 +1,6 @@
 //! Results of the consistency levels, as JSON and as a table.
 
-use super::cluster::Stats;
+use super::cluster::Counters;
 use super::load::Stats;
 use serde::Serialize;
 use std::fmt;
@@ -66,7 +66,7 @@ pub struct Convergence {
 
 impl Row {
     /// Summarises the reads or the writes of a load, with the members' resource usage.
-    pub fn of(kind: fn(&Stats) -> (&Histogram, u64), stats: &Stats, used: Stats) -> Row {
+    pub fn of(kind: fn(&Stats) -> (&Histogram, u64), stats: &Stats, used: Counters) -> Row {
         let (latencies, refused) = kind(stats);
         let count = (latencies.count() as f64).max(1.0);
         Row {

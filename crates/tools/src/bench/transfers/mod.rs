@@ -293,8 +293,7 @@ async fn commit(session: &mut Session, request: &Value) -> Result<Value, CallErr
 /// Runs closed-loop clients until the time is up. If no transfer has succeeded by then, waits up to
 /// [`TIMEOUT`] for the first one.
 async fn load(options: &BenchTransfers, cluster: &Supervisor, row: &Row) -> Stats {
-    let figures =
-        Stats { span: options.span, failed: 0, latencies: Histogram::default(), last_error: None };
+    let figures = Stats { span: options.span, failed: 0, latencies: Histogram::default(), last_error: None };
     let figures = Rc::new(RefCell::new(figures));
     let counted_from = Instant::now() + WARMUP;
     let until = counted_from + options.span;

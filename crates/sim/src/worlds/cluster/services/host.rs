@@ -56,6 +56,7 @@ struct Task {
     rng: Rng,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most jobs are calls")]
 enum Job {
     Call { call: Call, has_ended: bool },
     Watch(Box<Watching>),
