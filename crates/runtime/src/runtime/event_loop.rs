@@ -79,7 +79,7 @@ impl<S: Service> Runtime<S> {
                 }
             }
             // Also if something else has caused the turn: under load, that is the usual case.
-            is_due |= self.core.borrow().node.deadline().is_some_and(|due| due <= clock::now());
+            is_due |= self.core.borrow().replica.deadline().is_some_and(|due| due <= clock::now());
             if is_due {
                 self.read_sockets().await;
             }
@@ -114,10 +114,10 @@ impl<S: Service> Runtime<S> {
         }
     }
 
-    /// True if the leader is heard, although its latest message has not reached the node: the message waits
-    /// for the next turn, or only a part of it has arrived.
+    /// True if the leader is heard, although its latest message has not reached the replica: the message
+    /// waits for the next turn, or only a part of it has arrived.
     fn hears_leader(&self, core: &Core<S>, now: Time) -> bool {
-        let Some(leader) = core.node.log_status().leader else { return false };
+        let Some(leader) = core.replica.log_status().leader else { return false };
         let timeout = self.settings.election_timeout;
         let is_from_leader = |event: &Event<S>| matches!(event, Event::Peer { peer, .. } if *peer == leader);
         core.links.get(&leader).is_some_and(|link| link.is_frame_arriving(now, timeout))
@@ -154,7 +154,7 @@ impl<S: Service> Runtime<S> {
         let core = self.core.borrow();
         let links = core.links.values().filter_map(Link::due);
         let own = [
-            core.node.deadline().map(|due| match due <= now && self.hears_leader(&core, now) {
+            core.replica.deadline().map(|due| match due <= now && self.hears_leader(&core, now) {
                 // The timeout waits for a message from the leader. Try again after a heartbeat.
                 true => now + self.settings.heartbeat,
                 false => due,
@@ -179,10 +179,10 @@ impl<S: Service> Runtime<S> {
         add(&self.counters.inputs, (inbox.len() + disk.len()) as u64);
         let mut core = self.core.borrow_mut();
         let core = &mut *core;
-        if let Some(after) = self.watchdog.begin_turn(now, core.node.log_status().leader) {
+        if let Some(after) = self.watchdog.begin_turn(now, core.replica.log_status().leader) {
             self.resume(core, now, after);
             // The step may have been in another task, after the leader's messages were read.
-            may_time_out &= core.node.log_status().role == Role::Leader;
+            may_time_out &= core.replica.log_status().role == Role::Leader;
         }
         core.step(now, Input::WallClock(clock::wall()));
         for reply in disk.drain(..) {
@@ -192,14 +192,14 @@ impl<S: Service> Runtime<S> {
             self.take(core, now, event);
         }
         if may_time_out
-            && core.node.deadline().is_some_and(|deadline| deadline <= now)
+            && core.replica.deadline().is_some_and(|deadline| deadline <= now)
             && !self.hears_leader(core, now)
         {
             core.step(now, Input::Timeout);
         }
         // Reads under a lease may be answered only if the lease is still valid now.
         let flushed = if self.settings.lease_reads { clock::now() } else { now };
-        core.node.flush(flushed, &mut core.outbox);
+        core.replica.flush(flushed, &mut core.outbox);
         self.end_leaving(core, now);
         if core.members.is_gone(now) {
             return Err(self.removed());
@@ -209,9 +209,9 @@ impl<S: Service> Runtime<S> {
         core.weak.flush(now, &mut core.events)?;
         let sends = self.carry_out(core, now)?;
         // Only after the notices: the committed entry may differ from the one that changed the membership.
-        core.members.settle(core.node.log_status().committed);
-        self.applied.reach(core.node.applied());
-        if !self.has_begun.get() && core.node.introduction().is_some() {
+        core.members.settle(core.replica.log_status().committed);
+        self.applied.reach(core.replica.applied());
+        if !self.has_begun.get() && core.replica.introduction().is_some() {
             self.has_begun.set(true);
             self.begun.notify_one();
         }
@@ -237,7 +237,7 @@ impl<S: Service> Runtime<S> {
             Event::Client { ticket, request } => core.step(now, Input::Client { ticket, request }),
             Event::Peer { peer, connection, shown, message } => {
                 if arrives(core, now, (peer, connection), shown, message.len()) {
-                    match PeerMessage::from_bytes(core.node.protocol(), message) {
+                    match PeerMessage::from_bytes(core.replica.protocol(), message) {
                         Ok(message) => self.hear(core, now, peer, message),
                         Err(why) => self.disconnect(core, now, peer, Some(FrameError::Body(why).to_string())),
                     }
@@ -318,7 +318,7 @@ impl<S: Service> Runtime<S> {
         core.events.note(now, &format!("lost the connection to {}", core.members.name(peer)));
     }
 
-    /// Executes the node's effects, in the order of the outbox's fields.
+    /// Executes the replica's effects, in the order of the outbox's fields.
     fn carry_out(self: &Rc<Self>, core: &mut Core<S>, now: Time) -> Result<Sends, Error> {
         let writes = !core.outbox.disk.is_empty();
         for command in core.outbox.disk.drain(..) {
@@ -356,7 +356,7 @@ impl<S: Service> Runtime<S> {
             tracing::info!("{line}");
         }
         tape.clear();
-        core.events.state::<S>(now, &core.node);
+        core.events.state::<S>(now, &core.replica);
         Ok(sends)
     }
 
@@ -367,7 +367,7 @@ impl<S: Service> Runtime<S> {
             if let Err(error) =
                 link.flush(now, |peer, connection| Rc::clone(self).wake_when_writable(peer, connection))
             {
-                // Send an event, so that the node handles it in the next turn, in order.
+                // Send an event, so that the replica handles it in the next turn, in order.
                 if let Some(connection) = link.connection.as_ref().map(|connection| connection.number) {
                     self.tell(Event::LinkDown { peer: *peer, connection, why: Some(error.to_string()) });
                 }

@@ -236,15 +236,15 @@ impl Events {
     }
 
     /// Emits a state event if it is due.
-    pub(crate) fn state<S: Service>(&mut self, now: Time, node: &Replica<S::Machine>) {
+    pub(crate) fn state<S: Service>(&mut self, now: Time, replica: &Replica<S::Machine>) {
         if !self.watched() {
             return;
         }
-        let deadline = node.process().deadline();
+        let deadline = replica.process().deadline();
         if self.timer.map(|(at, _)| at) != deadline {
             self.timer = deadline.map(|at| (at, now));
         }
-        let status = node.log_status();
+        let status = replica.log_status();
         let known = self.state;
         if known == Some(status) && !self.state_due {
             return;
@@ -259,20 +259,20 @@ impl Events {
         if let Some((from, to)) = self.committed.take() {
             self.emit(now, json!({"k": "commit", "n": self.me.to_string(), "from": from, "to": to}));
         }
-        let state = self.describe::<S>(now, node, &status);
+        let state = self.describe::<S>(now, replica, &status);
         self.emit(now, json!({"k": "state", "n": self.me.to_string(), "s": state}));
     }
 
-    fn describe<S: Service>(&self, now: Time, node: &Replica<S::Machine>, status: &LogStatus) -> Value {
+    fn describe<S: Service>(&self, now: Time, replica: &Replica<S::Machine>, status: &LogStatus) -> Value {
         let name = |id: Option<NodeId>| id.map(|id| id.to_string());
         let first = status.last.0.saturating_sub(ENTRIES_SHOWN - 1).max(1);
         let entries: Vec<Value> = (first..=status.last.0)
             .filter_map(|index| {
-                let (epoch, payload) = node.process().entry(synod_protocols::log::Index(index))?;
+                let (epoch, payload) = replica.process().entry(synod_protocols::log::Index(index))?;
                 Some(json!([index, epoch.0, label::<S>(payload)]))
             })
             .collect();
-        let members: Vec<Value> = node
+        let members: Vec<Value> = replica
             .process()
             .members()
             .iter()
@@ -291,11 +291,11 @@ impl Events {
             "lastEpoch": status.last_epoch.0,
             "durable": status.durable.0,
             "committed": status.committed.0,
-            "applied": node.applied().0,
+            "applied": replica.applied().0,
             "deadline": self.timer.map(|(at, _)| at.0),
             "deadlineFrom": self.timer.map_or(now.0, |(_, from)| from.0),
             "log": entries,
-            "fields": node.process().describe(now),
+            "fields": replica.process().describe(now),
         })
     }
 }

@@ -85,10 +85,8 @@ impl<S: Service> Runtime<S> {
     ///
     /// # Errors
     /// The failure of the state machine.
-    pub fn view(
-        &self,
-    ) -> View<S::Machine> {
-        self.core.borrow_mut().node.view()
+    pub fn view(&self) -> View<S::Machine> {
+        self.core.borrow_mut().replica.view()
     }
 
     /// Returns the service, with its pending calls.
@@ -103,7 +101,7 @@ impl<S: Service> Runtime<S> {
 
     /// Returns the last log index that this member has applied.
     pub fn applied_index(&self) -> Index {
-        self.core.borrow().node.applied()
+        self.core.borrow().replica.applied()
     }
 
     /// Returns the positions and counters of the replica.
@@ -113,22 +111,22 @@ impl<S: Service> Runtime<S> {
 
     /// Returns the role, the leader and the positions of the log.
     pub fn log_status(&self) -> LogStatus {
-        self.core.borrow().node.log_status()
+        self.core.borrow().replica.log_status()
     }
 
     /// Returns the replica's ability to serve clients.
     pub fn readiness(&self) -> Readiness {
-        self.core.borrow().node.readiness()
+        self.core.borrow().replica.readiness()
     }
 
     /// Tells the replica if its disk is almost full.
     pub fn set_short_of_space(&self, is_short: bool) {
-        self.core.borrow_mut().node.set_short_of_space(is_short);
+        self.core.borrow_mut().replica.set_short_of_space(is_short);
     }
 
     /// Returns the membership as this member's log has it. Its latest change may not be committed.
     pub fn members(&self) -> Vec<Member> {
-        self.core.borrow().node.process().members()
+        self.core.borrow().replica.process().members()
     }
 
     /// Returns the names and addresses of [`Runtime::members`].
@@ -177,17 +175,17 @@ impl<S: Service> Runtime<S> {
 impl<S: Service> Core<S> {
     /// Same as [`Runtime::state`].
     pub fn state(&self) -> &S::Machine {
-        self.node.machine()
+        self.replica.machine()
     }
 
     /// Same as [`Runtime::state_mut`].
     pub fn state_mut(&mut self) -> &mut S::Machine {
-        self.node.machine_mut()
+        self.replica.machine_mut()
     }
 
     /// Same as [`Runtime::status`].
     pub fn status(&self) -> ReplicaStatus {
-        self.node.status()
+        self.replica.status()
     }
 
     /// Starts and stops replicas of weak keyspaces, so that they match the registry and the membership.
@@ -200,13 +198,13 @@ impl<S: Service> Core<S> {
         now: Time,
         registry: fn(&S::Machine) -> (u64, &Registry),
     ) -> Result<(), Error> {
-        let (generation, registry) = registry(self.node.machine());
+        let (generation, registry) = registry(self.replica.machine());
         if self.weak.is_behind(now, generation) {
-            let status = self.node.status();
+            let status = self.replica.status();
             let peers: Vec<NodeId> = self.links.keys().copied().collect();
             self.weak.reconcile(now, (generation, status.applied.0, registry), status.incarnation, &peers)?;
         }
-        self.weak.maybe_follow(now, || Replica::applied_members(&self.node));
+        self.weak.maybe_follow(now, || Replica::applied_members(&self.replica));
         Ok(())
     }
 }

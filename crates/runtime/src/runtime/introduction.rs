@@ -101,7 +101,7 @@ pub(crate) async fn welcome<S: Service>(
 }
 
 fn hello<S: Service>(member: &Runtime<S>, to: NodeId, connection: u64) -> Result<Hello, Refused> {
-    let introduction = member.core.borrow().node.introduction().ok_or(Refused::Unreachable)?;
+    let introduction = member.core.borrow().replica.introduction().ok_or(Refused::Unreachable)?;
     let challenge = keys::random::<CHALLENGE_BYTES>()?;
     Ok(Hello {
         cluster: member.settings.cluster_id().0,
@@ -120,7 +120,7 @@ fn hello<S: Service>(member: &Runtime<S>, to: NodeId, connection: u64) -> Result
 }
 
 fn judge<S: Service>(member: &Runtime<S>, theirs: &Hello) -> Result<(), String> {
-    let judged = member.core.borrow().node.judge(theirs.from, &theirs.introduction);
+    let judged = member.core.borrow().replica.judge(theirs.from, &theirs.introduction);
     judged.map_err(|why| why.to_string())
 }
 

@@ -212,7 +212,7 @@ impl<S: Service> Runtime<S> {
             all.join(", ")
         };
         let before = named(&core.members);
-        core.members.take(now, members, core.node.log_status().last);
+        core.members.take(now, members, core.replica.log_status().last);
         let after = named(&core.members);
         if before != after {
             tracing::info!("members: {after}");
@@ -248,7 +248,7 @@ impl<S: Service> Runtime<S> {
     /// the others need it.
     pub(crate) fn end_leaving(&self, core: &mut Core<S>, now: Time) {
         let over = |at: &Time| *at <= now;
-        if core.members.gone_at.as_ref().is_some_and(over) && core.node.log_status().is_needed {
+        if core.members.gone_at.as_ref().is_some_and(over) && core.replica.log_status().is_needed {
             core.members.gone_at = Some(now + FAREWELL);
         }
         let gone: Vec<NodeId> =

@@ -1,9 +1,9 @@
-//! A running member: its node and everything around it.
+//! A running member: its replica and everything around it.
 //!
 //! A member runs on one thread. Tasks read sockets and put messages into the inbox. One task, the *turn*,
 //! handles everything in the inbox at once:
 //!
-//! 1. It steps the node through all messages and flushes it once.
+//! 1. It steps the replica through all messages and flushes it once.
 //! 2. It sends disk commands to the disk thread.
 //! 3. It sends frames to peers, with one write per peer.
 //! 4. It queues responses on client connections, whose own tasks send them.
@@ -207,8 +207,8 @@ pub struct Runtime<S: Service> {
 
 /// State that only a turn changes.
 pub struct Core<S: Service> {
-    node: Replica<S::Machine>,
-    /// Effects of the node in this turn.
+    replica: Replica<S::Machine>,
+    /// Effects of the replica in this turn.
     outbox: Outbox<S::Machine>,
     links: LiteMap<NodeId, Link>,
     members: Members,
@@ -221,7 +221,7 @@ pub struct Core<S: Service> {
 
 impl<S: Service> Core<S> {
     fn step(&mut self, now: Time, input: Input<S::Machine>) {
-        self.node.step(now, input, &mut self.outbox);
+        self.replica.step(now, input, &mut self.outbox);
     }
 }
 
@@ -229,16 +229,25 @@ impl<S: Service> Runtime<S> {
     pub(crate) fn new(
         (settings, directory): (Settings, Rc<RefCell<Directory>>),
         (config, calls): (Settings<S::Config>, S),
-        (node, outbox): (Replica<S::Machine>, Outbox<S::Machine>),
+        (replica, outbox): (Replica<S::Machine>, Outbox<S::Machine>),
         (disk, watchdog): (DiskThread, Watchdog),
         weak: Weak,
         recorder: Option<Recorder>,
     ) -> Rc<Self> {
-        let (id, protocol) = (config.id(), node.protocol().name());
+        let (id, protocol) = (config.id(), replica.protocol().name());
         let events = Events::new(id);
         let members = Members::new(&settings);
-        let core =
-            Core { node, outbox, links: LiteMap::new(), members, events, weak, disk, recorder, sessions: 0 };
+        let core = Core {
+            replica,
+            outbox,
+            links: LiteMap::new(),
+            members,
+            events,
+            weak,
+            disk,
+            recorder,
+            sessions: 0,
+        };
         Rc::new(Runtime {
             calls: RefCell::new(calls),
             config,
@@ -360,7 +369,7 @@ impl<S: Service> Runtime<S> {
     /// first.
     pub(crate) async fn answer_applicant(&self, mut applicant: Applicant) -> Answer {
         applicant.token = applicant.token.map(|token| keys::digest(&token));
-        let members = self.core.borrow().node.process().members();
+        let members = self.core.borrow().replica.process().members();
         match founding::decide_admission(&self.settings.identity().charter, &members, &applicant) {
             AdmissionDecision::Answer(answer) => answer,
             AdmissionDecision::Record { id, before, record } => {

@@ -177,8 +177,9 @@ fn run<S: Service, D: Listener<S>>(
             let mut disk = FileDisk::open(directory.log()).with_spares();
             let (persisted, done) = mpsc_async::unbounded_channel();
             let machine = service.machine(&service_config, &directory, persisted)?;
-            let (node, outbox) = start_node(&settings, &directory, &mut disk, machine)?;
-            let recorder = start_recorder(&settings, node.protocol().name(), node.status().incarnation)?;
+            let (replica, outbox) = start_replica(&settings, &directory, &mut disk, machine)?;
+            let recorder =
+                start_recorder(&settings, replica.protocol().name(), replica.status().incarnation)?;
             let (disk, replies) = DiskThread::start(disk).map_err(system("a thread"))?;
             let watchdog = Watchdog::start(settings.election_timeout).map_err(system("a thread"))?;
 
@@ -188,7 +189,7 @@ fn run<S: Service, D: Listener<S>>(
             let member = Runtime::new(
                 holds,
                 (service_config, service),
-                (node, outbox),
+                (replica, outbox),
                 (disk, watchdog),
                 weak,
                 recorder,
@@ -208,7 +209,7 @@ fn run<S: Service, D: Listener<S>>(
             D::serve(&member, listener);
             let _ = ready.send(addresses);
             let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {
-                Error::Fatal(why) if S::is_damaged(member.core.borrow().node.machine()) => {
+                Error::Fatal(why) if S::is_damaged(member.core.borrow().replica.machine()) => {
                     Error::of_state(&directory.borrow(), why)
                 }
                 other => other,
@@ -266,21 +267,21 @@ fn protect(config: &Config, peers: SocketAddr) -> Result<PeerTls, Error> {
     Err(Error::Listen { address: peers.to_string(), what: "peers", why: why.to_owned() })
 }
 
-/// Starts the node with the configured protocol, and returns it with its first effects.
-fn start_node<M: StateMachine>(
+/// Starts the replica with the configured protocol, and returns it with its first effects.
+fn start_replica<M: StateMachine>(
     settings: &Settings,
     directory: &Directory,
     disk: &mut FileDisk,
     machine: M,
 ) -> Result<(Replica<M>, Outbox<M>), Error> {
-    let (config, name) = (node_config(settings)?, &settings.protocol);
+    let (config, name) = (replica_config(settings)?, &settings.protocol);
     let unknown = || Error::Config(vec![format!("protocol: {name:?} is unknown")]);
     let (protocol, mut outbox) = (LogProtocol::named(name).ok_or_else(unknown)?, Outbox::default());
-    let node = Replica::start(protocol, config, disk, machine, clock::now(), &mut outbox);
-    Ok((node.map_err(|error| start_error(directory, error))?, outbox))
+    let replica = Replica::start(protocol, config, disk, machine, clock::now(), &mut outbox);
+    Ok((replica.map_err(|error| start_error(directory, error))?, outbox))
 }
 
-fn node_config(config: &Settings) -> Result<ReplicaConfig, Error> {
+fn replica_config(config: &Settings) -> Result<ReplicaConfig, Error> {
     let identity = config.identity();
     let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
     Ok(ReplicaConfig {

@@ -57,7 +57,7 @@ pub trait Service: Sized + 'static {
     /// Returns the address for clients, which other members show in the member list.
     fn clients_at(config: &Self::Config) -> Option<String>;
 
-    /// Passes the node's replies to the waiting clients.
+    /// Passes the replica's replies to the waiting clients.
     fn answer(member: &Runtime<Self>, core: &Core<Self>, replies: Vec<Reply<Self::Machine>>);
 
     /// Reacts to the new state at the end of a turn, before its messages are sent.

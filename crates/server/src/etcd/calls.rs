@@ -92,7 +92,10 @@ pub(super) enum ResponseKind {
 }
 
 /// Receiver of a reply.
-#[expect(clippy::large_enum_variant, reason = "most waiters are calls, and a box would cost each an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most waiters are calls, and a box would cost each an allocation"
+)]
 enum Waiter {
     /// A call of the service. It continues in a task of the member if the reply does not end it.
     Call(Rc<Member>, Call, Recipient),

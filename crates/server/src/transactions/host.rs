@@ -210,7 +210,9 @@ impl Task {
         out.notices.into_iter().for_each(|notice| self.report(notice));
         for Reply { ticket, result } in out.replies {
             // Ignore send errors: the client has timed out, and was told that the outcome is unknown.
-            if let Some(client) = self.clients.remove(&ticket) { let _ = client.send(result); }
+            if let Some(client) = self.clients.remove(&ticket) {
+                let _ = client.send(result);
+            }
         }
     }
 

@@ -45,7 +45,7 @@ pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result
         if let Some(keyspace) = core.weak.unstarted.first().cloned() {
             return Err(Unkept::NotStarted { keyspace });
         }
-        let members = core.node.process().members();
+        let members = core.replica.process().members();
         let mut all = Vec::new();
         for (hosted, known) in still_hosted(&core.weak, &known) {
             let mut reports = hosted.digests.reports(member.id, hosted.replica.state(), since);

@@ -258,8 +258,9 @@ impl World<'_> {
     pub(in crate::worlds::cluster) fn lose_tasks(&mut self, index: u8) {
         let host = &mut self.services.host;
         host.members[usize::from(index)] = Hosted::new(self.run.script, index);
-        let lost = host.tasks.extract_if(.., |_, task| task.member == index);
-        let callers: Vec<Caller> = lost.filter_map(|(_, task)| task.caller).collect();
+        let lost = host.tasks.values().filter(|task| task.member == index);
+        let callers: Vec<Caller> = lost.filter_map(|task| task.caller).collect();
+        host.tasks.retain(|_, task| task.member != index);
         callers.into_iter().for_each(|caller| self.on_output(index, caller, Output::Lost));
     }
 
