@@ -5,6 +5,7 @@ mod backup;
 mod config;
 #[doc(hidden)]
 pub mod decoders;
+mod engine;
 mod etcd;
 mod http;
 mod listener;

@@ -1,8 +1,6 @@
 //! Durability and snapshots of an ordered map.
 
 use super::{OrderedMap, VisitWrite, WriteBatch};
-#[cfg(doc)]
-use crate::StateMachine;
 use crate::transfer::{InvalidPart, Part, StagingStep};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -24,22 +22,23 @@ pub trait StateMap: OrderedMap + 'static {
     /// Scans a view from `from` to the end, like [`OrderedMap::scan_with_removed`].
     fn scan_view(&self, view: &Self::View, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Self::Error>;
 
-    /// See [`StateMachine::room_bytes`].
+    /// See [`StateMachine::room_bytes`](crate::StateMachine::room_bytes).
     fn room_bytes(&self) -> usize {
         usize::MAX
     }
 
-    /// See [`StateMachine::persist`].
+    /// See [`StateMachine::persist`](crate::StateMachine::persist).
     fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error>;
 
-    /// See [`StateMachine::persisted`].
+    /// See [`StateMachine::persisted`](crate::StateMachine::persisted).
     fn persisted(&mut self, _ticket: Ticket) {}
 
     /// Stages pairs for [`StateMap::install`]. Keys ascend from call to call. `first` discards what was
     /// staged before.
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Self::Error>;
 
-    /// See [`StateMachine::poll_staging`]. Without these calls, all staged pairs may stay in memory.
+    /// See [`StateMachine::poll_staging`](crate::StateMachine::poll_staging). Without these calls, all staged
+    /// pairs may stay in memory.
     fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
         Ok(true)
     }
@@ -53,7 +52,7 @@ pub trait StateMap: OrderedMap + 'static {
 }
 
 /// Reads the part of a view that follows the key `after`: key and value of each pair in turn. Omits the pairs
-/// for which `is_omitted` is true. See [`StateMachine::read`].
+/// for which `is_omitted` is true. See [`StateMachine::read`](crate::StateMachine::read).
 ///
 /// # Errors
 /// Errors of the map.

@@ -118,7 +118,7 @@ pub(super) fn open_map(path: &Path) -> Result<(AnyMap, Persisted), String> {
         // Ignore send errors: the draft was given up.
         let _ = tell.send(ticket);
     };
-    let map = FileMap::open(path, crate::etcd::PREFIXES, StateOptions::default(), persisted);
+    let map = FileMap::open(path, crate::engine::PREFIXES, StateOptions::default(), persisted);
     Ok((AnyMap::new(map.map_err(|error| error.to_string())?), told))
 }
 

@@ -3,7 +3,8 @@
 use super::calls::ResponseKind;
 use super::changes::{addition, is_learner, relocation};
 use super::unary::{self, Recipient};
-use super::{InFiles, Member, alarms, auth, defragment, removal, snapshot, streams};
+use super::{Member, alarms, auth, defragment, removal, snapshot, streams};
+use crate::engine::InFiles;
 use crate::transport::grpc::{self, Accepted, Bounds, Responder};
 use crate::transport::{Caller, policy};
 use std::rc::Rc;

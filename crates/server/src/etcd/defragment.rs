@@ -6,7 +6,7 @@
 
 use super::api::refuse;
 use super::{Member, auth, driver};
-use crate::etcd::InFiles;
+use crate::engine::InFiles;
 use crate::transport::grpc::Responder;
 use std::fmt::Display;
 use std::rc::Rc;

@@ -5,7 +5,7 @@
 //! | `api.rs` | accepts gRPC calls, and executes those that need files, links or secrets |
 //! | `unary.rs`, `streams.rs` | begin a call, and send its responses |
 //! | `driver.rs`, `watch.rs` | carry out the steps of calls and watch streams, with back-pressure |
-//! | `calls.rs`, `service.rs` | [`EtcdService`]: calls that wait for the replica, and the hooks of the runtime |
+//! | `calls.rs`, `service.rs` | [`EtcdService`]: waiting calls, and the hooks of the runtime |
 //! | `maintenance/` | background tasks |
 //!
 //! Processes on the log run in the layer above, which receives [`ProcessEvent`]s.
@@ -20,7 +20,6 @@ mod changes;
 mod client;
 mod defragment;
 mod driver;
-mod files;
 mod label;
 pub(crate) mod maintenance;
 mod removal;
@@ -36,7 +35,6 @@ pub(crate) use auth::Credentials;
 pub use auth::basic_authorization;
 pub(crate) use calls::{EtcdService, Machine, ProcessEvent, refusal_of};
 pub(crate) use client::{Client, Permission};
-pub(crate) use files::{InFiles, PREFIXES};
 pub(crate) use maintenance::{disk_alarm, stall};
 pub(crate) use synod_etcd::service::Route;
 pub use synod_etcd::service::{Access, PERMISSIONS};

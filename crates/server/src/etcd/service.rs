@@ -2,7 +2,7 @@
 
 use super::{Core, EtcdService, Machine, Member, label, watch};
 use crate::config::Config;
-use crate::etcd::InFiles;
+use crate::engine::InFiles;
 use bytes::Bytes;
 use std::rc::Rc;
 use synod_protocols::log::{Epoch, Role};
@@ -35,7 +35,7 @@ impl Service for EtcdService {
             // Ignore send errors: the member has stopped.
             let _ = persisted.send((ticket, Ok(())));
         };
-        let map = FileMap::open(&directory.state(), super::files::PREFIXES, config.state_options(), tell)
+        let map = FileMap::open(&directory.state(), crate::engine::PREFIXES, config.state_options(), tell)
             .map_err(|error| match error.is_denial() {
                 true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
                 false => refused(error.to_string()),

@@ -4,8 +4,9 @@
 //! state from the member part by part, because only the member's own thread can read it.
 
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
+use crate::engine::InFiles;
+use crate::etcd::Member;
 use crate::etcd::calls::{Machine, refusal_of};
-use crate::etcd::{InFiles, Member};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};

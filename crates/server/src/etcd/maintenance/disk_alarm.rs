@@ -9,7 +9,7 @@
 //! The same measurement raises the lasting alarm of a member whose state exceeds a quota: of its size, or of
 //! the memory of its indexes.
 
-use crate::etcd::InFiles;
+use crate::engine::InFiles;
 use crate::etcd::{EtcdService, Member};
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -3,7 +3,7 @@
 //! The member still serves clients then, because new changes are in its log and in memory. When there is no
 //! more room in memory, it waits, and finally stops with an error.
 
-use crate::etcd::InFiles;
+use crate::engine::InFiles;
 use crate::etcd::Member;
 use std::rc::Rc;
 use std::time::Duration;

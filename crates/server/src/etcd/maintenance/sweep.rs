@@ -1,6 +1,6 @@
 //! The task of the [`Sweeper`].
 
-use crate::etcd::InFiles;
+use crate::engine::InFiles;
 use crate::etcd::Member;
 use std::rc::Rc;
 use std::time::Duration;

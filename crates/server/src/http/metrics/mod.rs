@@ -3,8 +3,9 @@
 mod etcd;
 mod latency;
 
+use crate::engine::InFiles;
+use crate::etcd::Member;
 use crate::etcd::api::disk_bytes;
-use crate::etcd::{InFiles, Member};
 use synod_etcd::RECENT_BYTES_MAX;
 use synod_protocols::log::LogLimits;
 use synod_runtime::metrics::{MetricType, Metrics};
