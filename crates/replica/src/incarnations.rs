@@ -206,7 +206,7 @@ impl Incarnations {
         put_list(out, &self.met, |met, out| met.encode(out));
     }
 
-    /// Decodes the output of [`Incarnations::encode`].
+    /// Decodes the output of `Incarnations::encode`.
     pub fn decode(input: &mut Reader) -> Result<Incarnations, DecodeError> {
         let own = input.list("own starts", own)?;
         let met = input.list("starts of peers", Met::decode)?;

@@ -299,7 +299,7 @@ impl<S: Service> Runtime<S> {
     }
 
     /// Writes a line about a problem with a peer to the log, unless the same line was written within
-    /// [`LOG_AGAIN_AFTER`].
+    /// a minute.
     pub fn log_once(&self, peer: NodeId, line: String) {
         let now = clock::now();
         let mut said = self.said.borrow_mut();

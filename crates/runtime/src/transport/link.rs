@@ -236,7 +236,7 @@ impl Link {
     }
 
     /// Writes as much as the kernel accepts. If data remains, calls `wait`, which must arrange a call of
-    /// [`Link::unstick`] when the socket is writable again.
+    /// `Link::unstick` when the socket is writable again.
     /// After an error, the connection is unusable.
     pub fn flush(&mut self, now: Time, wait: impl FnOnce(NodeId, &mut Connection)) -> io::Result<()> {
         while self.due().is_some_and(|due| due <= now) {
