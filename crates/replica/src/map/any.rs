@@ -73,6 +73,18 @@ impl StateMap for AnyMap {
         self.0.scan_view(view, from, visit)
     }
 
+    fn get_in_view(&self, view: &AnyView, key: &[u8]) -> Result<Option<Bytes>, MapError> {
+        self.0.get_in_view(view, key)
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.0.damage()
+    }
+
+    fn revert(&mut self) -> Result<(), MapError> {
+        self.0.revert()
+    }
+
     fn room_bytes(&self) -> usize {
         self.0.room_bytes()
     }
@@ -137,6 +149,9 @@ trait DynMap: Any {
     fn commit(&mut self, writes: WriteBatch) -> Result<(), MapError>;
     fn view(&mut self) -> Result<AnyView, MapError>;
     fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError>;
+    fn get_in_view(&self, view: &AnyView, key: &[u8]) -> Result<Option<Bytes>, MapError>;
+    fn damage(&self) -> Option<String>;
+    fn revert(&mut self) -> Result<(), MapError>;
     fn room_bytes(&self) -> usize;
     fn persist(&mut self, ticket: Ticket) -> Result<(), MapError>;
     fn persisted(&mut self, ticket: Ticket);
@@ -175,6 +190,19 @@ impl<M: StateMap> DynMap for M {
     fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError> {
         let view = view.0.downcast_ref().ok_or_else(|| text("the view is of another map"))?;
         StateMap::scan_view(self, view, from, visit).map_err(text)
+    }
+
+    fn get_in_view(&self, view: &AnyView, key: &[u8]) -> Result<Option<Bytes>, MapError> {
+        let view = view.0.downcast_ref().ok_or_else(|| text("the view is of another map"))?;
+        StateMap::get_in_view(self, view, key).map_err(text)
+    }
+
+    fn damage(&self) -> Option<String> {
+        StateMap::damage(self)
+    }
+
+    fn revert(&mut self) -> Result<(), MapError> {
+        StateMap::revert(self).map_err(text)
     }
 
     fn room_bytes(&self) -> usize {

@@ -57,6 +57,10 @@ impl StateMap for MemoryState {
         view.scan_with_removed(from, None, visit)
     }
 
+    fn get_in_view(&self, view: &MemoryMap, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
+        view.get(key)
+    }
+
     fn persist(&mut self, _: Ticket) -> Result<(), Infallible> {
         Ok(())
     }

@@ -22,6 +22,24 @@ pub trait StateMap: OrderedMap + 'static {
     /// Scans a view from `from` to the end, like [`OrderedMap::scan_with_removed`].
     fn scan_view(&self, view: &Self::View, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Self::Error>;
 
+    /// Returns the value of a key in a view.
+    fn get_in_view(&self, view: &Self::View, key: &[u8]) -> Result<Option<Bytes>, Self::Error>;
+
+    /// Describes the first damage that a read or a background task has found since the last
+    /// [`StateMap::install`]. The replica calls this in every turn, and after every error.
+    ///
+    /// A damaged map returns no wrong pair. Only reads that need the damaged bytes fail, and a scan first
+    /// visits the pairs before them. Views and staging still work.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// Discards the commits that are only in memory, as a crash would. Keeps all commits before the last call
+    /// of [`StateMap::persist`]. Views do not change.
+    fn revert(&mut self) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
     /// See [`StateMachine::room_bytes`](crate::StateMachine::room_bytes).
     fn room_bytes(&self) -> usize {
         usize::MAX

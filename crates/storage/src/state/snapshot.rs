@@ -179,6 +179,14 @@ impl StateMap for FileMap {
         self.noted(result)
     }
 
+    fn get_in_view(&self, view: &FileView, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        let Some((_, pairs)) = &view.pairs else { return Ok(None) };
+        match pairs.memtables.iter().find_map(|memtable| memtable.get(key)) {
+            Some(record) => Ok(record.shared_value()),
+            None => self.noted(pairs.tables.get(key)),
+        }
+    }
+
     fn room_bytes(&self) -> usize {
         if self.sealed.is_empty() {
             // The newest memtable can be sealed when it is full.

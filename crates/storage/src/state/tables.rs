@@ -67,7 +67,7 @@ impl TableList {
         self.runs.tables().map(|table| table.path.as_path()).chain(self.values.paths()).collect()
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         if self.values.is_large(key) {
             return self.values.get(&self.runs, key);
         }

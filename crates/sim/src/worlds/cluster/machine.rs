@@ -203,6 +203,10 @@ impl StateMap for SimMap {
         view.scan_with_removed(from, None, visit)
     }
 
+    fn get_in_view(&self, view: &MemoryMap, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
+        view.get(key)
+    }
+
     fn persist(&mut self, ticket: Ticket) -> Result<(), Infallible> {
         let mut storage = self.0.borrow_mut();
         storage.persisting = Some((ticket, storage.commits));
