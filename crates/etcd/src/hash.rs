@@ -47,7 +47,7 @@ impl HashReader {
     }
 
     /// Returns the hash, once [`Store::hash_part`] has returned true.
-    pub fn finish(self) -> u64 {
+    pub fn finish(&self) -> u64 {
         mix(self.sum)
     }
 

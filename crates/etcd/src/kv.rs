@@ -3,12 +3,17 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use synod_replica::DigestTask;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::map::MapError;
-use synod_replica::model::{ClusterState, Context, DataModel, ModelError, ModelId, SharedMap};
+use synod_replica::model::{
+    ClusterState, Context, DIGEST_STEP_ENTRIES, DataModel, FrozenMap, ModelError, ModelId, SharedMap,
+    chain_digests,
+};
 
 use crate::command::{Command, Outcome, Response, message_len};
 use crate::entry::limited_entry;
+use crate::layout::{CURRENT, LARGE_VALUES, META, VERSIONS};
 use crate::proto::etcdserverpb::{
     LeaseLeasesResponse, LeaseStatus, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
@@ -106,6 +111,23 @@ impl DataModel for Store<SharedMap> {
 
     fn share(&self, cluster: &mut ClusterState) {
         cluster.users_revision = self.auth.checked();
+    }
+
+    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+        let store = self.history_in(view.clone());
+        let mut reader = store.begin_hash(store.revision()).expect("the current revision can be read");
+        let history = move || {
+            let is_complete = unrefused(store.hash_part(&mut reader, DIGEST_STEP_ENTRIES))?;
+            Ok(is_complete.then(|| reader.finish() ^ store.key_count()))
+        };
+        // The hash of the history covers the tables in between, without what awaits the sweep.
+        chain_digests(vec![
+            Box::new(history),
+            view.digest(&[*Self::PREFIXES.start()], &[CURRENT]),
+            view.digest(&[CURRENT + 1], &[META]),
+            view.digest(&[META + 1], &[VERSIONS]),
+            view.digest(&[LARGE_VALUES + 1], &[Self::PREFIXES.end() + 1]),
+        ])
     }
 
     fn is_sweeping(&self) -> bool {

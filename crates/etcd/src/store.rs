@@ -126,10 +126,14 @@ pub(crate) const CURRENT_VALUES: &str = "current values";
 pub(crate) const OLD_VERSIONS: &str = "old versions";
 
 fn stored_meta<M: OrderedMap>(map: &M) -> Result<Meta, Error<M::Error>> {
-    match map.get(Meta::KEY).map_err(Error::Map)? {
-        Some(bytes) => Meta::decode(&bytes).map_err(corrupt("the store's own numbers")),
-        None => Ok(Meta::NEW),
+    let Some(bytes) = map.get(Meta::KEY).map_err(Error::Map)? else { return Ok(Meta::NEW) };
+    let mut meta = Meta::decode(&bytes).map_err(corrupt("the store's own numbers"))?;
+    // A repair may have copied versions before the cursor from a slower member. The sweep begins again, so
+    // that it does not remove their tombstone first.
+    if let Some(sweep) = &mut meta.sweep {
+        sweep.cursor.clear();
     }
+    Ok(meta)
 }
 
 impl<M: OrderedMap> Store<M> {
@@ -140,8 +144,17 @@ impl<M: OrderedMap> Store<M> {
     pub fn open(map: M) -> Result<Self, Error<M::Error>> {
         let (meta, leases, auth) =
             (stored_meta(&map)?, Leases::load(&map, Bytes::from_static(&[LEASES]))?, Auth::load(&map)?);
+        Ok(Self::new(map, meta, leases, auth))
+    }
+
+    /// Returns a store for reading keys and history in `view`, which has the same pairs as this store.
+    pub(crate) fn history_in<V: OrderedMap>(&self, view: V) -> Store<V> {
+        Store::new(view, self.meta.clone(), Leases::default(), Auth::default())
+    }
+
+    fn new(map: M, meta: Meta, leases: Leases, auth: Auth) -> Self {
         let (map, committed_meta) = (Overlay::new(map), meta.clone());
-        Ok(Self {
+        Self {
             map,
             meta,
             committed_meta,
@@ -152,7 +165,7 @@ impl<M: OrderedMap> Store<M> {
             omits_previous: false,
             auth,
             written: (0, 0),
-        })
+        }
     }
 
     /// Applies a committed command. Refusals are part of the replicated semantics: every replica refuses the

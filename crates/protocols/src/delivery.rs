@@ -1,4 +1,4 @@
-//! Delivery of committed entries to the host, in order and exactly once.
+//! Delivery of committed entries to the host, in order. Each is delivered once, unless the host rewinds.
 
 use crate::contract::{Effects, Process};
 use crate::host_read::HostRead;
@@ -7,7 +7,10 @@ use crate::log::{Index, LogAsk};
 /// Progress of the delivery.
 #[derive(Clone, Debug)]
 pub struct Delivery {
+    /// Never decreases, because protocols rely on it: the host may have acted on these entries.
     delivered: Index,
+    /// Entry after which the delivery continues; below `delivered` only after [`Delivery::rewind`].
+    position: Index,
     /// Last entry that the host has applied; never above `delivered`.
     applied: Index,
     /// Read of committed entries that are no longer in memory.
@@ -17,7 +20,7 @@ pub struct Delivery {
 impl Delivery {
     /// Starts after `index`, for a host whose state covers the log up to there.
     pub fn after(index: Index) -> Delivery {
-        Delivery { delivered: index, applied: index, read: HostRead::Idle }
+        Delivery { delivered: index, position: index, applied: index, read: HostRead::Idle }
     }
 
     /// Last entry delivered to the host as committed.
@@ -37,7 +40,12 @@ impl Delivery {
 
     /// Continues after `index`, because the host's state was replaced by one that covers the log up to there.
     pub fn skip_to(&mut self, index: Index) {
-        (self.delivered, self.applied) = (index, index);
+        (self.delivered, self.position, self.applied) = (index, index, index);
+    }
+
+    /// Delivers the entries after `index` again.
+    pub fn rewind(&mut self, index: Index) {
+        self.position = index.min(self.delivered);
     }
 
     /// Returns the first and last entry to deliver now, and counts them as delivered.
@@ -54,7 +62,7 @@ impl Delivery {
     where
         P: Process<Ask = LogAsk>,
     {
-        let from = self.delivered.next();
+        let from = self.position.next();
         if from > ready {
             return None;
         }
@@ -63,18 +71,22 @@ impl Delivery {
             self.read.ask(from, ready.min(first_in_memory.previous()), bytes_max, out);
             return None;
         }
-        self.delivered = ready;
+        self.advance_to(ready);
         Some((from, ready))
     }
 
     /// Handles `count` entries, from `from` on, that the host has read back. Returns how many of them to
     /// deliver now, and counts those as delivered.
     pub fn next_of_answer(&mut self, ready: Index, from: Index, count: usize) -> usize {
-        if from != self.delivered.next() {
+        if from != self.position.next() {
             return 0;
         }
-        let count = (count as u64).min(ready.0.saturating_sub(self.delivered.0));
-        self.delivered = Index(self.delivered.0 + count);
+        let count = (count as u64).min(ready.0.saturating_sub(self.position.0));
+        self.advance_to(Index(self.position.0 + count));
         count as usize
+    }
+
+    fn advance_to(&mut self, index: Index) {
+        (self.position, self.delivered) = (index, self.delivered.max(index));
     }
 }

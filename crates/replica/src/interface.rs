@@ -5,6 +5,7 @@ pub use crate::types::{ClientError, ClusterId, LeaseTime, ModelId, WallTime};
 use crate::changes::Change;
 use crate::disk::{DiskCommand, DiskFault, DiskReply};
 use crate::incarnations::{Distrust, Introduction};
+use crate::integrity::IntegrityEvent;
 use crate::machine::{PersistError, StateMachine};
 use crate::peer::PeerMessage;
 use crate::versions::Versions;
@@ -93,6 +94,9 @@ pub struct ReplicaLimits {
     pub batch_bytes_max: usize,
     /// Approximate bytes of a snapshot in one message. A larger single item is sent alone. Default 256 KiB.
     pub snapshot_part_bytes: usize,
+    /// Pause between two [comparisons](crate::comparison) of the replicas that this member begins as the
+    /// leader. Default `None`: only on request.
+    pub compare_interval: Option<Duration>,
     /// Supported versions of the formats that members share. Default [`Versions::SUPPORTED`]. Only tests set
     /// other ones.
     pub versions: Versions,
@@ -111,6 +115,7 @@ impl Default for ReplicaLimits {
             segment_bytes: 64 << 20,
             batch_bytes_max: 5 << 19,
             snapshot_part_bytes: 256 << 10,
+            compare_interval: None,
             versions: Versions::SUPPORTED,
         }
     }
@@ -295,7 +300,7 @@ pub enum Notice {
         /// The known leader.
         leader: Option<NodeId>,
     },
-    /// Entries were committed and applied.
+    /// Entries were committed, and applied unless the state is under repair. Each is reported at most once.
     Committed(Committed),
     /// The current members: keep connections with them. A later notice may revert the change.
     Members(Vec<Member>),
@@ -324,6 +329,8 @@ pub enum Notice {
     /// Records that may have been acknowledged are unreadable. The text gives the location and the proof. The
     /// protocol repairs what it can, and abstains until then.
     Damaged(String),
+    /// The state was found damaged or was repaired, or the alarm `CORRUPT` has changed.
+    Integrity(IntegrityEvent),
     /// The disk is full. Clients are refused until it has space.
     DiskFull,
     /// The disk has space again.

@@ -32,6 +32,7 @@ mod any_log;
 pub mod application;
 mod asks;
 mod changes;
+pub mod comparison;
 pub mod dedup;
 pub mod disk;
 pub mod disk_space;
@@ -41,6 +42,7 @@ pub mod founding;
 pub mod frame;
 pub mod identity;
 pub mod incarnations;
+mod integrity;
 mod interface;
 mod lagging;
 pub mod leases;
@@ -66,8 +68,9 @@ pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtoc
 pub use changes::Change;
 pub use disk::{Closing, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, sync_append};
 pub use incarnations::{Distrust, Introduction, Start};
-pub use machine::{PersistError, StateMachine, Stored};
-pub use peer::{PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
+pub use integrity::{IntegrityEvent, RepairSource, RepairStatus};
+pub use machine::{DigestTask, PersistError, StateMachine, Stored};
+pub use peer::{PeerMessage, RangeAnswer, RangeReply, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use replica::{
     Bootstrap, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
     ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone, salvage,

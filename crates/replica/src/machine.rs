@@ -20,6 +20,10 @@ pub struct Stored {
 #[error("{0}")]
 pub struct PersistError(pub String);
 
+/// Computation of a digest of a state. Each call does about a millisecond of work. The last one returns the
+/// digest.
+pub type DigestTask<E> = Box<dyn FnMut() -> Result<Option<u64>, E>>;
+
 /// A deterministic state machine driven by a replicated log. The same commands in the same order give the
 /// same state and responses on every member.
 ///
@@ -33,7 +37,7 @@ pub trait StateMachine {
     type Answer: std::fmt::Debug;
     /// Response to a command.
     type Response: std::fmt::Debug;
-    /// Failure of the underlying storage. It stops the member.
+    /// Failure of the underlying storage. It stops the member, unless it is [damage](StateMachine::damage).
     type Error: std::fmt::Display;
     /// The state as of one commit, kept for sending it to a peer.
     type View;
@@ -120,4 +124,37 @@ pub trait StateMachine {
     /// The result is durable on return. A crash leaves either the old state or the new one. This ends a
     /// [`StateMachine::persist`] in flight; the host need not answer it.
     fn install(&mut self, stored: Stored) -> Result<(), Self::Error>;
+
+    /// Describes the damage that checksums have shown since the last [`StateMachine::install`]. The replica
+    /// then repairs the state.
+    ///
+    /// A state machine that reports damage must allow a repair from several damaged copies:
+    ///
+    /// - [`StateMachine::read`] returns only intact items, and fails if the first one is damaged.
+    /// - After a part that is not empty, another member's view of the same index can continue.
+    /// - A snapshot of one empty part is the initial state.
+    /// - A [`StateMachine::commit`] that fails has changed nothing.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// True if the error shows that the state contradicts itself, although its checksums are right. The
+    /// replica then replaces all of it.
+    fn is_inconsistency(_error: &Self::Error) -> bool {
+        false
+    }
+
+    /// Returns to the state that a crash would leave, or to a later commit. It includes all commits before
+    /// the last [`StateMachine::persist`]. Called only after [`StateMachine::damage`].
+    fn revert(&mut self) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    /// Begins a digest of the state as of the last commit, which covers all applied commands. Later commits
+    /// do not change the result. It must be equal on all members that have applied the same entries.
+    ///
+    /// `None` if the state machine has no such digest. Its replicas are then not compared.
+    fn digest(&mut self) -> Result<Option<DigestTask<Self::Error>>, Self::Error> {
+        Ok(None)
+    }
 }

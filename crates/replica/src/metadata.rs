@@ -4,6 +4,7 @@
 //! snapshot. It holds the applied index, and the membership, time and deduplication table at that index.
 //! [`LogStart`] belongs to one member alone: it says where that member's log begins.
 
+use crate::comparison::Comparison;
 use crate::dedup::DedupTable;
 use crate::disk::SegmentId;
 use crate::types::WallTime;
@@ -11,7 +12,7 @@ use crate::versions::Versions;
 use bytes::Bytes;
 use synod_protocols::log::{Epoch, Index, SnapshotPoint};
 use synod_protocols::wire::{put_bytes, put_varint};
-use synod_protocols::{DecodeError, Reader};
+use synod_protocols::{DecodeError, Reader, Wire};
 
 const OWN_VERSION: u8 = 1;
 
@@ -30,6 +31,8 @@ pub struct Metadata {
     pub time: WallTime,
     /// Last applied command of each member.
     pub dedup: DedupTable,
+    /// Latest comparison of the replicas.
+    pub comparison: Comparison,
 }
 
 impl Default for Metadata {
@@ -41,6 +44,7 @@ impl Default for Metadata {
             membership: Bytes::new(),
             time: WallTime::default(),
             dedup: DedupTable::default(),
+            comparison: Comparison::default(),
         }
     }
 }
@@ -57,6 +61,9 @@ impl Metadata {
         self.time = other.time;
         self.membership.clone_from(&other.membership);
         self.dedup.copy(&other.dedup);
+        if self.comparison != other.comparison {
+            self.comparison = other.comparison.clone();
+        }
     }
 
     /// Encodes the metadata. `docs/formats.md` documents the format.
@@ -75,6 +82,7 @@ impl Metadata {
         put_bytes(out, &self.membership);
         put_varint(out, self.time.0);
         self.dedup.encode(out);
+        self.comparison.encode(out);
     }
 
     /// Decodes the metadata. The caller checks the version first, see [`Versions::check`].
@@ -90,8 +98,9 @@ impl Metadata {
         let SnapshotPoint { index, epoch, membership } = decode_point(&mut reader)?;
         let time = WallTime(reader.varint("the time of the last command")?);
         let dedup = DedupTable::decode(&mut reader)?;
+        let comparison = Comparison::decode(&mut reader)?;
         check_end(&reader)?;
-        Ok(Metadata { version, applied: index, epoch, membership, time, dedup })
+        Ok(Metadata { version, applied: index, epoch, membership, time, dedup, comparison })
     }
 }
 
@@ -105,11 +114,14 @@ pub struct LogStart {
     pub installed: Index,
     /// First segment that the log needs. Earlier segments may still exist.
     pub first: SegmentId,
+    /// Last entry of the last state that replaced this member's own, or zero. A repair does that without
+    /// moving `base`. Comparisons up to this entry are about the old state.
+    pub replaced: Index,
 }
 
 impl Default for LogStart {
     fn default() -> Self {
-        LogStart { base: None, installed: Index::ZERO, first: SegmentId(1) }
+        LogStart { base: None, installed: Index::ZERO, first: SegmentId(1), replaced: Index::ZERO }
     }
 }
 
@@ -119,6 +131,7 @@ impl LogStart {
         let mut out = vec![OWN_VERSION];
         put_varint(&mut out, self.first.0);
         encode_base(self.base.as_ref(), self.installed, &mut out);
+        self.replaced.encode(&mut out);
         out.into()
     }
 
@@ -131,8 +144,9 @@ impl LogStart {
         check_version(&mut reader, "the version of the log's start", OWN_VERSION)?;
         let first = SegmentId(reader.varint("the first segment")?);
         let (base, installed) = decode_base(&mut reader)?;
+        let replaced = Index::decode(&mut reader)?;
         check_end(&reader)?;
-        Ok(LogStart { base, installed, first })
+        Ok(LogStart { base, installed, first, replaced })
     }
 }
 

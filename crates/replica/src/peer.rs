@@ -6,7 +6,7 @@ use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime};
 use bytes::Bytes;
 use synod_protocols::log::{Index, Refusal};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
-use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader, Wire};
+use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader, Wire, wire_format};
 
 /// A message between two replicas of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,67 @@ pub enum PeerMessage {
         /// The sender's leader before the step, which may be the sender.
         leader: NodeId,
     },
+    /// Request of a damaged member for a part of another damaged state.
+    RangeRequest {
+        /// Exact entry up to which the state must have applied the log.
+        index: Index,
+        /// Start of the part; empty for the first.
+        from: Bytes,
+    },
+    /// Reply to a [`PeerMessage::RangeRequest`].
+    RangeReply(Box<RangeReply>),
+    /// Request to the leader for a [comparison](crate::comparison).
+    Compare {
+        /// Last comparison that the sender knows. A later one satisfies the request.
+        after: Index,
+    },
+    /// Digest of the sender's state, which the leader appends to the log.
+    Digest {
+        /// Entry at which the comparison began.
+        index: Index,
+        /// The digest.
+        digest: u64,
+        /// True if the state is a copy that no comparison has confirmed.
+        is_copy: bool,
+    },
 }
+
+/// Reply to a [`PeerMessage::RangeRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeReply {
+    /// Index in the request.
+    pub index: Index,
+    /// Start in the request.
+    pub from: Bytes,
+    /// The answer.
+    pub answer: RangeAnswer,
+}
+
+wire_format!(struct RangeReply { index, from, answer });
+
+/// Answer to a request for a part of a damaged state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RangeAnswer {
+    /// The intact items from the requested start on.
+    Part {
+        /// Contents, as read from the state machine.
+        bytes: Bytes,
+        /// Start of the next part; `None` if this is the last.
+        next: Option<Bytes>,
+        /// CRC-32 of the request's fields, of `next`, and of the contents.
+        checksum: u64,
+    },
+    /// The sender is moving its state to another index. Repeat the request.
+    Later,
+    /// The first item is damaged, or the sender has no state of this index.
+    Unavailable,
+}
+
+wire_format!(enum RangeAnswer {
+    0 => Part { bytes, next, checksum },
+    1 => Later,
+    2 => Unavailable,
+});
 
 /// Id of a snapshot that a member keeps for its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,12 +263,19 @@ const CHANGE_REPLY: u8 = 7;
 const LEASE_ASKS: u8 = 8;
 const LEASE_ANSWERS: u8 = 9;
 const BUSY: u8 = 10;
+const RANGE_REQUEST: u8 = 11;
+const RANGE_REPLY: u8 = 12;
+const COMPARE: u8 = 13;
+const DIGEST: u8 = 14;
 
 impl PeerMessage {
     /// True if later messages may overtake this one, except others for which this is true. These messages
     /// contain commands of clients or parts of snapshots, and may be large.
     pub fn is_bulk(&self) -> bool {
-        matches!(self, PeerMessage::Forward { .. } | PeerMessage::SnapshotPart(_))
+        matches!(
+            self,
+            PeerMessage::Forward { .. } | PeerMessage::SnapshotPart(_) | PeerMessage::RangeReply(_)
+        )
     }
 
     /// Returns the encoding.
@@ -301,6 +368,12 @@ impl PeerMessage {
                 out.push(BUSY);
                 put_varint(out, leader.0);
             }
+            PeerMessage::RangeRequest { index, from } => tagged(RANGE_REQUEST, &(*index, from.clone()), out),
+            PeerMessage::RangeReply(reply) => tagged(RANGE_REPLY, &**reply, out),
+            PeerMessage::Compare { after } => tagged(COMPARE, after, out),
+            PeerMessage::Digest { index, digest, is_copy } => {
+                tagged(DIGEST, &(*index, *digest, *is_copy), out)
+            }
         }
     }
 
@@ -359,9 +432,24 @@ impl PeerMessage {
                 answers: Wire::decode(input)?,
             }),
             BUSY => Ok(PeerMessage::Busy { leader: NodeId(input.varint("a busy member's leader")?) }),
+            RANGE_REQUEST => {
+                Wire::decode(input).map(|(index, from)| PeerMessage::RangeRequest { index, from })
+            }
+            RANGE_REPLY => Wire::decode(input).map(Box::new).map(PeerMessage::RangeReply),
+            COMPARE => Wire::decode(input).map(|after| PeerMessage::Compare { after }),
+            DIGEST => Wire::decode(input).map(|(index, digest, is_copy)| PeerMessage::Digest {
+                index,
+                digest,
+                is_copy,
+            }),
             other => Err(DecodeError::Invalid { what: "a peer message's kind", value: u64::from(other) }),
         }
     }
+}
+
+fn tagged(kind: u8, body: &impl Wire, out: &mut Vec<u8>) {
+    out.push(kind);
+    body.encode(out);
 }
 
 /// Encodes `None` as 0. Snapshots are numbered from 1.
@@ -431,6 +519,10 @@ impl Describe for PeerMessage {
             PeerMessage::LeaseAsks { .. } => "LeaseAsks",
             PeerMessage::LeaseAnswers { .. } => "LeaseAnswers",
             PeerMessage::Busy { .. } => "Busy",
+            PeerMessage::RangeRequest { .. } => "RangeRequest",
+            PeerMessage::RangeReply(_) => "RangeReply",
+            PeerMessage::Compare { .. } => "Compare",
+            PeerMessage::Digest { .. } => "Digest",
         }
     }
 
@@ -465,6 +557,13 @@ impl Describe for PeerMessage {
             }
             PeerMessage::LeaseAnswers { answers, .. } => format!("{} leases", answers.len()),
             PeerMessage::Busy { leader } => format!("leader {leader}"),
+            PeerMessage::RangeRequest { index, .. } => format!("a part of the state at entry {index}"),
+            PeerMessage::RangeReply(reply) => match &reply.answer {
+                RangeAnswer::Part { bytes, .. } => format!("{} bytes at entry {}", bytes.len(), reply.index),
+                other => format!("{other:?}"),
+            },
+            PeerMessage::Compare { after } => format!("after entry {after}"),
+            PeerMessage::Digest { index, digest, .. } => format!("{digest:016x} at entry {index}"),
         }
     }
 }

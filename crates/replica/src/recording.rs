@@ -460,6 +460,10 @@ fn encode_request(request: &LogRequest, out: &mut Vec<u8>) {
             out.push(7);
             put_varint(out, after.as_nanos() as u64);
         }
+        LogRequest::Redeliver { after } => {
+            out.push(8);
+            put_varint(out, after.0);
+        }
     }
 }
 
@@ -484,6 +488,7 @@ fn decode_request(input: &mut Cursor) -> Result<LogRequest, DecodeError> {
         5 => LogRequest::ChangeMembership { ticket, change: decode_membership_change(input)? },
         6 => LogRequest::PeerBusy { peer: NodeId(word) },
         7 => LogRequest::Resumed { after: Duration::from_nanos(word) },
+        8 => LogRequest::Redeliver { after: index },
         other => return Err(DecodeError::Invalid { what: "a request's kind", value: u64::from(other) }),
     })
 }

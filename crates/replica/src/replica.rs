@@ -7,9 +7,12 @@
 mod admin;
 mod apply;
 mod compaction;
+mod digests;
 mod introductions;
 mod leases;
+mod ranges;
 mod readiness;
+mod repair;
 mod requests;
 mod salvage;
 mod snapshots;
@@ -28,9 +31,11 @@ use crate::recording::Recorder;
 use crate::startup::{Purpose, Recovered, recover};
 use crate::writer::Writer;
 use apply::{AppliedState, stored_metadata};
+use digests::Digests;
 use introductions::Introductions;
 use leases::{LeaseState, OWN_COMMANDS};
 pub use readiness::Readiness;
+use repair::Repairs;
 use requests::{ClientState, Proposals};
 pub use salvage::{Salvaged, found_alone, salvage, skip_member_ids};
 use snapshots::SnapshotState;
@@ -57,6 +62,8 @@ pub struct Replica<S: StateMachine> {
     log: LogState,
     state: AppliedState<S>,
     snapshots: SnapshotState<S::View>,
+    repairs: Repairs<S::View>,
+    digests: Digests<S::Error>,
     clients: ClientState<S>,
     leases: LeaseState,
     proposals: Proposals,
@@ -101,7 +108,11 @@ impl<S: StateMachine> Replica<S> {
         now: Time,
         out: &mut Outbox<S>,
     ) -> Result<Self, StartError> {
-        let (metadata, log_start) = stored_metadata(&machine, config.limits.versions)?;
+        let (stored, unreadable) = match stored_metadata(&machine, config.limits.versions) {
+            Ok(stored) => (stored, None),
+            Err(error) => (Default::default(), Some(machine.damage().ok_or(error)?)),
+        };
+        let (metadata, log_start) = stored;
         let recovered = recover((protocol, purpose), &config, disk, &metadata, &log_start, now)?;
         let Recovered { process, effects, end, index, start, starts, recorder, losses } = recovered;
         let damaged = !losses.is_empty();
@@ -122,6 +133,8 @@ impl<S: StateMachine> Replica<S> {
             log: LogState::new(writer, config.timing.election, damaged),
             state: AppliedState::new(machine, metadata, log_start),
             snapshots: SnapshotState::new(),
+            repairs: Repairs::new(purpose),
+            digests: Digests::new(now),
             clients: ClientState::new(&config, start),
             leases: LeaseState::new(),
             proposals: Proposals::default(),
@@ -134,6 +147,7 @@ impl<S: StateMachine> Replica<S> {
             stopped: false,
             config,
         };
+        replica.check_stored_state(unreadable, out)?;
         replica.absorb(now, out);
         replica.drive_returns(now, out);
         if replica.log.writer.segments().lacks_restated() {
@@ -181,6 +195,7 @@ impl<S: StateMachine> Replica<S> {
     /// With leases, `now` must be read after the last step. It decides whether a read under a lease may still
     /// be answered.
     pub fn flush(&mut self, now: Time, out: &mut Outbox<S>) {
+        self.maybe_begin_repair(out);
         if !self.stopped && self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.retry_at <= now) {
             self.continue_fetch(now, out);
         }
@@ -204,7 +219,9 @@ impl<S: StateMachine> Replica<S> {
                 self.forward(now, status.leader, out);
             }
             self.ask_reads(now, out);
+            self.compare(now, out);
             self.store(now, out);
+            self.continue_repair(now, out);
             self.append(now, out);
         }
         // A replica that stops may have been interrupted between two positions.
@@ -243,7 +260,9 @@ impl<S: StateMachine> Replica<S> {
         at_the_latest(self.proposals.slow_until);
         at_the_latest(self.log.deadline());
         at_the_latest(changes.deadline());
-        at_the_latest(self.leases.deadline());
+        at_the_latest(self.leases.deadline(self.is_state_trusted()));
+        at_the_latest(self.repairs.deadline());
+        at_the_latest(self.comparison_deadline());
         at_the_latest(self.snapshots.serving.deadline());
         at_the_latest(self.snapshots.fetch.as_ref().map(|fetch| fetch.retry_at));
         (earliest < never).then_some(earliest)

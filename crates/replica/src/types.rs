@@ -34,7 +34,8 @@ pub enum ClientError {
     Busy,
     /// The disk of this member or of the leader is full.
     DiskFull,
-    /// This member abstains permanently because its log is damaged. Another member can serve the request.
+    /// This member's data is damaged, see [`Readiness`](crate::Readiness). Another member may serve the
+    /// request.
     Damaged,
     /// The command is larger than [`command_bytes_max`](crate::ReplicaLimits::command_bytes_max).
     TooLarge,

@@ -4,9 +4,11 @@ use bytes::Bytes;
 use std::ops::RangeInclusive;
 use synod_protocols::log::{Index, Ticket};
 use synod_replica::leases::LeaseOwner;
-use synod_replica::map::{AnyMap, AnyView, OrderedMap, StateMap, WriteBatch, read_pairs, read_part};
-use synod_replica::model::{Context, DataModel, ModelError, SharedMap};
-use synod_replica::{InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
+use synod_replica::map::{
+    AnyMap, AnyView, MemoryState, OrderedMap, StateMap, WriteBatch, end_of_prefix, read_pairs, read_part,
+};
+use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, SharedMap, chain_digests};
+use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
 
 /// First byte of the map keys of the replica's metadata.
 pub(crate) const METADATA_PREFIX: RangeInclusive<u8> = b'#'..=b'#';
@@ -31,11 +33,22 @@ pub struct ModelMachine<M> {
 impl<M: DataModel> ModelMachine<M> {
     /// Opens the state in `map`. An empty map is an empty state.
     ///
+    /// If [damage](StateMachine::damage) prevents that, the models are empty. The replica then repairs the map.
+    ///
     /// # Errors
-    /// Errors of the map, and a map with invalid data.
+    /// Other errors of the map, and a map with invalid data.
     pub fn open(map: AnyMap) -> Result<Self, ModelError> {
-        let map = SharedMap::new(map);
-        Ok(ModelMachine { models: M::open(map.clone())?, map, own: Bytes::new(), staged: None })
+        let mut map = SharedMap::new(map);
+        let models = match M::open(map.clone()) {
+            Err(_) if map.engine().damage().is_some() => {
+                let damaged = std::mem::replace(&mut *map.engine_mut(), AnyMap::new(MemoryState::default()));
+                let empty = M::open(map.clone())?;
+                *map.engine_mut() = damaged;
+                empty
+            }
+            result => result?,
+        };
+        Ok(ModelMachine { models, map, own: Bytes::new(), staged: None })
     }
 
     /// The data models with all applied commands.
@@ -180,6 +193,26 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
         writes.put(Bytes::from_static(OWN_KEY), stored.own);
         self.map.engine_mut().install(writes).map_err(ModelError::Map)?;
         self.models.reload()
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.map.engine().damage()
+    }
+
+    fn is_inconsistency(error: &ModelError) -> bool {
+        matches!(error, ModelError::Corrupt { .. })
+    }
+
+    fn revert(&mut self) -> Result<(), ModelError> {
+        self.own = Bytes::new();
+        self.map.engine_mut().revert().map_err(ModelError::Map)?;
+        self.models.reload()
+    }
+
+    fn digest(&mut self) -> Result<Option<DigestTask<ModelError>>, ModelError> {
+        let view = FrozenMap::of(self.map.clone()).map_err(ModelError::Map)?;
+        let metadata = view.digest(METADATA_KEY, &end_of_prefix(METADATA_KEY));
+        Ok(Some(chain_digests(vec![metadata, self.models.digest(&view)])))
     }
 }
 

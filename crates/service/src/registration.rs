@@ -43,8 +43,10 @@ macro_rules! data_models {
         const _: () = {
             use bytes::Bytes;
             use std::ops::RangeInclusive;
+            use synod_replica::DigestTask;
             use synod_replica::leases::LeaseOwner;
             use synod_replica::model::{ClusterState, Context, DataModel, ModelError, SharedMap};
+            use synod_replica::model::{FrozenMap, chain_digests};
             use $crate::machine::{ENGINE_PREFIX, METADATA_PREFIX};
             use $crate::registration::are_disjoint;
 
@@ -102,6 +104,10 @@ macro_rules! data_models {
 
                 fn share(&self, cluster: &mut ClusterState) {
                     $(DataModel::share(&self.$field, cluster);)*
+                }
+
+                fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+                    chain_digests(vec![$(DataModel::digest(&self.$field, view)),*])
                 }
 
                 fn is_sweeping(&self) -> bool {

@@ -51,8 +51,8 @@ impl From<ClientError> for Refusal {
             // Clients retry with another member.
             ClientError::Damaged => refusal(
                 Code::Unavailable,
-                "etcdserver: this member's log is damaged: use another member. Replace this one: run `synod \
-                 member replace NAME`, then the command that it prints",
+                "etcdserver: this member's data is damaged: use another member. `synod status` shows if this \
+                 one repairs itself, or what to do",
             ),
             ClientError::TooLarge => Refusal::REQUEST_TOO_LARGE,
             ClientError::Timeout => Refusal::TIMEOUT,

@@ -37,7 +37,8 @@ use std::ops::{ControlFlow, RangeInclusive};
 use synod_protocols::commit::Changes;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Wire, wire_format};
-use synod_replica::model::{Context, DataModel, ModelError, SharedMap, Table};
+use synod_replica::DigestTask;
+use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, SharedMap, Table};
 
 /// First byte of every command of the keyspaces.
 pub const TAG: u8 = 0x40;
@@ -427,6 +428,10 @@ impl DataModel for Keyspaces {
 
     fn uncommitted_bytes(&self) -> usize {
         self.table.uncommitted_bytes()
+    }
+
+    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+        self.table.digest(view)
     }
 
     fn is_sweeping(&self) -> bool {

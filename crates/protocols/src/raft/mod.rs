@@ -410,6 +410,7 @@ impl Raft {
             LogRequest::Propose { ticket, commands } => self.on_propose(ticket, commands, out),
             LogRequest::Read { ticket } => self.on_read(ticket, out),
             LogRequest::Applied { index } => self.delivery.on_applied(index),
+            LogRequest::Redeliver { after } => self.delivery.rewind(after),
             LogRequest::Compact { .. } if self.hard.uncertain => {}
             LogRequest::Compact { point } => self.on_compact(point, out),
             LogRequest::TransferLeadership { ticket, to } => self.on_transfer(ticket, to, out),

@@ -414,6 +414,7 @@ impl Viewstamped {
             LogRequest::Propose { ticket, commands } => self.on_propose(ticket, commands, out),
             LogRequest::Read { ticket } => self.on_read(ticket, out),
             LogRequest::Applied { index } => self.delivery.on_applied(index),
+            LogRequest::Redeliver { after } => self.delivery.rewind(after),
             LogRequest::Compact { point } => self.on_compact(&point, out),
             LogRequest::TransferLeadership { ticket, to } => self.on_transfer(ticket, to, out),
             LogRequest::ChangeMembership { ticket, change } => self.on_change(ticket, change, out),

@@ -22,6 +22,7 @@
 //! | `add n1 n4 [promote] [context] as c1` | asks n1 to add a learner; `promote`: it becomes a voter once it has caught up |
 //! | `promote n1 n4 as c1`, `remove n1 n2 as c1`, `replace n1 n2 n3 n4 as c1` | other membership changes |
 //! | `apply n1` | makes n1's state durable |
+//! | `redeliver n1 2` | returns n1's state to entry 2, and asks for the later entries again |
 //! | `busy n1 n2`, `resume n1 500` | tells n2 that n1 is busy; tells n1 that it was busy for 500 ms |
 //! | `hold answers n1`, `answer n1 [nothing or crash]` | the host answers only on request: `nothing` is readable, or it crashes when a fetched snapshot is durable |
 //! | `expect …` | see [`Runner::expect`] |
@@ -185,6 +186,11 @@ impl<P: ReplicatedLog> Runner<P> {
                 cluster.compact(id, Index(index));
             }
             ["apply", _] => cluster.apply(id),
+            ["redeliver", _, after] => {
+                let after = number(after)?;
+                cluster.node_mut(id).delivered.truncate(after as usize);
+                cluster.tell(id, LogRequest::Redeliver { after: Index(after) });
+            }
             ["busy", _, to] => cluster.tell(node(to)?, LogRequest::PeerBusy { peer: id }),
             ["resume", _, millis] => {
                 cluster.tell(id, LogRequest::Resumed { after: Duration::from_millis(number(millis)?) });

@@ -132,10 +132,9 @@ impl<M: OrderedMap> Overlay<M> {
         self.base.commit(mem::take(&mut self.pending))
     }
 
-    /// Discards all pending writes.
+    /// Discards all pending writes, and a transaction that an error has interrupted.
     pub fn forget_pending(&mut self) {
-        assert!(self.undo.is_none(), "a transaction ends before its writes are dropped");
-        (self.pending, self.pending_bytes) = Default::default();
+        (self.pending, self.pending_bytes, self.undo) = Default::default();
     }
 
     /// Same as [`OrderedMap::scan`], including the pending writes.

@@ -1,6 +1,6 @@
 //! Durability and snapshots of an ordered map.
 
-use super::{OrderedMap, VisitWrite, WriteBatch};
+use super::{MAP_KEY_BYTES_MAX, OrderedMap, VisitWrite, WriteBatch, end_of_prefix};
 use crate::transfer::{InvalidPart, Part, StagingStep};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -72,8 +72,11 @@ pub trait StateMap: OrderedMap + 'static {
 /// Reads the part of a view that follows the key `after`: key and value of each pair in turn. Omits the pairs
 /// for which `is_omitted` is true. See [`StateMachine::read`](crate::StateMachine::read).
 ///
+/// A part that is not empty ends at its last pair. Members remove unreadable pairs at different speeds, so
+/// a removed key is no place at which another member can continue.
+///
 /// # Errors
-/// Errors of the map.
+/// Errors of the map before the first pair. A later error ends the part.
 pub fn read_part<M: StateMap>(
     map: &M,
     view: &M::View,
@@ -85,7 +88,7 @@ pub fn read_part<M: StateMap>(
     let mut last: Option<Bytes> = None;
     let (mut more, mut removed) = (false, 0);
     let mut visit = |key: &Bytes, value: Option<&Bytes>| {
-        if is_omitted(key) || key == after {
+        if is_omitted(key) {
             return ControlFlow::Continue(());
         }
         let Some(value) = value else {
@@ -93,7 +96,8 @@ pub fn read_part<M: StateMap>(
             if removed < PART_REMOVED_MAX {
                 return ControlFlow::Continue(());
             }
-            (last, more) = (Some(Bytes::copy_from_slice(key)), true);
+            last.get_or_insert_with(|| Bytes::copy_from_slice(key));
+            more = true;
             return ControlFlow::Break(());
         };
         if last.is_some() && bytes.len() + key.len() + value.len() > bytes_max {
@@ -105,8 +109,16 @@ pub fn read_part<M: StateMap>(
         last = Some(Bytes::copy_from_slice(key));
         ControlFlow::Continue(())
     };
-    map.scan_view(view, after, &mut visit)?;
-    Ok(Part { bytes: bytes.into(), next: last.filter(|_| more) })
+    // The pair at `after` is not read again, because it may be damaged here.
+    let from = match after.len() {
+        ..MAP_KEY_BYTES_MAX => [after, &[0]].concat().into(),
+        _ if after[0] == u8::MAX => Bytes::from_static(&[u8::MAX]),
+        _ => end_of_prefix(&after[..MAP_KEY_BYTES_MAX]),
+    };
+    match map.scan_view(view, &from, &mut visit) {
+        Err(error) if last.is_none() => Err(error),
+        result => Ok(Part { bytes: bytes.into(), next: last.filter(|_| more || result.is_err()) }),
+    }
 }
 
 /// Decodes the pairs in a part of a snapshot. Keys must ascend from part to part: `after` is the last one of

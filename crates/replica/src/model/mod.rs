@@ -3,8 +3,8 @@
 //! A model owns the commands that begin with its [tags](DataModel::TAGS), and the map keys that begin with
 //! its [prefixes](DataModel::PREFIXES). It needs no code for the following:
 //!
-//! - **Durability, snapshots and backups.** They copy the whole map. The writes of all models are committed
-//!   atomically with the applied index.
+//! - **Durability, snapshots, backups and repair.** They copy the whole map. The writes of all models are
+//!   committed atomically with the applied index.
 //! - **Quotas.** They limit the size of the whole map. [`ClusterState::exceeds_quota`] reports the alarm.
 //! - **Users.** A front end checks permissions before it proposes a command. With
 //!   [`ClusterState::users_revision`], the model can refuse a command whose check is outdated.
@@ -13,15 +13,18 @@
 //!
 //! Most models keep their data in a [`Table`]. The crate `synod-service` has the list of all models.
 
+mod digest;
 mod shared;
 mod table;
 
 pub use crate::map::ModelError;
 pub use crate::types::ModelId;
+pub use digest::{DIGEST_STEP_ENTRIES, FrozenMap, chain_digests};
 pub use shared::SharedMap;
 pub use table::Table;
 
 use crate::leases::LeaseOwner;
+use crate::machine::DigestTask;
 use crate::types::WallTime;
 use bytes::Bytes;
 use std::fmt::Debug;
@@ -68,6 +71,13 @@ pub trait DataModel: Sized {
 
     /// Fills in the part of `cluster` that this model holds for all others.
     fn share(&self, _cluster: &mut ClusterState) {}
+
+    /// Begins a digest of the model's part of `view`, which is the last commit and has all applied commands.
+    ///
+    /// A model that sweeps must omit the pairs that await removal, as [`Table::digest`] does.
+    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+        view.digest(&[*Self::PREFIXES.start()], &[Self::PREFIXES.end().saturating_add(1)])
+    }
 
     /// True while the map has pairs of the model that nobody can read any more.
     fn is_sweeping(&self) -> bool {

@@ -9,8 +9,9 @@
 //! The model no longer reads a discarded range, so replicas may remove it at different speeds. Its remaining
 //! part is stored in the same commit as the removals. So a restart or a snapshot continues the work.
 
-use super::SharedMap;
+use super::{FrozenMap, SharedMap};
 use crate::leases::Leases;
+use crate::machine::DigestTask;
 use crate::map::{ModelError, Overlay, end_of_prefix};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -126,6 +127,12 @@ impl Table {
     /// See [`DataModel::uncommitted_bytes`](super::DataModel::uncommitted_bytes).
     pub fn uncommitted_bytes(&self) -> usize {
         self.map.pending_bytes()
+    }
+
+    /// See [`DataModel::digest`](super::DataModel::digest). Omits the discarded ranges.
+    pub fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+        let omitted = self.discarded.keys().map(|prefix| self.map_key(PAIRS, prefix)).collect();
+        view.digest_without(&[self.prefix, PAIRS], &[self.prefix + 1], omitted)
     }
 
     /// True while discarded pairs are still in the map.

@@ -2,13 +2,14 @@
 
 use super::Replica;
 use super::leases::OWN_COMMANDS;
+use crate::comparison::ComparisonEntry;
 use crate::dedup::{self, Verdict};
 use crate::interface::*;
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::versions::{Versions, raised};
 use bytes::Bytes;
-use synod_protocols::log::{Committed, Index, Payload};
+use synod_protocols::log::{Committed, CommittedEntry, Index, Payload};
 use synod_protocols::{DecodeError, Time};
 
 /// The state machine and its position in the log.
@@ -18,6 +19,8 @@ pub(super) struct AppliedState<S> {
     pub(super) metadata: Metadata,
     /// Last entry that the protocol has delivered. It may still wait for the disk.
     pub(super) delivered: Index,
+    /// Last delivered entry that no longer waits. The state has applied it, unless it is under repair.
+    pub(super) received: Index,
     /// Last entry that the protocol knows to be committed in the state machine.
     pub(super) stored: Index,
     /// Metadata of the state machine's last commit. A view of the state machine covers the same entries.
@@ -34,6 +37,7 @@ impl<S> AppliedState<S> {
         AppliedState {
             machine,
             delivered: metadata.applied,
+            received: metadata.applied,
             stored: metadata.applied,
             committed: metadata.clone(),
             metadata,
@@ -54,6 +58,13 @@ impl<S: StateMachine> AppliedState<S> {
         assert!(self.metadata.applied <= self.delivered, "an entry was applied before it was committed");
     }
 
+    /// Continues from another committed state, which may be older.
+    pub(super) fn reset(&mut self, metadata: Metadata) {
+        self.stored = metadata.applied;
+        self.committed = metadata.clone();
+        self.metadata = metadata;
+    }
+
     /// Commits all applied entries with their metadata.
     pub(super) fn commit(&mut self) -> Result<(), S::Error> {
         self.scratch.clear();
@@ -67,68 +78,72 @@ impl<S: StateMachine> AppliedState<S> {
 
 impl<S: StateMachine> Replica<S> {
     pub(super) fn on_committed(&mut self, now: Time, mut committed: Committed, out: &mut Outbox<S>) {
-        // These entries waited for the disk while a snapshot that includes them was installed.
-        committed.skip_to(self.state.metadata.applied);
-        if committed.entries.is_empty() {
-            return;
-        }
+        let received = self.state.received;
+        assert!(committed.first <= received.next(), "committed entries have no gap");
+        self.state.received = received.max(committed.last());
         for entry in committed.iter() {
-            // Short entries can cause large changes, and a member that catches up gets thousands at once.
-            if self.state.machine.uncommitted_bytes() > self.config.limits.commit_bytes_max
-                && let Err(error) = self.state.commit()
-            {
-                return self
-                    .stop(format!("the state machine cannot store the applied entries: {error}"), out);
-            }
-            assert_eq!(
-                entry.index,
-                self.state.metadata.applied.next(),
-                "committed entries follow on each other without a gap"
-            );
-            self.state.metadata.applied = entry.index;
-            self.state.metadata.epoch = entry.epoch;
-            let envelope = match entry.payload {
-                Payload::Noop => continue,
-                Payload::Membership(change) => {
-                    self.state.metadata.membership = change;
-                    continue;
-                }
-                Payload::Command(envelope) => envelope,
-            };
-            if let Some(version) = raised(&envelope) {
-                if let Err(why) = self.config.limits.versions.check_version(version) {
-                    return self.stop(why.to_string(), out);
-                }
-                self.state.metadata.version = self.state.metadata.version.max(version);
+            // Entries may have waited for the disk while a snapshot or a repair replaced the state. Those
+            // that are skipped are either in the new state, or delivered again.
+            let index = entry.index;
+            if index != self.state.metadata.applied.next() || !self.repairs.may_apply(index) {
                 continue;
             }
-            // Members propose nothing else but envelopes. All members skip anything else.
-            let time = dedup::stamped(&envelope);
-            let Ok((sender, command)) = dedup::open(envelope) else { continue };
-            if self.state.metadata.dedup.admit(sender) != Verdict::Apply {
-                continue;
+            if let Err(error) = self.apply(now, entry, out) {
+                self.on_write_error(&format!("the state machine cannot apply entry {index}"), &error, out);
             }
-            // The clock of this entry's leader may be behind that of an earlier one.
-            self.state.metadata.time = self.state.metadata.time.max(time);
-            let response = match self.state.machine.apply(entry.index, self.state.metadata.time, command) {
-                Ok(response) => response,
-                Err(error) => {
-                    return self
-                        .stop(format!("the state machine cannot apply entry {}: {error}", entry.index), out);
-                }
-            };
-            if sender.member == self.config.id && sender.start == self.start {
-                self.clients.resend_at = Some(now + self.clients.resend_after);
-                if let Some(ticket) = self.clients.outgoing.on_applied(sender.sequence)
-                    && ticket != OWN_COMMANDS
-                {
-                    let outcome = self.applied_outcome(entry.index, response);
-                    out.replies.push(Reply { ticket, outcome });
-                }
+            if self.stopped {
+                return;
             }
         }
-        out.notices.push(Notice::Committed(committed));
+        committed.skip_to(received);
+        if !committed.entries.is_empty() {
+            out.notices.push(Notice::Committed(committed));
+        }
         self.serve_reads(out);
+    }
+
+    fn apply(&mut self, now: Time, entry: CommittedEntry, out: &mut Outbox<S>) -> Result<(), S::Error> {
+        // Short entries can cause large changes, and a member that catches up gets thousands at once.
+        if self.state.machine.uncommitted_bytes() > self.config.limits.commit_bytes_max {
+            self.state.commit()?;
+        }
+        self.state.metadata.applied = entry.index;
+        self.state.metadata.epoch = entry.epoch;
+        match entry.payload {
+            Payload::Noop => {}
+            Payload::Membership(change) => self.state.metadata.membership = change,
+            Payload::Command(bytes) => match (raised(&bytes), ComparisonEntry::from_log(&bytes)) {
+                (Some(version), _) => match self.config.limits.versions.check_version(version) {
+                    Ok(()) => self.state.metadata.version = self.state.metadata.version.max(version),
+                    Err(why) => self.stop(why.to_string(), out),
+                },
+                (_, Some(comparison)) => self.apply_comparison(now, comparison, out)?,
+                _ => self.apply_command(now, bytes, out)?,
+            },
+        }
+        Ok(())
+    }
+
+    fn apply_command(&mut self, now: Time, envelope: Bytes, out: &mut Outbox<S>) -> Result<(), S::Error> {
+        // Members propose nothing else but envelopes. All members skip anything else.
+        let (index, time) = (self.state.metadata.applied, dedup::stamped(&envelope));
+        let Ok((sender, command)) = dedup::open(envelope) else { return Ok(()) };
+        if self.state.metadata.dedup.admit(sender) != Verdict::Apply {
+            return Ok(());
+        }
+        // The clock of this entry's leader may be behind that of an earlier one.
+        self.state.metadata.time = self.state.metadata.time.max(time);
+        let response = self.state.machine.apply(index, self.state.metadata.time, command)?;
+        if sender.member == self.config.id && sender.start == self.start {
+            self.clients.resend_at = Some(now + self.clients.resend_after);
+            if let Some(ticket) = self.clients.outgoing.on_applied(sender.sequence)
+                && ticket != OWN_COMMANDS
+            {
+                let outcome = self.applied_outcome(index, response);
+                out.replies.push(Reply { ticket, outcome });
+            }
+        }
+        Ok(())
     }
 }
 

@@ -33,11 +33,12 @@ impl<S: StateMachine> Replica<S> {
     /// Commits the entries applied since the last commit, and starts a compaction if possible.
     pub(super) fn store(&mut self, now: Time, out: &mut Outbox<S>) {
         let index = self.state.metadata.applied;
-        if index == self.state.stored || self.stopped {
+        if index == self.state.stored || self.stopped || self.is_quarantined() {
             return;
         }
         self.log.writer.segments().cover(&self.state.metadata.point());
         let cut = self.choose_cut(now);
+        let uncut = cut.as_ref().map(|_| self.state.log_start.clone());
         if let Some(Compaction { point, first, .. }) = &cut {
             self.state.log_start.base = Some(point.clone());
             self.state.log_start.first = *first;
@@ -49,7 +50,10 @@ impl<S: StateMachine> Replica<S> {
             .commit()
             .and_then(|()| cut.as_ref().map_or(Ok(()), |cut| persist(cut, &mut self.state.machine)));
         if let Err(error) = result {
-            return self.stop(format!("the state machine cannot store the applied entries: {error}"), out);
+            if let Some(start) = uncut {
+                (self.state.log_start_encoded, self.state.log_start) = (start.encode(), start);
+            }
+            return self.on_write_error("the state machine cannot store the applied entries", &error, out);
         }
         if let Some(cut) = cut {
             out.persists.push(cut.ticket);

@@ -134,10 +134,11 @@ impl LeaseState {
         self.asked.len()
     }
 
+    /// Leases expire only while `is_counting`.
     #[inline]
-    pub(super) fn deadline(&self) -> Option<Time> {
+    pub(super) fn deadline(&self, is_counting: bool) -> Option<Time> {
         let request = self.asked.front().map(|asked| asked.deadline);
-        let counted = self.counters.values().map(Counter::deadline);
+        let counted = self.counters.values().filter(|_| is_counting).map(Counter::deadline);
         counted.fold(earlier(request, self.resend_at), earlier)
     }
 
@@ -241,6 +242,9 @@ impl<S: StateMachine> Replica<S> {
         self.follow_terms(status);
         self.end_lease_requests(now, status.leader, out);
         self.send_lease_requests(now, status.leader, out);
+        if !self.is_state_trusted() {
+            return;
+        }
         if self.leases.leads.is_some() && self.leases.confirming.has_queued() {
             let ticket = self.ticket();
             self.leases.confirming.ask(ticket);

@@ -1,6 +1,7 @@
 //! Readiness: whether a member can serve clients, and if not, the reason.
 
 use super::Replica;
+use crate::integrity::{BLOCKED, CORRUPT};
 use crate::machine::StateMachine;
 use std::fmt;
 use synod_protocols::log::Index;
@@ -23,11 +24,26 @@ pub enum Readiness {
     /// The disk may have lost a vote or a promise. The member receives no entries and must be replaced.
     /// Commands and reads are refused with [`ClientError::Damaged`](crate::ClientError::Damaged).
     Abstaining,
+    /// The state is damaged, and the member repairs it. It still votes, but refuses commands and reads.
+    Repairing {
+        /// True if several attempts have found no intact copy.
+        is_blocked: bool,
+    },
+    /// The alarm `CORRUPT` is raised. Commands and reads are refused.
+    Corrupt,
     /// The disk is full. Commands are refused with [`ClientError::DiskFull`](crate::ClientError::DiskFull).
     DiskFull,
 }
 
 impl<S: StateMachine> Replica<S> {
+    /// True unless the state is under repair, or the alarm `CORRUPT` is raised.
+    ///
+    /// Otherwise [`Replica::machine`] may be empty, wrong or older than before, including its users. A host
+    /// must not show it to clients or act on it.
+    pub fn is_state_trusted(&self) -> bool {
+        self.repairs.running.is_none() && !self.state.metadata.comparison.is_corrupt
+    }
+
     /// Returns the ability of the member to serve clients now.
     ///
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.
@@ -35,6 +51,10 @@ impl<S: StateMachine> Replica<S> {
         let (status, applied) = (self.log_status, self.state.metadata.applied);
         if status.promise_lost {
             Readiness::Abstaining
+        } else if let Some(repair) = &self.repairs.running {
+            Readiness::Repairing { is_blocked: repair.is_blocked() }
+        } else if self.state.metadata.comparison.is_corrupt {
+            Readiness::Corrupt
         } else if self.log.is_full {
             Readiness::DiskFull
         } else if status.leader.is_none() {
@@ -61,6 +81,11 @@ impl fmt::Display for Readiness {
                 "abstaining: the log on this member's disk is damaged. Replace this member: run `synod \
                  member replace NAME`, then the command that it prints",
             ),
+            Readiness::Repairing { is_blocked: false } => f.write_str(
+                "repairing: the state on this member's disk is damaged. Use another member meanwhile",
+            ),
+            Readiness::Repairing { is_blocked: true } => f.write_str(BLOCKED),
+            Readiness::Corrupt => f.write_str(CORRUPT),
             Readiness::DiskFull => f.write_str("the disk is full: free some space on its file system"),
         }
     }

@@ -2,6 +2,7 @@
 
 use super::admin::Changes;
 use super::{LogInput, Replica, fail};
+use crate::comparison::ComparisonEntry;
 use crate::dedup;
 use crate::forward::{BATCH_BYTES_MAX, Expired, Outgoing};
 use crate::incarnations::Start;
@@ -156,6 +157,18 @@ impl<S: StateMachine> Replica<S> {
             PeerMessage::LeaseAnswers { incarnation, answers } => {
                 self.on_lease_answers(incarnation, answers, out);
             }
+            PeerMessage::RangeRequest { index, from: start } => {
+                self.on_range_request(now, from, index, start, out);
+            }
+            PeerMessage::RangeReply(reply) => self.on_range_reply(now, from, *reply, out),
+            PeerMessage::Compare { after } => self.on_compare(after),
+            PeerMessage::Digest { index, digest, is_copy } => {
+                self.maybe_propose_comparison(
+                    now,
+                    &ComparisonEntry::Report { index, member: from, digest, is_copy },
+                    out,
+                );
+            }
             PeerMessage::Busy { leader } => {
                 if self.log_status.leader == Some(leader) {
                     self.leases.on_peer_busy(now, self.config.timing.election);
@@ -246,7 +259,7 @@ impl<S: StateMachine> Replica<S> {
             // earlier answers: a crash may lose what the storage engine had not stored, and the log could not
             // restore it.
             Request::Command(_) | Request::Read(_) | Request::LocalRead(_) | Request::Lease { .. }
-                if abstains =>
+                if abstains || !self.is_state_trusted() =>
             {
                 fail(ticket, ClientError::Damaged, out);
             }
@@ -282,6 +295,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     pub(super) fn answer(&mut self, ticket: Ticket, query: S::Query, out: &mut Outbox<S>) {
+        if !self.is_state_trusted() {
+            return fail(ticket, ClientError::Damaged, out);
+        }
         if !self.has_room_for_replies() {
             return fail(ticket, ClientError::Busy, out);
         }
@@ -291,15 +307,28 @@ impl<S: StateMachine> Replica<S> {
                 let outcome = Outcome::Answered { index: self.state.metadata.applied, answer };
                 out.replies.push(Reply { ticket, outcome });
             }
-            Err(error) => self.stop(format!("the state machine cannot be read: {error}"), out),
+            Err(error) => self.on_query_error(ticket, &error, out),
         }
     }
 
-    /// Returns the reply to an applied command. If the response does not fit into memory, the client is told
-    /// that the outcome is unknown.
+    fn on_query_error(&mut self, ticket: Ticket, error: &S::Error, out: &mut Outbox<S>) {
+        self.on_state_error("the state machine cannot be read", error, out);
+        if !self.stopped {
+            fail(ticket, ClientError::Damaged, out);
+        }
+    }
+
+    /// Refuses the waiting reads, and the commands that were not sent yet, because the state is not trusted.
+    pub(super) fn refuse_waiting(&mut self, out: &mut Outbox<S>) {
+        self.clients.outgoing.withdraw(|ticket| fail(ticket, ClientError::Damaged, out));
+        self.clients.reads.expire(Time(u64::MAX), |ticket| fail(ticket, ClientError::Damaged, out));
+    }
+
+    /// Returns the reply to an applied command. If the response does not fit into memory or is not trusted,
+    /// the client is told that the outcome is unknown.
     pub(super) fn applied_outcome(&mut self, index: Index, response: S::Response) -> Outcome<S> {
         let bytes = S::response_bytes(&response);
-        if bytes >= LARGE_RESPONSE_BYTES && !self.has_room_for_replies() {
+        if (bytes >= LARGE_RESPONSE_BYTES && !self.has_room_for_replies()) || !self.is_state_trusted() {
             return Outcome::Failed(ClientError::Timeout);
         }
         self.clients.reply_bytes += bytes;
@@ -353,7 +382,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// True if commands of this incarnation may be sent now.
     pub(super) fn may_send(&mut self, now: Time) -> bool {
-        if self.log.writer.durable() < self.started || self.clients.send_at.is_some() {
+        if self.log.writer.durable() < self.started || self.clients.send_at.is_some() || self.is_quarantined()
+        {
             return false;
         }
         if self.clients.outgoing.has_more() && !self.clients.outgoing.is_outstanding() {
@@ -368,7 +398,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         let room = self.state.machine.room_bytes();
-        if room < SLOW_ROOM_BYTES {
+        if room < SLOW_ROOM_BYTES && !self.is_quarantined() {
             return self.propose_slowly(now, room, out);
         }
         let mut proposal = Proposal::default();
@@ -532,6 +562,9 @@ impl<S: StateMachine> Replica<S> {
     /// Reads the state under a lease. [`Replica::end_leased`] checks afterwards whether the lease was still
     /// valid.
     fn answer_leased(&mut self, read: Read<S::Query>, valid_until: Time, out: &mut Outbox<S>) {
+        if !self.is_state_trusted() {
+            return fail(read.ticket, ClientError::Damaged, out);
+        }
         if !self.has_room_for_replies() {
             return fail(read.ticket, ClientError::Busy, out);
         }
@@ -541,7 +574,7 @@ impl<S: StateMachine> Replica<S> {
                 self.clients.reply_bytes += S::answer_bytes(&answer);
                 self.clients.leased.push(Leased { read, valid_until, index, answer });
             }
-            Err(error) => self.stop(format!("the state machine cannot be read: {error}"), out),
+            Err(error) => self.on_query_error(read.ticket, &error, out),
         }
     }
 

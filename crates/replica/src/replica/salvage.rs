@@ -3,8 +3,9 @@
 use super::apply::AppliedState;
 use super::{Replica, StartError};
 use crate::any_log::{AnyLog, LogEffects, LogProtocol};
+use crate::comparison::Comparison;
 use crate::dedup::DedupTable;
-use crate::disk::{Disk, SegmentId};
+use crate::disk::Disk;
 use crate::interface::{Notice, Outbox, ReplicaConfig};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
@@ -121,9 +122,10 @@ pub fn found_alone<S: StateMachine>(
     let (id, context) = member;
     // The rows belong to lost members, and to starts that this member will number again.
     metadata.dedup = DedupTable::default();
+    metadata.comparison = Comparison::default();
     metadata.membership = protocol.alone(&metadata.point(), founders, id, context);
     machine.lease_owners(&mut |owner| owner.leases().forget_term());
-    let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, first: SegmentId(1) };
+    let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, ..LogStart::default() };
     machine.commit(Stored { replicated: metadata.encode(), own: start.encode() })?;
     machine.persist(Salvaged::TICKET)
 }

@@ -8,10 +8,12 @@
 //! part. A receiver that computes another value has received damaged bytes.
 
 use super::compaction::Compaction;
+use super::repair::Cause;
 use super::{LogInput, Replica, fail};
+use crate::integrity::RepairSource;
 use crate::interface::*;
 use crate::machine::{StateMachine, Stored};
-use crate::metadata::Metadata;
+use crate::metadata::{LogStart, Metadata};
 use crate::peer::{Manifest, PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 use crate::transfer::{InvalidPart, Part, StagingStep};
 use bytes::Bytes;
@@ -28,6 +30,9 @@ const VIEW_IDLE: Duration = Duration::from_secs(10);
 const VIEW_SHARED: Duration = Duration::from_secs(2);
 /// Number of consecutive damaged parts after which the member begins the snapshot again.
 const DAMAGED_MAX: u32 = 3;
+/// Maximum number of unanswered requests after which a repair asks the next peer. It begins with one, and
+/// allows one more in each round, because a peer may need long to open a view.
+const UNANSWERED_MAX: u32 = 64;
 /// Interval between two calls of [`StateMachine::poll_staging`] while the disk is behind.
 const STAGING_POLL: Duration = Duration::from_millis(5);
 
@@ -86,6 +91,13 @@ impl<V> SnapshotState<V> {
     pub(super) fn new() -> SnapshotState<V> {
         SnapshotState { compaction: None, serving: Serving { views: Vec::new(), opened: 0 }, fetch: None }
     }
+
+    /// Ends all work. Returns the peer and the minimum index of the snapshot that was being fetched.
+    pub(super) fn cancel(&mut self) -> Option<(NodeId, Index)> {
+        self.compaction = None;
+        self.serving.views.clear();
+        self.fetch.take().map(|fetch| (fetch.from, fetch.index))
+    }
 }
 
 /// A snapshot that is being received.
@@ -101,6 +113,8 @@ pub(super) struct Fetch {
     /// Checksum of all previous parts.
     checksum: u32,
     damaged: u32,
+    /// Number of times that the current request has timed out.
+    unanswered: u32,
     /// Step that waits for the state machine's disk. `None` while a part is requested.
     pending: Option<StagingStep>,
     /// Time at which that step is tried again, or the part is requested again.
@@ -110,7 +124,22 @@ pub(super) struct Fetch {
 impl Fetch {
     fn new(from: NodeId, index: Index, retry_at: Time) -> Fetch {
         let pending = Some(StagingStep::Unstage);
-        Fetch { from, index, begun: None, cursor: Bytes::new(), checksum: 0, damaged: 0, pending, retry_at }
+        Fetch {
+            from,
+            index,
+            begun: None,
+            cursor: Bytes::new(),
+            checksum: 0,
+            damaged: 0,
+            unanswered: 0,
+            pending,
+            retry_at,
+        }
+    }
+
+    /// Returns the peer, once it has sent a part.
+    pub(super) fn sender(&self) -> Option<NodeId> {
+        self.begun.as_ref().map(|_| self.from)
     }
 
     /// True if a request to `peer` is not answered yet.
@@ -131,6 +160,7 @@ impl<S: StateMachine> Replica<S> {
         let SnapshotRequest { id, index, from, checksum } = request;
         self.snapshots.serving.after_opening(now);
         let found = match id {
+            _ if self.is_quarantined() || self.is_state_disputed() => None,
             Some(id) => self.snapshots.serving.views.iter().position(|view| view.id == id),
             None => self.view_of(now, index, out),
         };
@@ -150,7 +180,10 @@ impl<S: StateMachine> Replica<S> {
                 part.checksum = part.checksum_after(before);
                 out.send(to, PeerMessage::SnapshotPart(Box::new(part)));
             }
-            Err(error) => self.stop(format!("the state machine cannot be read for a snapshot: {error}"), out),
+            Err(error) => {
+                self.on_state_error("the state machine cannot be read for a snapshot", &error, out);
+                out.send(to, PeerMessage::SnapshotGone { id });
+            }
         }
     }
 
@@ -163,6 +196,7 @@ impl<S: StateMachine> Replica<S> {
         // A state machine in memory cannot leave out what it has applied since its last commit.
         self.store(now, out);
         if self.stopped
+            || self.is_quarantined()
             || self.state.committed.applied < index
             || self.snapshots.serving.views.len() == VIEWS_MAX
         {
@@ -171,7 +205,7 @@ impl<S: StateMachine> Replica<S> {
         let view = match self.state.machine.view() {
             Ok(view) => view,
             Err(error) => {
-                self.stop(format!("the state machine cannot be read for a snapshot: {error}"), out);
+                self.on_state_error("the state machine cannot be read for a snapshot", &error, out);
                 return None;
             }
         };
@@ -210,9 +244,17 @@ impl<S: StateMachine> Replica<S> {
 impl<S: StateMachine> Replica<S> {
     /// Starts to fetch a snapshot from a peer, at the protocol's request.
     pub(super) fn begin_fetch(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
-        if from == self.config.id || self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
+        if from == self.config.id {
             return;
         }
+        if let Some(repair) = self.repairs.quarantine() {
+            repair.deferred = Some((from, index));
+        } else if self.snapshots.fetch.as_ref().is_none_or(|fetch| fetch.from != from) {
+            self.fetch_from(now, from, index, out);
+        }
+    }
+
+    pub(super) fn fetch_from(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
         self.snapshots.fetch = Some(Fetch::new(from, index, now));
         self.continue_fetch(now, out);
     }
@@ -220,7 +262,18 @@ impl<S: StateMachine> Replica<S> {
     /// Takes the pending step if the state machine is ready for it. Without one, repeats the request.
     pub(super) fn continue_fetch(&mut self, now: Time, out: &mut Outbox<S>) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
-        let Some(step) = fetch.pending else { return self.ask_for_part(now, out) };
+        let Some(step) = fetch.pending else {
+            fetch.unanswered = fetch.unanswered.saturating_add(1);
+            let is_silent = |rounds: u32| {
+                fetch.unanswered > rounds.min(UNANSWERED_MAX) + u32::from(fetch.begun.is_some())
+            };
+            return match self.repairs.quarantine() {
+                Some(repair) if is_silent(repair.rounds) || !self.links.contains(&fetch.from) => {
+                    self.fetch_anew(now)
+                }
+                _ => self.ask_for_part(now, out),
+            };
+        };
         match (self.state.machine.poll_staging(step), step) {
             (Ok(false), _) => fetch.retry_at = now + STAGING_POLL,
             (Ok(true), StagingStep::Unstage) => {
@@ -229,7 +282,7 @@ impl<S: StateMachine> Replica<S> {
             }
             (Ok(true), StagingStep::Stage) => self.ask_for_part(now, out),
             (Ok(true), StagingStep::Install) => self.install(now, out),
-            (Err(error), _) => self.stop(format!("a snapshot cannot be stored: {error}"), out),
+            (Err(error), _) => self.on_staging_error(&error, out),
         }
     }
 
@@ -261,11 +314,11 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Requests the snapshot again from its beginning, after a short delay.
+    /// Requests the snapshot again from its beginning, after a short delay. A repair asks the next peer.
     fn fetch_anew(&mut self, now: Time) {
         let retry_at = now + self.config.timing.heartbeat;
-        self.snapshots.fetch =
-            self.snapshots.fetch.take().map(|fetch| Fetch::new(fetch.from, fetch.index, retry_at));
+        let failed = self.snapshots.fetch.take().filter(|_| !self.is_quarantined());
+        self.snapshots.fetch = failed.map(|fetch| Fetch::new(fetch.from, fetch.index, retry_at));
     }
 
     pub(super) fn on_snapshot_part(
@@ -315,11 +368,11 @@ impl<S: StateMachine> Replica<S> {
                 out.notices.push(Notice::SnapshotRefused { from, why });
                 return self.fetch_anew(now);
             }
-            Err(error) => return self.stop(format!("a snapshot cannot be stored: {error}"), out),
+            Err(error) => return self.on_staging_error(&error, out),
         }
         let fetch = self.snapshots.fetch.as_mut().expect("it was just there");
         fetch.checksum = checksum;
-        fetch.damaged = 0;
+        (fetch.damaged, fetch.unanswered) = (0, 0);
         fetch.pending = Some(if part.next.is_some() { StagingStep::Stage } else { StagingStep::Install });
         fetch.cursor = part.next.unwrap_or_default();
         self.continue_fetch(now, out);
@@ -359,31 +412,60 @@ impl<S: StateMachine> Replica<S> {
         }
         let fetch = self.snapshots.fetch.take().expect("a fetch ends with its last part");
         let (_, metadata) = fetch.begun.expect("it has begun");
-        let point = metadata.point();
+        let (point, source) = (metadata.point(), RepairSource::Peer(fetch.from));
         // A log under repair needs the snapshot even if the state is the same.
         if point.index < self.state.delivered
             || point.index <= self.state.delivered.min(self.log_status.committed)
         {
             // The log itself has reached that point in the meantime.
-            self.state.machine.unstage();
-            return;
+            return match self.is_quarantined() {
+                true => self.install_repaired(now, metadata, source, out),
+                false => self.state.machine.unstage(),
+            };
         }
         assert!(point.index >= self.state.metadata.applied, "a snapshot does not turn the state back");
-        self.state.log_start.base = Some(point.clone());
-        self.state.log_start.installed = point.index;
-        self.state.log_start_encoded = self.state.log_start.encode();
-        let stored = Stored { replicated: metadata.encode(), own: self.state.log_start_encoded.clone() };
-        if let Err(error) = self.state.machine.install(stored) {
-            return self.stop(format!("a snapshot cannot be installed: {error}"), out);
+        let (base, index) = (Some(point.clone()), point.index);
+        let log_start = LogStart { base, installed: index, replaced: index, ..self.state.log_start };
+        if !self.replace_state(metadata, log_start, out) {
+            return;
         }
-        // This ended the state machine's persist. The next compaction removes the segments.
-        self.snapshots.compaction = None;
-        self.state.metadata = metadata.clone();
-        self.state.committed = metadata;
-        self.state.stored = point.index;
-        self.state.delivered = point.index;
+        (self.state.delivered, self.state.received) = (index, index);
         self.log.writer.segments().cover(&point);
-        // Commands of this member's clients that the snapshot includes were applied elsewhere. Their
+        out.notices.push(Notice::Installed { from: fetch.from, point: point.clone() });
+        self.end_quarantine(now, source, LogInput::Answer(LogAnswer::Snapshot { point }), out);
+        self.serve_reads(out);
+    }
+
+    /// Replaces the state by the staged one. Returns false if that has failed.
+    pub(super) fn replace_state(
+        &mut self,
+        metadata: Metadata,
+        log_start: LogStart,
+        out: &mut Outbox<S>,
+    ) -> bool {
+        let own = log_start.encode();
+        if let Err(error) =
+            self.state.machine.install(Stored { replicated: metadata.encode(), own: own.clone() })
+        {
+            // The state machine may now have either state.
+            match self.state.machine.damage() {
+                Some(damage) => {
+                    self.begin_repair(Cause::Lost, damage, out);
+                    self.invalidate_remains();
+                    self.on_staging_error(&error, out);
+                }
+                None => self.stop(format!("a snapshot cannot be installed: {error}"), out),
+            }
+            return false;
+        }
+        // This ended the state machine's persist.
+        self.snapshots.compaction = None;
+        (self.state.log_start, self.state.log_start_encoded) = (log_start, own);
+        let was_corrupt = self.comparison().is_corrupt;
+        self.state.reset(metadata);
+        self.digests.cancel();
+        self.announce_alarm(was_corrupt, out);
+        // Commands of this member's clients that the new state includes were applied elsewhere. Their
         // responses are unknown.
         let next = self.state.metadata.dedup.next(self.config.id, self.start);
         while let Some(first) = self.clients.outgoing.first_outstanding().filter(|first| *first < next) {
@@ -391,8 +473,6 @@ impl<S: StateMachine> Replica<S> {
                 fail(ticket, ClientError::Timeout, out);
             }
         }
-        out.notices.push(Notice::Installed { from: fetch.from, point: point.clone() });
-        self.drive(now, LogInput::Answer(LogAnswer::Snapshot { point }), out);
-        self.serve_reads(out);
+        true
     }
 }

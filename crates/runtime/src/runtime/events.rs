@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use synod_protocols::log::{Committed, LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
+use synod_replica::comparison::ComparisonEntry;
 use synod_replica::{PeerSend, Replica, dedup};
 use tokio::sync::mpsc;
 
@@ -322,6 +323,7 @@ fn label<S: Service>(payload: &Payload) -> String {
     let envelope = match payload {
         Payload::Noop => return "noop".to_owned(),
         Payload::Membership(_) => return "members".to_owned(),
+        Payload::Command(entry) if ComparisonEntry::from_log(entry).is_some() => return "compare".to_owned(),
         Payload::Command(envelope) => envelope,
     };
     let command = dedup::open(envelope.clone()).ok();

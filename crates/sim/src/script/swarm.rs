@@ -8,6 +8,7 @@
 //! lost or corrupted only on a minority of members, and no disk lies about a sync.
 
 mod fault;
+mod state_faults;
 mod stories;
 
 use crate::script::dice::{Purpose, dice};
@@ -90,6 +91,10 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
     }
     if only.is_none() {
         add_service_clients(&mut script);
+    }
+    if let Some(fault @ (Fault::DamagedState | Fault::DivergedState)) = only {
+        add_service_clients(&mut script);
+        state_faults::configure(&mut script, fault);
     }
     let end = swarm.until.0.saturating_sub(SETTLE_ELECTIONS * election.0).max(swarm.until.0 / 4);
     let mut faults = Draft::new(rng, &script, end, only);
@@ -239,8 +244,10 @@ impl Draft {
         let mut victims: Vec<Member> = script.members().collect();
         let count = rng.below(u64::from(script.nodes.div_ceil(2))) as usize;
         // These faults need a victim. There is one if the cluster has more than two members.
-        let needs_victim =
-            matches!(only, Some(Fault::Replaced | Fault::OldCopy | Fault::CutLog | Fault::Twin));
+        let needs_victim = matches!(
+            only,
+            Some(Fault::Replaced | Fault::OldCopy | Fault::CutLog | Fault::Twin | Fault::DivergedState)
+        );
         let least = usize::from(needs_victim && script.nodes > 2);
         while victims.len() > count.max(least) {
             let at = rng.below(victims.len() as u64) as usize;
@@ -346,6 +353,8 @@ impl Draft {
             Fault::Churn => self.change_members(at),
             Fault::Replaced => self.replace_member(at),
             Fault::OldCopy | Fault::CutLog | Fault::Twin => self.deceive(at, kind),
+            Fault::DamagedState => self.damage_state(at),
+            Fault::DivergedState => self.diverge_state(at),
             Fault::LeaseDrift => {}
             Fault::Timeout => {
                 let target = if self.rng.chance(1, 2) { one } else { Target::Follower };

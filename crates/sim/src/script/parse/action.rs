@@ -5,7 +5,7 @@ use super::line::{Line, unknown};
 use crate::script::units::{Factor, Span};
 use crate::script::{
     Action, ClockFault, DELAY_MAX, DURATION_MAX, DiskAction, HandOperation, MANUAL_KEY, Member,
-    NetworkChange, OneWay, OperatorChange, Topology,
+    NetworkChange, OneWay, OperatorChange, StateFault, Topology,
 };
 
 impl Line<'_> {
@@ -161,7 +161,7 @@ impl Line<'_> {
     fn disk_action(&mut self) -> Parsed<DiskAction> {
         let example = "at 5s disk n2 stall 500ms";
         let what = "stall, full, clear, lose-unsynced, keep-unsynced, tear, rot, fail, lie, wipe, copy, \
-                    restore, cut or truncate";
+                    restore, cut, truncate, damage-state, lose-state or diverge-state";
         Ok(match self.word(what, example)? {
             "stall" => DiskAction::Stall(self.span("a stall", Span(1), DELAY_MAX, example)?),
             "full" => DiskAction::Full,
@@ -177,6 +177,9 @@ impl Line<'_> {
             "restore" => DiskAction::Restore,
             "cut" => DiskAction::Cut,
             "truncate" => DiskAction::Truncate,
+            "damage-state" => DiskAction::State(StateFault::Damage),
+            "lose-state" => DiskAction::State(StateFault::Loss),
+            "diverge-state" => DiskAction::State(StateFault::Divergence),
             other => return Err(unknown(other, what, example)),
         })
     }

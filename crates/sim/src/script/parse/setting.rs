@@ -89,6 +89,9 @@ impl Line<'_> {
             "users" => {
                 script.users = self.number("a number of users", 0, CLIENTS_MAX.into(), "users 2")? as u16;
             }
+            "verify" => {
+                script.verify = Some(self.span("a pause", Span::millis(1), DURATION_MAX, "verify 1s")?)
+            }
             "auto-compaction" => {
                 script.auto_compaction =
                     Some(self.span("a period", Span::millis(1), DURATION_MAX, "auto-compaction 1s")?)
@@ -111,7 +114,7 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `auto-compaction`, `expect` or `at`",
+                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `auto-compaction`, `verify`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }

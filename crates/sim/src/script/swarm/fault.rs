@@ -88,6 +88,10 @@ pub enum Fault {
     CutLog,
     /// A second process starts on a copy of a member's files, and the two take turns.
     Twin,
+    /// Pairs of the state become unreadable on any members, or one of a minority loses its whole state.
+    DamagedState,
+    /// The state of one member changes, and its checksums stay right.
+    DivergedState,
     /// Beyond the fault budget: a member restarts with an older copy of its files, while those that could
     /// prove it are down.
     UnseenCopy,
@@ -125,7 +129,7 @@ pub enum Expected {
 
 impl Fault {
     /// All faults for replicated logs, in the order of the matrix.
-    pub const ALL: [Fault; 45] = [
+    pub const ALL: [Fault; 47] = [
         Fault::Crash,
         Fault::CrashLeader,
         Fault::CrashTwice,
@@ -166,6 +170,8 @@ impl Fault {
         Fault::OldCopy,
         Fault::CutLog,
         Fault::Twin,
+        Fault::DamagedState,
+        Fault::DivergedState,
         Fault::UnseenCopy,
         Fault::MajorityDown,
         Fault::MajorityCutOff,
@@ -206,6 +212,10 @@ impl Fault {
             // A member that can prove the fault must stay reachable, so only faults that ensure this are
             // added.
             OldCopy | CutLog | Twin => vec![self, self, self, Timeout, ClockJump, Latency, Loss],
+            DamagedState => {
+                vec![self, self, self, Crash, CrashLeader, PowerLoss, Isolate, Pause, Loss, Reorder]
+            }
+            DivergedState => vec![self, self, Crash, CrashLeader, Isolate, Loss],
             alone => vec![alone],
         }
     }
@@ -267,6 +277,8 @@ impl Fault {
             Fault::OldCopy => "older-copy",
             Fault::CutLog => "log-cut",
             Fault::Twin => "two-processes",
+            Fault::DamagedState => "damaged-state",
+            Fault::DivergedState => "diverged-state",
             Fault::UnseenCopy => "older-copy-unseen",
             Fault::MajorityDown => "majority-down",
             Fault::MajorityCutOff => "majority-cut-off",

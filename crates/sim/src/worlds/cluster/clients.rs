@@ -333,7 +333,7 @@ fn failed(what: What, refusal: &Refusal) -> Ending {
         (ClientError::NoLeader, "no leader"),
         (ClientError::Busy, "busy"),
         (ClientError::DiskFull, "disk full"),
-        (ClientError::Damaged, "log damaged"),
+        (ClientError::Damaged, "damaged"),
         (ClientError::TooLarge, "too large"),
         (ClientError::Unsupported, "not offered"),
         (ClientError::Timeout, "timeout"),

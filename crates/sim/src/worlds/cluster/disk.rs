@@ -89,7 +89,8 @@ impl Faults {
             | DiskAction::Copy
             | DiskAction::Restore
             | DiskAction::Cut
-            | DiskAction::Truncate => {
+            | DiskAction::Truncate
+            | DiskAction::State(_) => {
                 return false;
             }
         }

@@ -32,7 +32,7 @@ use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{NodeId, Rng, Wire};
 use synod_replica::identity::{Admission, Digits, Identity};
-use synod_replica::map::AnyMap;
+use synod_replica::map::{AnyMap, StateMap};
 use synod_replica::{ClusterId, Input, Outcome, Request};
 use synod_service::Query;
 use synod_service::backup::{self as decisions, FoundingError, NewCluster, RevisionBump, Skip};
@@ -108,7 +108,7 @@ impl World<'_> {
     }
 
     pub(super) fn on_backup_reply(&mut self, index: u8, number: usize, outcome: &Outcome<Machine>) {
-        if matches!(outcome, Outcome::Failed(_)) {
+        if matches!(outcome, Outcome::Failed(_)) || self.members[usize::from(index)].trusted().is_none() {
             return;
         }
         let committed = self.drills.requested[number];
@@ -118,6 +118,7 @@ impl World<'_> {
                 self.checkers.violation(self.run.now, "backup", why);
             }
             Ok(backup) => self.drills.backup = backup,
+            Err(_) if self.members[usize::from(index)].map.damage().is_some() => {}
             Err(why) => self.checkers.violation(self.run.now, "backup", why.to_string()),
         }
     }
@@ -142,7 +143,7 @@ impl World<'_> {
 
     fn recover_copy(&mut self, index: u8, skip: Skip, rng: &mut Rng) -> Result<(), Broken> {
         let member = &self.members[usize::from(index)];
-        let Some(old) = &member.identity else { return Ok(()) };
+        let Some(old) = member.identity.as_ref().filter(|_| !member.has_state_fault) else { return Ok(()) };
         let status = member.node.as_ref().map(|replica| replica.status()).filter(|status| !status.damaged);
         let stored = status.map_or(0, |status| status.log.committed.min(status.log.durable).0);
         let (map, mut log) = (member.map.copy(), member.disk.copy());

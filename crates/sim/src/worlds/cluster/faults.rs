@@ -138,6 +138,7 @@ impl<'a> Machines<'a> for World<'a> {
                 let mut rng = dice(self.run.script.seed, Purpose::Rot, index.into(), 1, self.run.now);
                 self.members[usize::from(index)].disk.truncate(&mut rng);
             }
+            DiskAction::State(fault) => return self.inject_state_fault(index, fault),
             flag => return at.disk.faults_mut().set(flag),
         }
         true

@@ -16,6 +16,7 @@ impl World<'_> {
     /// Evaluates the run and returns its outcome.
     pub(super) fn finish(mut self) -> Outcome {
         for member in &self.members {
+            member.map.hide_damage(true);
             let status = member.node.as_ref().map(|node| node.status());
             self.run.counts.steps += member.steps_before + status.map_or(0, |status| status.steps);
             self.run.counts.leased_reads +=
@@ -29,6 +30,7 @@ impl World<'_> {
         let live = self.judge_progress();
         if live == Some(true) {
             self.judge_leases();
+            self.check_repairs();
         }
         let watched = self.coordination.finish();
         if let Some(why) = coordination::violation(&watched) {
@@ -36,7 +38,7 @@ impl World<'_> {
         }
         let (names, history) = (self.clients.names().to_vec(), self.clients.finish());
         let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
-        if let Some(newest) = nodes.max_by_key(|node| node.applied()) {
+        if let Some(newest) = nodes.filter(|node| node.is_state_trusted()).max_by_key(|node| node.applied()) {
             let is_compacted = newest.machine().store().compacted_revision().0 > 2;
             let is_complete = newest.applied().0 >= self.checkers.committed() && !is_compacted;
             let changes = all_changes(newest.machine_mut().store_mut());
@@ -49,7 +51,7 @@ impl World<'_> {
 
     /// Compares the readable histories of members that have applied the same entries.
     fn compare_histories(&mut self) {
-        let replicas = self.members.iter().filter_map(|member| member.node.as_ref());
+        let replicas = self.members.iter().filter_map(|member| member.trusted());
         let mut hashes: Vec<_> = replicas
             .map(|replica| (replica.applied(), replica.machine().store().fingerprint().ok()))
             .collect();

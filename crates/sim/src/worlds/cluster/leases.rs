@@ -174,7 +174,7 @@ impl World<'_> {
         if self.leases.clients.is_empty() {
             return;
         }
-        let Some(node) = &self.members[usize::from(index)].node else { return };
+        let Some(node) = self.members[usize::from(index)].trusted() else { return };
         let (applied, known) = (node.applied().0, node.machine().store().leases());
         let now = self.run.now;
         for of in &mut self.leases.clients {

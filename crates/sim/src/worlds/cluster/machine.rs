@@ -4,10 +4,13 @@
 //! The storage maintains a digest of its contents. The checkers compare replicas after every commit without
 //! reading all pairs.
 
+mod damage;
+
+use crate::script::StateFault;
 use bytes::Bytes;
+use damage::{BadPairs, Detector, Unreadable};
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::hash::Hasher;
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -21,6 +24,9 @@ use synod_service::is_own;
 /// Maximum number of commits of the current incarnation that a crash reverts, unless it reverts everything
 /// that is not durable.
 const UNDO_MAX: u64 = 8;
+
+/// Key of the pair that makes a state diverge. It belongs to the etcd store, which never reads it.
+const STRAY_KEY: &[u8] = b"b";
 
 /// Shared handle to a machine's storage. The storage outlives the state machine that uses it.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +55,8 @@ struct Storage {
     /// Pairs received so far of another member's snapshot.
     staged: WriteBatch,
     staging_polls: u64,
+    bad: BadPairs,
+    detector: Detector,
 }
 
 impl SimMap {
@@ -79,6 +87,38 @@ impl SimMap {
         let (map, digest, commits) = (map.clone(), *digest, *commits);
         let copy = Storage { map, digest, commits, durable: commits, before: commits, ..Storage::default() };
         SimMap(Rc::new(RefCell::new(copy)))
+    }
+
+    /// Injects a fault at one of `size` members. Returns false if there is nothing to damage.
+    pub(crate) fn inject(&self, fault: StateFault, member: u8, size: u8, rng: &mut Rng) -> bool {
+        let storage = &mut *self.0.borrow_mut();
+        match fault {
+            StateFault::Damage => storage.bad.add(&storage.map, member, size, rng),
+            StateFault::Loss => storage.bad = BadPairs::All,
+            StateFault::Divergence => {
+                let durable = storage.durable_state.as_mut().map(|(map, _)| map);
+                for map in durable.into_iter().chain([&mut storage.map]) {
+                    map.replace(Bytes::from_static(STRAY_KEY), Some(vec![member].into()));
+                }
+            }
+        }
+        // Stands for the scrubber. Otherwise a request, a snapshot or a comparison finds the damage.
+        if !storage.bad.is_empty() && rng.chance(1, 3) {
+            storage.detector.detect();
+        }
+        fault == StateFault::Divergence || !storage.bad.is_empty()
+    }
+
+    /// True if the state has diverged, or has damage that every comparison finds.
+    pub(crate) fn needs_repair(&self) -> bool {
+        let storage = self.0.borrow();
+        storage.bad.has_needed_pair(&storage.map)
+            || storage.map.get(STRAY_KEY).is_ok_and(|stray| stray.is_some())
+    }
+
+    /// Lets all reads succeed while `is_hidden`, so that checkers neither meet damage nor reveal it.
+    pub(crate) fn hide_damage(&self, is_hidden: bool) {
+        self.0.borrow_mut().detector.is_off = is_hidden;
     }
 
     /// Reverts all commits that are not durable.
@@ -115,6 +155,7 @@ impl Storage {
     /// Discards the state that only a running member has.
     fn begin_incarnation(&mut self) {
         self.before = self.commits;
+        self.detector = Detector::default();
         self.persisting = None;
         self.staged = WriteBatch::default();
     }
@@ -126,6 +167,7 @@ impl Storage {
             if let Some(value) = &value {
                 self.digest = self.digest.wrapping_add(pair_digest(&key, value));
             }
+            self.bad.overwrite(&key);
             let (key, old) = self.map.replace(key, value);
             if let Some(old) = &old {
                 self.digest = self.digest.wrapping_sub(pair_digest(&key, old));
@@ -171,10 +213,11 @@ impl Storage {
 }
 
 impl OrderedMap for SimMap {
-    type Error = Infallible;
+    type Error = Unreadable;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
-        self.0.borrow().map.get(key)
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+        let storage = self.0.borrow();
+        storage.detector.get(&storage.map, &storage.bad, key)
     }
 
     fn scan(
@@ -182,32 +225,53 @@ impl OrderedMap for SimMap {
         from: &[u8],
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Infallible> {
-        self.0.borrow().map.scan(from, to, visit)
+    ) -> Result<(), Unreadable> {
+        let storage = self.0.borrow();
+        storage.detector.scan(&storage.map, &storage.bad, from, to, visit)
     }
 
-    fn commit(&mut self, writes: WriteBatch) -> Result<(), Infallible> {
+    fn commit(&mut self, writes: WriteBatch) -> Result<(), Unreadable> {
         self.0.borrow_mut().commit(writes);
         Ok(())
     }
 }
 
 impl StateMap for SimMap {
-    type View = MemoryMap;
+    type View = (MemoryMap, BadPairs);
 
-    fn view(&mut self) -> Result<MemoryMap, Infallible> {
-        Ok(self.0.borrow().map.clone())
+    fn view(&mut self) -> Result<Self::View, Unreadable> {
+        let storage = self.0.borrow();
+        Ok((storage.map.clone(), storage.bad.clone()))
     }
 
-    fn scan_view(&self, view: &MemoryMap, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Infallible> {
-        view.scan_with_removed(from, None, visit)
+    fn scan_view(
+        &self,
+        (map, bad): &Self::View,
+        from: &[u8],
+        visit: VisitWrite<'_>,
+    ) -> Result<(), Unreadable> {
+        self.0.borrow().detector.scan(map, bad, from, None, &mut |key, value| visit(key, Some(value)))
     }
 
-    fn get_in_view(&self, view: &MemoryMap, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
-        view.get(key)
+    fn get_in_view(&self, (map, bad): &Self::View, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+        self.0.borrow().detector.get(map, bad, key)
     }
 
-    fn persist(&mut self, ticket: Ticket) -> Result<(), Infallible> {
+    fn damage(&self) -> Option<String> {
+        self.0.borrow().detector.has_detected().then(|| Unreadable.to_string())
+    }
+
+    fn revert(&mut self) -> Result<(), Unreadable> {
+        let mut storage = self.0.borrow_mut();
+        if let Some((_, commits)) = storage.persisting.take() {
+            storage.keep(commits);
+        }
+        storage.lose();
+        storage.before = storage.commits;
+        Ok(())
+    }
+
+    fn persist(&mut self, ticket: Ticket) -> Result<(), Unreadable> {
         let mut storage = self.0.borrow_mut();
         storage.persisting = Some((ticket, storage.commits));
         Ok(())
@@ -220,7 +284,7 @@ impl StateMap for SimMap {
         }
     }
 
-    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Infallible> {
+    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Unreadable> {
         if first {
             self.unstage();
         }
@@ -230,7 +294,7 @@ impl StateMap for SimMap {
     }
 
     /// Reports a busy disk in every fifth call, so that faults also occur while the node postpones a step.
-    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Infallible> {
+    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Unreadable> {
         let mut storage = self.0.borrow_mut();
         storage.staging_polls += 1;
         Ok(!storage.staging_polls.is_multiple_of(5))
@@ -240,12 +304,13 @@ impl StateMap for SimMap {
         self.0.borrow_mut().staged = WriteBatch::default();
     }
 
-    fn install(&mut self, writes: WriteBatch) -> Result<(), Infallible> {
+    fn install(&mut self, writes: WriteBatch) -> Result<(), Unreadable> {
         let mut storage = self.0.borrow_mut();
         // The old state cannot come back, so nothing about it is kept.
         let commits = storage.commits;
         storage.keep(commits);
         (storage.map, storage.digest) = (MemoryMap::new(), 0);
+        (storage.bad, storage.detector) = Default::default();
         let staged = std::mem::take(&mut storage.staged);
         storage.commit(staged);
         storage.commit(writes);
@@ -258,9 +323,9 @@ impl StateMap for SimMap {
 
 /// Returns the digest of a pair. Digests are added, so that their order does not matter. Keys that are
 /// private to a member count as 0. So do old versions, which each member removes at its own speed after a
-/// compaction.
+/// compaction, and an injected divergence.
 fn pair_digest(key: &[u8], value: &[u8]) -> u64 {
-    if is_own(key) || StoredChange::is_swept(key) {
+    if is_own(key) || key == STRAY_KEY || StoredChange::is_swept(key) {
         return 0;
     }
     let mut digest = Fingerprint::new();

@@ -71,6 +71,8 @@ pub(crate) struct Member {
     pub(crate) takes_part: bool,
     /// True if a fault may have destroyed synced data. Otherwise the member must find no damage.
     pub(crate) has_lost_data: bool,
+    /// True after a fault of the stored state.
+    pub(crate) has_state_fault: bool,
     /// Number of steps in earlier incarnations.
     pub(crate) steps_before: u64,
     /// Number of reads under a lease in earlier incarnations.
@@ -138,6 +140,7 @@ impl Member {
             resumed_at: 0,
             takes_part: false,
             has_lost_data: false,
+            has_state_fault: false,
             steps_before: 0,
             leased_before: 0,
             bytes_before: 0,
@@ -150,6 +153,11 @@ impl Member {
 
     pub(crate) fn is_up(&self) -> bool {
         self.node.is_some()
+    }
+
+    /// Returns the replica if it runs, and trusts its state.
+    pub(crate) fn trusted(&self) -> Option<&Replica<Machine>> {
+        self.node.as_ref().filter(|replica| replica.is_state_trusted())
     }
 
     /// True unless the machine has yet to be added.
@@ -253,6 +261,7 @@ impl Member {
                 batch_bytes_max: script.limits.part_bytes as usize,
                 commit_bytes_max: script.limits.part_bytes as usize,
                 snapshot_part_bytes: script.limits.part_bytes as usize,
+                compare_interval: script.verify.map(millis),
                 ..ReplicaLimits::default()
             },
             seed: dice(script.seed, Purpose::Incarnation, index.into(), 0, self.state.incarnation.into())

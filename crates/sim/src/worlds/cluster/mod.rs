@@ -18,6 +18,7 @@ pub(crate) mod machine;
 pub(crate) mod member;
 mod mvcc;
 mod operator;
+mod repairs;
 mod services;
 pub(crate) mod show;
 pub(crate) mod situations;
@@ -55,6 +56,8 @@ pub(crate) struct World<'a> {
     twin: Option<(u8, Member)>,
     /// Members that a peer has proved to have lost data, with the proof.
     distrusted: Vec<(u8, Distrust)>,
+    /// True after a fault has made a state diverge.
+    has_divergence: bool,
     pub(crate) clients: Clients,
     mvcc: MvccClients,
     leases: Leases,
@@ -84,6 +87,7 @@ impl<'a> World<'a> {
             drills: Drills::default(),
             twin: None,
             distrusted: Vec::new(),
+            has_divergence: false,
             clients: Clients::new(script),
             mvcc: MvccClients::new(script.mvcc),
             leases: Leases::new(script),
@@ -225,7 +229,9 @@ impl<'a> World<'a> {
                     self.run.counts.damaged += 1;
                 }
                 self.checkers.on_start(self.run.now, index, node.process(), &status.log, applied);
-                self.checkers.on_state(self.run.now, index, applied.0, digest);
+                if node.is_state_trusted() {
+                    self.checkers.on_state(self.run.now, index, applied.0, digest);
+                }
                 self.after(index);
             }
             Err(error) => self.refuse(index, &error.to_string()),
@@ -247,7 +253,7 @@ impl<'a> World<'a> {
             }
             Err(error) => error.to_string(),
         };
-        if !member.has_lost_data {
+        if !member.has_lost_data && !member.has_state_fault {
             let why = format!("n{} has lost data without a fault of its disk: {damage}", index + 1);
             self.checkers.violation(self.run.now, "durability", why);
         }
@@ -278,10 +284,14 @@ impl<'a> World<'a> {
         self.show_state(index);
     }
 
-    /// Closes all connections of a member. Operations of clients that wait for it end with an unknown
-    /// outcome.
+    /// Closes all connections of a member.
     fn disconnect(&mut self, index: u8) {
         self.run.network.on_crash(self.run.now, index, &mut self.run.queue);
+        self.disconnect_clients(index);
+    }
+
+    /// Ends the operations that wait for a member, with an unknown outcome.
+    fn disconnect_clients(&mut self, index: u8) {
         self.lose_tasks(index);
         for operation in self.clients.open_at(index) {
             self.end_operation(operation, Ending::Unknown("connection lost"));
@@ -355,8 +365,12 @@ impl<'a> World<'a> {
             fatal = self.heed(index, &mut notices, &status);
             self.outbox.notices = notices;
         }
-        self.checkers.on_state(self.run.now, index, applied.0, self.members[at].map.digest());
+        if self.members[at].trusted().is_some() {
+            self.checkers.on_state(self.run.now, index, applied.0, self.members[at].map.digest());
+        }
+        self.members[at].map.hide_damage(true);
         self.observe_revisions(index);
+        self.members[at].map.hide_damage(false);
         self.on_applied(index);
         if !self.outbox.replies.is_empty() {
             let mut replies = std::mem::take(&mut self.outbox.replies);
@@ -403,6 +417,7 @@ impl<'a> World<'a> {
                     self.run.note_digest(6, index.into(), to);
                     self.run.show(&Event::Commit { n: member(index), from, to });
                 }
+                Notice::Integrity(event) => self.on_integrity(index, &event),
                 Notice::Fatal(why) => fatal = Some(why),
                 Notice::DiskFull => {
                     self.run.reach(situations::DISK_FULL);

@@ -7,6 +7,7 @@ use synod_etcd::Command;
 use synod_protocols::ballot::ID_BOUND;
 use synod_protocols::log::{Index, LogStatus, Payload, Role};
 use synod_protocols::viewstamped::ViewNumber;
+use synod_replica::comparison::ComparisonEntry;
 use synod_replica::{AnyLog, dedup};
 
 impl World<'_> {
@@ -124,6 +125,7 @@ fn label(payload: &Payload) -> String {
     let bytes = match payload {
         Payload::Noop => return "no-op".into(),
         Payload::Membership(_) => return "members".into(),
+        Payload::Command(bytes) if ComparisonEntry::from_log(bytes).is_some() => return "compare".into(),
         Payload::Command(bytes) => bytes,
     };
     let Ok((_, command)) = dedup::open(bytes.clone()) else { return format!("{} bytes", bytes.len()) };

@@ -55,6 +55,16 @@ situations! {
     SPACE {
         DISK_FULL = "disk full",
     }
+    /// Situations under the fault `damaged-state`.
+    DAMAGE {
+        DAMAGE_FOUND = "member found damage in its state",
+        REPAIRED_FROM_PEER = "state repaired with a snapshot",
+        REPAIRED_FROM_RANGES = "state repaired from damaged copies",
+    }
+    /// Situations under the fault `diverged-state`.
+    DIVERGENCE {
+        DIVERGENCE_FOUND = "comparison found a diverged state",
+    }
     /// Situations under the fault `log-cut`.
     TRUNCATION {
         LOST_END_DETECTED = "member detected that its log lost its end",
@@ -71,6 +81,8 @@ pub(crate) fn listed(only: Option<Fault>) -> Vec<Situation> {
         Some(Fault::OldCopy | Fault::Twin) => OUTDATED_FILES.to_vec(),
         Some(Fault::Full) => SPACE.to_vec(),
         Some(Fault::CutLog) => [OUTDATED_FILES, TRUNCATION].concat(),
+        Some(Fault::DamagedState) => DAMAGE.to_vec(),
+        Some(Fault::DivergedState) => DIVERGENCE.to_vec(),
         Some(_) => Vec::new(),
     }
 }

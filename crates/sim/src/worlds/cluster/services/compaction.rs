@@ -11,7 +11,7 @@ impl World<'_> {
     pub(super) fn compact_automatically(&mut self) {
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            let Some(node) = member.node.as_ref().filter(|_| !member.state.paused) else { continue };
+            let Some(node) = member.trusted().filter(|_| !member.state.paused) else { continue };
             let Some(compaction) = &mut self.services.host.members[index].compaction else { continue };
             let (now, is_leader) =
                 (member.state.clock.at(self.run.now), node.log_status().role == Role::Leader);

@@ -18,7 +18,8 @@ use synod_etcd::service::{
 use synod_etcd::{Command, Limits, Refusal};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Rng};
-use synod_replica::{ClusterId, Input, Outcome};
+use synod_replica::map::StateMap;
+use synod_replica::{ClientError, ClusterId, Input, Outcome};
 use synod_service::{etcd_reply, etcd_request};
 
 /// First ticket of the tasks, above those of the operator.
@@ -357,6 +358,9 @@ impl World<'_> {
         *due_at = NEVER;
         let member = &mut self.members[usize::from(*index)];
         let (now, node) = (member.state.clock.at(self.run.now), member.node.as_mut().expect("it has tasks"));
+        if !node.is_state_trusted() {
+            return self.finish_task(id, Err(ClientError::Damaged.into()));
+        }
         let mut cx = Context {
             state: &mut host.members[usize::from(*index)].state,
             epoch: node.log_status().epoch,
@@ -365,7 +369,12 @@ impl World<'_> {
             is_out_of_space: false,
             random: &mut || Ok(rng.next()),
         };
-        match job.step(&mut cx, self.run.now) {
+        let (stepped, index) = (job.step(&mut cx, self.run.now), *index);
+        match stepped {
+            // The replica finds the damage in its next turn.
+            Stepped::Call(Step::Fatal(_)) if member.map.damage().is_some() => {
+                self.feed(index, Input::Timeout)
+            }
             Stepped::Call(step) => self.on_call_step(id, step),
             Stepped::Watch(Ok(WatchStep::Wait(until))) => {
                 // Only the notification of progress is later, and no run is that long.
