@@ -39,7 +39,7 @@ struct Reading {
     ask: Ask,
     /// Value of [`Writer::replaced`] when the reads were issued. If it has changed, the reads may be stale.
     replaced: u64,
-    extents: Vec<(Ticket, Extent, Option<Bytes>)>,
+    extents: Vec<(Ticket, Extent, Option<Result<Bytes, DiskFault>>)>,
 }
 
 /// All unanswered requests. The protocol bounds their number.
@@ -55,9 +55,16 @@ pub(crate) enum Answer {
     /// The records for this request.
     Records(Ask, Vec<AnyRecord>),
     /// The disk returned other bytes than were written and synced.
-    Corrupt(String),
+    Corrupt(Ask, Damage),
     /// The request was restarted, or needs more reads.
     NotYet,
+}
+
+/// Damage that a read has met.
+pub(crate) struct Damage {
+    pub(crate) segment: SegmentId,
+    /// Location and kind, for people.
+    pub(crate) what: String,
 }
 
 impl Asks {
@@ -102,14 +109,10 @@ impl Asks {
     ) -> Answer {
         let holds = |reading: &Reading| reading.extents.iter().any(|(own, ..)| *own == ticket);
         let Some(at) = self.reading.iter().position(holds) else { return Answer::NotYet };
-        let bytes = match result {
-            Ok(bytes) => bytes,
-            Err(fault) => return Answer::Corrupt(format!("the log cannot be read back: {fault}")),
-        };
         let reading = &mut self.reading[at];
         for (own, _, slot) in &mut reading.extents {
             if *own == ticket {
-                *slot = Some(bytes.clone());
+                *slot = Some(result.clone());
             }
         }
         if reading.extents.iter().any(|(_, _, slot)| slot.is_none()) {
@@ -123,7 +126,7 @@ impl Asks {
         }
         match decode(protocol, &reading, writer) {
             Ok(records) => Answer::Records(reading.ask, records),
-            Err(why) => Answer::Corrupt(why),
+            Err(damage) => Answer::Corrupt(reading.ask, damage),
         }
     }
 }
@@ -153,19 +156,24 @@ fn extents(runs: &[Run]) -> Vec<Extent> {
 }
 
 /// Decodes the requested records, and drops those that later records replaced.
-fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<Vec<AnyRecord>, String> {
+fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<Vec<AnyRecord>, Damage> {
     let Ask { from, to, bytes_max } = reading.ask;
     let mut found: Vec<(Index, Index, usize, AnyRecord)> = Vec::new();
     for (_, extent, bytes) in &reading.extents {
-        let mut rest = bytes.clone().expect("the reading is complete");
+        let segment = extent.segment;
+        let mut rest = bytes.clone().expect("the reading is complete").map_err(|fault| Damage {
+            segment,
+            what: format!("segment {} of the log cannot be read back: {fault}", segment.0),
+        })?;
         let mut offset = extent.offset;
         for sequence in extent.first_sequence..=extent.last_sequence {
-            let damaged = |why: &str| {
-                format!(
+            let damaged = |why: &str| Damage {
+                segment,
+                what: format!(
                     "segment {} of the log is corrupt at offset {offset}, where frame {sequence} was written \
-                     and synced: {why}. The disk lost synced data: replace it",
-                    extent.segment.0
-                )
+                     and synced: {why}",
+                    segment.0
+                ),
             };
             let frame = match parse_frame(&rest, &writer.place(extent.segment, offset)) {
                 Parsed::Frame(frame) if frame.sequence == sequence => frame,

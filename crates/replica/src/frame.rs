@@ -153,8 +153,8 @@ pub enum FrameKind {
     Records = 1,
     /// A start of the member. The body is the [`Start`](crate::Start).
     Started = 2,
-    /// No contents. Records how far the log is synced, and is itself written without a sync. It has the
-    /// sequence number of the frame that will overwrite it, and is not counted.
+    /// Records how far the log is synced, and is itself written without a sync. It has the sequence number of
+    /// the frame that will overwrite it, and is not counted. In a replicated log, its body is a summary's.
     Mark = 3,
     /// State that belongs to no log position, repeated so that older segments can be removed: the starts of
     /// this member and of its peers, then one protocol record.
@@ -164,6 +164,11 @@ pub enum FrameKind {
     /// No contents. Ends a segment, and proves that the header of the next one was synced. Like a mark, it
     /// has the sequence number of the next frame, and is not counted.
     Closed = 6,
+    /// The [`LogStart`](crate::metadata::LogStart) of a replicated log. The last one counts.
+    LogStart = 7,
+    /// Ends a batch of a replicated log. It repeats the index of the last entry, the vote and the starts of
+    /// the peers, so that damage to earlier frames loses only entries.
+    Summary = 8,
 }
 
 impl FrameKind {
@@ -175,6 +180,8 @@ impl FrameKind {
             4 => Some(FrameKind::Restated),
             5 => Some(FrameKind::Met),
             6 => Some(FrameKind::Closed),
+            7 => Some(FrameKind::LogStart),
+            8 => Some(FrameKind::Summary),
             _ => None,
         }
     }

@@ -175,10 +175,11 @@ impl Incarnations {
         met
     }
 
-    /// Records that a peer has synced its log up to this frame. Returns true if that is new.
-    pub(crate) fn heard(&mut self, peer: NodeId, synced: u64) -> bool {
-        let met = self.met.iter_mut().find(|met| met.peer == peer && met.synced < synced);
-        met.map(|met| met.synced = synced).is_some()
+    /// Records that a peer has synced its log up to this frame.
+    pub(crate) fn heard(&mut self, peer: NodeId, synced: u64) {
+        if let Some(met) = self.met.iter_mut().find(|met| met.peer == peer) {
+            met.synced = met.synced.max(synced);
+        }
     }
 
     fn note(&mut self, met: Met) {
@@ -225,21 +226,6 @@ impl Incarnations {
     pub(crate) fn replay_peers(&mut self, input: &mut Reader) -> Result<(), DecodeError> {
         while input.remaining() > 0 {
             self.note(Met::decode(input)?);
-        }
-        Ok(())
-    }
-
-    /// Appends the starts of all peers as a list; nothing if there are none.
-    pub(crate) fn encode_met(&self, out: &mut Vec<u8>) {
-        if !self.met.is_empty() {
-            put_list(out, &self.met, |met, out| met.encode(out));
-        }
-    }
-
-    /// Adds the starts in the output of [`Incarnations::encode_met`].
-    pub(crate) fn replay_met(&mut self, input: &mut Reader) -> Result<(), DecodeError> {
-        if input.remaining() > 0 {
-            input.list("starts of peers", Met::decode)?.into_iter().for_each(|met| self.note(met));
         }
         Ok(())
     }
@@ -396,11 +382,11 @@ mod tests {
     fn an_old_record_does_not_replace_a_newer_start() {
         let (mut peer, mut directory, _) = met();
         let mut mark = Vec::new();
-        peer.encode_met(&mut mark);
+        peer.encode_peers(&mut mark);
         directory.1 = 60;
         peer.meet(PEER, &directory.start(14));
         peer.heard(PEER, 90);
-        peer.replay_met(&mut Reader::new(mark.into())).expect("it was written so");
+        peer.replay_peers(&mut Reader::new(mark.into())).expect("it was written so");
         directory.1 = 90;
         assert_eq!(peer.judge(PEER, &directory.start(15)), Ok(true));
     }

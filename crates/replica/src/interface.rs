@@ -93,6 +93,10 @@ pub struct ReplicaLimits {
     pub batch_bytes_max: usize,
     /// Approximate bytes of a snapshot in one message. A larger single item is sent alone. Default 256 KiB.
     pub snapshot_part_bytes: usize,
+    /// Maximum rate at which scrubbing reads the log, in bytes per second. Default 16 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// Pause before each scrubbing pass. With `None`, the default, passes run only on request.
+    pub scrub_interval: Option<Duration>,
     /// Supported versions of the formats that members share. Default [`Versions::SUPPORTED`]. Only tests set
     /// other ones.
     pub versions: Versions,
@@ -111,6 +115,8 @@ impl Default for ReplicaLimits {
             segment_bytes: 64 << 20,
             batch_bytes_max: 5 << 19,
             snapshot_part_bytes: 256 << 10,
+            scrub_bytes_per_second: 16 << 20,
+            scrub_interval: None,
             versions: Versions::SUPPORTED,
         }
     }
@@ -324,6 +330,11 @@ pub enum Notice {
     /// Records that may have been acknowledged are unreadable. The text gives the location and the proof. The
     /// protocol repairs what it can, and abstains until then.
     Damaged(String),
+    /// The log is damaged, but the member has the contents in memory or in its state. It keeps its role, and
+    /// replaces the damaged segments. The text gives the location.
+    LogDamaged(String),
+    /// All damaged segments are removed, after [`Notice::Damaged`] or [`Notice::LogDamaged`].
+    LogRepaired,
     /// The disk is full. Clients are refused until it has space.
     DiskFull,
     /// The disk has space again.

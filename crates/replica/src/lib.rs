@@ -55,8 +55,10 @@ mod reads;
 pub mod recording;
 pub mod recovery;
 pub mod replica;
+pub mod scrub;
 mod segments;
 mod startup;
+pub mod survey;
 mod transfer;
 mod types;
 pub mod versions;
@@ -73,6 +75,7 @@ pub use replica::{
     ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone, salvage,
     skip_member_ids,
 };
+pub use scrub::LogScrub;
 pub use transfer::{InvalidPart, Part, StagingStep};
 pub use types::{LeaseAsk, LeaseTime, ModelId, WallTime};
 pub use versions::Versions;

@@ -114,6 +114,11 @@ impl Default for LogStart {
 }
 
 impl LogStart {
+    /// Last entry that the log has given up; zero if it is complete.
+    pub fn base_index(&self) -> Index {
+        self.base.as_ref().map_or(Index::ZERO, |base| base.index)
+    }
+
     /// Encodes the start. `docs/formats.md` documents the format.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![OWN_VERSION];

@@ -20,6 +20,9 @@
 //! after them. They look the same whether they were torn or corrupted later. Marks limit that window to some
 //! milliseconds of an idle log.
 //!
+//! The file of another segment or member is damage if a segment of this log follows it. Otherwise the log is
+//! refused as foreign, because its end is unknown.
+//!
 //! The first valid frame gives the log's salt. Usually it directly follows a segment's header, where a value
 //! of a client is never written.
 //!
@@ -71,6 +74,10 @@ pub enum Scanned {
     Frame(ScannedFrame),
     /// Lost frames.
     Lost(Loss),
+    /// A valid mark.
+    Mark(Frame),
+    /// Description of a damaged segment header. No frame is lost with it.
+    BadHeader(String),
 }
 
 /// End of a log, where new frames are appended.
@@ -91,7 +98,9 @@ pub struct Scanner<'d> {
     /// Salt of the log; `None` before the first valid frame.
     salt: Option<u64>,
     segments: Vec<(SegmentId, u64)>,
-    leftovers: Vec<SegmentId>,
+    /// Segment at which the log begins.
+    first: SegmentId,
+    oldest: Option<SegmentId>,
     /// Index in `segments` of the segment being read.
     at: usize,
     offset: u64,
@@ -104,10 +113,8 @@ pub struct Scanner<'d> {
     /// End of a valid mark at `offset`, if there is one. The mark must stay on disk, because it covers the
     /// last frame until the next frame does.
     mark_end: Option<u64>,
-    /// Body of the last mark that was read.
-    mark: Bytes,
     /// Damage that was found but not returned yet.
-    loss: Option<Loss>,
+    damage: Option<Scanned>,
     /// Description of the damage, if the log has lost its end.
     lost_end: Option<String>,
     /// End of the previous segment and first frame of this one, until a later batch proves that the previous
@@ -123,13 +130,15 @@ impl<'d> Scanner<'d> {
     /// - [`StartError::Disk`] if the disk fails
     /// - [`StartError::Foreign`] if the log belongs to another cluster or member
     pub fn open(disk: &'d mut dyn Disk, identity: LogIdentity, first: SegmentId) -> Result<Self, StartError> {
-        let mut leftovers = disk.segments().map_err(StartError::Disk)?;
-        let segments = leftovers.split_off(leftovers.partition_point(|(segment, _)| *segment < first));
+        let mut segments = disk.segments().map_err(StartError::Disk)?;
+        let oldest = segments.first().map(|(segment, _)| *segment);
+        segments.retain(|(segment, _)| *segment >= first);
         let mut scanner = Scanner {
             disk,
             identity,
             salt: None,
-            leftovers: leftovers.into_iter().map(|(segment, _)| segment).collect(),
+            first,
+            oldest,
             segments,
             at: 0,
             offset: 0,
@@ -137,8 +146,7 @@ impl<'d> Scanner<'d> {
             last_batch: Vec::new(),
             chunk: (Bytes::new(), SegmentId(0), 0),
             mark_end: None,
-            mark: Bytes::new(),
-            loss: None,
+            damage: None,
             lost_end: None,
             unclosed: None,
             ended: false,
@@ -152,11 +160,7 @@ impl<'d> Scanner<'d> {
         };
         let sequence = scanner.first_sequence_of(0)?;
         if there > first {
-            let why = format!(
-                "segment {} of the log is missing, but segment {} exists. The state records where a \
-                 truncated log begins, so the state may be missing",
-                first.0, there.0
-            );
+            let why = format!("segment {} of the log is missing, but segment {} exists", first.0, there.0);
             scanner.lose(why)?;
         } else if let Some(sequence) = sequence {
             if first > SegmentId(1) {
@@ -170,19 +174,19 @@ impl<'d> Scanner<'d> {
         Ok(scanner)
     }
 
-    /// Segments before the first one to read.
-    pub fn leftovers(&self) -> &[SegmentId] {
-        &self.leftovers
+    /// Oldest segment on the disk. It may come before the first one to read.
+    pub fn oldest(&self) -> Option<SegmentId> {
+        self.oldest
     }
 
-    /// Returns the next frame or loss, without marks; `None` at the end of the log.
+    /// Returns the next frame or damage; `None` at the end of the log.
     ///
     /// # Errors
     /// As [`Scanner::open`].
     pub fn next_frame(&mut self) -> Result<Option<Scanned>, StartError> {
         loop {
-            if let Some(loss) = self.loss.take() {
-                return Ok(Some(Scanned::Lost(loss)));
+            if let Some(damage) = self.damage.take() {
+                return Ok(Some(damage));
             }
             if self.ended {
                 return Ok(None);
@@ -203,9 +207,8 @@ impl<'d> Scanner<'d> {
                     if frame.kind == FrameKind::Mark {
                         // Nothing follows a mark, because the next frame overwrites it.
                         self.mark_end = Some(self.offset + crate::frame::frame_len(frame.body.len()) as u64);
-                        self.mark = frame.body;
                         self.leave("a mark ends the segment")?;
-                        continue;
+                        return Ok(Some(Scanned::Mark(frame)));
                     }
                     let found = ScannedFrame {
                         segment,
@@ -224,11 +227,6 @@ impl<'d> Scanner<'d> {
                 Parsed::Bad(why) => self.leave(why)?,
             }
         }
-    }
-
-    /// Body of the last mark.
-    pub fn mark(&self) -> Bytes {
-        self.mark.clone()
     }
 
     /// Makes the frames that were read durable, and clears the bytes behind them. Call this after
@@ -396,7 +394,13 @@ impl<'d> Scanner<'d> {
             if let Some((offset, sequence)) = found {
                 self.move_to(at, offset)?;
                 self.next_sequence = sequence;
-                self.loss = Some(Loss { what, frames: (sequence - expected).max(1) });
+                let is_complete = offset == SEGMENT_HEADER_BYTES as u64
+                    && (sequence == expected || self.segments[at].0 == self.first)
+                    && self.header_of(at)?.is_none();
+                self.damage = Some(match is_complete {
+                    true => Scanned::BadHeader(what),
+                    false => Scanned::Lost(Loss { what, frames: (sequence - expected).max(1) }),
+                });
                 return Ok(());
             }
         }
@@ -406,7 +410,7 @@ impl<'d> Scanner<'d> {
 
     /// Reports lost frames that no valid frame follows.
     fn lose_end(&mut self, what: String) {
-        self.loss = Some(Loss { what: what.clone(), frames: 0 });
+        self.damage = Some(Scanned::Lost(Loss { what: what.clone(), frames: 0 }));
         (self.lost_end, self.ended) = (Some(what), true);
     }
 
@@ -485,10 +489,21 @@ impl<'d> Scanner<'d> {
         match decode_segment_header(&bytes, &self.identity, segment) {
             Ok(header) => Ok(Some(header)),
             Err(HeaderError::Unreadable) => Ok(None),
+            Err(HeaderError::Foreign { .. }) if self.has_own_segment_after(at)? => Ok(None),
             Err(HeaderError::Foreign { what }) => Err(StartError::Foreign {
                 what: format!("segment {} of the log does not belong to this member: {what}", segment.0),
             }),
         }
+    }
+
+    fn has_own_segment_after(&mut self, at: usize) -> Result<bool, StartError> {
+        for later in at + 1..self.segments.len() {
+            let bytes = self.bytes_at(later, 0, SEGMENT_HEADER_BYTES)?;
+            if decode_segment_header(&bytes, &self.identity, self.segments[later].0).is_ok() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn place_of_damage(&self, offset: u64, why: &str) -> String {

@@ -7,6 +7,7 @@
 mod admin;
 mod apply;
 mod compaction;
+mod healing;
 mod introductions;
 mod leases;
 mod readiness;
@@ -103,9 +104,15 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Self, StartError> {
         let (metadata, log_start) = stored_metadata(&machine, config.limits.versions)?;
         let recovered = recover((protocol, purpose), &config, disk, &metadata, &log_start, now)?;
-        let Recovered { process, effects, end, index, start, starts, recorder, losses } = recovered;
-        let damaged = !losses.is_empty();
-        out.notices.extend(losses.into_iter().map(Notice::Damaged));
+        let Recovered { process, effects, end, index, start, starts, recorder, log_start, .. } = recovered;
+        if recovered.is_state_lost {
+            return Err(StartError::Machine(format!(
+                "it ends with entry {}, but the log begins with entry {}. If the original state exists, put \
+                 it in place of this one",
+                metadata.applied,
+                log_start.base_index().next()
+            )));
+        }
         let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
         let ReplicaLimits { segment_bytes, batch_bytes_max, .. } = config.limits;
         let mut writer = Writer::new(identity, segment_bytes, batch_bytes_max, end, index);
@@ -119,7 +126,7 @@ impl<S: StateMachine> Replica<S> {
             returns: VecDeque::new(),
             recorder,
             started: writer.last_sequence(),
-            log: LogState::new(writer, config.timing.election, damaged),
+            log: LogState::new(writer, recovered.durable_start, &config, now),
             state: AppliedState::new(machine, metadata, log_start),
             snapshots: SnapshotState::new(),
             clients: ClientState::new(&config, start),
@@ -134,6 +141,10 @@ impl<S: StateMachine> Replica<S> {
             stopped: false,
             config,
         };
+        if !recovered.is_start_recorded {
+            replica.log.record_start(replica.log.start.clone());
+        }
+        replica.log.note_damage(recovered.damage, recovered.has_lost_records, out);
         replica.absorb(now, out);
         replica.drive_returns(now, out);
         if replica.log.writer.segments().lacks_restated() {
@@ -204,6 +215,7 @@ impl<S: StateMachine> Replica<S> {
                 self.forward(now, status.leader, out);
             }
             self.ask_reads(now, out);
+            self.scrub_log(now, out);
             self.store(now, out);
             self.append(now, out);
         }

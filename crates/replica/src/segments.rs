@@ -16,6 +16,8 @@ const KEPT: u64 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Segment {
     id: SegmentId,
+    /// End of its last frame, in bytes.
+    end: u64,
     /// Last log position in the segment's records.
     last: Index,
     /// First frame of kind `Restated` in the segment.
@@ -28,23 +30,25 @@ struct Segment {
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     all: VecDeque<Segment>,
+    /// Oldest segment that may be on the disk. `all` lacks the segments without a readable frame, and those
+    /// that an interrupted removal has left.
+    oldest: Option<SegmentId>,
 }
 
 impl Segments {
-    /// Adds a segment before the first one that was read. The state machine covered it before this
-    /// incarnation.
-    pub(crate) fn push_leftover(&mut self, id: SegmentId, base: &SnapshotPoint) {
-        let covered = Some(base.clone());
-        self.all.push_back(Segment { id, last: Index::ZERO, restated: None, covered });
+    pub(crate) fn new(oldest: Option<SegmentId>) -> Segments {
+        Segments { all: VecDeque::new(), oldest }
     }
 
     /// Records the next frame of the log.
     pub(crate) fn add(&mut self, frame: &FrameAt, restates: bool) {
         if self.all.back().is_none_or(|segment| segment.id < frame.segment) {
             let last = Index::ZERO;
-            self.all.push_back(Segment { id: frame.segment, last, restated: None, covered: None });
+            self.all.push_back(Segment { id: frame.segment, end: 0, last, restated: None, covered: None });
+            self.oldest.get_or_insert(frame.segment);
         }
         let segment = self.all.back_mut().expect("just made sure");
+        segment.end = frame.offset + frame.len as u64;
         if let Some((_, last)) = frame.span {
             segment.last = segment.last.max(last);
         }
@@ -98,10 +102,26 @@ impl Segments {
         self.all.iter().rfind(is_restated).map(|segment| segment.id)
     }
 
+    /// Returns the first segment whose `Restated` frame is `sequence` or a later one.
+    pub(crate) fn first_restated_from(&self, sequence: u64) -> Option<SegmentId> {
+        self.all.iter().find(|segment| segment.restated >= Some(sequence)).map(|segment| segment.id)
+    }
+
+    /// Returns each segment with the end of its last frame, in bytes.
+    pub(crate) fn ends(&self) -> impl Iterator<Item = (SegmentId, u64)> {
+        self.all.iter().map(|segment| (segment.id, segment.end))
+    }
+
+    pub(crate) fn oldest(&self) -> Option<SegmentId> {
+        self.oldest
+    }
+
     /// Removes the segments before `first` and returns them.
     pub(crate) fn drop_before(&mut self, first: SegmentId) -> Vec<SegmentId> {
-        let count = self.all.iter().take_while(|segment| segment.id < first).count();
-        self.all.drain(..count).map(|segment| segment.id).collect()
+        let Some(oldest) = self.oldest.filter(|oldest| *oldest < first) else { return Vec::new() };
+        self.all.retain(|segment| segment.id >= first);
+        self.oldest = Some(first);
+        (oldest.0..first.0).map(SegmentId).collect()
     }
 }
 

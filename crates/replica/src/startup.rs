@@ -2,15 +2,16 @@
 
 use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogProtocol};
 use crate::disk::Disk;
-use crate::frame::{FrameKind, LogIdentity};
+use crate::frame::{Frame, FrameKind, LogIdentity};
 use crate::incarnations::{Incarnations, Start};
 use crate::interface::{Bootstrap, ReplicaConfig, StartError};
 use crate::metadata::{LogStart, Metadata};
 use crate::positions::FrameAt;
 use crate::recording::{Header, Recorder, RecoveryKind};
 use crate::recovery::{LogEnd, Loss, Scanned, ScannedFrame, Scanner};
+use crate::survey::{Summary, Survey, undecodable};
 use crate::writer::LogIndex;
-use synod_protocols::log::{Index, LogBase, LogConfig};
+use synod_protocols::log::{Index, LogBase, LogConfig, SnapshotPoint};
 use synod_protocols::{Incarnation, Reader, Recovery, Time};
 
 /// Result of a recovery.
@@ -27,8 +28,18 @@ pub(crate) struct Recovered {
     pub(crate) starts: Incarnations,
     /// Recorder of the protocol's inputs, if enabled.
     pub(crate) recorder: Option<Recorder>,
-    /// Descriptions of lost records, for people.
-    pub(crate) losses: Vec<String>,
+    /// Start of the log, as the protocol was told.
+    pub(crate) log_start: LogStart,
+    /// Start that a durable state has covered. It is before `log_start` if the state makes up for damage.
+    pub(crate) durable_start: LogStart,
+    /// True if the log records `durable_start` already.
+    pub(crate) is_start_recorded: bool,
+    /// True if the state ends before `log_start`. The protocol assumes a state that ends exactly there.
+    pub(crate) is_state_lost: bool,
+    /// Descriptions of the log's damage, for people.
+    pub(crate) damage: Vec<String>,
+    /// True if the damage has cost records that the state does not cover.
+    pub(crate) has_lost_records: bool,
 }
 
 /// Purpose of a recovery.
@@ -40,58 +51,131 @@ pub(crate) enum Purpose {
     Salvage,
 }
 
+/// Decisions about a log that precede its replay.
+struct Plan {
+    start: LogStart,
+    /// Last entry that the state has applied, or will have applied after its repair.
+    applied: Index,
+    /// True if frames are lost.
+    is_damaged: bool,
+    /// Number of losses that the state covers. The protocol gets only the records behind them.
+    losses_covered: usize,
+}
+
 /// Recovers the protocol from its log. With [`Purpose::Run`], prepares the log for new frames.
+///
+/// `metadata` and `stored` come from the state. They are the defaults if it is empty or unreadable.
 pub(crate) fn recover(
     (protocol, purpose): (LogProtocol, Purpose),
     config: &ReplicaConfig,
     disk: &mut dyn Disk,
     metadata: &Metadata,
-    start: &LogStart,
+    stored: &LogStart,
     now: Time,
 ) -> Result<Recovered, StartError> {
-    let mut attempt = |damaged| try_recover((protocol, purpose), config, disk, metadata, start, now, damaged);
-    match attempt(false)? {
-        Some(recovered) => Ok(recovered),
-        // Damage is rare, and is only discovered during the replay. The log is then read again.
-        None => Ok(attempt(true)?.expect("damage is expected")),
+    let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
+    let survey = Survey::of(protocol, disk, identity, stored.first)?;
+    // A salvage continues the state that exists, however old it is.
+    let durable_start = if purpose == Purpose::Run { survey.log_start(stored) } else { stored.clone() };
+    let plan = Plan::new(purpose, &survey, durable_start.clone(), metadata.point())?;
+    let mut source = Source::new(protocol, Scanner::open(disk, identity, plan.start.first)?);
+    let (process, effects) = replay(purpose, config, &plan, &mut source, now)?;
+    let Source { scanner, index, incarnation, mut starts, recorder, mut damage, losses, .. } = source;
+    let mut has_lost_records = losses > plan.losses_covered;
+    let last = process.status().last;
+    // The protocol itself handles the missing end of a damaged log.
+    if plan.applied > last && !has_lost_records {
+        if purpose == Purpose::Run {
+            return Err(not_of_one_piece(plan.applied, last));
+        }
+        damage.push(format!("the log ends before entry {}, which the state has applied", plan.applied));
+        has_lost_records = true;
+    }
+    let end = match purpose {
+        Purpose::Run if losses != survey.losses => {
+            return Err(StartError::Damaged { what: "two readings of the log differ".to_owned() });
+        }
+        Purpose::Run => scanner.finish(config.salt)?,
+        Purpose::Salvage => scanner.abandon(),
+    };
+    let start = Start { incarnation: Incarnation(incarnation.0 + 1), nonce: config.nonce };
+    starts.begin(start, end.next_sequence - 1);
+    Ok(Recovered {
+        process,
+        effects,
+        end,
+        index,
+        start,
+        starts,
+        recorder,
+        log_start: plan.start,
+        is_start_recorded: survey.start.unwrap_or_default() == durable_start,
+        durable_start,
+        is_state_lost: metadata.applied < plan.applied,
+        damage,
+        has_lost_records,
+    })
+}
+
+impl Plan {
+    /// `state` is the last entry that the state has applied.
+    fn new(
+        purpose: Purpose,
+        survey: &Survey,
+        mut start: LogStart,
+        state: SnapshotPoint,
+    ) -> Result<Plan, StartError> {
+        if start.base.as_ref().is_some_and(|base| base.index == state.index && base.epoch != state.epoch) {
+            return Err(StartError::Machine(format!(
+                "its entry {} is not the log's: the log and the state come from different clusters",
+                state.index
+            )));
+        }
+        let applied = state.index.max(start.base_index());
+        let is_covered = purpose == Purpose::Run && survey.is_loss_covered(applied);
+        if is_covered && state.index > start.base_index() {
+            start.base = Some(state);
+        }
+        let losses_covered = if is_covered { survey.losses } else { 0 };
+        Ok(Plan { start, applied, is_damaged: survey.losses > 0, losses_covered })
+    }
+
+    fn recovery_kind(
+        &self,
+        purpose: Purpose,
+        bootstrap: Bootstrap,
+        source: &Source<'_>,
+    ) -> Result<RecoveryKind, StartError> {
+        let (lived, has_state) = (source.incarnation > Incarnation(0), self.applied > Index::ZERO);
+        Ok(match bootstrap {
+            Bootstrap::Refused => return Err(StartError::Refused),
+            _ if self.is_damaged => RecoveryKind::Damaged,
+            // An incarnation that ended before its first record promised nothing. But it may have installed a
+            // snapshot from a peer.
+            _ if source.has_more() || (lived && has_state) => RecoveryKind::Resume,
+            Bootstrap::Existing if lived => RecoveryKind::Resume,
+            Bootstrap::Salvaged if has_state => RecoveryKind::Resume,
+            _ if purpose == Purpose::Salvage && has_state => RecoveryKind::Resume,
+            Bootstrap::Existing | Bootstrap::Salvaged => return Err(StartError::Blank),
+            _ if has_state => return Err(not_of_one_piece(self.applied, Index::ZERO)),
+            Bootstrap::Found => RecoveryKind::First,
+            Bootstrap::Join => RecoveryKind::Join,
+        })
     }
 }
 
-/// Like [`recover`]. Returns `None` if the log is damaged and `damaged` is false.
-fn try_recover(
-    (protocol, purpose): (LogProtocol, Purpose),
+/// Reads the log to its end, and recovers the protocol from the records.
+fn replay(
+    purpose: Purpose,
     config: &ReplicaConfig,
-    disk: &mut dyn Disk,
-    metadata: &Metadata,
-    start: &LogStart,
+    plan: &Plan,
+    source: &mut Source<'_>,
     now: Time,
-    damaged: bool,
-) -> Result<Option<Recovered>, StartError> {
-    let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
-    let mut source = Source::new(protocol, Scanner::open(disk, identity, start.first)?);
-    if let Some(base) = &start.base {
-        for segment in source.scanner.leftovers() {
-            source.index.segments.push_leftover(*segment, base);
-        }
-    }
+) -> Result<(Box<dyn AnyLog>, LogEffects), StartError> {
+    let (protocol, start) = (source.protocol, &plan.start);
+    while source.losses < plan.losses_covered && source.next_record()?.is_some() {}
     source.load()?;
-    let lived = source.incarnation > Incarnation(0);
-    let kind = match config.bootstrap {
-        Bootstrap::Refused => return Err(StartError::Refused),
-        _ if damaged => RecoveryKind::Damaged,
-        // An incarnation that ended before its first record promised nothing. But it may have installed a
-        // snapshot from a peer.
-        _ if source.has_more() || (lived && metadata.applied > Index::ZERO) => RecoveryKind::Resume,
-        Bootstrap::Existing if lived => RecoveryKind::Resume,
-        Bootstrap::Salvaged if metadata.applied > Index::ZERO => RecoveryKind::Resume,
-        _ if purpose == Purpose::Salvage && metadata.applied > Index::ZERO => RecoveryKind::Resume,
-        Bootstrap::Existing | Bootstrap::Salvaged => return Err(StartError::Blank),
-        Bootstrap::Found => RecoveryKind::First,
-        Bootstrap::Join => RecoveryKind::Join,
-    };
-    if matches!(kind, RecoveryKind::First | RecoveryKind::Join) && metadata.applied > Index::ZERO {
-        return Err(not_of_one_piece(metadata.applied, Index::ZERO));
-    }
+    let kind = plan.recovery_kind(purpose, config.bootstrap, source)?;
     let log_config = LogConfig {
         timing: config.timing,
         limits: config.log,
@@ -99,8 +183,7 @@ fn try_recover(
         lease: config.lease,
         ..LogConfig::new(config.id, config.members.clone(), config.seed)
     };
-    let base =
-        LogBase { applied: metadata.applied, snapshot: start.base.clone(), installed: start.installed };
+    let base = LogBase { applied: plan.applied, snapshot: start.base.clone(), installed: start.installed };
     if config.record {
         let header = Header {
             protocol: protocol.name().into(),
@@ -120,7 +203,7 @@ fn try_recover(
             RecoveryKind::Resume => Recovery::Resume { records: &mut sound },
             RecoveryKind::Damaged => {
                 drop(sound);
-                Recovery::Damaged { records: &mut source }
+                Recovery::Damaged { records: source }
             }
         };
         protocol.recover(log_config, recovery, base, now, &mut effects)
@@ -129,13 +212,13 @@ fn try_recover(
     if let Some(recorder) = &mut source.recorder {
         recorder.recovered();
     }
-    if let Some(error) = source.error {
+    if let Some(error) = source.error.take() {
         return Err(error);
     }
     // The protocol would drop its log, and expect the state from a peer. If there may be none, the log must
     // stay usable with the original state.
     if let Some(first) = source.first_position.filter(|first| *first > Index(1))
-        && (metadata.applied, purpose) == (Index::ZERO, Purpose::Run)
+        && (plan.applied, purpose) == (Index::ZERO, Purpose::Run)
         && config.members == [config.id]
     {
         return Err(StartError::Machine(format!(
@@ -143,31 +226,7 @@ fn try_recover(
              place of the empty one"
         )));
     }
-    if !damaged && !source.losses.is_empty() {
-        return Ok(None);
-    }
-    let last = process.status().last;
-    // The protocol itself handles the missing end of a damaged log.
-    if metadata.applied > last && !damaged {
-        return if purpose == Purpose::Run {
-            Err(not_of_one_piece(metadata.applied, last))
-        } else {
-            Ok(None)
-        };
-    }
-    let Source { scanner, index, incarnation, mut starts, recorder, mut losses, .. } = source;
-    if damaged && losses.is_empty() {
-        losses.push(format!("the log ends before entry {}, which the state has applied", metadata.applied));
-    }
-    // Ignore errors: a mark in the format of a newer version only means fewer comparisons with peers.
-    let _ = starts.replay_met(&mut Reader::new(scanner.mark()));
-    let end = match purpose {
-        Purpose::Run => scanner.finish(config.salt)?,
-        Purpose::Salvage => scanner.abandon(),
-    };
-    let start = Start { incarnation: Incarnation(incarnation.0 + 1), nonce: config.nonce };
-    starts.begin(start, end.next_sequence - 1);
-    Ok(Some(Recovered { process, effects, end, index, start, starts, recorder, losses }))
+    Ok((process, effects))
 }
 
 /// Consecutive records that hold the log positions `first..=last`, each once.
@@ -225,7 +284,12 @@ struct Source<'d> {
     starts: Incarnations,
     /// True if records are lost directly after the frame being read.
     lost: bool,
-    losses: Vec<String>,
+    losses: usize,
+    /// True if no summary has followed the last loss yet.
+    lacks_vote: bool,
+    /// Vote of the first summary behind a loss, until it is returned.
+    vote: Option<AnyRecord>,
+    damage: Vec<String>,
     recorder: Option<Recorder>,
     error: Option<StartError>,
 }
@@ -234,15 +298,18 @@ impl<'d> Source<'d> {
     fn new(protocol: LogProtocol, scanner: Scanner<'d>) -> Self {
         Source {
             protocol,
+            index: LogIndex::new(scanner.oldest()),
             scanner,
             frame: None,
             span: None,
             first_position: None,
-            index: LogIndex::default(),
             incarnation: Incarnation(0),
             starts: Incarnations::default(),
             lost: false,
-            losses: Vec::new(),
+            losses: 0,
+            lacks_vote: false,
+            vote: None,
+            damage: Vec::new(),
             recorder: None,
             error: None,
         }
@@ -254,7 +321,10 @@ impl<'d> Source<'d> {
 
     /// Advances to the next frame with an unread record, or to damage.
     fn load(&mut self) -> Result<(), StartError> {
-        while !self.lost && self.frame.as_ref().is_none_or(|(_, rest)| rest.remaining() == 0) {
+        while !self.lost
+            && self.vote.is_none()
+            && self.frame.as_ref().is_none_or(|(_, rest)| rest.remaining() == 0)
+        {
             if let Some((frame, _)) = self.frame.take() {
                 let span = self.span.take();
                 self.note(&frame, span);
@@ -262,9 +332,18 @@ impl<'d> Source<'d> {
             let found = match self.scanner.next_frame()? {
                 None => return Ok(()),
                 Some(Scanned::Frame(found)) => found,
+                Some(Scanned::Mark(mark)) => {
+                    self.note_summary(&mark)?;
+                    continue;
+                }
+                Some(Scanned::BadHeader(what)) => {
+                    self.damage.push(what);
+                    continue;
+                }
                 Some(Scanned::Lost(Loss { what, frames })) => {
-                    self.lost = true;
-                    self.losses.push(what);
+                    (self.lost, self.lacks_vote) = (true, true);
+                    self.losses += 1;
+                    self.damage.push(what);
                     // Each lost frame may have started an incarnation, and incarnation numbers must be
                     // unique.
                     self.incarnation.0 += frames;
@@ -284,6 +363,11 @@ impl<'d> Source<'d> {
                     let rest = Reader::new(found.frame.body.clone());
                     self.frame = Some((found, rest));
                 }
+                FrameKind::Summary => {
+                    self.note_summary(&found.frame)?;
+                    self.note(&found, None);
+                }
+                FrameKind::LogStart => self.note(&found, None),
                 FrameKind::Mark | FrameKind::Closed => {}
             }
         }
@@ -296,6 +380,15 @@ impl<'d> Source<'d> {
         let at = FrameAt { segment: *segment, offset: *offset, len: *len, sequence: frame.sequence, span };
         self.index.segments.add(&at, frame.kind == FrameKind::Restated);
         self.index.positions.add(at);
+    }
+
+    fn note_summary(&mut self, frame: &Frame) -> Result<(), StartError> {
+        let mut body = Reader::new(frame.body.clone());
+        let summary = Summary::decode(self.protocol, &mut body).map_err(|why| undecodable(frame, &why))?;
+        if std::mem::take(&mut self.lacks_vote) {
+            self.vote = Some(summary.vote);
+        }
+        self.starts.replay_peers(&mut body).map_err(|why| undecodable(frame, &why))
     }
 
     /// Reads the starts in a frame, and returns the rest of its body.
@@ -323,14 +416,13 @@ impl<'d> Source<'d> {
             }
             return Ok(Some(None));
         }
-        let Some((frame, rest)) = &mut self.frame else { return Ok(None) };
-        let record = self.protocol.decode_record(rest).map_err(|why| StartError::Foreign {
-            what: format!(
-                "a record in frame {} of the log, at offset {} of segment {}, is intact but cannot be \
-                 decoded: {why}. If a newer version of Synod wrote it, use that version",
-                frame.frame.sequence, frame.offset, frame.segment.0
-            ),
-        })?;
+        let record = match (self.vote.take(), &mut self.frame) {
+            (Some(vote), _) => vote,
+            (None, Some((found, rest))) => {
+                self.protocol.decode_record(rest).map_err(|why| undecodable(&found.frame, &why))?
+            }
+            (None, None) => return Ok(None),
+        };
         if let Some((first, last)) = record.span() {
             self.span = Some(self.span.map_or((first, last), |(low, high)| (low.min(first), high.max(last))));
             self.first_position.get_or_insert(first);

@@ -11,9 +11,11 @@ use crate::frame::{
     closing_frame, encode_segment_header, frame_len, seal_frame,
 };
 use crate::incarnations::{Incarnations, Met, Start};
+use crate::metadata::LogStart;
 use crate::positions::{FrameAt, Positions};
 use crate::recovery::{LogEnd, ScannedFrame};
 use crate::segments::Segments;
+use crate::survey::Summary;
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 use synod_protocols::Wire;
@@ -25,6 +27,8 @@ const FRAME_BYTES_TARGET: usize = 64 << 10;
 const BATCH_BYTES_USUAL: usize = 1024;
 /// Initial capacity of a mark, in bytes. It has room for the starts of six peers.
 const MARK_BYTES_USUAL: usize = 128;
+/// Space that each segment keeps for a mark, in bytes. The starts of peers are left out if they do not fit.
+const MARK_BYTES_RESERVED: usize = 96;
 
 /// A frame that waits to be written. Its body is in its batch.
 #[derive(Debug)]
@@ -56,6 +60,13 @@ impl Batch {
         bytes.resize(SEGMENT_HEADER_BYTES, 0);
         Batch { bytes, frames, open: false, begins_segment: false }
     }
+
+    fn open_frame(&mut self, sequence: u64) {
+        let start = self.bytes.len().next_multiple_of(FRAME_ALIGNMENT);
+        self.bytes.resize(start + FRAME_HEADER_BYTES, 0);
+        self.frames.push(Waiting { start, body_len: 0, kind: FrameKind::Records, sequence, span: None });
+        self.open = true;
+    }
 }
 
 /// The append in progress.
@@ -80,6 +91,11 @@ pub struct LogIndex {
 }
 
 impl LogIndex {
+    /// Creates an empty index. `oldest` is the oldest segment on the disk.
+    pub fn new(oldest: Option<SegmentId>) -> LogIndex {
+        LogIndex { segments: Segments::new(oldest), ..LogIndex::default() }
+    }
+
     /// Adds a frame of a log with checkpoints, whose records have no positions.
     pub fn add_unpositioned(&mut self, found: &ScannedFrame) {
         let ScannedFrame { frame, segment, offset, len } = found;
@@ -238,9 +254,22 @@ impl Writer {
         self.in_flight.is_none() && !self.batches.is_empty()
     }
 
-    /// Appends the latest starts of all peers, with the frames that each has reported as synced.
-    pub(crate) fn push_peers(&mut self, starts: &Incarnations) {
-        self.push_frame(FrameKind::Met, |body| starts.encode_peers(body));
+    /// Appends a summary, and the latest starts of all peers with the frames that each has reported as synced.
+    pub(crate) fn push_summary(&mut self, summary: &Summary, starts: &Incarnations) {
+        self.push_frame(FrameKind::Summary, |body| {
+            summary.encode(body);
+            starts.encode_peers(body);
+        });
+    }
+
+    /// Appends the start of the log.
+    pub(crate) fn push_log_start(&mut self, start: &LogStart) {
+        self.push_frame(FrameKind::LogStart, |body| body.extend_from_slice(&start.encode()));
+    }
+
+    /// Makes the next frame begin a new segment. The caller must append that frame at once.
+    pub(crate) fn begin_segment(&mut self) {
+        self.batches.push_back(Batch { begins_segment: true, ..Batch::new(Vec::new()) });
     }
 
     /// Appends the state that belongs to no log position. `starts` and `record` must be current as of the
@@ -255,7 +284,7 @@ impl Writer {
     /// Appends a checkpoint: a record that replaces all earlier ones. It begins a new segment, so that the
     /// older segments can be removed once it is durable.
     pub fn push_everything(&mut self, starts: &Incarnations, record: &impl Wire) {
-        self.batches.push_back(Batch { begins_segment: true, ..Batch::new(Vec::new()) });
+        self.begin_segment();
         self.push_restated(starts, |body| record.encode(body));
     }
 
@@ -264,12 +293,14 @@ impl Writer {
         self.batches.iter().filter(|batch| !batch.begins_segment).map(|batch| batch.bytes.len()).sum()
     }
 
-    /// Appends a frame that takes no further records.
+    /// Appends a frame that takes no further records. It joins even a full batch, so it costs no further sync.
     fn push_frame(&mut self, kind: FrameKind, body: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(batch) = self.batches.back_mut() {
-            batch.open = false;
+        if self.batches.is_empty() {
+            self.batches.push_back(Batch::new(std::mem::take(&mut self.spare)));
         }
-        let batch = self.batch_with_open_frame();
+        let batch = self.batches.back_mut().expect("just made sure");
+        batch.open_frame(self.next_sequence);
+        self.next_sequence += 1;
         body(&mut batch.bytes);
         batch.open = false;
         let frame = batch.frames.last_mut().expect("a frame is open");
@@ -295,16 +326,7 @@ impl Writer {
         let is_full =
             batch.frames.last().is_some_and(|frame| batch.bytes.len() - frame.start >= FRAME_BYTES_TARGET);
         if !batch.open || is_full {
-            let start = batch.bytes.len().next_multiple_of(FRAME_ALIGNMENT);
-            batch.bytes.resize(start + FRAME_HEADER_BYTES, 0);
-            batch.frames.push(Waiting {
-                start,
-                body_len: 0,
-                kind: FrameKind::Records,
-                sequence: self.next_sequence,
-                span: None,
-            });
-            batch.open = true;
+            batch.open_frame(self.next_sequence);
             self.next_sequence += 1;
         }
         batch
@@ -387,18 +409,26 @@ impl Writer {
 
     /// Returns a write of a mark, if nothing is in flight or waiting. The mark records how far the logs of
     /// this member and its peers are synced. It is not synced itself, and the next frame overwrites it.
-    pub fn start_mark(&mut self, ticket: Ticket, starts: &Incarnations) -> Option<DiskCommand> {
+    /// `summary` writes the beginning of its body.
+    pub fn start_mark(
+        &mut self,
+        ticket: Ticket,
+        starts: &Incarnations,
+        summary: impl FnOnce(&mut Vec<u8>),
+    ) -> Option<DiskCommand> {
         if self.in_flight.is_some() || !self.batches.is_empty() {
             return None;
         }
         let (segment, offset, len) = self.open?;
         let mut bytes = Vec::with_capacity(MARK_BYTES_USUAL);
         bytes.resize(FRAME_HEADER_BYTES, 0);
-        starts.encode_met(&mut bytes);
+        summary(&mut bytes);
+        let summary_end = bytes.len();
+        starts.encode_peers(&mut bytes);
         if len.saturating_sub(offset) < frame_len(bytes.len() - FRAME_HEADER_BYTES) as u64 {
-            bytes.truncate(FRAME_HEADER_BYTES);
+            bytes.truncate(summary_end);
         }
-        if len.saturating_sub(offset) < bytes.len() as u64 {
+        if len.saturating_sub(offset) < bytes.len().next_multiple_of(FRAME_ALIGNMENT) as u64 {
             return None;
         }
         let body_len = bytes.len() - FRAME_HEADER_BYTES;
@@ -477,6 +507,29 @@ impl Writer {
         &mut self.segments
     }
 
+    /// The segment that is being written.
+    pub(crate) fn last_segment(&self) -> Option<SegmentId> {
+        self.open.map(|(segment, ..)| segment)
+    }
+
+    /// True until the segment is returned for deletion.
+    pub(crate) fn has_segment(&self, segment: SegmentId) -> bool {
+        self.segments.oldest().is_some_and(|oldest| oldest <= segment)
+    }
+
+    /// Returns each segment with the end of its synced frames, in bytes.
+    pub(crate) fn synced_ends(&self) -> impl Iterator<Item = (SegmentId, u64)> {
+        let synced = |(id, end)| match self.append_in_flight() {
+            Some((_, DiskCommand::Append { segment, offset, .. })) if *segment == id => (id, *offset),
+            _ => (id, end),
+        };
+        self.segments.ends().map(synced).filter(|(_, end)| *end > 0)
+    }
+
+    pub(crate) fn identity(&self) -> &LogIdentity {
+        &self.identity
+    }
+
     /// Returns the first segment to keep, and the point up to which the log may be truncated.
     pub(crate) fn droppable(&self, limit: Index) -> Option<(SegmentId, SnapshotPoint)> {
         self.segments.droppable(self.durable, limit)
@@ -519,9 +572,9 @@ impl Writer {
 }
 
 /// Space that a batch needs in the current segment. Otherwise it goes into a new one. Includes the space for
-/// a frame without a body: a mark that covers the last frame, or the frame that closes the segment.
+/// a mark that covers the last frame, or the frame that closes the segment.
 fn needed_bytes(batch_bytes: usize) -> u64 {
-    (batch_bytes.next_multiple_of(FRAME_ALIGNMENT) - SEGMENT_HEADER_BYTES + FRAME_HEADER_BYTES) as u64
+    (batch_bytes.next_multiple_of(FRAME_ALIGNMENT) - SEGMENT_HEADER_BYTES + MARK_BYTES_RESERVED) as u64
 }
 
 fn widen(span: Option<(Index, Index)>, first: Index, last: Index) -> (Index, Index) {

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use litemap::LiteMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -140,6 +140,18 @@ impl FileDisk {
         }
     }
 
+    /// Opens a segment by its name, as the next start will. An open file would hide that it was deleted or
+    /// replaced.
+    fn open_to_read(&self, segment: SegmentId) -> io::Result<File> {
+        let file = File::open(self.path(segment))?;
+        match self.files.get(&segment) {
+            Some(written) if written.file.metadata()?.ino() != file.metadata()?.ino() => {
+                Err(io::Error::other("another file has replaced the segment"))
+            }
+            _ => Ok(file),
+        }
+    }
+
     fn list(&mut self) -> io::Result<Vec<(SegmentId, u64)>> {
         self.finish_removing()?;
         let next = self.next.as_ref().map(|next| next.segment);
@@ -174,7 +186,7 @@ impl FileDisk {
         if let Some(next) = self.next.take() {
             let (prepared, size) = (next.segment, next.bytes);
             // If the thread failed, the segment is prepared again here, which returns the reason.
-            let exists = next.finish().is_ok();
+            let exists = next.finish().is_ok() && segments::has_size(&self.path(prepared), size);
             is_ready = exists && (prepared, size) == (segment, bytes);
             if exists && prepared != segment {
                 fs::remove_file(self.path(prepared))?;
@@ -245,14 +257,14 @@ impl Disk for FileDisk {
     }
 
     fn read(&mut self, segment: SegmentId, offset: u64, len: usize) -> Result<Bytes, DiskFault> {
-        let read = |SegmentFile { file, .. }: &SegmentFile| -> io::Result<Bytes> {
+        let read = |file: File| -> io::Result<Bytes> {
             let length = file.metadata()?.len();
             let len = len.min(usize::try_from(length.saturating_sub(offset)).unwrap_or(usize::MAX));
             let mut bytes = BytesMut::zeroed(len);
             file.read_exact_at(&mut bytes, offset)?;
             Ok(bytes.freeze())
         };
-        self.file(segment).and_then(read).map_err(fault("reading"))
+        self.open_to_read(segment).and_then(read).map_err(fault("reading"))
     }
 
     fn create(&mut self, segment: SegmentId, bytes: u64) -> Result<(), DiskFault> {

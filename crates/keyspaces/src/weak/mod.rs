@@ -278,9 +278,11 @@ impl Found {
     fn scan(&mut self, scanner: &mut Scanner<'_>, first: SegmentId) -> Result<(), StartError> {
         let mut is_first = true;
         while let Some(scanned) = scanner.next_frame()? {
-            let is_cut = std::mem::take(&mut is_first) && first > SegmentId(1);
             match scanned {
+                Scanned::Mark(_) => {}
+                Scanned::BadHeader(what) => self.lose(what),
                 Scanned::Frame(frame) => {
+                    let is_cut = std::mem::take(&mut is_first) && first > SegmentId(1);
                     if is_cut && frame.frame.kind != FrameKind::Restated {
                         self.lose(format!("the segments before {} are missing", first.0));
                     }
@@ -483,7 +485,7 @@ impl<P: WeakReplica> WeakNode<P> {
             Some(command) => command,
             None if self.mark_at.is_some_and(|at| at <= now) => {
                 self.mark_at = None;
-                let Some(command) = writer.start_mark(ticket, &self.starts) else { return };
+                let Some(command) = writer.start_mark(ticket, &self.starts, |_| {}) else { return };
                 command
             }
             None => return,

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! state covers a segment ──► commit stores the log's new start ──► the state machine persists that commit
-//! ──► the protocol is told ──► older segments are removed
+//! ──► the log records its new start, and the protocol is told ──► sync ──► older segments are removed
 //! ```
 //!
-//! With this order, a crash at any time leaves one of two states. Either the log still reaches back to what
-//! the stored state has applied, or the stored state says where the log begins.
+//! With this order, the log always reaches back to the start that it records, and the durable state covers
+//! that start.
 
 use super::{LogInput, Replica};
 use crate::disk::{DiskCommand, DiskFault, SegmentId};
@@ -33,13 +33,17 @@ impl<S: StateMachine> Replica<S> {
     /// Commits the entries applied since the last commit, and starts a compaction if possible.
     pub(super) fn store(&mut self, now: Time, out: &mut Outbox<S>) {
         let index = self.state.metadata.applied;
-        if index == self.state.stored || self.stopped {
+        let is_stored = index == self.state.stored;
+        if (is_stored && !self.is_healing_log()) || self.stopped {
             return;
         }
         self.log.writer.segments().cover(&self.state.metadata.point());
         let cut = self.choose_cut(now);
+        if is_stored && cut.is_none() {
+            return;
+        }
         if let Some(Compaction { point, first, .. }) = &cut {
-            self.state.log_start.base = Some(point.clone());
+            self.state.log_start.base = (point.index > Index::ZERO).then(|| point.clone());
             self.state.log_start.first = *first;
             self.state.log_start_encoded = self.state.log_start.encode();
         }
@@ -61,15 +65,15 @@ impl<S: StateMachine> Replica<S> {
 
     /// Decides whether to compact the log with the next commit, and up to which point.
     fn choose_cut(&mut self, now: Time) -> Option<Compaction> {
-        if self.snapshots.compaction.is_some() {
+        if self.snapshots.compaction.is_some() || self.log.removal_after.is_some() {
             return None;
         }
         // The log must keep the entries after a snapshot that is being sent, and those that a peer reads.
         let limits =
             [self.snapshots.serving.oldest(), self.log.lagging.limit(now, self.log.writer.segments())];
         let limit = limits.into_iter().flatten().min().unwrap_or(Index(u64::MAX));
-        let (first, point) = self.log.writer.droppable(limit)?;
-        let base = self.state.log_start.base.as_ref().map_or(Index::ZERO, |base| base.index);
+        let (first, point) = self.cut_behind_damage().or_else(|| self.log.writer.droppable(limit))?;
+        let base = self.state.log_start.base_index();
         // An installed snapshot moved the start of the log beyond the point of these segments.
         let point = if point.index < base {
             self.state.log_start.base.clone().expect("it has an index")
@@ -86,7 +90,7 @@ impl<S: StateMachine> Replica<S> {
         result: Result<(), PersistError>,
         out: &mut Outbox<S>,
     ) {
-        let Some(Compaction { ticket, point, first }) =
+        let Some(Compaction { ticket, point, .. }) =
             self.snapshots.compaction.take_if(|cut| cut.ticket == ticket)
         else {
             return;
@@ -96,14 +100,23 @@ impl<S: StateMachine> Replica<S> {
         }
         assert!(point.index <= self.state.stored, "the log is truncated beyond the persisted state");
         self.state.machine.persisted(ticket);
+        self.log.record_start(self.state.log_start.clone());
         // An installed snapshot may cover more by now.
         if self.state.log_start.base.as_ref() == Some(&point) {
             self.drive(now, LogInput::Request(LogRequest::Compact { point }), out);
         }
-        for segment in self.log.writer.drop_before(first) {
+    }
+
+    /// Removes the segments before the log's start, once the record of that start is durable.
+    pub(super) fn maybe_remove_segments(&mut self, out: &mut Outbox<S>) {
+        if self.log.removal_after.take_if(|frame| *frame <= self.log.writer.durable()).is_none() {
+            return;
+        }
+        for segment in self.log.writer.drop_before(self.log.start.first) {
             let ticket = self.ticket();
             out.disk.push(DiskCommand::Remove { ticket, segment });
         }
+        self.maybe_end_healing(out);
     }
 
     pub(super) fn on_removed(&mut self, result: Result<(), DiskFault>, out: &mut Outbox<S>) {

@@ -131,7 +131,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn on_peer(&mut self, now: Time, from: NodeId, message: PeerMessage, out: &mut Outbox<S>) {
         match message {
             PeerMessage::Protocol { synced, message } => {
-                self.log.heard_of_peers |= self.starts.heard(from, synced);
+                self.starts.heard(from, synced);
                 self.drive(now, LogInput::Message { from, message }, out);
             }
             PeerMessage::Forward { incarnation, first, commands } => {

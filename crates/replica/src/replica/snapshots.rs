@@ -376,8 +376,9 @@ impl<S: StateMachine> Replica<S> {
         if let Err(error) = self.state.machine.install(stored) {
             return self.stop(format!("a snapshot cannot be installed: {error}"), out);
         }
-        // This ended the state machine's persist. The next compaction removes the segments.
+        // This ended the state machine's persist.
         self.snapshots.compaction = None;
+        self.log.record_start(self.state.log_start.clone());
         self.state.metadata = metadata.clone();
         self.state.committed = metadata;
         self.state.stored = point.index;

@@ -1,13 +1,17 @@
 //! Log storage: appends to the log, their completion, and reads of older entries.
 
+use super::healing::FreshSegment;
 use super::{LogInput, Replica, fail};
 use crate::any_log::AnyMessage;
-use crate::asks::{Answer, Ask, Asks};
+use crate::asks::{Answer, Ask, Asks, Damage};
 use crate::disk::{DiskCommand, DiskFault};
 use crate::interface::*;
 use crate::lagging::Lagging;
 use crate::machine::StateMachine;
+use crate::metadata::LogStart;
 use crate::peer::PeerMessage;
+use crate::scrub::Scrubber;
+use crate::survey::Summary;
 use crate::types::earlier;
 use crate::writer::Writer;
 use bytes::Bytes;
@@ -29,8 +33,12 @@ pub(super) struct LogState {
     /// The protocol's requests for older entries.
     asks: Asks,
     pub(super) lagging: Lagging,
-    /// True if peers have reported more synced frames than this log records.
-    pub(super) heard_of_peers: bool,
+    /// Start that the log records. Unlike the state's, it changes only when the state is durable.
+    pub(super) start: LogStart,
+    /// Frame after whose sync the segments before `start` are removed.
+    pub(super) removal_after: Option<u64>,
+    pub(super) scrubber: Scrubber,
+    pub(super) fresh: Option<FreshSegment>,
     /// Time at which a mark is written to cover the last frame.
     mark_at: Option<Time>,
     /// Time at which the append in flight is repeated after a full disk.
@@ -41,24 +49,50 @@ pub(super) struct LogState {
 }
 
 impl LogState {
-    pub(super) fn new(writer: Writer, election: Duration, damaged: bool) -> LogState {
+    pub(super) fn new(writer: Writer, start: LogStart, config: &ReplicaConfig, now: Time) -> LogState {
         LogState {
+            // A crash may have interrupted a removal.
+            removal_after: Some(writer.last_sequence()),
             writer,
             held: Held::default(),
             asks: Asks::default(),
-            lagging: Lagging::new(election),
-            heard_of_peers: false,
+            lagging: Lagging::new(config.timing.election),
+            start,
+            scrubber: Scrubber::new(config.limits.scrub_bytes_per_second, config.limits.scrub_interval, now),
+            fresh: None,
             mark_at: None,
             full_until: None,
             is_full: false,
-            damaged,
+            damaged: false,
         }
     }
 
-    /// Time of the next write that does not depend on new records.
+    /// Reports the damage that the start has found, and schedules its removal.
+    pub(super) fn note_damage<S: StateMachine>(
+        &mut self,
+        damage: Vec<String>,
+        has_lost_records: bool,
+        out: &mut Outbox<S>,
+    ) {
+        if !damage.is_empty() {
+            self.scrubber.begin_repair(&self.writer);
+        }
+        self.damaged = has_lost_records;
+        let notice = if has_lost_records { Notice::Damaged } else { Notice::LogDamaged };
+        out.notices.extend(damage.into_iter().map(notice));
+    }
+
+    /// Appends a new start of the log. The durable state must cover it, and the protocol must not have
+    /// appended a record that relies on it.
+    pub(super) fn record_start(&mut self, start: LogStart) {
+        self.writer.push_log_start(&start);
+        (self.start, self.removal_after) = (start, Some(self.writer.last_sequence()));
+    }
+
+    /// Time of the next disk command that does not depend on new records.
     #[inline]
     pub(super) fn deadline(&self) -> Option<Time> {
-        earlier(self.mark_at, self.full_until)
+        earlier(earlier(self.mark_at, self.full_until), self.scrubber.deadline())
     }
 }
 
@@ -78,9 +112,9 @@ impl<S: StateMachine> Replica<S> {
         if !self.log.writer.has_waiting() && self.log.mark_at.is_none_or(|at| at > now) {
             return;
         }
-        if self.log.heard_of_peers && self.log.writer.has_waiting() {
-            self.log.heard_of_peers = false;
-            self.log.writer.push_peers(&self.starts);
+        let summary = Summary { last: self.log_status.last, vote: self.process.restated() };
+        if self.log.writer.has_waiting() {
+            self.log.writer.push_summary(&summary, &self.starts);
         }
         if self.log.writer.wants_restated() {
             self.restate();
@@ -90,7 +124,8 @@ impl<S: StateMachine> Replica<S> {
             Some(command) => command,
             None if self.log.mark_at.is_some_and(|at| at <= now) => {
                 self.log.mark_at = None;
-                let Some(command) = self.log.writer.start_mark(ticket, &self.starts) else { return };
+                let mark = self.log.writer.start_mark(ticket, &self.starts, |body| summary.encode(body));
+                let Some(command) = mark else { return };
                 command
             }
             None => return,
@@ -104,6 +139,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn restate(&mut self) {
         let record = self.process.restated();
         self.log.writer.push_restated(&self.starts, |body| record.encode(body));
+        self.log.writer.push_log_start(&self.log.start);
     }
 
     pub(super) fn on_appended(
@@ -143,6 +179,7 @@ impl<S: StateMachine> Replica<S> {
             }
         }
         self.log.writer.on_appended(ticket);
+        self.maybe_remove_segments(out);
         if self.log.is_full {
             self.log.is_full = false;
             out.notices.push(Notice::DiskCleared);
@@ -194,12 +231,33 @@ impl<S: StateMachine> Replica<S> {
         result: Result<Bytes, DiskFault>,
         out: &mut Outbox<S>,
     ) {
+        if self.log.scrubber.awaits(ticket) {
+            if let Some(what) = self.log.scrubber.on_read(result, &self.log.writer) {
+                self.on_log_damaged(what, out);
+            }
+            return;
+        }
         match self.log.asks.on_read(self.protocol, ticket, result, &self.log.writer) {
             Answer::Records(ask, records) => {
                 self.drive(now, LogInput::Answer(LogAnswer::Entries { from: ask.from, records }), out);
             }
-            Answer::Corrupt(why) => self.stop(why, out),
+            Answer::Corrupt(ask, damage) => self.on_unreadable(now, ask, damage, out),
             Answer::NotYet => self.begin_waiting_asks(now, out),
         }
+    }
+
+    /// Handles a request for entries that has met damage. The protocol repeats it until they are compacted.
+    fn on_unreadable(&mut self, now: Time, ask: Ask, damage: Damage, out: &mut Outbox<S>) {
+        let Damage { segment, what } = damage;
+        if self.log.scrubber.is_news(segment, &self.log.writer) {
+            self.on_log_damaged(what, out);
+        } else if ask.from > self.state.delivered && !self.awaits_fresh_segment() {
+            // The entries are neither in memory nor in the state. Protocols repair that only at a start.
+            return self.stop(
+                format!("{what}. Start the member again: it then fetches the entries from its peers"),
+                out,
+            );
+        }
+        self.drive(now, LogInput::Answer(LogAnswer::Entries { from: ask.from, records: Vec::new() }), out);
     }
 }

@@ -109,14 +109,13 @@ fn every_crash_on_the_way_leaves_a_member_that_has_everything() {
     };
     for _ in 0..4 {
         check(&host, last);
-        // The state is durable, so the segments are removed one by one.
+        // The state is durable, so the start is recorded, and the segments are removed one by one.
         for ticket in std::mem::take(&mut host.persists) {
             host.step(Input::Persisted { ticket, result: Ok(()) });
         }
         host.flush();
         check(&host, last);
         while !host.pending.is_empty() {
-            assert!(matches!(host.pending[0], DiskCommand::Remove { .. }));
             host.disk();
             check(&host, last);
         }
@@ -142,24 +141,15 @@ fn a_log_that_was_cut_is_not_taken_for_whole_without_its_state() {
     let mut host = Host::running();
     until_persist(&mut host, 1);
     host.persist();
-    let told = |host: &Host| {
-        let told = |notice: &Notice| match notice {
-            Notice::Damaged(what) => Some(what.clone()),
-            _ => None,
-        };
-        (host.script().lost, host.notices.iter().find_map(told).unwrap_or_default())
-    };
-    let emptied =
-        Host::start(host.disk.clone(), List::default()).expect("the protocol knows what to make of it");
-    let (lost, what) = told(&emptied);
-    assert!(lost == 1 && what.contains("segment 1 ") && what.contains("the state may be missing"), "{what}");
+    let emptied = Host::start(host.disk.clone(), List::default());
+    assert!(matches!(emptied, Err(StartError::Machine(why)) if why.contains("the log begins with entry")));
     let mut hole = host.disk.clone();
     let first = hole.ids()[0];
     hole.lose(SegmentId(first));
     let holed =
         Host::start(hole, host.node.machine().crash(0)).expect("the protocol knows what to make of it");
-    let (lost, what) = told(&holed);
-    assert!(lost == 1 && what.contains(&format!("segment {first} ")), "{what}");
+    let names_it = |notice: &Notice| matches!(notice, Notice::LogDamaged(what) if what.contains(&format!("segment {first} ")));
+    assert!(holed.notices.iter().any(names_it), "{:?}", holed.notices);
     let Err(error) = Host::start(MemoryDisk::default(), host.node.machine().crash(0)) else {
         panic!("the log is gone")
     };

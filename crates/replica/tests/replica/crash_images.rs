@@ -157,11 +157,11 @@ pub(crate) fn frames(disk: &MemoryDisk, segment: SegmentId) -> Vec<(usize, Frame
 fn damage(disk: &MemoryDisk) -> (u64, u64, Vec<String>) {
     let host = Host::start(disk.clone(), List::default()).expect("something is left to go on with");
     let told = host.notices.iter().filter_map(|notice| match notice {
-        Notice::Damaged(what) => Some(what.clone()),
+        Notice::Damaged(what) | Notice::LogDamaged(what) => Some(what.clone()),
         _ => None,
     });
-    let process = host.script();
-    (process.notes, process.lost, told.collect())
+    let told: Vec<String> = told.collect();
+    (host.script().notes, told.len() as u64, told)
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn every_flipped_bit_in_acknowledged_bytes_is_reported_as_damage() {
             if covered.binary_search(&(bit / 8)).is_ok() {
                 assert_eq!(lost, 1, "segment {segment:?} bit {bit}: damage was not noticed, or twice");
                 assert!(told[0].contains("segment ") && told[0].contains("offset "), "{told:?}");
-                assert!(left == notes || left + 1 == notes, "no more is lost than one frame: {left}");
+                assert_eq!(left, notes, "a summary repeats the vote");
                 reported += 1;
             } else {
                 assert_eq!((left, lost), (notes, 0), "bit {bit}: nothing acknowledged is damaged");
@@ -212,11 +212,11 @@ fn a_damaged_log_goes_on_behind_the_damage_and_is_found_damaged_again() {
             for incarnation in 0..3 {
                 let mut host = Host::start(bad, List::default()).expect("something is left");
                 assert_eq!(
-                    (host.script().notes, host.script().lost),
-                    (notes, 1),
+                    (host.script().notes, host.script().is_damaged),
+                    (notes, true),
                     "incarnation {incarnation}"
                 );
-                assert!(host.node.status().damaged && host.node.status().incarnation >= before);
+                assert!(host.node.log_scrub().is_repairing && host.node.status().incarnation >= before);
                 host.settle();
                 host.say([Op::Note(900), Op::Note(20)]);
                 host.settle();
@@ -260,7 +260,7 @@ fn a_damaged_record_costs_only_positions_once_it_was_restated() {
     assert!(host.disk.ids().len() > 1);
     host.disk.flip(SegmentId(1), (first + FRAME_HEADER_BYTES) * 8);
     let again = Host::start(host.disk, List::default()).expect("it goes on");
-    assert_eq!((again.script().notes, again.script().lost), (5, 1));
+    assert_eq!((again.script().notes, again.script().is_damaged), (5, true));
 }
 
 #[test]

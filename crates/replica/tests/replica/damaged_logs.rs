@@ -77,7 +77,7 @@ fn a_member_with_a_current_state_repairs_its_log_without_further_writes() {
             disk.flip(oldest, 8 * command.expect("the segment has a command"));
         }
         network.act(&format!("restart {id}"));
-        assert_eq!(network.cluster().node(id).status().log.role, Role::Abstaining, "{protocol:?}");
+        assert_ne!(network.cluster().node(id).status().log.role, Role::Abstaining, "{protocol:?}");
         network.until("repaired", |cluster| {
             (cluster.node(id).status().log.role == Role::Follower).then_some(())
         });

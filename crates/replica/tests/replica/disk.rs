@@ -111,6 +111,11 @@ impl MemoryDisk {
         *file = File { created: true, bytes: file.bytes[..len].to_vec(), ..File::default() };
     }
 
+    pub(crate) fn swap(&mut self, one: SegmentId, other: SegmentId) {
+        let replaced = self.files.insert(other, self.files[&one].clone());
+        self.files.insert(one, replaced.expect("the segment exists"));
+    }
+
     pub(crate) fn lose(&mut self, segment: SegmentId) {
         self.files.remove(&segment);
     }

@@ -74,7 +74,7 @@ fn a_truncated_earlier_segment_is_damage_only_if_it_has_lost_frames() {
         let mut bad = disk.clone();
         bad.truncate(FIRST, len);
         let host = Host::start(bad, List::default()).expect("the end of the log is there");
-        assert_eq!(host.script().lost, u64::from(len < end), "{len} bytes");
+        assert_eq!(host.script().is_damaged, len < end, "{len} bytes");
         assert!(len < end || host.script().notes == notes);
     }
 }
@@ -87,7 +87,7 @@ fn a_missing_middle_segment_is_reported_as_damage() {
         host.settle();
     }
     host.disk.lose(SegmentId(2));
-    assert_eq!(Host::start(host.disk, List::default()).expect("the end is there").script().lost, 1);
+    assert!(Host::start(host.disk, List::default()).expect("the end is there").script().is_damaged);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_truncated_segment_that_was_only_prepared_is_no_damage() {
     let (mut disk, notes) = covered_log();
     disk.create(SegmentId(3), 0).expect("there is room");
     let host = Host::start(disk, List::default()).expect("nothing is lost");
-    assert_eq!((host.script().notes, host.script().lost), (notes, 0));
+    assert_eq!((host.script().notes, host.script().is_damaged), (notes, false));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn another_segment_size_is_no_damage() {
         let mut config = config();
         config.limits.segment_bytes = segment_bytes;
         let mut host = Host::start_with(config, disk, List::default()).expect("nothing is lost");
-        assert_eq!((host.script().notes, host.script().lost), (notes, 0));
+        assert_eq!((host.script().notes, host.script().is_damaged), (notes, false));
         host.settle();
         let segments = host.disk.ids().len();
         while host.disk.ids().len() == segments {
@@ -142,7 +142,7 @@ fn a_crash_or_a_full_disk_while_a_segment_begins_is_no_damage() {
         (disk.full, disk.good_syncs) = (false, None);
         for image in disk.crashes().into_iter().chain([disk]) {
             let again = Host::start(image, List::default()).expect("nothing is lost");
-            assert!(again.script().lost == 0 && again.script().notes >= acknowledged);
+            assert!(!again.script().is_damaged && again.script().notes >= acknowledged);
             if again.disk.ids() == [1, 2] {
                 continued += 1;
                 for mut image in again.disk.crashes() {

@@ -7,6 +7,7 @@ mod crash_images;
 mod damaged_logs;
 mod disk;
 mod founder;
+mod healing;
 mod host;
 mod incarnations;
 mod list;

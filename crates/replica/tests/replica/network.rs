@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Duration;
 use synod_protocols::catalogue::REPLICATED_LOGS;
-use synod_protocols::log::{Role, Ticket};
+use synod_protocols::log::{LogLimits, Role, Ticket};
 use synod_protocols::{NodeId, Time};
 use synod_replica::long_steps::LongSteps;
 use synod_replica::*;
@@ -65,6 +65,8 @@ pub(crate) struct Cluster {
     /// Replies and notices of all members.
     pub(crate) replies: Vec<Reply<List>>,
     pub(crate) notices: Vec<Notice>,
+    /// The protocol's limits in later incarnations.
+    pub(crate) log: LogLimits,
     starts: u64,
 }
 
@@ -108,9 +110,9 @@ impl System for Cluster {
     /// Syncs the start at once, because a member connects only after that.
     fn start(&mut self, id: NodeId, now: Time) {
         self.starts += 1;
-        let protocol = self.protocol;
+        let (protocol, log) = (self.protocol, self.log);
         let (nonce, member, mut out) = (self.starts, self.member(id), Outbox::default());
-        let config = ReplicaConfig { limits: member.limits, nonce, ..config(id) };
+        let config = ReplicaConfig { limits: member.limits, log, nonce, ..config(id) };
         let node = Replica::start(protocol, config, &mut member.disk, member.machine.clone(), now, &mut out);
         member.node = Some(node.unwrap_or_else(|error| panic!("{id} cannot start: {error}")));
         self.feed(id, now, None, out);
@@ -195,7 +197,14 @@ impl Network {
         let members = MEMBERS.iter().map(member).collect();
         Network(Engine::new(
             &SCRIPT,
-            Cluster { protocol, members, replies: Vec::new(), notices: Vec::new(), starts: 0 },
+            Cluster {
+                protocol,
+                members,
+                replies: Vec::new(),
+                notices: Vec::new(),
+                log: config(MEMBERS[0]).log,
+                starts: 0,
+            },
         ))
     }
 

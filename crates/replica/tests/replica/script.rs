@@ -77,6 +77,8 @@ pub(crate) struct Script {
     pub(crate) notes: u64,
     /// Number of reported losses.
     pub(crate) lost: u64,
+    /// True if records are lost, also if the state covers them.
+    pub(crate) is_damaged: bool,
     pub(crate) heard: Vec<u64>,
     pub(crate) faults: Vec<StorageFault>,
     pub(crate) answers: Vec<Vec<u64>>,
@@ -105,13 +107,13 @@ impl Script {
         match record {
             Record::Restated { notes } => {
                 assert!(
-                    self.notes == 0 || self.notes == *notes || self.lost > 0,
+                    self.notes == 0 || self.notes == *notes || self.is_damaged,
                     "what is restated is what was recorded"
                 );
                 self.notes = *notes;
             }
             Record::Note { number, .. } => {
-                let follows = if self.lost > 0 { *number >= self.notes } else { *number == self.notes };
+                let follows = if self.is_damaged { *number >= self.notes } else { *number == self.notes };
                 assert!(follows, "notes are recovered in order, without a gap");
                 self.notes = number + 1;
             }
@@ -230,6 +232,7 @@ impl Process for Script {
             id: config.id,
             notes: 0,
             lost: 0,
+            is_damaged: matches!(from, Recovery::Damaged { .. }),
             heard: Vec::new(),
             faults: Vec::new(),
             answers: Vec::new(),

@@ -439,6 +439,16 @@ impl<S: Service> Runtime<S> {
                 core.events.note(now, "log records are damaged");
                 Ok(())
             }
+            Notice::LogDamaged(what) => {
+                tracing::warn!("{what}. This member replaces the damaged files by itself. Check its disk");
+                core.events.note(now, "the log is damaged");
+                Ok(())
+            }
+            Notice::LogRepaired => {
+                tracing::info!("repaired the log: its damaged files are removed");
+                core.events.note(now, "repaired the log");
+                Ok(())
+            }
             Notice::DiskFull => {
                 tracing::warn!("the disk is full, so writes are refused: free some space on its file system");
                 core.events.disk(now, "full");

@@ -49,7 +49,7 @@ fn spare(directory: &Path, number: usize) -> PathBuf {
 }
 
 /// True if the file exists and has `bytes` bytes.
-fn has_size(file: &Path, bytes: u64) -> bool {
+pub(super) fn has_size(file: &Path, bytes: u64) -> bool {
     fs::metadata(file).is_ok_and(|found| found.len() == bytes)
 }
 

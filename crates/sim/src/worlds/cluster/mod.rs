@@ -413,7 +413,7 @@ impl<'a> World<'a> {
                     self.checkers.on_installed(index, point.index.0);
                     self.run.mark("snapshot", || format!("n{} has got a snapshot", index + 1));
                 }
-                Notice::Damaged(what) => {
+                Notice::Damaged(what) | Notice::LogDamaged(what) => {
                     self.run.mark("fault", || format!("n{} finds damage", index + 1));
                     self.run.show(&Event::Note { text: format!("n{}: {what}", index + 1) });
                 }
@@ -423,7 +423,7 @@ impl<'a> World<'a> {
                         text: format!("n{} refuses a snapshot of {from}: {why}", index + 1),
                     });
                 }
-                Notice::Role { .. } | Notice::DiskCleared | Notice::Members(_) => {}
+                Notice::Role { .. } | Notice::DiskCleared | Notice::LogRepaired | Notice::Members(_) => {}
             }
         }
         fatal
