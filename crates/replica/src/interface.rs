@@ -97,6 +97,10 @@ pub struct ReplicaLimits {
     /// Pause between two [comparisons](crate::comparison) of the replicas that this member begins as the
     /// leader. Default `None`: only on request.
     pub compare_interval: Option<Duration>,
+    /// Maximum rate at which scrubbing reads the log, in bytes per second. Default 16 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// Pause before each scrubbing pass. With `None`, the default, passes run only on request.
+    pub scrub_interval: Option<Duration>,
     /// Supported versions of the formats that members share. Default [`Versions::SUPPORTED`]. Only tests set
     /// other ones.
     pub versions: Versions,
@@ -116,6 +120,8 @@ impl Default for ReplicaLimits {
             batch_bytes_max: 5 << 19,
             snapshot_part_bytes: 256 << 10,
             compare_interval: None,
+            scrub_bytes_per_second: 16 << 20,
+            scrub_interval: None,
             versions: Versions::SUPPORTED,
         }
     }
@@ -331,6 +337,11 @@ pub enum Notice {
     Damaged(String),
     /// The state was found damaged or was repaired, or the alarm `CORRUPT` has changed.
     Integrity(IntegrityEvent),
+    /// The log is damaged, but the member has the contents in memory or in its state. It keeps its role, and
+    /// replaces the damaged segments. The text gives the location.
+    LogDamaged(String),
+    /// All damaged segments are removed, after [`Notice::Damaged`] or [`Notice::LogDamaged`].
+    LogRepaired,
     /// The disk is full. Clients are refused until it has space.
     DiskFull,
     /// The disk has space again.

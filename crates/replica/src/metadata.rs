@@ -50,6 +50,11 @@ impl Default for Metadata {
 }
 
 impl Metadata {
+    /// Creates the metadata of a lost state, of which only the position is known.
+    pub(crate) fn at(SnapshotPoint { index, epoch, membership }: SnapshotPoint) -> Metadata {
+        Metadata { applied: index, epoch, membership, ..Metadata::default() }
+    }
+
     /// Returns the log position that the state covers.
     pub fn point(&self) -> SnapshotPoint {
         SnapshotPoint { index: self.applied, epoch: self.epoch, membership: self.membership.clone() }
@@ -126,6 +131,11 @@ impl Default for LogStart {
 }
 
 impl LogStart {
+    /// Last entry that the log has given up; zero if it is complete.
+    pub fn base_index(&self) -> Index {
+        self.base.as_ref().map_or(Index::ZERO, |base| base.index)
+    }
+
     /// Encodes the start. `docs/formats.md` documents the format.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![OWN_VERSION];

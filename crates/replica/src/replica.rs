@@ -8,6 +8,7 @@ mod admin;
 mod apply;
 mod compaction;
 mod digests;
+mod healing;
 mod introductions;
 mod leases;
 mod ranges;
@@ -26,6 +27,7 @@ use crate::frame::LogIdentity;
 use crate::incarnations::{Incarnations, Start};
 pub use crate::interface::*;
 use crate::machine::StateMachine;
+use crate::metadata::Metadata;
 use crate::peer::PeerMessage;
 use crate::recording::Recorder;
 use crate::startup::{Purpose, Recovered, recover};
@@ -108,15 +110,19 @@ impl<S: StateMachine> Replica<S> {
         now: Time,
         out: &mut Outbox<S>,
     ) -> Result<Self, StartError> {
-        let (stored, unreadable) = match stored_metadata(&machine, config.limits.versions) {
+        let ((mut metadata, log_start), mut lost) = match stored_metadata(&machine, config.limits.versions) {
             Ok(stored) => (stored, None),
             Err(error) => (Default::default(), Some(machine.damage().ok_or(error)?)),
         };
-        let (metadata, log_start) = stored;
         let recovered = recover((protocol, purpose), &config, disk, &metadata, &log_start, now)?;
-        let Recovered { process, effects, end, index, start, starts, recorder, losses } = recovered;
-        let damaged = !losses.is_empty();
-        out.notices.extend(losses.into_iter().map(Notice::Damaged));
+        let Recovered { process, effects, end, index, start, starts, recorder, log_start, .. } = recovered;
+        if recovered.is_state_lost {
+            lost.get_or_insert_with(|| {
+                let first = log_start.base_index().next();
+                format!("it ends with entry {}, but the log begins with entry {first}", metadata.applied)
+            });
+            metadata = Metadata::at(log_start.base.clone().unwrap_or_default());
+        }
         let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
         let ReplicaLimits { segment_bytes, batch_bytes_max, .. } = config.limits;
         let mut writer = Writer::new(identity, segment_bytes, batch_bytes_max, end, index);
@@ -130,7 +136,7 @@ impl<S: StateMachine> Replica<S> {
             returns: VecDeque::new(),
             recorder,
             started: writer.last_sequence(),
-            log: LogState::new(writer, config.timing.election, damaged),
+            log: LogState::new(writer, recovered.durable_start, &config, now),
             state: AppliedState::new(machine, metadata, log_start),
             snapshots: SnapshotState::new(),
             repairs: Repairs::new(purpose),
@@ -147,7 +153,11 @@ impl<S: StateMachine> Replica<S> {
             stopped: false,
             config,
         };
-        replica.check_stored_state(unreadable, out)?;
+        if !recovered.is_start_recorded {
+            replica.log.record_start(replica.log.start.clone());
+        }
+        replica.log.note_damage(recovered.damage, recovered.has_lost_records, out);
+        replica.check_stored_state(lost, out)?;
         replica.absorb(now, out);
         replica.drive_returns(now, out);
         if replica.log.writer.segments().lacks_restated() {
@@ -220,6 +230,7 @@ impl<S: StateMachine> Replica<S> {
             }
             self.ask_reads(now, out);
             self.compare(now, out);
+            self.scrub_log(now, out);
             self.store(now, out);
             self.continue_repair(now, out);
             self.append(now, out);

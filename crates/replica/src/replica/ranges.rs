@@ -257,7 +257,7 @@ impl<S: StateMachine> Replica<S> {
     fn revert(&mut self) -> bool {
         let is_reverted = self.state.machine.revert().is_ok();
         let stored = stored_metadata(&self.state.machine, self.config.limits.versions).ok();
-        let base = self.state.log_start.base.as_ref().map_or(Index::ZERO, |base| base.index);
+        let base = self.state.log_start.base_index();
         let usable = stored.filter(|(metadata, _)| is_reverted && metadata.applied >= base);
         usable.map(|(metadata, _)| self.state.reset(metadata)).is_some()
     }

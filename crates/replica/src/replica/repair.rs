@@ -287,7 +287,7 @@ impl<S: StateMachine> Replica<S> {
             out.notices.push(Notice::Integrity(IntegrityEvent::Blocked));
         }
         let is_log_complete = self.state.log_start.base.is_none()
-            && self.log_status.role != Role::Abstaining
+            && !self.log.scrubber.progress().is_repairing
             && self.log_status.durable >= repair.target;
         if is_log_complete
             && repair.cause != Cause::Wrong

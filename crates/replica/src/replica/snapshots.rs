@@ -429,6 +429,7 @@ impl<S: StateMachine> Replica<S> {
         if !self.replace_state(metadata, log_start, out) {
             return;
         }
+        self.log.record_start(self.state.log_start.clone());
         (self.state.delivered, self.state.received) = (index, index);
         self.log.writer.segments().cover(&point);
         out.notices.push(Notice::Installed { from: fetch.from, point: point.clone() });

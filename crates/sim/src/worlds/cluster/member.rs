@@ -262,6 +262,7 @@ impl Member {
                 commit_bytes_max: script.limits.part_bytes as usize,
                 snapshot_part_bytes: script.limits.part_bytes as usize,
                 compare_interval: script.verify.map(millis),
+                scrub_interval: script.verify.map(millis),
                 ..ReplicaLimits::default()
             },
             seed: dice(script.seed, Purpose::Incarnation, index.into(), 0, self.state.incarnation.into())
