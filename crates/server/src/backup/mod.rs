@@ -17,6 +17,7 @@ mod format;
 mod new_cluster;
 mod recover;
 mod restore;
+mod scratch;
 mod sorter;
 mod write;
 

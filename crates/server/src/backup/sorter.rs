@@ -1,26 +1,24 @@
 //! External sort: sorts more pairs than fit into memory, with a temporary file.
 
+use super::scratch::{ScratchFile, Section};
 use bytes::BufMut;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 use std::mem;
-use std::os::unix::fs::FileExt;
 
 /// Size of the pairs that are sorted in memory, in bytes.
 const RUN_BYTES: usize = 32 << 20;
 /// Memory for a pair in addition to its key and value, in bytes.
 const PAIR_BYTES: usize = 64;
-/// Size of the buffer for each sorted run during the merge, in bytes.
-const BUFFER_BYTES: usize = 64 << 10;
 
 type Pair = (Vec<u8>, Vec<u8>);
 
 /// Collects pairs in any order, and returns them in the order of their keys.
 pub(super) struct Sorter {
     /// Sorted runs, one after the other.
-    file: File,
+    file: ScratchFile,
     /// End of each run in the file, in bytes.
     ends: Vec<u64>,
     /// Pairs of the next run.
@@ -33,6 +31,7 @@ pub(super) struct Sorter {
 impl Sorter {
     /// Begins with an empty file.
     pub(super) fn new(file: File) -> Sorter {
+        let file = ScratchFile::new(file);
         Sorter { file, ends: Vec::new(), pairs: Vec::new(), bytes: 0, run_bytes: RUN_BYTES }
     }
 
@@ -46,18 +45,17 @@ impl Sorter {
         self.pairs.sort_unstable();
         self.bytes = 0;
         let mut end = self.ends.last().copied().unwrap_or(0);
-        let mut out = BufWriter::new(&self.file);
         for (key, value) in mem::take(&mut self.pairs) {
             let mut lengths = Vec::with_capacity(8);
             for part in [&key, &value] {
                 lengths.put_u32_le(u32::try_from(part.len()).map_err(io::Error::other)?);
             }
             for part in [&lengths, &key, &value] {
-                out.write_all(part)?;
+                self.file.write_all(part)?;
                 end += part.len() as u64;
             }
         }
-        out.flush()?;
+        self.file.flush()?;
         self.ends.push(end);
         Ok(())
     }
@@ -68,8 +66,7 @@ impl Sorter {
         let mut merge = Merge { runs: Vec::new(), heads: BinaryHeap::new() };
         let mut at = 0;
         for (run, end) in self.ends.iter().copied().enumerate() {
-            let section = Section { file: &self.file, at, end };
-            merge.runs.push(BufReader::with_capacity(BUFFER_BYTES, section));
+            merge.runs.push(self.file.section(at..end));
             merge.advance(run)?;
             at = end;
         }
@@ -77,25 +74,9 @@ impl Sorter {
     }
 }
 
-/// A part of a file.
-struct Section<'a> {
-    file: &'a File,
-    at: u64,
-    end: u64,
-}
-
-impl Read for Section<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = buffer.len().min(usize::try_from(self.end - self.at).unwrap_or(usize::MAX));
-        let read = self.file.read_at(&mut buffer[..len], self.at)?;
-        self.at += read as u64;
-        Ok(read)
-    }
-}
-
 /// The pairs of a [`Sorter`], in order.
 pub(super) struct Merge<'a> {
-    runs: Vec<BufReader<Section<'a>>>,
+    runs: Vec<Section<'a>>,
     /// The next pair of each run that has not ended, with the index of the run.
     heads: BinaryHeap<Reverse<(Pair, usize)>>,
 }
@@ -110,7 +91,7 @@ impl Merge<'_> {
     /// Reads the next pair of a run.
     fn advance(&mut self, run: usize) -> io::Result<()> {
         let input = &mut self.runs[run];
-        if input.buffer().is_empty() && input.get_ref().at == input.get_ref().end {
+        if input.has_ended() {
             return Ok(());
         }
         let mut lengths = [[0; 4]; 2];

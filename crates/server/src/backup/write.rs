@@ -7,11 +7,12 @@
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
 use super::format::{BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
+use super::scratch::ScratchFile;
 use super::sorter::Sorter;
 use bytes::Bytes;
 use prost::Message;
 use std::fs::File;
-use std::io::{self, BufWriter, ErrorKind, Seek, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::{fmt, mem};
 use synod_etcd::auth::Auth;
 use synod_etcd::proto::authpb::User;
@@ -68,8 +69,8 @@ pub(crate) fn write(
     context: &Context,
     read: impl Fn(&Bytes) -> io::Result<Part>,
     check: impl Fn() -> io::Result<()>,
-    [sorted, mut database]: [File; 2],
-) -> io::Result<(File, u64)> {
+    [sorted, database]: [File; 2],
+) -> io::Result<(ScratchFile, u64)> {
     let mut check = Check { check, bytes: CHECK_BYTES };
     check.count(0)?;
     let read = move |from: &Bytes| read(from).map_err(|error| ExportError::Unreadable(error.to_string()));
@@ -78,7 +79,7 @@ pub(crate) fn write(
     sort_own(&read, &mut sorter, &mut check)?;
 
     // The names of the buckets ascend. Those of alarms and of the old cluster's members are empty.
-    let mut writer = Writer::begin(BufWriter::new(&mut database))?;
+    let mut writer = Writer::begin(ScratchFile::new(database))?;
     writer.bucket("alarm").end()?;
     write_auth(&mut writer, &context.auth)?;
     writer.bucket("cluster").end()?;
@@ -111,9 +112,7 @@ pub(crate) fn write(
     }
     bucket.end()?;
     write_keyspaces(writer.bucket(KEYSPACES_BUCKET), &context.keyspaces, &mut check)?;
-    let (_, bytes) = writer.finish()?;
-    database.rewind()?;
-    Ok((database, bytes))
+    writer.finish()
 }
 
 /// Passes all changes that etcd needs to the sorter. Each begins with the map key of its large value, if any.

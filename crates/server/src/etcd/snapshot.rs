@@ -241,11 +241,12 @@ fn write_and_send(
             _ => Ok(()),
         }
     };
-    let (mut file, mut left) = write(context, read, check, files)?;
+    let (file, mut left) = write(context, read, check, files)?;
+    let mut database = file.section(0..left);
     let mut hash = Sha256::new();
     while left > 0 {
         let mut blob = vec![0; left.min(PART_BYTES as u64) as usize];
-        file.read_exact(&mut blob)?;
+        database.read_exact(&mut blob)?;
         hash.update(&blob);
         left -= blob.len() as u64;
         // Some clients stop when no bytes remain, so only the last message may say that.
