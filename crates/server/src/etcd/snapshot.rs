@@ -86,6 +86,7 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
         let snapshot = match open(&member).await {
             Ok(opened) => opened,
             Err(refusal) => {
+                tracing::warn!("a backup has failed: {}", refusal.message);
                 member.service_mut().stats.refused += 1;
                 return responder.refuse(&refusal);
             }
@@ -93,8 +94,11 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
         let Ok(mut messages) = responder.stream() else { return };
         match send_all(&member, snapshot, &mut messages).await {
             Ok(()) => messages.end(),
-            Err(Some(refusal)) => messages.fail(&refusal),
-            Err(None) => {}
+            Err(Some(refusal)) => {
+                tracing::warn!("a backup has failed: {}", refusal.message);
+                messages.fail(&refusal);
+            }
+            Err(None) => tracing::info!("a backup was cancelled: the client has disconnected"),
         }
     });
 }
@@ -141,9 +145,10 @@ fn incomplete(why: weak::Incomplete) -> Refusal {
     Refusal::new(Code::Unavailable, text)
 }
 
+/// The client of `synod` tries another member then.
 fn unreadable(error: &impl Display) -> Refusal {
     Refusal::new(
-        Code::Internal,
+        Code::Unavailable,
         format!("the state of this member cannot be read ({error}): use another member"),
     )
 }
