@@ -1,7 +1,7 @@
 //! Verifies snapshot files, and creates a new cluster from one.
 
 use super::bolt::Database;
-use super::draft::skip;
+use super::draft::{parent, skip};
 use super::etcd::{HASH_BYTES, import_into, verify};
 use super::format::{Header, OwnParts, damaged, read_keyspaces};
 use super::new_cluster::NewDirectory;
@@ -10,10 +10,15 @@ use std::path::Path;
 use synod_keyspaces::processes::Unfinished;
 use synod_replica::LogProtocol;
 use synod_replica::map::{OrderedMap, WriteBatch};
+use synod_replica::model::ModelError;
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_service::Machine;
-use synod_service::backup::{self, FIRST_MEMBER, RevisionBump};
+use synod_service::backup::{self, FIRST_MEMBER, FoundingError, RevisionBump};
+use tempfile::TempDir;
+
+/// Beginning of the name of a trial restore's temporary directory.
+const TRIAL_PREFIX: &str = "synod-trial-restore-";
 
 /// Description of a snapshot file that is intact.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,12 +62,24 @@ pub struct Restored {
     pub left: Vec<String>,
 }
 
-/// Reads a whole snapshot file, and checks it against its hash.
+/// Checks a snapshot file with a trial restore, so it accepts the same files as [`restore_snapshot`].
+///
+/// That needs disk space for the state: next to the file, or in the system's temporary directory if the
+/// file's directory is read-only.
 ///
 /// # Errors
-/// The file cannot be read, or is not an intact snapshot.
+/// [`Error::Snapshot`] if the file cannot be read, or is not an intact snapshot. Other errors if the
+/// temporary state cannot be written.
 pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
-    Snapshot::open(file).map(|snapshot| snapshot.info)
+    // The system's directory is the second choice, because it is often small or in memory.
+    let trial = TempDir::with_prefix_in(TRIAL_PREFIX, parent(file))
+        .or_else(|_| TempDir::with_prefix(TRIAL_PREFIX))
+        .map_err(|error| Error::Directory {
+            path: std::env::temp_dir(),
+            why: format!("a trial restore cannot be written ({error}): set TMPDIR to a writable directory"),
+        })?;
+    let member = MemberAddress { name: "n1".to_owned(), peers: "127.0.0.1:2380".to_owned(), clients: None };
+    restore_snapshot(file, &trial.path().join("data"), &member, None, None).map(|restored| restored.snapshot)
 }
 
 /// Creates a new cluster from a snapshot: the data directory `to` of its first member.
@@ -89,6 +106,13 @@ pub fn restore_snapshot(
     };
     let new = NewDirectory::begin(to, member, cluster)?;
     let (store, persisted, _) = import_into(&new, file, (&input, bytes))?;
+    let (revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
+    if (revision, keys) != (info.revision, info.keys) {
+        return Err(bad(damaged(&format!(
+            "it has revision {revision} with {keys} keys, but its header says revision {} with {} keys",
+            info.revision, info.keys
+        ))));
+    }
     let mut map = store.into_map();
     let mut database = Database::open(&input, bytes).map_err(|why| bad(damaged(&why)))?;
     let (_, mut parts) = OwnParts::open(&mut database).map_err(bad)?;
@@ -97,7 +121,11 @@ pub fn restore_snapshot(
         pairs.into_iter().for_each(|(key, value)| writes.put(key, value));
         map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
     }
-    let mut machine = Machine::open(map).map_err(|error| new.failed(error.to_string()))?;
+    let failed = |error: FoundingError| match error {
+        FoundingError::State(ModelError::Corrupt { .. }) => bad(damaged(&error.to_string())),
+        _ => new.failed(error.to_string()),
+    };
+    let mut machine = Machine::open(map).map_err(|error| failed(error.into()))?;
     let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, FIRST_MEMBER);
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
         let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
@@ -108,7 +136,7 @@ pub fn restore_snapshot(
     let cluster = new.cluster(cluster.unwrap_or(&old.name));
     let (identity, unfinished) =
         backup::restore(protocol, &mut machine, (&old, metadata), highest, cluster, skip(bump)?)
-            .map_err(|error| new.failed(error.to_string()))?;
+            .map_err(failed)?;
     let revision = machine.store().revision().0.unsigned_abs();
     new.finish(machine, &persisted, &identity)?;
     let cluster_id = format!("{:x}", identity.charter.cluster.0);

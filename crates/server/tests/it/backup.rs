@@ -3,6 +3,7 @@
 use crate::client::{Answer, ask};
 use crate::common::*;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -207,6 +208,39 @@ fn a_damaged_snapshot_and_an_existing_directory_are_refused() {
     fs::create_dir(&to).expect("created");
     let refused = restore_snapshot(&file, &to, member, None, None).expect_err("the directory exists");
     assert!(matches!(&refused, Error::Directory { why, .. } if why.contains("already exists")), "{refused}");
+}
+
+#[test]
+fn inconsistent_contents_with_a_valid_hash_are_neither_verified_nor_restored() {
+    let cluster = Cluster::start(1);
+    put_surely(&cluster.endpoint(0), "needle", "1");
+    let directory = tempfile::tempdir().expect("a directory");
+    let (file, to) = (directory.path().join("a.snapshot"), directory.path().join("new"));
+    save(&cluster.endpoint(0), &file);
+    let info = verify_snapshot(&file).expect("it is intact");
+    let (intact, member) = (fs::read(&file).expect("readable"), &cluster.configs[0].members[0]);
+    let find = |part: &[u8]| intact.windows(part.len()).position(|bytes| bytes == part).expect("it is there");
+    let mut taken = Vec::new();
+    synod_protocols::wire::put_varint(&mut taken, info.taken_ms);
+    // In the header, the revision and the number of keys precede the time.
+    let (revision, keys) = (find(&taken) - 2, find(&taken) - 1);
+    let create_revision = find(b"needle\x10") + 7;
+    for (at, expected) in [
+        (revision, "its header says revision 100"),
+        (keys, "with 100 keys"),
+        (create_revision, "contradict each other"),
+    ] {
+        let mut bytes = intact[..intact.len() - 32].to_vec();
+        bytes[at] = 100;
+        let hash: [u8; 32] = Sha256::digest(&bytes).into();
+        bytes.extend(hash);
+        fs::write(&file, bytes).expect("written");
+        let refused = verify_snapshot(&file).expect_err("it is inconsistent");
+        assert!(matches!(&refused, Error::Snapshot { why, .. } if why.contains(expected)), "{refused}");
+        let again = restore_snapshot(&file, &to, member, None, None).expect_err("it is inconsistent");
+        assert_eq!(again.to_string(), refused.to_string());
+        assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "nothing else is left");
+    }
 }
 
 #[test]
