@@ -7,7 +7,7 @@ use super::format::{Header, OwnParts, damaged, read_keyspaces};
 use super::new_cluster::NewDirectory;
 use std::fs::File;
 use std::path::Path;
-use synod_keyspaces::processes::Unfinished;
+use synod_keyspaces::processes::{OfflineError, Unfinished};
 use synod_replica::LogProtocol;
 use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_replica::model::ModelError;
@@ -122,7 +122,10 @@ pub fn restore_snapshot(
         map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
     }
     let failed = |error: FoundingError| match error {
-        FoundingError::State(ModelError::Corrupt { .. }) => bad(damaged(&error.to_string())),
+        FoundingError::State(ModelError::Corrupt { .. })
+        | FoundingError::Processes(
+            OfflineError::Unreadable(_) | OfflineError::State(ModelError::Corrupt { .. }),
+        ) => bad(damaged(&error.to_string())),
         _ => new.failed(error.to_string()),
     };
     let mut machine = Machine::open(map).map_err(|error| failed(error.into()))?;
