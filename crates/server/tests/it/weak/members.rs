@@ -109,6 +109,7 @@ fn a_member_that_missed_the_creation_is_not_ready_and_serves_nothing_without_the
             stream(&endpoint, "/etcdserverpb.Maintenance/Snapshot", &pb::SnapshotRequest {}, CALL);
         format!("{:?}", sent.expect_err("refused")).contains("would be incomplete").then_some(())
     });
+    until("the member logs the refusal", || cluster.said("a backup has failed").then_some(()));
     cluster.set_clock(2, FAR_AHEAD);
     cluster.expect_data_when_ready(2);
 }
