@@ -129,9 +129,7 @@ fn save(options: &SnapshotSave) -> Done {
     // The snapshot contains passwords. An existing file could belong to somebody else.
     let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&part.0);
     let mut file = file.map_err(unwritten)?;
-    block_on(fetch(&options.cluster, &mut file, unwritten))?;
-    file.sync_all().map_err(unwritten)?;
-    let info = synod_server::verify_snapshot(&part.0).map_err(failure)?;
+    let info = block_on(fetch(&options.cluster, &mut file, &part.0, unwritten))?;
     let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let renamed = fs::rename(&part.0, path).and_then(|()| File::open(folder)?.sync_all());
     renamed.map_err(unwritten)?;
@@ -139,10 +137,15 @@ fn save(options: &SnapshotSave) -> Done {
     Ok(())
 }
 
-/// Writes the snapshot of the first member that can serve one.
-async fn fetch(cluster: &Cluster, file: &mut File, unwritten: impl Fn(io::Error) -> Failure) -> Done {
+/// Writes and verifies the snapshot of the first member that sends an intact one. `path` names the `file`.
+async fn fetch(
+    cluster: &Cluster,
+    file: &mut File,
+    path: &Path,
+    unwritten: impl Fn(io::Error) -> Failure,
+) -> Result<SnapshotInfo, Failure> {
     let token = authenticate(&cluster.login, cluster.endpoints(), cluster.timeout).await?;
-    let (mut tried, mut refused) = (Vec::new(), None);
+    let (mut tried, mut refused, mut is_damaged) = (Vec::new(), None, false);
     for endpoint in cluster.endpoints() {
         // Discard what another member sent before it failed.
         file.set_len(0).and_then(|()| file.rewind()).map_err(&unwritten)?;
@@ -150,13 +153,26 @@ async fn fetch(cluster: &Cluster, file: &mut File, unwritten: impl Fn(io::Error)
         let fetched = fetch_from(endpoint, token.clone(), cluster.timeout, file, &mut written).await;
         written.map_err(&unwritten)?;
         match fetched {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(())) => {
+                file.sync_all().map_err(&unwritten)?;
+                match synod_server::verify_snapshot(path) {
+                    Err(Error::Snapshot { why, .. }) => {
+                        eprintln!("The snapshot from {endpoint} {why}.");
+                        is_damaged = true;
+                    }
+                    verified => return verified.map_err(failure),
+                }
+            }
             Ok(Err((code, message))) if code == UNAVAILABLE => {
                 refused = Some(CallError::Refused { code, message });
             }
             Ok(Err((code, message))) => return Err(CallError::refused(code, message).into()),
             Err(why) => tried.push((endpoint.clone(), why.to_string())),
         }
+    }
+    if is_damaged {
+        let text = "No member has sent an intact snapshot. Name all members with --endpoints.";
+        return Err(Failure::No(text.to_owned()));
     }
     Err(refused.unwrap_or(CallError::Unreachable(tried)).into())
 }

@@ -29,6 +29,7 @@ mod probe;
 mod readers_gone;
 mod recording;
 mod saga;
+mod snapshot;
 mod tls;
 mod txn;
 mod users;
