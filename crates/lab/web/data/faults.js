@@ -44,6 +44,8 @@ const FAULTS = {
   'older-copy': 'A node restarts with an older copy of its files.',
   'log-cut': 'A node restarts with a log that lacks its end.',
   'two-processes': 'Two processes run on copies of the same files.',
+  'damaged-state': 'Parts of the stored state become unreadable on any nodes, or a minority lose all of it.',
+  'diverged-state': 'The state of one node changes, and its checksums stay valid.',
   'older-copy-unseen': 'A node restarts with older files, and the nodes that could detect it are down.',
   'majority-down': 'A majority of the nodes crash and stay down.',
   'majority-cut-off': 'A majority of the nodes stay isolated.',

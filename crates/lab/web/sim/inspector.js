@@ -9,6 +9,8 @@ import { duration, epochNumber, epochWord, roleWord, waits } from '../data/words
 
 /** Start of a timer of which only the end is known. */
 const TIMER_NS = 1e9;
+/** Explanation of the log entry `compare`. */
+const COMPARE = 'compare: the members check that their states have the same digest';
 
 export class Inspector {
   /**
@@ -115,7 +117,7 @@ function logRow(n, [index, epoch, label]) {
     { class: kind, key: index },
     h('td', { text: index }),
     h('td', { text: epochNumber(epoch) }),
-    h('td', { class: 'entry-text', text: label, title: label }),
+    h('td', { class: 'entry-text', text: label, title: label === 'compare' ? COMPARE : label }),
     h('td', {}, h('span', { class: 'held', text: held })),
   );
 }
