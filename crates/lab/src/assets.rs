@@ -88,6 +88,7 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "live/kinds.js" SCRIPT;
     "live/live.js" SCRIPT;
     "live/members.js" SCRIPT;
+    "live/repairs.js" SCRIPT;
     "live/sessions.js" SCRIPT;
     "live/transactions.js" SCRIPT;
     "compare/compare.js" SCRIPT;

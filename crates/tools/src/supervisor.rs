@@ -470,6 +470,23 @@ impl Supervisor {
         found.ok_or_else(|| format!("There is no member {name}."))
     }
 
+    /// Tells a member to flip a bit on its disk. Asks only once, because each request flips another bit.
+    fn flip_bit(&self, i: usize) -> Result<(), String> {
+        let member = &self.shared.members[i];
+        if !member.can_answer() {
+            return Err(format!("{} is down or paused. Start or resume it first.", member.name));
+        }
+        let supervisor = self.clone();
+        tokio::spawn(async move {
+            let member = &supervisor.shared.members[i];
+            if let Err(why) = post_fault(member.client, &json!({"flip-bit": true})).await {
+                let text = format!("{} has not confirmed the flipped bit: {why}", member.name);
+                supervisor.tell(json!({"k": "note", "text": text}));
+            }
+        });
+        Ok(())
+    }
+
     /// Blocks or heals the link between two members, in both directions. The page hears of it once both
     /// members were told.
     fn set_link(&self, a: usize, b: usize, cut: bool) {
@@ -543,6 +560,7 @@ impl LiveCluster for Supervisor {
                 LiveVerb::Start,
                 LiveVerb::Cut,
                 LiveVerb::Heal,
+                LiveVerb::FlipBit,
                 LiveVerb::Ask,
             ],
             note: None,
@@ -571,6 +589,7 @@ impl LiveCluster for Supervisor {
         let member = &self.shared.members[i];
         match action.verb {
             LiveVerb::Ask => self.ask(),
+            LiveVerb::FlipBit => self.flip_bit(i),
             LiveVerb::Kill => {
                 member.signal(Signal::KILL)?;
                 member.process().killed = true;

@@ -63,7 +63,7 @@ pub struct LiveDescription {
     pub protocol: String,
     /// Members, in order.
     pub nodes: Vec<LiveNode>,
-    /// Supported actions. A cluster without fault injection does not support `Cut` and `Heal`.
+    /// Supported actions. `Cut`, `Heal` and `FlipBit` need fault injection.
     pub actions: Vec<LiveVerb>,
     /// Optional explanation of why an action is missing, and how to get it.
     pub note: Option<String>,
@@ -104,6 +104,8 @@ pub enum LiveVerb {
     Cut,
     /// Restores the link between two members, or all links if none are named.
     Heal,
+    /// Flips one bit in a state file. The member reports the damage and its repair as `disk` events.
+    FlipBit,
     /// Runs clients that write and read for a while, and records their history. Has no target member.
     Ask,
 }

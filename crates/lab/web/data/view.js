@@ -4,7 +4,7 @@
  * All parts of the page draw its result, so they always agree.
  *
  * @typedef {import('./trace.js').NodeState & {id:string, known:boolean, syncing:boolean, votes:string[],
- *   pre:boolean, granted:string[], part:string}} NodeView
+ *   pre:boolean, granted:string[], part:string, integrity:string}} NodeView
  * @typedef {{m:number|string, from:string, to:string, name:string, detail:string, kind:string,
  * progress:number,
  *   sent:number, end:number|null, dying:boolean, why:string, early:boolean}} MessageView
@@ -58,6 +58,7 @@ export function view(trace, t) {
       id,
       known: !!state,
       syncing: moment?.syncing.has(id) ?? false,
+      integrity: trace.repairs?.markAt(id, t) ?? '',
       votes: [],
       pre: false,
       granted: [],
@@ -226,6 +227,7 @@ const KIND = {
   Commit: 'beat',
   Chosen: 'beat',
   SnapshotPart: 'entries',
+  RangeReply: 'entries',
   Updates: 'gossip',
   Part: 'gossip',
   Digest: 'digest',
@@ -241,6 +243,8 @@ const KIND = {
 export function messageKind(name, detail = '') {
   // Paxos asks for promises with this message, and Viewstamped Replication replicates entries.
   if (name === 'Prepare') return /ballot/.test(detail) ? 'ask' : 'entries';
+  // The digest of a compared state shares its name with a message of causal and eventual keyspaces.
+  if (name === 'Digest' && / at entry \d+$/.test(detail)) return 'other';
   if (name === 'AppendEntries' || KIND[name] === 'entries')
     return /heartbeat|\b(no|0) (entr|operation|value|proposal)/i.test(detail) ? 'beat' : 'entries';
   return KIND[name] ?? 'other';

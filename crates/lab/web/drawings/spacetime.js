@@ -521,7 +521,7 @@ export class SpaceTime {
           g.fill();
           g.stroke();
           this.spots?.push({ x, y, text: `${e.n} becomes a candidate at ${clock(e.t)}` });
-        } else if (e.k === 'disk') {
+        } else if (e.k === 'disk' && e.op !== 'repaired') {
           g.fillStyle = c.violation;
           g.fillRect(x - 3, y - 3, 6, 6);
           this.spots?.push({ x, y, text: `${e.n}'s disk: ${e.op}` });

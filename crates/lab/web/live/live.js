@@ -7,6 +7,7 @@ import { h, update } from '../shell/dom.js';
 import { installation, listen } from '../data/ask.js';
 import { request } from '../data/request.js';
 import { epochNumber, epochWord } from '../data/words.js';
+import { Repairs, repairList } from './repairs.js';
 
 /** Number of events in a chunk, and of chunks in memory. Older events are dropped. */
 const CHUNK_EVENTS = 1500;
@@ -38,6 +39,7 @@ export class LiveTrace {
     /** @type {Chunk[]} */ this.list = [];
     this.chunks = { size: 0 };
     /** @type {Map<number, any>} */ this.ends = new Map();
+    this.repairs = new Repairs();
     this.offset = 0;
     this.latest = 0;
     /** @type {any} */ this.cluster = null;
@@ -76,6 +78,7 @@ export class LiveTrace {
       this.ends.clear();
       this.latest = 0;
       this.header.marks = [];
+      this.repairs = new Repairs();
       this.keyframe = new Moment();
     }
     this.onchange();
@@ -110,6 +113,7 @@ export class LiveTrace {
     // The members at both ends of a link report its fault too.
     if (e.k === 'fault' && !e.cuts) e.echo = true;
     this.#mark(e, chunk);
+    if (this.repairs.record(e)) this.onchange();
     if (e.k === 'recv' || e.k === 'drop') this.ends.set(e.m, e);
     if (e.c && !this.header.clients.includes(e.c) && this.header.clients.length < CLIENTS_MAX) {
       this.header.clients.push(e.c);
@@ -153,6 +157,9 @@ export class LiveTrace {
       if (before?.role !== 'leader' || before.epoch !== e.s.epoch)
         add(`${e.n} leads ${epochWord(this.header.protocol)} ${epochNumber(e.s.epoch)}`, 'leader');
     } else if (e.k === 'fault' && !e.echo) add(e.text ?? e.what, e.what);
+    else if (e.k === 'disk' && e.op === 'rot') add(`a bit flips on the disk of ${e.n}`, 'fault');
+    else if (e.k === 'disk' && e.op === 'damaged') add(`${e.n} finds damage`, 'fault');
+    else if (e.k === 'disk' && e.op === 'repaired') add(`${e.n} has repaired its state`, 'snapshot');
     else if (e.k === 'violation') add(e.promise, 'violation');
   }
 
@@ -196,6 +203,7 @@ const VERBS = {
   stop: ['Pause', 'SIGSTOP: the process stops and does not notice that time passes'],
   cont: ['Resume', 'SIGCONT: the process continues'],
   start: ['Start', 'starts the process again, with the data on its disk'],
+  'flip-bit': ['Flip a bit', 'changes one bit in a state file: the member finds and repairs the damage'],
 };
 
 /**
@@ -221,10 +229,10 @@ export function drawLive(box, live, does) {
     h('p', { class: 'eyebrow', text: title }),
     h('h1', { text: 'A cluster of real processes' }),
     connection(live.state === 'open'),
-    h('div', { class: 'processes' }, ...nodes.map((node) => processCard(node, can, does))),
+    h('div', { class: 'processes' }, ...nodes.map((node) => processCard(node, live.repairs, can, does))),
     h('div', { class: 'verb-list', key: 'verbs' }, ...clusterVerbs(can, does)),
     writing(nodes),
-    limits(can('cut'), cluster.note),
+    limits(can, cluster.note),
   );
 }
 
@@ -260,10 +268,12 @@ function connection(isOpen) {
   return h('p', { class: 'warning', key: 'lost', role: 'alert', text });
 }
 
-/** @param {Process} node @param {(verb:string) => boolean} can @param {Does} does */
-function processCard({ name, client, peer, data, pid, stopped }, can, does) {
+/**
+ * @param {Process} node @param {Repairs} repairs @param {(verb:string) => boolean} can @param {Does} does
+ */
+function processCard({ name, client, peer, data, pid, stopped }, repairs, can, does) {
   const isRunning = pid !== null && pid !== undefined,
-    verbs = !isRunning ? ['start'] : stopped ? ['cont', 'kill'] : ['kill', 'stop'],
+    verbs = !isRunning ? ['start'] : stopped ? ['cont', 'kill'] : ['kill', 'stop', 'flip-bit'],
     address = {
       text: client.replace(/^https?:\/\//, ''),
       title: `clients: ${client}\npeers: ${peer}\ndata: ${data}`,
@@ -280,6 +290,7 @@ function processCard({ name, client, peer, data, pid, stopped }, can, does) {
     { class: 'process', key: name, 'data-process': name, 'data-pid': pid ?? '' },
     h('h3', {}, name, h('code', address), h('span', { class: 'pid', text: state })),
     h('div', { class: 'process-verbs' }, ...buttons),
+    repairList(repairs.latest(name)),
   );
 }
 
@@ -320,17 +331,19 @@ function writing(nodes) {
   );
 }
 
-/** @param {boolean} canCut @param {string|undefined} note */
-function limits(canCut, note) {
-  const here = `Here you can kill, start and pause processes${canCut ? ', and cut links' : ''}.`,
+/** @param {(verb:string) => boolean} can @param {string|undefined} note */
+function limits(can, note) {
+  const canCut = can('cut'),
+    here = `Here you can kill, start and pause processes${canCut ? ', and cut links' : ''}.`,
     off = note ?? 'Links can only be cut if the members run with fault injection.',
     simulated =
-      'Only the simulator has faults of single messages, clocks and disks, and can go back in time.';
+      'Only the simulator has all faults of disks, clocks and single messages, and can go back in time.';
   return h(
     'details',
     { class: 'try', key: 'limits', open: true },
     h('summary', { text: 'Available faults' }),
     h('p', { text: here }),
+    can('flip-bit') && h('p', { text: 'You can also flip a bit on a member’s disk, and watch the repair.' }),
     !canCut && h('p', { text: off }),
     h('p', { text: simulated }),
   );

@@ -68,7 +68,10 @@ function liveNode({ v, cluster, act, inspect }, id) {
   else {
     add('kill', 'Kill', 'SIGKILL');
     if (process.stopped) add('cont', 'Resume', 'SIGCONT');
-    else add('stop', 'Pause', 'SIGSTOP');
+    else {
+      add('stop', 'Pause', 'SIGSTOP');
+      add('flip-bit', 'Flip a bit on its disk', 'it finds and repairs the damage');
+    }
   }
   items.push({ heading: 'Network' });
   if (!can('cut')) items.push({ label: 'Cut links', note: cluster?.note ?? NO_CUTS });
@@ -83,7 +86,7 @@ function liveNode({ v, cluster, act, inspect }, id) {
     }
   items.push(
     { heading: 'Only in the simulator' },
-    { label: 'Faults of clocks, disks and messages', note: 'and going back in time' },
+    { label: 'All faults of clocks, disks and messages', note: 'and going back in time' },
   );
   return items;
 }

@@ -2,6 +2,7 @@
 //! one.
 
 mod keys;
+mod repair;
 mod transactions;
 mod verdicts;
 
