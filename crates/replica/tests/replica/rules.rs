@@ -277,7 +277,11 @@ fn corrupt_bytes_are_never_served() {
     host.disk.flip(SegmentId(1), 1000 * 8);
     host.say([Op::Ask(1, 4)]);
     host.settle();
-    assert_eq!(host.script().answers, [[0u64; 0]; 0]);
+    assert!(matches!(host.notices.last(), Some(Notice::LogDamaged(_))));
+    // No compaction can replace entries that are not applied.
+    host.say([Op::Ask(1, 4)]);
+    host.settle();
+    assert_eq!(host.script().answers, [[0u64; 0]]);
     let Some(Notice::Fatal(why)) = host.notices.last() else { panic!("{:?}", host.notices) };
     assert!(why.contains("segment 1") && why.contains("corrupt"), "{why}");
 }
