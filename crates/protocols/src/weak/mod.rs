@@ -33,7 +33,7 @@
 //!
 //! - There is no partial replication: every member holds all keys.
 //! - There are no isolated transactions. An update is atomic, and a read of several keys sees one state.
-//! - Damaged disks are not repaired. Such a member abstains, and must be removed and replaced.
+//! - A replica with lost records abstains. Its host may let it join again, with the records before the loss.
 //! - Counters cannot be deleted.
 //! - The elements of a set are searched linearly.
 

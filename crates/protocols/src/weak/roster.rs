@@ -117,6 +117,8 @@ impl Reports {
     pub(super) fn hear(&mut self, from: NodeId, seen_there: CausalContext, seen: &CausalContext) {
         let report = self.of.entry(from).or_default();
         report.settle(seen);
+        // A member with a damaged log may have lost updates that it reported. They would never arrive.
+        report.next.take_if(|next| !seen_there.includes(next));
         report.next.get_or_insert(seen_there);
     }
 
