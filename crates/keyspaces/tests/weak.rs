@@ -29,6 +29,8 @@ struct Host<P: WeakReplica> {
     notices: Vec<WeakNotice>,
     /// Number of sent messages.
     sent: usize,
+    /// Messages that were not delivered.
+    messages: Vec<weak::Message>,
 }
 
 fn config(members: u64) -> WeakNodeConfig {
@@ -43,6 +45,7 @@ fn config(members: u64) -> WeakNodeConfig {
         segment_bytes: SEGMENT_BYTES,
         batch_bytes_max: 1 << 20,
         compact_bytes: 2 * SEGMENT_BYTES,
+        scrub_bytes_per_second: u64::MAX,
     }
 }
 
@@ -60,6 +63,7 @@ impl<P: WeakReplica> Host<P> {
             events: Vec::new(),
             notices: Vec::new(),
             sent: 0,
+            messages: Vec::new(),
         };
         host.collect();
         Ok(host)
@@ -76,7 +80,8 @@ impl<P: WeakReplica> Host<P> {
         self.pending.append(&mut self.out.disk);
         self.events.append(&mut self.out.events);
         self.notices.append(&mut self.out.notices);
-        self.sent += self.out.sends.drain(..).count();
+        self.sent += self.out.sends.len();
+        self.messages.extend(self.out.sends.drain(..).map(|(_, message)| message));
     }
 
     fn flush(&mut self) {
@@ -482,5 +487,101 @@ fn salvaging_reports_a_replica_that_was_not_complete() {
         let (contents, why) = log_of(0, 1).salvage(&mut disk).expect("it is readable");
         assert!(why.as_ref().is_some_and(|why| why.contains(expected)), "{why:?}");
         assert_eq!(contents.objects.len(), objects, "{expected}");
+    }
+}
+
+/// Damages the last record with this value.
+fn flip_value(disk: &mut MemoryDisk, value: &[u8]) {
+    let at = disk.bytes(SegmentId(1)).windows(value.len()).rposition(|bytes| bytes == value);
+    disk.flip(SegmentId(1), 8 * at.expect("the value is in the first segment"));
+}
+
+#[test]
+fn scrubbing_replaces_a_damaged_log_with_a_checkpoint() {
+    let mut host = Host::<Eventual>::running(MemoryDisk::default(), config(1));
+    host.put("k", "value");
+    host.settle();
+    host.wait(20);
+    host.settle();
+    flip_value(&mut host.disk, b"value");
+    let Config { cluster, keyspace, id, .. } = config(1).replica;
+    let verify = |disk: &mut MemoryDisk| {
+        verify_log(disk, (ClusterId(cluster.0), id), synod_keyspaces::KeyspaceId(keyspace.0), true)
+            .expect("its own")
+    };
+    assert!(verify(&mut host.disk).is_some());
+    let passes = host.node.scrub_now();
+    host.settle();
+    assert!(matches!(host.notices[..], [WeakNotice::Damaged(_), WeakNotice::Repaired]));
+    assert_eq!(
+        (host.node.log_scrub().passes, verify(&mut host.disk), host.disk.ids()),
+        (passes, None, vec![2])
+    );
+    assert_eq!(Host::<Eventual>::running(host.disk, config(1)).get("k"), Ok(Some("value".into())));
+}
+
+/// Delivers the messages between members 1 and 2 for ten seconds.
+fn exchange<P: WeakReplica>(hosts: &mut [Host<P>; 2]) {
+    for from in [0, 1].repeat(200) {
+        hosts[from].wait(50);
+        hosts[from].settle();
+        for message in std::mem::take(&mut hosts[from].messages) {
+            let Host { node, now, out, .. } = &mut hosts[1 - from];
+            node.step(*now, Input::Message { from: NodeId(from as u64 + 1), message }, out);
+        }
+    }
+}
+
+fn rejoins<P: WeakReplica>(damaged_value: &[u8], unsent: Option<&'static str>) {
+    let config_of = |id, incarnation| {
+        let replica = Config { id: NodeId(id), incarnation: Incarnation(incarnation), ..config(2).replica };
+        WeakNodeConfig { replica, ..config(2) }
+    };
+    let mut hosts = [1, 2].map(|id| Host::<P>::running(MemoryDisk::default(), config_of(id, 1)));
+    let delete = |key: &'static str| {
+        move |ticket| Request::Write { ticket, token: None, writes: vec![Write::Delete { key: key.into() }] }
+    };
+    hosts[0].put("deleted", "first");
+    hosts[0].settle();
+    hosts[0].put("shared", "second");
+    hosts[0].ask(delete("deleted"));
+    exchange(&mut hosts);
+    for (key, value) in [("unsent", "third"), ("lost", "fourth")] {
+        hosts[0].put(key, value);
+        hosts[0].settle();
+    }
+    hosts[0].wait(1000);
+    hosts[0].settle();
+    let Host { node, disk, now, out, messages, .. } = &mut hosts[0];
+    // The peer hears of the last updates, but does not get them.
+    messages.retain(|message| matches!(message, weak::Message::Digest { .. }));
+    let mut damaged = std::mem::take(disk);
+    flip_value(&mut damaged, damaged_value);
+    *node = WeakNode::rejoin(config_of(1, 2), &mut damaged, disk, *now, out).expect("it starts");
+    assert!(!node.has_begun());
+    assert_eq!(hosts[0].get("shared"), Err(Refusal::Joining));
+    assert_eq!(
+        Host::<P>::running(hosts[0].disk.clone(), config_of(1, 3)).get("shared"),
+        Err(Refusal::Joining)
+    );
+    exchange(&mut hosts);
+    hosts[0].put("new", "fifth");
+    hosts[0].ask(delete("lost"));
+    exchange(&mut hosts);
+    for host in &mut hosts {
+        for (key, value) in
+            [("deleted", None), ("shared", Some("second")), ("unsent", unsent), ("new", Some("fifth"))]
+        {
+            assert_eq!(host.get(key), Ok(value.map(Bytes::from)), "{}: {key}", P::NAME);
+        }
+        assert_eq!(host.node.process().replica().store().tombstones(), 0, "{}", P::NAME);
+    }
+}
+
+#[test]
+fn a_replica_that_joins_again_keeps_the_records_before_the_damage_and_fetches_the_rest() {
+    for (damaged_value, unsent) in [(b"second", None), (b"fourth", Some("third"))] {
+        rejoins::<Causal>(damaged_value, unsent);
+        rejoins::<Eventual>(damaged_value, unsent);
     }
 }

@@ -14,5 +14,7 @@ pub mod runtime;
 pub mod task;
 pub mod tls;
 pub mod transport;
+mod verify;
 
 pub use error::Error;
+pub use verify::{VerifiedLogs, verify_logs};

@@ -269,6 +269,7 @@ impl Config {
             priority: self.priority,
             lease_reads: self.lease_reads,
             seed: self.seed,
+            ..RuntimeConfig::default()
         }
     }
 

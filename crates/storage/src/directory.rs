@@ -135,6 +135,26 @@ impl Directory {
         Ok(())
     }
 
+    /// Writes the file IDENTITY again and returns true, if it is damaged or missing.
+    pub fn heal_identity(&self) -> io::Result<bool> {
+        let Some(identity) = &self.identity else { return Ok(false) };
+        let found = fs::read(self.path.join("IDENTITY"));
+        if found.is_ok_and(|bytes| bytes == identity.to_text().as_bytes()) {
+            return Ok(false);
+        }
+        write_identity(&self.path, identity).map(|()| true)
+    }
+
+    /// Writes the file KEY again and returns true, if it is damaged or missing.
+    pub fn heal_key(&self) -> io::Result<bool> {
+        let path = self.path.join("KEY");
+        if matches!(DirectoryKey::read(&path), Ok(Some(found)) if found.public() == self.key.public()) {
+            return Ok(false);
+        }
+        self.key.write(&path)?;
+        sync_directory(&self.path).map(|()| true)
+    }
+
     /// Records durably that the member has started and written to its log. From now on an empty log means
     /// data loss.
     pub fn mark_started(&mut self) -> Result<(), DirectoryError> {

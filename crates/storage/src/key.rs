@@ -45,15 +45,18 @@ impl DirectoryKey {
 
     /// Generates a key and writes it to a file that only its owner can read. The caller syncs the directory.
     pub fn create(path: &Path) -> io::Result<DirectoryKey> {
-        let secret = random()?;
+        let key = DirectoryKey(SigningKey::from_bytes(&random()?));
+        key.write(path).map(|()| key)
+    }
+
+    pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
         let temporary = path.with_extension("new");
         // Left over from an interrupted start.
         let _ = fs::remove_file(&temporary);
         let mut file: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        writeln!(file, "{}", Digits(secret))?;
+        writeln!(file, "{}", Digits(self.0.to_bytes()))?;
         file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        Ok(DirectoryKey(SigningKey::from_bytes(&secret)))
+        fs::rename(&temporary, path)
     }
 
     /// Returns the public key.

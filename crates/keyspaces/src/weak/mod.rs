@@ -2,8 +2,8 @@
 //! effects.
 //!
 //! [`WeakNode`] runs a causal or eventual process, as [`Replica`](synod_replica::Replica) runs a replicated
-//! log. It is simpler: the process itself holds the objects, so there is no state machine. Nothing is read
-//! back from the log while it runs, and no requests are forwarded. Its log has the same frames, and the same
+//! log. It is simpler: the process itself holds the objects, so there is no state machine. Only scrubbing
+//! reads the log while it runs, and no requests are forwarded. Its log has the same frames, and the same
 //! scan recovers it.
 //!
 //! # The log
@@ -17,14 +17,18 @@
 //! the size of that checkpoint. So a log is never much longer than three checkpoints, and each byte is
 //! rewritten half a time at most.
 //!
-//! A damaged log is never written to. The process abstains and reports the damage, at every later start as
-//! well.
+//! # Damage
+//!
+//! A running replica has everything in memory, so it replaces damaged segments with a checkpoint.
+//!
+//! A log that has lost records at a start is never written to, and the process abstains. The host can then
+//! let it [join again](WeakNode::rejoin) with a new log.
 
 mod members;
 mod salvage;
 
 pub use members::{DIGESTS_WAIT_MAX, Digests, Loss, Report, UPDATES_WAIT_MAX, keepers, roster_changes};
-pub use salvage::WeakLog;
+pub use salvage::{WeakLog, verify_log};
 
 use std::time::Duration;
 use synod_protocols::log::Ticket;
@@ -34,6 +38,7 @@ use synod_protocols::{Effects, Incarnation, Input, NodeId, Reader, Recovery, Sto
 use synod_replica::frame::{FrameKind, LogIdentity};
 use synod_replica::incarnations::{Incarnations, Start};
 use synod_replica::recovery::{self, LogEnd, Scanned, ScannedFrame, Scanner};
+use synod_replica::scrub::{LogScrub, Scrubber};
 use synod_replica::writer::{LogIndex, Volume, Writer};
 use synod_replica::{ClusterId, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, StartError};
 
@@ -73,6 +78,8 @@ pub struct WeakNodeConfig {
     pub batch_bytes_max: usize,
     /// Minimum bytes of records after the last checkpoint before a new one is written.
     pub compact_bytes: u64,
+    /// Maximum rate at which scrubbing reads the log, in bytes per second.
+    pub scrub_bytes_per_second: u64,
 }
 
 /// Effects that a [`WeakNode`] requests.
@@ -95,6 +102,10 @@ pub enum WeakNotice {
     DiskFull,
     /// The disk has space again.
     DiskCleared,
+    /// The log is damaged, but the replica has the contents in memory. The text gives the location.
+    Damaged(String),
+    /// A checkpoint has replaced the damaged segments.
+    Repaired,
     /// The disk failed and its contents are unknown. The host must stop the member.
     Failed(String),
 }
@@ -137,6 +148,7 @@ pub struct WeakNode<P: WeakReplica> {
     writer: Option<Writer>,
     /// Description of the damage, if any.
     damage: Option<String>,
+    scrubber: Scrubber,
     /// Sequence number of the last frame that comes before all records; zero if the log had records.
     last_blank_frame: u64,
     compact_bytes: u64,
@@ -169,14 +181,54 @@ impl<P: WeakReplica> WeakNode<P> {
         now: Time,
         out: &mut WeakOutbox,
     ) -> Result<Self, StartError> {
-        let WeakNodeConfig { mut replica, blank, salt, segment_bytes, batch_bytes_max, compact_bytes } =
-            config;
-        let identity = LogIdentity {
+        let found = Found::read(disk, Self::identity(&config), config.blank, Some(config.salt))?;
+        Ok(Self::recover(config, found, now, out))
+    }
+
+    /// Starts a replica with a new log on the empty `disk`, in place of the log on `damaged`.
+    ///
+    /// The replica keeps the records before the damage. Like a new member, it serves nothing until it has
+    /// caught up with a complete peer. Later updates that reached no peer are lost.
+    ///
+    /// The damaged log cannot tell which update ids were used. So the configured incarnation must be above
+    /// that of every earlier [origin](weak::Replica::origin) of this replica.
+    ///
+    /// # Errors
+    /// As [`WeakNode::start`]. A foreign log on `damaged` counts as empty.
+    pub fn rejoin(
+        config: WeakNodeConfig,
+        damaged: &mut impl Disk,
+        disk: &mut impl Disk,
+        now: Time,
+        out: &mut WeakOutbox,
+    ) -> Result<Self, StartError> {
+        let identity = Self::identity(&config);
+        let mut found = Found::read(disk, identity, Blank::Joins, Some(config.salt))?;
+        match Found::read(damaged, identity, Blank::Lost, None) {
+            // Later records may depend on the lost ones.
+            Ok(old) => found.records.extend(old.records.into_iter().take_while(Option::is_some)),
+            Err(StartError::Foreign { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let origin = weak::Origin { node: config.replica.id, since: config.replica.incarnation };
+        found.records.push(Some(Record::Began { origin, is_joining: true }));
+        let mut node = Self::recover(config, found, now, out);
+        node.last_blank_frame = node.writer.as_ref().map_or(0, Writer::last_sequence);
+        node.compact(now, out);
+        Ok(node)
+    }
+
+    fn identity(WeakNodeConfig { replica, .. }: &WeakNodeConfig) -> LogIdentity {
+        LogIdentity {
             cluster: log_number(replica.cluster, replica.keyspace),
             node: replica.id,
             protocol: P::NAME,
-        };
-        let found = Found::read(disk, identity, blank, salt)?;
+        }
+    }
+
+    fn recover(config: WeakNodeConfig, found: Found, now: Time, out: &mut WeakOutbox) -> Self {
+        let identity = Self::identity(&config);
+        let WeakNodeConfig { mut replica, blank, segment_bytes, batch_bytes_max, compact_bytes, .. } = config;
         // Incarnation numbers must be unique, whatever number the host passes.
         replica.incarnation = replica.incarnation.max(Incarnation(found.incarnation.0 + 1));
         let start = Start { incarnation: replica.incarnation, nonce: 0 };
@@ -212,6 +264,7 @@ impl<P: WeakReplica> WeakNode<P> {
             held: Held::default(),
             writer,
             damage: found.damage,
+            scrubber: Scrubber::new(config.scrub_bytes_per_second, None, now),
             last_blank_frame: blank_end.map_or(0, |end| end.next_sequence),
             compact_bytes,
             backlog_bytes_max: batch_bytes_max.saturating_mul(BACKLOG_BATCHES_MAX),
@@ -226,7 +279,10 @@ impl<P: WeakReplica> WeakNode<P> {
             is_stopped: false,
         };
         node.absorb(out);
-        Ok(node)
+        if let Some(what) = found.bad_header {
+            node.on_damaged(what, out);
+        }
+        node
     }
 }
 
@@ -243,33 +299,38 @@ struct Found {
     incarnation: Incarnation,
     index: LogIndex,
     damage: Option<String>,
+    /// Description of damage that has cost no record.
+    bad_header: Option<String>,
     /// End of the log; `None` if it is damaged.
     end: Option<LogEnd>,
 }
 
 impl Found {
+    /// Reads a log. With a salt for a new log, also prepares an intact log for new frames.
     fn read(
         disk: &mut impl Disk,
         identity: LogIdentity,
         blank: Blank,
-        new_salt: u64,
+        new_salt: Option<u64>,
     ) -> Result<Found, StartError> {
         let mut found = Found {
             records: Vec::new(),
             incarnation: Incarnation(0),
             index: LogIndex::default(),
             damage: None,
+            bad_header: None,
             end: None,
         };
         let first = disk.segments().map_err(StartError::Disk)?.first().map_or(SegmentId(1), |(id, _)| *id);
         let mut scanner = Scanner::open(disk, identity, first)?;
+        found.index = LogIndex::new(scanner.oldest());
         found.scan(&mut scanner, first)?;
         if found.records.is_empty() && blank == Blank::Lost {
             found.lose(
                 "the log is empty, although this member has taken part in this keyspace before".to_owned(),
             );
         }
-        if found.damage.is_none() {
+        if let Some(new_salt) = new_salt.filter(|_| found.damage.is_none()) {
             found.end = Some(scanner.finish(new_salt)?);
         }
         Ok(found)
@@ -280,7 +341,7 @@ impl Found {
         while let Some(scanned) = scanner.next_frame()? {
             match scanned {
                 Scanned::Mark(_) => {}
-                Scanned::BadHeader(what) => self.lose(what),
+                Scanned::BadHeader(what) => self.bad_header = Some(what),
                 Scanned::Frame(frame) => {
                     let is_cut = std::mem::take(&mut is_first) && first > SegmentId(1);
                     if is_cut && frame.frame.kind != FrameKind::Restated {
@@ -361,6 +422,17 @@ impl<P: WeakReplica> WeakNode<P> {
         }
     }
 
+    /// Requests a fresh scrubbing pass. Returns the value of [`LogScrub::passes`] when it is complete. A
+    /// replica that abstains makes no passes, and returns zero.
+    pub fn scrub_now(&mut self) -> u64 {
+        if self.writer.is_some() { self.scrubber.request_pass() } else { 0 }
+    }
+
+    /// Progress of the log's scrubbing and repair.
+    pub fn log_scrub(&self) -> LogScrub {
+        self.scrubber.progress()
+    }
+
     /// True if the first records of the log are durable.
     pub fn has_begun(&self) -> bool {
         self.writer.as_ref().is_some_and(|writer| writer.durable() > self.last_blank_frame)
@@ -368,7 +440,7 @@ impl<P: WeakReplica> WeakNode<P> {
 
     /// Time at which the replica needs [`WeakNode::flush`] even if nothing arrives.
     pub fn deadline(&self) -> Option<Time> {
-        let all = [self.process.deadline(), self.full_until, self.mark_at];
+        let all = [self.process.deadline(), self.full_until, self.mark_at, self.scrubber.deadline()];
         if self.is_stopped { None } else { all.into_iter().flatten().min() }
     }
 }
@@ -408,10 +480,13 @@ impl<P: WeakReplica> WeakNode<P> {
             self.step(now, Input::Timeout, out);
         }
         if self.wants_compaction() {
-            self.is_compacting = true;
-            self.step(now, Input::Request(Request::Compact), out);
+            self.compact(now, out);
         }
         self.append(now, out);
+        if let Some(writer) = self.writer.as_ref().filter(|_| !self.is_stopped) {
+            // There are no other reads, so one ticket is enough.
+            out.disk.extend(self.scrubber.next_read(now, Ticket(0), writer));
+        }
     }
 
     /// Handles a reply from the disk.
@@ -419,8 +494,27 @@ impl<P: WeakReplica> WeakNode<P> {
         match reply {
             DiskReply::Appended { ticket, result } => self.on_appended(now, ticket, result, out),
             DiskReply::Removed { result: Err(fault), .. } => self.fail(&fault, out),
-            DiskReply::Removed { .. } | DiskReply::Read { .. } => {}
+            DiskReply::Removed { .. } => {}
+            DiskReply::Read { result, .. } => {
+                if let Some(what) =
+                    self.writer.as_ref().and_then(|writer| self.scrubber.on_read(result, writer))
+                {
+                    self.on_damaged(what, out);
+                }
+            }
         }
+    }
+
+    fn on_damaged(&mut self, what: String, out: &mut WeakOutbox) {
+        if let Some(writer) = &self.writer {
+            self.scrubber.begin_repair(writer);
+            out.notices.push(WeakNotice::Damaged(what));
+        }
+    }
+
+    fn compact(&mut self, now: Time, out: &mut WeakOutbox) {
+        self.is_compacting = true;
+        self.step(now, Input::Request(Request::Compact), out);
     }
 
     fn pace_at(&self, now: Time) -> Pace {
@@ -467,7 +561,8 @@ impl<P: WeakReplica> WeakNode<P> {
         let Some(Volume { everything, since }) = self.writer.as_ref().map(Writer::volume) else {
             return false;
         };
-        !self.is_compacting && !self.is_full && since > self.compact_bytes.max(2 * everything)
+        let is_due = self.log_scrub().is_repairing || since > self.compact_bytes.max(2 * everything);
+        is_due && !self.is_compacting && !self.is_full
     }
 
     fn append(&mut self, now: Time, out: &mut WeakOutbox) {
@@ -527,6 +622,9 @@ impl<P: WeakReplica> WeakNode<P> {
         let durable = writer.durable();
         for segment in writer.drop_needless() {
             out.disk.push(DiskCommand::Remove { ticket: Ticket(0), segment });
+        }
+        if self.scrubber.maybe_end_repair(writer) {
+            out.notices.push(WeakNotice::Repaired);
         }
         self.held.release_sends(durable, |to, message| out.sends.push((to, message)));
         while let Some(local) = self.held.next_local(durable) {

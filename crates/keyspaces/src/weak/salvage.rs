@@ -4,7 +4,7 @@
 //! its first member skips incarnations, and the host reserves the member ids up to [`Contents::highest`].
 
 use super::{Blank, Found, log_number};
-use crate::state::{Keyspace, Model};
+use crate::state::{Keyspace, KeyspaceId, Model};
 use synod_protocols::log::Ticket;
 use synod_protocols::weak::{self, Causal, Contents, Eventual, Origin, Record, Roster, WeakReplica};
 use synod_protocols::{Effects, Incarnation, NodeId, Process, Recovery, Time};
@@ -48,7 +48,8 @@ impl WeakLog {
     /// # Errors
     /// As [`WeakNode::start`](super::WeakNode::start).
     pub fn salvage(&self, disk: &mut impl Disk) -> Result<(Contents, Option<String>), StartError> {
-        let Found { records, incarnation, damage, .. } = Found::read(disk, self.identity, Blank::Founds, 0)?;
+        let Found { records, incarnation, damage, .. } =
+            Found::read(disk, self.identity, Blank::Founds, None)?;
         let is_empty = records.is_empty();
         let config = weak::Config { incarnation, ..weak::Config::new(self.identity.node, Vec::new()) };
         let from = Recovery::Damaged { records: &mut records.into_iter() };
@@ -67,11 +68,16 @@ impl WeakLog {
     }
 
     /// Writes the log of a complete replica that is the keyspace's only member, durably. `disk` must be
-    /// empty. `salt` is as in [`WeakNodeConfig`](super::WeakNodeConfig).
+    /// empty. `salt` is as in [`WeakNodeConfig`](super::WeakNodeConfig). Returns the log's incarnation.
     ///
     /// # Errors
     /// The disk fails or is not empty, or the contents have an impossible incarnation.
-    pub fn create(&self, contents: Contents, salt: u64, disk: &mut impl Disk) -> Result<(), StartError> {
+    pub fn create(
+        &self,
+        contents: Contents,
+        salt: u64,
+        disk: &mut impl Disk,
+    ) -> Result<Incarnation, StartError> {
         let Contents { seen, clock, objects, .. } = contents;
         let foreign = |what: &str| StartError::Foreign { what: what.to_owned() };
         let latest = seen.origins().map(|origin| origin.since).fold(clock.origin.since, Incarnation::max);
@@ -79,7 +85,7 @@ impl WeakLog {
         if incarnation.0 > INCARNATION_MAX {
             return Err(foreign("the contents have an impossible incarnation"));
         }
-        let found = Found::read(disk, self.identity, Blank::Founds, salt)?;
+        let found = Found::read(disk, self.identity, Blank::Founds, Some(salt))?;
         let end = found.end.filter(|_| found.records.is_empty());
         let end = end.ok_or_else(|| foreign("the log exists already"))?;
         let mut starts = Incarnations::default();
@@ -99,8 +105,26 @@ impl WeakLog {
         writer.push_everything(&starts, &checkpoint);
         let append = writer.start_append(Ticket(1)).expect("the checkpoint waits");
         match append.execute(disk) {
-            DiskReply::Appended { result, .. } => result.map_err(StartError::Disk),
+            DiskReply::Appended { result, .. } => result.map(|()| incarnation).map_err(StartError::Disk),
             other => unreachable!("an append is answered in kind: {other:?}"),
         }
     }
+}
+
+/// Checks a member's log of a keyspace of either level, without a write. Returns its first damage.
+///
+/// # Errors
+/// As [`WeakNode::start`](super::WeakNode::start).
+pub fn verify_log(
+    disk: &mut impl Disk,
+    (cluster, node): (ClusterId, NodeId),
+    space: KeyspaceId,
+    has_begun: bool,
+) -> Result<Option<String>, StartError> {
+    let cluster = log_number(weak::ClusterId(cluster.0), weak::KeyspaceId(space.0));
+    let blank = if has_begun { Blank::Lost } else { Blank::Founds };
+    let mut read = |protocol| Found::read(disk, LogIdentity { cluster, node, protocol }, blank, None);
+    // The level is in the state, which may be damaged too.
+    let found = read(Causal::NAME).or_else(|_| read(Eventual::NAME))?;
+    Ok(found.damage.or(found.bad_header))
 }

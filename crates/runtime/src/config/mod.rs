@@ -94,6 +94,10 @@ pub struct Config {
     pub answer_buffer: u64,
     /// Size of a log segment, in bytes. Default 16 MiB.
     pub segment_size: u64,
+    /// Maximum rate at which scrubbing reads the logs, in bytes per second. Default 16 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// Pause before each scrubbing pass; `None` for no regular passes. Default 10 min.
+    pub scrub_interval: Option<Duration>,
     /// Maximum estimated memory for the deletion of a range or a lease, in bytes, from 1 MiB to 64 GiB. A
     /// larger deletion is refused. Default 512 MiB.
     pub delete_buffer: u64,
@@ -136,6 +140,8 @@ impl Default for Config {
             request_buffer: 64 << 20,
             answer_buffer: 256 << 20,
             segment_size: 16 << 20,
+            scrub_bytes_per_second: 16 << 20,
+            scrub_interval: Some(Duration::from_secs(600)),
             delete_buffer: 512 << 20,
             weak_keyspace_quota: 128 << 20,
             flight_recorder: None,
@@ -296,6 +302,7 @@ impl Config {
         );
         within("answer-buffer", self.answer_buffer, 64 << 20, 1 << 36);
         within("segment-size", self.segment_size, 64 << 10, 1 << 30);
+        within("scrub-bytes-per-second", self.scrub_bytes_per_second, 1 << 10, 1 << 40);
         within("delete-buffer", self.delete_buffer, 1 << 20, 1 << 36);
         // Checkpoints and repairs copy a whole keyspace in one step.
         within("weak-keyspace-quota", self.weak_keyspace_quota, 1 << 20, 512 << 20);

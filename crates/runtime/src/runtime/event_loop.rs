@@ -207,6 +207,7 @@ impl<S: Service> Runtime<S> {
         self.calls.borrow_mut().expire(now);
         S::turned(self, core, now)?;
         core.weak.flush(now, &mut core.events)?;
+        self.continue_scrub(core);
         let sends = self.carry_out(core, now)?;
         // Only after the notices: the committed entry may differ from the one that changed the membership.
         core.members.settle(core.replica.log_status().committed);

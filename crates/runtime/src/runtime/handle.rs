@@ -188,6 +188,11 @@ impl<S: Service> Core<S> {
         self.replica.status()
     }
 
+    /// True while the replicated log has damaged segments. Their removal waits for the state to persist.
+    pub fn is_repairing_log(&self) -> bool {
+        self.replica.log_scrub().is_repairing
+    }
+
     /// Starts and stops replicas of weak keyspaces, so that they match the registry and the membership.
     /// `registry` returns the registry of a state, with a number that changes whenever the registry does.
     ///
@@ -202,6 +207,7 @@ impl<S: Service> Core<S> {
         if self.weak.is_behind(now, generation) {
             let status = self.replica.status();
             let peers: Vec<NodeId> = self.links.keys().copied().collect();
+            self.weak.is_alone = self.replica.process().members().len() == 1;
             self.weak.reconcile(now, (generation, status.applied.0, registry), status.incarnation, &peers)?;
         }
         self.weak.maybe_follow(now, || Replica::applied_members(&self.replica));

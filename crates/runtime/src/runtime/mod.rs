@@ -17,6 +17,7 @@
 //! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
 //! | `members.rs` | membership, as the log has it |
 //! | `weak/` | causal and eventual keyspaces |
+//! | `scrub.rs` | scrubbing of all files except the state |
 //! | `events.rs` | event stream for watchers |
 //! | `service.rs` | interface to the layers above: [`Service`], [`Listener`] |
 
@@ -29,6 +30,7 @@ mod introduction;
 mod members;
 mod peers;
 mod running;
+mod scrub;
 mod service;
 mod watchdog;
 pub mod weak;
@@ -53,6 +55,7 @@ use handle::Requests;
 use introduction::WAS_REMOVED;
 use litemap::LiteMap;
 use members::Members;
+use scrub::Scrubbing;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -217,6 +220,7 @@ pub struct Core<S: Service> {
     disk: DiskThread,
     recorder: Option<Recorder>,
     sessions: u64,
+    scrubbing: Scrubbing,
 }
 
 impl<S: Service> Core<S> {
@@ -247,6 +251,7 @@ impl<S: Service> Runtime<S> {
             disk,
             recorder,
             sessions: 0,
+            scrubbing: Scrubbing::default(),
         };
         Rc::new(Runtime {
             calls: RefCell::new(calls),

@@ -300,6 +300,8 @@ fn replica_config(config: &Settings) -> Result<ReplicaConfig, Error> {
             reply_bytes_max: bytes(config.answer_buffer),
             deletion_bytes_max: config.delete_buffer,
             segment_bytes: config.segment_size,
+            scrub_bytes_per_second: config.scrub_bytes_per_second,
+            scrub_interval: config.scrub_interval,
             // The size of a client's request is checked on arrival. A transaction or saga may record more
             // than that: values read, and its own state.
             command_bytes_max: bytes(config.request_size_max) + PROCESS_BYTES_MAX,

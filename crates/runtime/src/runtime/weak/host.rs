@@ -3,6 +3,7 @@
 use super::begun::BegunKeyspaces;
 use super::disk::{Replied, WeakDisk};
 use super::queues::Queues;
+use super::repair::{Scrubs, aside, move_aside, remove_aside};
 use super::replica::{Happening, Replica, told_ticket};
 use super::wall::Wall;
 use super::{TIMING, WeakError};
@@ -45,6 +46,8 @@ pub(super) struct Hosted {
     pub(super) space: Keyspace,
     pub(super) replica: Replica,
     pub(super) out: WeakOutbox,
+    /// Directory of the damaged log, while the replica fetches its data from the peers.
+    pub(super) aside: Option<PathBuf>,
     /// True if the replica was stepped since its last flush.
     is_touched: bool,
     pub(super) digests: Digests,
@@ -59,6 +62,15 @@ impl Hosted {
         self.is_touched = true;
         self.replica.step(now, happening, &mut self.out);
     }
+
+    /// Removes the damaged log once the replica has caught up. Must precede the answer to its first write.
+    fn maybe_end_repair(&mut self) -> Result<(), Error> {
+        let is_repaired = self.replica.has_begun() && self.replica.state().is_complete();
+        let Some(path) = self.aside.take_if(|_| is_repaired) else { return Ok(()) };
+        self.out.notices.push(WeakNotice::Repaired);
+        remove_aside(&path)
+            .map_err(|error| Error::Directory { path, why: format!("cannot be removed: {error}") })
+    }
 }
 
 /// A caller that waits for the answer to a request.
@@ -70,7 +82,10 @@ pub(super) struct Waiting {
 /// All weak keyspaces of this member. See [the module](self).
 pub struct Weak {
     pub(super) config: Settings,
-    begun: BegunKeyspaces,
+    pub(super) begun: BegunKeyspaces,
+    pub(super) scrubs: Scrubs,
+    /// True if the cluster has no other member, from which a damaged replica could fetch its data.
+    pub(crate) is_alone: bool,
     disk: WeakDisk,
     pub(super) hosted: LiteMap<KeyspaceId, Hosted>,
     /// Names of the keyspaces that could not start, because the disk is full.
@@ -97,13 +112,15 @@ impl Weak {
     /// Creates the host without any keyspaces. The receiver returns replies of the disk thread.
     pub fn open(config: &Settings) -> Result<(Weak, mpsc::UnboundedReceiver<Replied>), Error> {
         let (disk, replies) = WeakDisk::new();
-        let begun = BegunKeyspaces::read(&config.data_dir).map_err(|error| Error::Directory {
+        let begun = BegunKeyspaces::open(&config.data_dir).map_err(|error| Error::Directory {
             path: config.data_dir.clone(),
             why: format!("its file KEYSPACES cannot be read: {error}"),
         })?;
         let weak = Weak {
             config: config.clone(),
             begun,
+            scrubs: Scrubs::default(),
+            is_alone: true,
             disk,
             hosted: LiteMap::new(),
             unstarted: Vec::new(),
@@ -198,6 +215,7 @@ impl Weak {
         gone.dedup();
         for id in gone {
             self.hosted.remove(&id);
+            self.disk.remove(id, aside(&self.directory(id)))?;
             self.disk.remove(id, self.directory(id))?;
         }
         let lost: Vec<Ticket> = self
@@ -233,7 +251,7 @@ impl Weak {
         let replica = weak::Config {
             cluster: weak::ClusterId(self.config.cluster_id().0),
             keyspace: weak::KeyspaceId(id.0),
-            incarnation,
+            incarnation: self.begun.unused_incarnation(id, incarnation),
             wall_at_zero: self.wall.at_zero(),
             secret,
             timing: TIMING,
@@ -255,19 +273,12 @@ impl Weak {
             segment_bytes,
             batch_bytes_max: BATCH_BYTES_MAX,
             compact_bytes: SEGMENTS_KEPT * segment_bytes,
+            scrub_bytes_per_second: self.config.scrub_bytes_per_second,
         };
         let directory = self.directory(id);
-        let made = fs::create_dir_all(&directory).and_then(|()| {
-            let above = directory.parent().unwrap_or(&self.config.data_dir);
-            sync_directory(above).and_then(|()| sync_directory(&self.config.data_dir))
-        });
-        let mut disk = FileDisk::open(directory.clone());
         let mut out = WeakOutbox::default();
-        let fault = |error: io::Error| StartError::Disk(synod_storage::fault("allocating space for")(error));
-        let started =
-            made.map_err(fault).and_then(|()| Replica::start(space, config, &mut disk, now, &mut out));
-        let replica = match started {
-            Ok(replica) => replica,
+        let (replica, disk) = match self.recover(now, space, config, incarnation, &mut out) {
+            Ok(recovered) => recovered,
             Err(StartError::Disk(DiskFault::Full)) => {
                 self.lines.push(cannot_start(&space.name));
                 self.unstarted.push(space.name.clone());
@@ -291,6 +302,7 @@ impl Weak {
             space: space.clone(),
             replica,
             out,
+            aside: Some(aside(&directory)).filter(|aside| aside.exists()),
             is_touched: true,
             digests: Digests::default(),
             sent: 0,
@@ -309,6 +321,47 @@ impl Weak {
         }
         self.hosted.insert(id, hosted);
         Ok(())
+    }
+
+    /// Recovers a replica from its log. If the log is damaged, begins a new one where that is safe.
+    fn recover(
+        &mut self,
+        now: Time,
+        space: &Keyspace,
+        config: WeakNodeConfig,
+        member: Incarnation,
+        out: &mut WeakOutbox,
+    ) -> Result<(Replica, FileDisk), StartError> {
+        let fault = |error: io::Error| StartError::Disk(synod_storage::fault("allocating space for")(error));
+        let (directory, has_begun) = (self.directory(space.id), self.begun.contains(space.id));
+        fs::create_dir_all(&directory)
+            .and_then(|()| sync_directory(&self.config.data_dir.join("keyspaces")))
+            .and_then(|()| sync_directory(&self.config.data_dir))
+            .map_err(fault)?;
+        let mut disk = FileDisk::open(directory.clone());
+        let mut started = Replica::start(space, config.clone(), &mut disk, now, out);
+        let damage = match &started {
+            Ok(replica) => replica.damage(),
+            Err(StartError::Foreign { what }) => Some(what.as_str()),
+            Err(_) => None,
+        };
+        // Without an entry in KEYSPACES, the used update ids are unknown.
+        if let Some(what) = damage.filter(|_| has_begun && !self.is_alone) {
+            self.lines.push(format!(
+                "{what}. This member fetches the keyspace `{}` from the others. Check its disk",
+                space.name
+            ));
+            move_aside(&directory).map_err(fault)?;
+            let mut damaged = FileDisk::open(aside(&directory));
+            disk = FileDisk::open(directory);
+            started = Replica::rejoin(space, config, &mut damaged, &mut disk, now, out);
+        }
+        let replica = started?;
+        let incarnation = replica.state().origin().since;
+        if has_begun && incarnation > member {
+            self.begun.note(space.id, incarnation).map_err(fault)?;
+        }
+        Ok((replica, disk))
     }
 }
 
@@ -379,7 +432,7 @@ impl Weak {
                 hosted.step(now, Happening::Request(Request::SetClock { wall_at_zero }));
             }
         }
-        let Weak { hosted, disk, links, queues, waiting, lines, begun, .. } = self;
+        let Weak { hosted, disk, links, queues, waiting, lines, begun, scrubs, .. } = self;
         for (id, hosted) in hosted {
             if !hosted.is_touched && hosted.replica.deadline().is_none_or(|due| due > now) {
                 continue;
@@ -388,12 +441,13 @@ impl Weak {
             hosted.replica.flush(now, &mut hosted.out);
             if hosted.replica.has_begun() && !begun.contains(*id) {
                 // Must come before any message that depends on the log's content.
-                begun.note(*id).map_err(|error| {
+                begun.note(*id, hosted.replica.state().origin().since).map_err(|error| {
                     Error::Fatal(format!(
                         "the file KEYSPACES in the data directory cannot be written ({error})"
                     ))
                 })?;
             }
+            hosted.maybe_end_repair()?;
             for command in hosted.out.disk.drain(..) {
                 disk.submit(*id, command).map_err(|error| Error::Fatal(error.to_string()))?;
             }
@@ -420,21 +474,8 @@ impl Weak {
                 }
             }
             for notice in hosted.out.notices.drain(..) {
-                let name = &hosted.space.name;
-                match notice {
-                    WeakNotice::DiskFull => lines.push(format!(
-                        "the disk is full, so writes to the keyspace `{name}` are refused: free some space \
-                         on its file system"
-                    )),
-                    WeakNotice::DiskCleared => {
-                        lines.push(format!(
-                            "the disk has free space again, so writes to the keyspace `{name}` are accepted"
-                        ));
-                    }
-                    WeakNotice::Failed(why) => {
-                        return Err(Error::Fatal(format!("the log of the keyspace `{name}`: {why}")));
-                    }
-                }
+                scrubs.repairs += u64::from(notice == WeakNotice::Repaired);
+                lines.push(describe(&hosted.space.name, notice)?);
             }
         }
         Ok(())
@@ -500,6 +541,26 @@ impl Weak {
 
 fn cannot_start(space: &str) -> String {
     format!("the disk is full, so the keyspace `{space}` cannot start: free some space on its file system")
+}
+
+/// Returns the log message for a notice, or the error that stops the member.
+fn describe(space: &str, notice: WeakNotice) -> Result<String, Error> {
+    Ok(match notice {
+        WeakNotice::DiskFull => format!(
+            "the disk is full, so writes to the keyspace `{space}` are refused: free some space on its file \
+             system"
+        ),
+        WeakNotice::DiskCleared => {
+            format!("the disk has free space again, so writes to the keyspace `{space}` are accepted")
+        }
+        WeakNotice::Damaged(what) => {
+            format!("{what}. This member writes the keyspace `{space}` again. Check its disk")
+        }
+        WeakNotice::Repaired => format!("repaired the log of the keyspace `{space}`"),
+        WeakNotice::Failed(why) => {
+            return Err(Error::Fatal(format!("the log of the keyspace `{space}`: {why}")));
+        }
+    })
 }
 
 /// Returns a log message for an event that answers no caller, if it matters to the operator.

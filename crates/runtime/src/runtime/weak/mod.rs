@@ -15,10 +15,12 @@ mod figures;
 mod host;
 mod offline;
 mod queues;
+mod repair;
 mod replica;
 mod reports;
 mod wall;
 
+pub(crate) use begun::BegunKeyspaces;
 pub(crate) use disk::Replied;
 pub(crate) use host::Weak;
 pub use offline::{create_log, recover_logs};

@@ -1,11 +1,11 @@
 //! Logs of weak keyspaces in the data directory of a new cluster's only member, before its first start.
 
 use super::begun::{self, BegunKeyspaces};
+use super::repair::{aside, if_present};
 use crate::Error;
 use crate::keys::random_number;
 use std::fmt::Display;
 use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::Path;
 use synod_keyspaces::weak::WeakLog;
 use synod_keyspaces::{Keyspace, Registry};
@@ -30,11 +30,11 @@ pub fn create_log(
     fs::create_dir_all(&directory).map_err(|error| failed(&error))?;
     let log = WeakLog::new(cluster, space, member);
     let created = log.create(contents, random_number()?, &mut FileDisk::open(directory.clone()));
-    created.map_err(|error| failed(&error))?;
+    let incarnation = created.map_err(|error| failed(&error))?;
     let note = || {
         sync_directory(&directory)?;
         sync_directory(&logs)?;
-        BegunKeyspaces::read(data_dir)?.note(space.id)
+        BegunKeyspaces::read(data_dir)?.note(space.id, incarnation)
     };
     note().map_err(|error| failed(&error))
 }
@@ -57,6 +57,8 @@ pub fn recover_logs(
     let mut incomplete = Vec::new();
     for space in registry.keyspaces().filter(|space| !space.model.is_on_log()) {
         let directory = old.join(space.id.0.to_string());
+        // The log of an incomplete repair lacks the records behind the damage.
+        let directory = Some(aside(&directory)).filter(|aside| aside.exists()).unwrap_or(directory);
         fs::create_dir_all(&directory).map_err(|error| failed(&error))?;
         let salvaged = WeakLog::new(cluster, space, member).salvage(&mut FileDisk::open(directory));
         let (contents, why) = salvaged.map_err(|error| failed(&format!("`{}`: {error}", space.name)))?;
@@ -72,9 +74,4 @@ pub fn recover_logs(
     }
     if_present(fs::remove_dir_all(&old)).map_err(|error| failed(&error))?;
     Ok(incomplete)
-}
-
-/// Treats a missing file as success.
-fn if_present(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

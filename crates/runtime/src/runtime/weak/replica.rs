@@ -4,7 +4,7 @@ use synod_keyspaces::weak::{WeakNode, WeakNodeConfig, WeakOutbox, WeakStats};
 use synod_keyspaces::{Keyspace, Model};
 use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Refusal, Request, WeakReplica};
 use synod_protocols::{Input, LinkSession, NodeId, Time};
-use synod_replica::{DiskReply, StartError};
+use synod_replica::{DiskReply, LogScrub, StartError};
 use synod_storage::FileDisk;
 
 /// A causal or eventual replica.
@@ -57,6 +57,30 @@ impl Replica {
             Model::Eventual => WeakNode::start(config, disk, now, out).map(Replica::Eventual),
             Model::Linearizable | Model::Sequential => unreachable!("such a keyspace lives on the log"),
         }
+    }
+
+    /// Like [`Replica::start`], see [`WeakNode::rejoin`].
+    pub(super) fn rejoin(
+        space: &Keyspace,
+        config: WeakNodeConfig,
+        damaged: &mut FileDisk,
+        disk: &mut FileDisk,
+        now: Time,
+        out: &mut WeakOutbox,
+    ) -> Result<Replica, StartError> {
+        match space.model {
+            Model::Causal => WeakNode::rejoin(config, damaged, disk, now, out).map(Replica::Causal),
+            Model::Eventual => WeakNode::rejoin(config, damaged, disk, now, out).map(Replica::Eventual),
+            Model::Linearizable | Model::Sequential => unreachable!("such a keyspace lives on the log"),
+        }
+    }
+
+    pub(super) fn scrub_now(&mut self) -> u64 {
+        either!(self, node => node.scrub_now())
+    }
+
+    pub(super) fn log_scrub(&self) -> LogScrub {
+        either!(self, node => node.log_scrub())
     }
 
     pub(super) fn step(&mut self, now: Time, happening: Happening, out: &mut WeakOutbox) {

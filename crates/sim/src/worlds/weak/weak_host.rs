@@ -177,6 +177,7 @@ impl<P: WeakReplica> Machine for WeakHost<P> {
             salt: incarnation.into(),
             segment_bytes: SEGMENT_BYTES,
             batch_bytes_max: BATCH_BYTES_MAX,
+            scrub_bytes_per_second: u64::MAX,
             compact_bytes: COMPACT_BYTES,
         };
         (self.writes, self.digests) = (0, Digests::default());
