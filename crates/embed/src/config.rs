@@ -70,6 +70,10 @@ pub struct Config {
     /// Size of a log segment, in bytes, from 64 KiB to 1 GiB. There is at most one snapshot for each segment.
     /// Default 16 MiB.
     pub segment_size: u64,
+    /// Maximum rate at which scrubbing reads the log, and also the snapshot, in bytes per second. Default 16 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// Pause before each scrubbing pass; `None` for no regular passes. Default 10 min.
+    pub scrub_interval: Option<Duration>,
     /// Number of commands that are kept for a slow [`Subscription`](crate::Subscription), from 1 to 2^20. It
     /// is rounded up to a power of two. Default 1,024.
     pub subscription_capacity: usize,
@@ -98,6 +102,8 @@ impl Config {
             request_size_max: default.request_size_max,
             requests_max: default.requests_max,
             segment_size: default.segment_size,
+            scrub_bytes_per_second: default.scrub_bytes_per_second,
+            scrub_interval: default.scrub_interval,
             subscription_capacity: 1024,
         }
     }
@@ -123,6 +129,8 @@ impl Config {
             request_size_max: self.request_size_max,
             requests_max: self.requests_max,
             segment_size: self.segment_size,
+            scrub_bytes_per_second: self.scrub_bytes_per_second,
+            scrub_interval: self.scrub_interval,
             ..RuntimeConfig::default()
         };
         // Before the prefix is added, which would hide an empty name.

@@ -6,6 +6,7 @@
 //! | file | written by | then |
 //! |---|---|---|
 //! | `snapshot.new` | the program, before the log is truncated | synced, and renamed to `snapshot` |
+//! | `snapshot.repair` | the program, if `snapshot` is damaged | synced, and renamed to `snapshot` |
 //! | `snapshot.view` | the program, for a peer | unlinked at once, and read in parts |
 //! | `snapshot.staged` | the parts from a peer | restored, synced, and renamed to `snapshot` |
 //!
@@ -17,10 +18,12 @@ mod file;
 use crate::StateMachine;
 use crate::observe::Published;
 use bytes::Bytes;
-use file::{Snapshot, Writer};
+use file::{BLOCK_BYTES, Snapshot, Sums, Writer};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
 use std::thread::{self, JoinHandle};
 use synod_protocols::DecodeError;
@@ -32,6 +35,7 @@ use tokio::sync::broadcast;
 
 const CURRENT: &str = "snapshot";
 const NEW: &str = "snapshot.new";
+const REPAIR: &str = "snapshot.repair";
 const VIEW: &str = "snapshot.view";
 const STAGED: &str = "snapshot.staged";
 
@@ -57,6 +61,9 @@ pub(crate) enum MachineError {
 pub(crate) struct Machine<M> {
     application: Application<M>,
     stored: Option<Stored>,
+    /// True if the state is that of the last commit or snapshot.
+    is_committed: bool,
+    current: Current,
     published: broadcast::Sender<Published>,
     directory: PathBuf,
     /// The replica's request for a snapshot, until enough commands are applied.
@@ -67,6 +74,23 @@ pub(crate) struct Machine<M> {
     log_bytes: u64,
     staging: Option<Staging>,
     syncer: Syncer,
+}
+
+/// Knowledge about the file [`CURRENT`], once the [`Syncer`] is idle.
+enum Current {
+    Absent,
+    Written {
+        sums: Sums,
+        blocks_checked: usize,
+    },
+    /// The file stays until another snapshot replaces it.
+    Damaged,
+}
+
+impl Current {
+    fn written(sums: Sums) -> Current {
+        Current::Written { sums, blocks_checked: 0 }
+    }
 }
 
 /// The received parts of another member's snapshot.
@@ -84,6 +108,7 @@ enum StagingSync {
 
 impl<M: StateMachine> Machine<M> {
     /// Restores the state from the snapshot in `directory`, or uses `machine` unchanged if there is none.
+    /// A damaged snapshot counts as none: the log or a peer then provides the state.
     /// `persisted` is called on another thread when a snapshot is durable.
     pub(crate) fn open(
         directory: &Path,
@@ -93,20 +118,31 @@ impl<M: StateMachine> Machine<M> {
     ) -> Result<Self, MachineError> {
         fs::create_dir_all(directory)?;
         sync_directory(directory.parent().expect("it is in a data directory"))?;
-        for name in [NEW, VIEW, STAGED] {
+        for name in [NEW, REPAIR, VIEW, STAGED] {
             match fs::remove_file(directory.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
                 _ => {}
             }
         }
         let (mut application, mut stored, mut snapshot_bytes) = (Application::new(machine), None, 0);
-        if let Some((snapshot, metadata)) = Snapshot::open(&directory.join(CURRENT))? {
-            application.restore(&mut snapshot.state()).map_err(MachineError::Restore)?;
-            (stored, snapshot_bytes) = (Some(metadata), snapshot.state_bytes());
-        }
+        let current = match Snapshot::open(&directory.join(CURRENT)) {
+            Ok(Some((snapshot, metadata))) => {
+                application.restore(&mut snapshot.state()).map_err(MachineError::Restore)?;
+                (stored, snapshot_bytes) = (Some(metadata), snapshot.state_bytes());
+                Current::written(snapshot.into_sums())
+            }
+            Ok(None) => Current::Absent,
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                tracing::warn!("{error}. This member needs its complete log, or the state of a peer");
+                Current::Damaged
+            }
+            Err(error) => return Err(error.into()),
+        };
         Ok(Machine {
             application,
+            is_committed: stored.is_some(),
             stored,
+            current,
             published,
             directory: directory.to_owned(),
             persisting: None,
@@ -125,15 +161,52 @@ impl<M: StateMachine> Machine<M> {
         self.application.requests_remembered()
     }
 
+    /// Checks the next block of the snapshot's file. Returns its maximum size in bytes, or `None` at the end
+    /// of a pass. [`Machine::maybe_repair`] replaces a damaged file.
+    pub(crate) fn scrub(&mut self) -> Option<u64> {
+        let Current::Written { sums, blocks_checked } = &mut self.current else { return None };
+        if *blocks_checked == sums.blocks() || !self.syncer.is_idle() {
+            *blocks_checked = 0;
+            return None;
+        }
+        if let Err(error) = sums.verify(&self.directory.join(CURRENT), *blocks_checked) {
+            tracing::warn!("the file {CURRENT} is unusable ({error}), and is written again. Check the disk");
+            self.current = Current::Damaged;
+            return None;
+        }
+        *blocks_checked += 1;
+        Some(BLOCK_BYTES)
+    }
+
+    /// Writes a snapshot from memory if the last one is damaged, or if a damaged log waits for one.
+    pub(crate) fn maybe_repair(&mut self, is_log_damaged: bool) -> Result<(), MachineError> {
+        if !self.is_committed {
+            return Ok(());
+        }
+        let job = match self.persisting.take_if(|_| is_log_damaged) {
+            Some(ticket) => Job::Persist(self.write(NEW)?, ticket),
+            None if matches!(self.current, Current::Damaged) => Job::Repair(self.write(REPAIR)?),
+            None => return Ok(()),
+        };
+        Ok(self.syncer.submit(job)?)
+    }
+
     /// Writes the requested snapshot if it is due. The state must be that of the last commit.
     fn maybe_persist(&mut self) -> Result<(), MachineError> {
         let is_due = self.log_bytes.saturating_mul(SNAPSHOT_FACTOR_MAX) >= self.snapshot_bytes;
         let Some(ticket) = self.persisting.take_if(|_| is_due) else { return Ok(()) };
-        let mut writer = Writer::create(&self.directory.join(NEW))?;
+        let file = self.write(NEW)?;
+        Ok(self.syncer.submit(Job::Persist(file, ticket))?)
+    }
+
+    /// Writes the file that will be the current snapshot, without a sync.
+    fn write(&mut self, name: &str) -> Result<File, MachineError> {
+        let mut writer = Writer::create(&self.directory.join(name))?;
         self.application.snapshot(&mut writer)?;
         (self.snapshot_bytes, self.log_bytes) = (writer.state_bytes(), 0);
-        let file = writer.finish(self.stored.as_ref().expect("a commit precedes its persist"))?;
-        Ok(self.syncer.submit(Job::Persist(file, ticket))?)
+        let (file, sums) = writer.finish(self.stored.as_ref().expect("a commit precedes its persist"))?;
+        self.current = Current::written(sums);
+        Ok(file)
     }
 
     fn publish(&self, event: Published) {
@@ -150,6 +223,7 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
     type View = Snapshot;
 
     fn apply(&mut self, index: Index, _: WallTime, entry: Bytes) -> Result<Self::Response, MachineError> {
+        self.is_committed = false;
         self.log_bytes += ENTRY_BYTES + entry.len() as u64;
         let execution = self.application.apply(index, entry.clone()).map_err(MachineError::Command)?;
         if matches!(execution, Execution::Applied(_)) {
@@ -167,7 +241,7 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
     }
 
     fn commit(&mut self, stored: Stored) -> Result<(), MachineError> {
-        self.stored = Some(stored);
+        (self.stored, self.is_committed) = (Some(stored), true);
         self.maybe_persist()
     }
 
@@ -238,13 +312,17 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
 
     fn install(&mut self, stored: Stored) -> Result<(), MachineError> {
         let Staging { mut writer, .. } = self.staging.take().expect("a snapshot has at least one part");
+        let staged = writer.snapshot()?;
+        staged.verify()?;
         // First, so that a state that the program refuses does not replace the one on disk.
-        self.application.restore(&mut writer.snapshot()?.state()).map_err(MachineError::Restore)?;
+        self.application.restore(&mut staged.state()).map_err(MachineError::Restore)?;
         (self.persisting, self.snapshot_bytes, self.log_bytes) = (None, writer.state_bytes(), 0);
         let (tell, installed) = mpsc::channel();
-        self.syncer.submit(Job::Install(writer.finish(&stored)?, tell))?;
+        let (file, sums) = writer.finish(&stored)?;
+        self.current = Current::written(sums);
+        self.syncer.submit(Job::Install(file, tell))?;
         installed.recv().unwrap_or_else(|_| Err(ended()))?;
-        self.stored = Some(stored);
+        (self.stored, self.is_committed) = (Some(stored), true);
         self.publish(Published::Restored);
         Ok(())
     }
@@ -254,6 +332,8 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
 enum Job {
     /// Makes [`NEW`] the current snapshot, and reports that to the replica.
     Persist(File, Ticket),
+    /// Makes [`REPAIR`] the current snapshot.
+    Repair(File),
     /// Makes [`STAGED`] the current snapshot.
     Install(File, mpsc::Sender<io::Result<()>>),
     Sync(File, mpsc::Sender<io::Result<()>>),
@@ -264,6 +344,8 @@ enum Job {
 struct Syncer {
     /// `None` only while this value is dropped.
     running: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
+    /// Number of incomplete jobs.
+    pending: Arc<AtomicUsize>,
 }
 
 impl Syncer {
@@ -277,6 +359,8 @@ impl Syncer {
             fs::rename(directory.join(name), directory.join(CURRENT))?;
             sync_directory(&directory)
         };
+        let pending = Arc::new(AtomicUsize::new(0));
+        let left = Arc::clone(&pending);
         let work = move || {
             for job in incoming {
                 // Ignore send errors: the snapshot was discarded.
@@ -284,17 +368,26 @@ impl Syncer {
                     Job::Persist(file, ticket) => {
                         persisted(ticket, replace(file, NEW).map_err(|why| why.to_string()))
                     }
+                    // Ignore errors: the next scrubbing pass finds the damage again.
+                    Job::Repair(file) => drop(replace(file, REPAIR)),
                     Job::Install(file, tell) => drop(tell.send(replace(file, STAGED))),
                     Job::Sync(file, tell) => drop(tell.send(file.sync_data())),
                 }
+                left.fetch_sub(1, Ordering::Release);
             }
         };
         Ok(Syncer {
+            pending,
             running: Some((jobs, thread::Builder::new().name(STATE_THREAD.to_owned()).spawn(work)?)),
         })
     }
 
+    fn is_idle(&self) -> bool {
+        self.pending.load(Ordering::Acquire) == 0
+    }
+
     fn submit(&self, job: Job) -> io::Result<()> {
+        self.pending.fetch_add(1, Ordering::Relaxed);
         self.running.as_ref().and_then(|(jobs, _)| jobs.send(job).ok()).ok_or_else(ended)
     }
 }

@@ -82,12 +82,24 @@ impl<M: StateMachine> Listener<EmbeddedService<M>> for Calls<M> {
     }
 
     fn serve(member: &Rc<Runtime<EmbeddedService<M>>>, Calls(mut calls): Self) {
+        spawn_local(scrub_snapshot(Rc::clone(member)));
         let member = Rc::clone(member);
         spawn_local(async move {
             while let Some(call) = calls.recv().await {
                 on_call(&member, call);
             }
         });
+    }
+}
+
+/// Checks the snapshot's file regularly, at the configured rate.
+async fn scrub_snapshot<M: StateMachine>(member: Rc<Runtime<EmbeddedService<M>>>) {
+    let Some(interval) = member.config.scrub_interval else { return };
+    let time_of = |bytes| Duration::from_secs_f64(bytes as f64 / member.config.scrub_bytes_per_second as f64);
+    let mut pause = interval;
+    while !member.is_stopping() {
+        tokio::time::sleep(pause).await;
+        pause = member.state_mut().scrub().map_or(interval, time_of);
     }
 }
 
@@ -147,10 +159,11 @@ impl<M: StateMachine> Service for EmbeddedService<M> {
         }
     }
 
-    /// Publishes the applied index, before the responses of this turn leave.
+    /// Publishes the applied index, before the responses of this turn leave. Continues a repair.
     fn turned(member: &Rc<Runtime<Self>>, core: &mut Core<Self>, _now: Time) -> Result<(), Error> {
         member.service().applied.store(core.status().applied.0, Ordering::Release);
-        Ok(())
+        let is_log_damaged = core.is_repairing_log();
+        core.state_mut().maybe_repair(is_log_damaged).map_err(|error| Error::Fatal(error.to_string()))
     }
 
     fn deadline(&self) -> Option<Time> {

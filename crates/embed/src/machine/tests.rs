@@ -141,7 +141,7 @@ fn a_snapshot_that_the_program_refuses_leaves_the_old_one_on_disk() {
 }
 
 #[test]
-fn every_damaged_or_missing_byte_is_reported() {
+fn a_snapshot_with_any_damaged_or_missing_byte_is_kept_but_not_used() {
     let directory = tempfile::tempdir().expect("a directory");
     drop(persist(directory.path(), "state"));
     let path = directory.path().join(CURRENT);
@@ -151,8 +151,8 @@ fn every_damaged_or_missing_byte_is_reported() {
         damaged[at] ^= 1;
         for bytes in [&damaged[..], &whole[..at]] {
             fs::write(&path, bytes).expect("written");
-            let error = open(directory.path()).err().expect("it is damaged").to_string();
-            assert!(error.contains("the snapshot is damaged"), "{error}");
+            assert_eq!(reopened(directory.path()), (None, String::new()));
+            assert_eq!(fs::read(&path).expect("it is kept"), bytes);
         }
     }
 }
@@ -165,4 +165,60 @@ fn the_snapshot_file_format_is_unchanged() {
     let (contents, checksum) = bytes.split_last_chunk().expect("a checksum");
     assert_eq!(contents, b"SYNODSN\x02\x02\0\0\0\0\0\0\0\0\0state\x04ours\x04mine\x0f\0\0\0\0\0\0\0");
     assert_eq!(*checksum, crc32fast::hash(contents).to_le_bytes());
+}
+
+/// Changes the last byte of a file.
+fn flip(path: &Path) {
+    let mut bytes = fs::read(path).expect("read");
+    *bytes.last_mut().expect("it is not empty") ^= 1;
+    fs::write(path, bytes).expect("written");
+}
+
+#[test]
+fn scrubbing_replaces_a_damaged_missing_or_foreign_snapshot() {
+    let damages: [fn(&Path); 3] = [
+        flip,
+        |path| fs::remove_file(path).expect("removed"),
+        |path| drop(persist(path.parent().expect("a directory"), &"b".repeat(100_000))),
+    ];
+    for damage in damages {
+        let (directory, text) = (tempfile::tempdir().expect("a directory"), "a".repeat(300_000));
+        let (mut machine, _told) = persist(directory.path(), &text);
+        while !machine.syncer.is_idle() {
+            thread::yield_now();
+        }
+        assert_eq!(std::iter::from_fn(|| machine.scrub()).count(), 3);
+        damage(&directory.path().join(CURRENT));
+        while machine.scrub().is_some() {}
+        machine.maybe_repair(false).expect("written");
+        drop(machine);
+        assert!(reopened(directory.path()) == (Some(stored("mine")), text));
+    }
+}
+
+#[test]
+fn a_damaged_log_does_not_wait_for_further_commands() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (mut machine, told) = persist(directory.path(), "state");
+    machine.persist(Ticket(8)).expect("begun");
+    machine.maybe_repair(true).expect("written");
+    assert_eq!(told.recv(), Ok(Ticket(8)));
+}
+
+#[test]
+fn damaged_views_and_staged_files_are_not_used() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let [(mut theirs, _), (mut ours, _)] = [0, 1].map(|at| persist(directories[at].path(), &at.to_string()));
+    // A second name for the view's file.
+    let link = directories[0].path().join("link");
+    fs::write(&link, "")
+        .and_then(|()| fs::hard_link(&link, directories[0].path().join(VIEW)))
+        .expect("linked");
+    let view = theirs.view().expect("a view");
+    stage(&theirs, &view, &mut ours);
+    flip(&link);
+    assert!(theirs.read(&view, &Bytes::new(), 100).is_err());
+    flip(&directories[1].path().join(STAGED));
+    assert!(ours.install(stored("installed")).is_err());
+    assert_eq!(ours.application.machine().0, "1");
 }
