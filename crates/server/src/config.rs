@@ -274,7 +274,11 @@ impl Config {
 
     /// Returns the options of the state engine.
     pub(crate) fn state_options(&self) -> StateOptions {
-        StateOptions { cache_bytes: self.state_cache, buffer_bytes: self.state_buffer }
+        StateOptions {
+            cache_bytes: self.state_cache,
+            buffer_bytes: self.state_buffer,
+            ..StateOptions::default()
+        }
     }
 
     /// Returns `https` if the client port uses TLS, otherwise `http`. The other members have the same scheme.

@@ -32,3 +32,5 @@ pub use space::{free_and_total, measure};
 pub const LOG_THREAD: &str = "synod-log";
 /// Name of the thread that writes the state.
 pub const STATE_THREAD: &str = "synod-state";
+/// Name of the thread that merges the tables of the state.
+pub const MERGE_THREAD: &str = "synod-merge";

@@ -1,80 +1,77 @@
-//! The state engine: an ordered map with new writes in memory and the rest in the tables of fjall, an
-//! embedded log-structured merge tree.
+//! The state engine: an ordered map as a log-structured merge tree that detects all damage to its files.
 //!
 //! ```text
-//!   commit ──► memtable ──sealed──► memtable being flushed ──ingested──► fjall's tables
+//!   commit ──► memtable ──► frozen memtables ──► sealed memtables ──flush──► runs ──merge──► levels
 //!   get, scan: newest first, merged
 //! ```
 //!
-//! The engine has its own memtables, and uses neither fjall's nor its journal: the replicated log already
-//! serves as the journal. The flush thread writes a full memtable as one sorted run, so the member does not
-//! wait for the tree's files. A crash loses whole memtables, the newest first. The replicated log restores
-//! them. Large values are not in the tables, but in files of their own (`values.rs`).
+//! The replicated log serves as the journal, so a commit only writes to memory. A crash loses whole
+//! memtables, the newest first, and the log restores them. Large values are in files of their own
+//! (`values.rs`).
+//!
+//! # Damage
+//! A chain of checksums leads from the root (`root.rs`) to every stored byte (`table.rs`). Each read verifies
+//! its part of the chain, and `scrub.rs` verifies everything. After the first damage, the engine no longer
+//! flushes or merges. It keeps its files and serves their intact parts, until a received state replaces them
+//! (`snapshot.rs`).
 
+mod block;
 mod error;
+mod file;
 mod flush;
 mod flush_schedule;
-mod incremental_sync;
-mod inventory;
 mod memtable;
-mod merges;
+mod merge;
+mod merge_policy;
 mod progress;
 mod read_ahead;
+mod root;
 mod row_cache;
+mod scan;
+mod scrub;
 mod snapshot;
-mod tables;
+mod table;
 mod trash;
+mod tree;
 mod values;
+mod version;
 
-use super::directory::sync_directory;
-use crate::STATE_THREAD;
 use crate::space::allocated;
+use crate::{MERGE_THREAD, STATE_THREAD};
 use bytes::Bytes;
-use fjall::Database;
-use flush::{Flusher, Work};
-use incremental_sync::IncrementalSync;
-use inventory::Inventory;
+use file::Folder;
+use flush::{Flush, Flusher, Hints, Work};
 use memtable::Memtable;
-use merges::Merges;
-use progress::{Progress, Stored, ended};
+use merge::{MergeStats, Merger};
+use progress::{Progress, Stored};
 use row_cache::RowCache;
+use scrub::Scrubber;
 use snapshot::Staging;
 use std::any::Any;
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, mem};
 use synod_protocols::log::Ticket;
 use synod_replica::map::{OrderedMap, VisitWrite, WriteBatch, skip_removed};
-use tables::{Published, TableList, Tree};
 use tokio::sync::oneshot;
+use tree::Tree;
 
 pub use error::StateError;
 pub use flush_schedule::FlushSlot;
+pub use scrub::{ScrubStatus, Verified, verify};
 pub use snapshot::FileView;
 
-/// Maximum number of unmerged runs in the tree. At this limit the next memtable waits in memory.
-const RUNS_MAX: usize = 16;
-/// Number of unmerged runs at which they are merged. Each merge also writes the tree's first level again, so
-/// more runs mean fewer bytes written, and slower reads.
-const RUNS_MERGED: u8 = 8;
-/// Size of a merged table, in bytes. The first level holds [`RUNS_MERGED`] of them.
-const TABLE_BYTES: u64 = 8 << 20;
 /// Part of `state-cache` that holds the row cache, as a divisor. The rest holds the tree's blocks.
 const ROW_CACHE_DIVISOR: u64 = 4;
 /// Maximum size of that part, in bytes. It is allocated at once.
 const ROW_CACHE_BYTES_MAX: u64 = 256 << 20;
-/// Interval at which a map that is dropped checks if its thread has ended.
+/// Interval at which a map that is dropped checks if its threads have ended.
 const END_POLL: Duration = Duration::from_millis(1);
-/// Number of the tree's worker threads, which merge tables. With two, fjall 3.1 keeps one of them free for
-/// its memtables: while the other merges, the free one sends itself the same message in a busy loop. With
-/// one, it can deadlock when one of its memtables is full (fjall-rs/fjall#323). But the engine never writes
-/// to those.
-const WORKERS: usize = 1;
 
 /// First bytes of the keys that the engine stores in a special way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,184 +83,144 @@ pub struct KeyPrefixes {
     pub large: u8,
 }
 
-/// Limits of the state engine's memory.
+/// Limits of the state engine's memory and of its scrubbing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateOptions {
     /// Size of the block cache and the row cache together, in bytes. Default 32 MiB.
     pub cache_bytes: u64,
     /// Maximum size of all memtables, in bytes. At this size a commit waits for a flush. Default 256 MiB.
     pub buffer_bytes: u64,
+    /// Maximum rate at which scrubbing reads, at least 1. Default 16 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// Pause between two passes of scrubbing. The first pass begins at once. Default 10 minutes.
+    pub scrub_interval: Duration,
 }
 
 impl Default for StateOptions {
     fn default() -> Self {
-        StateOptions { cache_bytes: 32 << 20, buffer_bytes: 256 << 20 }
+        StateOptions {
+            cache_bytes: 32 << 20,
+            buffer_bytes: 256 << 20,
+            scrub_bytes_per_second: 16 << 20,
+            scrub_interval: Duration::from_secs(600),
+        }
     }
 }
 
 /// An ordered map in memory and files.
 pub struct FileMap {
-    path: PathBuf,
     prefixes: KeyPrefixes,
     memtable: Memtable,
+    /// Memtables that a view or a request to persist has ended, oldest first. They count towards the size of
+    /// `memtable`, and are flushed with it.
+    frozen: Vec<Arc<Memtable>>,
+    /// Memtables that were passed to the flush thread, oldest first. They stay here if the flush fails.
+    sealed: Vec<Arc<Memtable>>,
+    /// Result of the running flush.
+    flushing: Option<mpsc::Receiver<Stored>>,
+    /// A request to persist that waits for the running flush, and the number of frozen memtables before it.
+    persisting: Option<(Ticket, usize)>,
     /// Copies of pairs with the prefix [`KeyPrefixes::cached`].
     row_cache: RefCell<RowCache>,
     /// Maximum size of all memtables, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
     /// True if the next commit stores the newest memtable, whatever its size.
     must_store: Cell<bool>,
-    /// Memtables that are being stored, oldest first. There is more than one only after a view was opened.
-    sealed: VecDeque<Arc<Memtable>>,
-    tree: Tree,
-    /// The tree's tables. Reading them does not wait for the tree's lock.
-    tables: Published,
-    work: mpsc::Sender<Work>,
-    stored: mpsc::Receiver<Stored>,
-    failure: mpsc::Receiver<StateError>,
-    /// Text of the error from `failure`. Its first reader may be a request that does not stop the member.
-    cause: OnceCell<String>,
-    progress: Arc<Progress>,
-    merges: Arc<Merges>,
-    flusher: Option<thread::JoinHandle<()>>,
-    database: Database,
-    /// A request to report when everything committed so far is durable. `None` once it was passed to the
-    /// flush thread.
-    persisting: Option<Ticket>,
-    /// A received state that is not installed yet.
-    staging: Option<Staging>,
     /// This member's slot for storing a memtable. Without one, it stores at any time.
     slot: Cell<Option<FlushSlot>>,
-    /// True if the flush thread must not wait for the slot, because the member waits for the thread.
-    hurry: Arc<AtomicBool>,
-    /// See [`Flusher::has_removals`].
-    has_removals: Arc<AtomicBool>,
-    /// True after a call has met damaged data.
-    is_damaged: Cell<bool>,
-}
-
-/// Creates an empty state. Writes it under a temporary name and renames it at the end, because the engine
-/// cannot open an incomplete one.
-fn create(path: &Path) -> Result<(), StateError> {
-    let unfinished = path.with_extension("unfinished");
-    if unfinished.exists() {
-        fs::remove_dir_all(&unfinished)?;
-    }
-    let database = Database::builder(&unfinished).open()?;
-    snapshot::create_tree(&database, &unfinished)?;
-    drop(database);
-    fs::rename(&unfinished, path)?;
-    Ok(sync_directory(path.parent().expect("it is in a data directory"))?)
+    /// A received state that is not installed yet.
+    staging: Option<Staging>,
+    tree: Arc<Tree>,
+    work: mpsc::Sender<Work>,
+    hints: Arc<Hints>,
+    merges: Arc<Mutex<MergeStats>>,
+    scrubber: Arc<Scrubber>,
+    /// The threads that flush, merge and scrub.
+    workers: Vec<JoinHandle<()>>,
+    /// The thread that removes files. It ends last.
+    trash: JoinHandle<()>,
 }
 
 impl FileMap {
-    /// Opens the map in `path`, creating it if it does not exist. `options` has the limits of its
-    /// memory. `persisted` is called on another thread when a requested `StateMap::persist` is complete.
-    /// If it fails, the next commit or [`FileMap::check`] returns the error.
+    /// Opens the map in `path`, creating it if it does not exist. The caller must have locked the data
+    /// directory. `persisted` is called on another thread when a requested `StateMap::persist` is complete.
+    /// If it fails, [`FileMap::check`] or `StateMap::damage` returns the cause.
+    ///
+    /// Reads the root and the top index of each file. If they are damaged, the map opens with
+    /// `StateMap::damage` set, and no file is changed.
+    ///
+    /// # Errors
+    /// An old format, and errors of the operating system that are no damage, such as a full disk.
     pub fn open(
         path: &Path,
         prefixes: KeyPrefixes,
         options: StateOptions,
         persisted: impl Fn(Ticket) + Send + 'static,
     ) -> Result<FileMap, StateError> {
-        assert!(prefixes.cached.max(prefixes.large) < values::RESERVED, "no key begins with 0xff");
-        // Treat an empty directory like a missing one.
-        if fs::remove_dir(path).is_ok() || !path.exists() {
-            create(path)?;
-        }
-        let inventory = Inventory::take(path)?;
+        assert!(prefixes.cached.max(prefixes.large) < u8::MAX, "the next byte ends the range of a prefix");
         let row_cache_bytes = ROW_CACHE_BYTES_MAX.min(options.cache_bytes / ROW_CACHE_DIVISOR);
-        // All threads keep the member's priority. With a lower one they fall behind on a busy machine, and
-        // the member has to wait for them.
-        let database = Database::builder(path)
-            .cache_size(options.cache_bytes - row_cache_bytes)
-            .worker_threads(WORKERS)
-            .manual_journal_persist(true)
-            .open()?;
-        let tree = snapshot::open_tree(&database, path, inventory, prefixes.large)?;
-        let tables = Published::new(&tree);
-        let progress = Arc::new(Progress::new());
-        let incremental_sync = IncrementalSync::start(path, Arc::clone(&progress))?;
+        let (trash, obsolete) = mpsc::channel();
+        let folder = Folder::new(path, options.cache_bytes - row_cache_bytes, trash);
+        let tree = Arc::new(Tree::open(folder, prefixes.large)?);
         let (work, incoming) = mpsc::channel();
-        let (tell, stored) = mpsc::channel();
-        let (failed, failure) = mpsc::channel();
-        let hurry = Arc::new(AtomicBool::new(false));
-        let has_removals = Arc::new(AtomicBool::new(false));
-        let merges = Arc::new(Merges::default());
-        let flusher = Flusher {
-            database: database.clone(),
-            incremental_sync,
-            published: tables.clone(),
-            progress: Arc::clone(&progress),
-            merges: Arc::clone(&merges),
-            hurry: Arc::clone(&hurry),
-            has_removals: Arc::clone(&has_removals),
-            persisted: Box::new(persisted),
-            stored: Some(tell),
-            failed: Some(failed),
-            retired: Vec::new(),
-            cleaning: None,
-            trash: trash::Trash::start()?,
-        };
-        let run = move || flusher.run(incoming);
-        let flusher = thread::Builder::new().name(STATE_THREAD.to_owned()).spawn(run)?;
-        Ok(FileMap {
-            path: path.to_owned(),
+        let mut map = FileMap {
             prefixes,
             memtable: Memtable::default(),
+            frozen: Vec::new(),
+            sealed: Vec::new(),
+            flushing: None,
+            persisting: None,
             row_cache: RefCell::new(RowCache::new(row_cache_bytes as usize)),
             buffer_bytes: usize::try_from(options.buffer_bytes).unwrap_or(usize::MAX),
             must_store: Cell::new(false),
-            sealed: VecDeque::new(),
-            tree,
-            tables,
-            work,
-            stored,
-            failure,
-            cause: OnceCell::new(),
-            progress,
-            merges,
-            flusher: Some(flusher),
-            database,
-            persisting: None,
-            staging: None,
             slot: Cell::new(None),
-            hurry,
-            has_removals,
-            is_damaged: Cell::new(false),
-        })
+            staging: None,
+            tree: Arc::clone(&tree),
+            work,
+            hints: Arc::default(),
+            merges: Arc::default(),
+            scrubber: Arc::new(Scrubber::new(options)),
+            workers: Vec::new(),
+            trash: spawn("synod-trash", move || trash::run(&obsolete))?,
+        };
+        let (request, requests) = mpsc::channel();
+        let flusher = Flusher::new(Arc::clone(&tree), Arc::clone(&map.hints), request, Box::new(persisted));
+        let merger = Merger { tree: Arc::clone(&tree), stats: Arc::clone(&map.merges) };
+        let scrubber = Arc::clone(&map.scrubber);
+        map.workers.push(spawn(STATE_THREAD, move || flusher.run(&incoming))?);
+        map.workers.push(spawn(MERGE_THREAD, move || merger.run(&requests))?);
+        map.workers.push(spawn("synod-scrub", move || scrubber.run(&tree))?);
+        Ok(map)
     }
 
     /// Returns the bytes allocated on disk, and how many of them hold pairs. Reads the metadata of every
     /// file.
     pub fn disk_bytes(&self) -> (u64, u64) {
-        // Some files are preallocated and sparse, so their lengths would be misleading.
-        (allocated(&self.path), self.tables.list().bytes)
+        (allocated(&self.tree.folder.path), self.tree.current().used_bytes())
     }
 
-    /// Size of the newest pairs, which are only in memory, in bytes.
+    /// Size of the newest pairs, whose flush has not begun, in bytes.
     pub fn unstored_bytes(&self) -> u64 {
-        self.memtable.bytes() as u64
+        self.unsealed_bytes() as u64
     }
 
-    /// Returns the size of the memtables in memory, including the one that is being stored, and its limit, in
-    /// bytes.
+    /// Returns the size of all memtables, including those that are being stored, and its limit, in bytes.
     pub fn memory_bytes(&self) -> (usize, usize) {
-        let sealed: usize = self.sealed.iter().map(|sealed| sealed.bytes()).sum();
-        (self.memtable.bytes() + sealed, self.buffer_bytes)
+        (self.memtables().map(Memtable::bytes).sum(), self.buffer_bytes)
     }
 
     /// Approximate size of all pairs, in memory and on disk, in bytes.
     pub fn used_bytes(&self) -> u64 {
-        self.tables.list().bytes + self.unstored_bytes()
+        self.tree.current().used_bytes() + self.unstored_bytes()
     }
 
     /// Estimated memory of the indexes outside the cache, in bytes.
     pub fn index_bytes(&self) -> u64 {
-        self.tables.list().index_bytes
+        self.tree.current().index_bytes()
     }
 
-    /// Removes the pairs that were deleted before the last [`FileMap::flush`] from all tables. No memtable is
-    /// stored meanwhile. The channel closes without a result if the member must stop.
+    /// Removes the pairs that were deleted before the last [`FileMap::flush`] from all tables. No other merge
+    /// runs meanwhile.
     pub fn defragment(&self) -> oneshot::Receiver<Stored> {
         let (done, result) = oneshot::channel();
         self.give(Work::Defragment(done));
@@ -272,66 +229,67 @@ impl FileMap {
 
     /// Returns the time since storing or merging last made progress. Zero if there is nothing to store.
     pub fn stalled(&self) -> Duration {
-        self.progress.stalled()
+        self.tree.progress.stalled()
     }
 
-    /// Returns the first error of the flush thread, in every call from then on. The member must stop then.
+    /// Returns the first failed write of a background thread, in every call from then on. The member must
+    /// stop then. Damage is not such an error.
     pub fn check(&self) -> Result<(), StateError> {
-        if let Ok(error) = self.failure.try_recv() {
-            self.cause.get_or_init(|| error.to_string());
-            return self.noted(Err(error));
-        }
-        self.cause.get().map_or(Ok(()), |cause| Err(io::Error::other(cause.clone()).into()))
+        self.tree.check()
     }
 
-    /// True if a call has failed because of damaged files.
+    /// True if `StateMap::damage` is set.
     pub fn is_damaged(&self) -> bool {
-        self.is_damaged.get()
+        self.tree.damage().is_some()
     }
 
-    /// Returns `result`, and remembers if it reports damage.
-    fn noted<T>(&self, result: Result<T, StateError>) -> Result<T, StateError> {
-        result.inspect_err(|error| self.is_damaged.set(self.is_damaged.get() || error.is_damage()))
+    /// Abandons the current pass of scrubbing, and starts a fresh one. Returns the value that
+    /// [`ScrubStatus::passes`] has when that pass is complete.
+    pub fn scrub_now(&self) -> u64 {
+        self.scrubber.restart()
+    }
+
+    /// Returns the progress of scrubbing.
+    pub fn scrub_status(&self) -> ScrubStatus {
+        self.scrubber.status()
+    }
+
+    /// Number of damaged copies of the root that this map has replaced. They do not set `StateMap::damage`.
+    pub fn healed_roots(&self) -> u64 {
+        self.tree.healed_roots.load(Ordering::Relaxed)
     }
 
     /// Returns the number of merges that are running, the number of completed ones, and the time that those
     /// took.
     pub fn merges(&self) -> (u64, u64, Duration) {
-        let (running, completed, time) = self.merges.figures();
-        (
-            running + self.database.active_compactions() as u64,
-            completed + self.database.compactions_completed() as u64,
-            time + self.database.time_compacting(),
-        )
+        let MergeStats { is_running, completed, time } = *lock(&self.merges);
+        (is_running.into(), completed, time)
     }
 
     /// Lets the next commit store everything, so that the tree can reclaim the space of removed pairs. The
     /// commit then does not wait for this member's slot.
     pub fn store_soon(&self) {
         self.must_store.set(true);
-        self.hurry.store(true, Ordering::Relaxed);
+        self.hurry();
     }
 
-    /// Begins to store the newest memtable. Returns false if that must wait, because another one is being
-    /// stored.
+    /// Begins to store all memtables. Returns false if that must wait for another flush, or for a repair.
     pub fn flush(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
-        let is_ready = self.sealed.is_empty();
-        if is_ready && !self.memtable.is_empty() {
+        let is_ready = self.can_seal();
+        if is_ready && self.unsealed_bytes() > 0 {
             self.seal(None);
         }
         Ok(is_ready)
     }
 
-    /// True if optional writes should wait. If a full memtable waits for an earlier one, they would soon
-    /// block the member. If a received state is complete, each new memtable would postpone its installation.
+    /// True if optional writes should wait. If a full memtable waits for an earlier one, or the state is
+    /// damaged, they would fill the memory. If a received state is complete, each new memtable would postpone
+    /// its installation.
     pub fn is_behind(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
-        Ok(self.is_memtable_waiting() || self.staging.as_ref().is_some_and(|staging| staging.is_complete))
-    }
-
-    fn is_memtable_waiting(&self) -> bool {
-        !self.sealed.is_empty() && self.is_memtable_full()
+        let is_installing = self.staging.as_ref().is_some_and(|staging| staging.is_complete);
+        Ok(self.is_memtable_waiting() || self.is_damaged() || is_installing)
     }
 
     /// Sets this member's slot for storing memtables.
@@ -339,10 +297,18 @@ impl FileMap {
         self.slot.set(slot);
     }
 
+    fn unsealed_bytes(&self) -> usize {
+        self.memtable.bytes() + self.frozen.iter().map(|frozen| frozen.bytes()).sum::<usize>()
+    }
+
+    fn is_memtable_waiting(&self) -> bool {
+        !self.sealed.is_empty() && self.is_memtable_full()
+    }
+
     /// True if the newest memtable should be stored. With the default settings, one log segment does not fill
     /// it. So memtables are usually stored when the log removes a segment, and not a second time in between.
     fn is_memtable_full(&self) -> bool {
-        self.memtable.bytes() >= self.buffer_bytes / 4
+        self.unsealed_bytes() >= self.buffer_bytes / 4
     }
 
     /// Maximum size of the newest memtable, in bytes. At this size a commit waits until the previous one is
@@ -351,46 +317,53 @@ impl FileMap {
         self.buffer_bytes / 2
     }
 
-    /// Releases the sealed memtables that have been stored. If `wait` is true, blocks until all of them are.
+    /// Unused part of the limit of all memtables, in bytes.
+    fn free_bytes(&self) -> usize {
+        self.buffer_bytes.saturating_sub(self.memory_bytes().0)
+    }
+
+    fn can_seal(&self) -> bool {
+        self.sealed.is_empty() && !self.is_damaged()
+    }
+
+    fn hurry(&self) {
+        self.hints.hurry.store(true, Ordering::Relaxed);
+    }
+
+    /// Releases the sealed memtables if they have been stored. If `wait` is true, blocks until their flush
+    /// ends. A waiting request to persist then begins the next flush.
     fn settle(&mut self, wait: bool) -> Result<(), StateError> {
-        if self.sealed.is_empty() {
-            return Ok(());
+        self.check()?;
+        let Some(flushing) = &self.flushing else { return Ok(()) };
+        let result = if wait {
+            self.hurry();
+            Some(self.tree.progress.wait_for(flushing))
+        } else {
+            Progress::poll(flushing)
+        };
+        let Some(result) = result else { return Ok(()) };
+        self.flushing = None;
+        if let Err(error) = result {
+            self.tree.report(&self.tree.current(), &error);
+            return self.check();
         }
-        if wait {
-            self.hurry.store(true, Ordering::Relaxed);
-        }
-        while !self.sealed.is_empty() {
-            let result = match wait {
-                true => self.progress.wait_for(&self.stored),
-                false => match self.stored.try_recv() {
-                    Ok(result) => result,
-                    Err(mpsc::TryRecvError::Empty) => return Ok(()),
-                    Err(mpsc::TryRecvError::Disconnected) => Err(ended()),
-                },
-            };
-            // The thread reports the cause before it closes the channel of stored memtables.
-            result.map_err(|error| self.check().err().unwrap_or(error))?;
-            if let Some(memtable) = self.sealed.pop_front() {
-                self.free(memtable);
-            }
-        }
+        let stored = mem::take(&mut self.sealed);
+        self.free(stored);
         // A received state is stored by the same thread, and the member waits for each of its parts.
-        self.hurry.store(self.staging.is_some(), Ordering::Relaxed);
-        self.go_on_persisting();
+        self.hints.hurry.store(self.staging.is_some(), Ordering::Relaxed);
+        self.maybe_persist();
         Ok(())
     }
 
-    /// Asks the flush thread to report when everything committed so far is durable. Does nothing while a
-    /// memtable is being stored.
-    fn go_on_persisting(&mut self) {
-        if !self.sealed.is_empty() {
+    /// Passes a waiting request to persist to the flush thread, if a flush can begin.
+    fn maybe_persist(&mut self) {
+        if !self.can_seal() {
             return;
         }
-        let Some(ticket) = self.persisting.take() else { return };
-        if self.memtable.is_empty() {
-            self.give(Work::Nothing(ticket));
-        } else {
-            self.seal(Some(ticket));
+        match self.persisting.take() {
+            Some((ticket, _)) if self.unsealed_bytes() == 0 => self.give(Work::Nothing(ticket)),
+            Some((ticket, _)) => self.seal(Some(ticket)),
+            None => {}
         }
     }
 
@@ -400,37 +373,56 @@ impl FileMap {
     }
 
     fn give(&self, work: Work) {
-        // If the thread has ended, the next `settle` returns the error.
+        // If the thread has ended, the channel for the work's result closes.
         let _ = self.work.send(work);
     }
 
-    /// Seals the memtable and sends it to the flush thread, which reports its completion under `ticket`.
-    fn seal(&mut self, ticket: Option<Ticket>) {
-        let memtable = Arc::new(std::mem::take(&mut self.memtable));
-        let (tree, slot) = (self.tree.clone(), self.slot.get());
-        self.give(Work::Flush { tree, memtable: Arc::clone(&memtable), ticket, slot });
-        self.sealed.push_back(memtable);
+    /// Begins a new memtable, and keeps the old one in memory.
+    fn freeze(&mut self) {
+        if !self.memtable.is_empty() {
+            self.frozen.push(Arc::new(mem::take(&mut self.memtable)));
+        }
     }
 
-    /// Returns the memtables in memory, newest first.
+    /// Sends all memtables to the flush thread, which reports their completion under `ticket`.
+    fn seal(&mut self, ticket: Option<Ticket>) {
+        assert!(self.sealed.is_empty() && self.persisting.is_none(), "flushes follow each other in order");
+        self.freeze();
+        self.sealed = mem::take(&mut self.frozen);
+        let (done, result) = mpsc::channel();
+        self.flushing = Some(result);
+        self.give(Work::Flush(Flush { memtables: self.sealed.clone(), ticket, slot: self.slot.get(), done }));
+    }
+
+    /// Returns the frozen and the sealed memtables, newest first.
+    fn immutable_memtables(&self) -> impl Iterator<Item = &Arc<Memtable>> {
+        self.sealed.iter().chain(&self.frozen).rev()
+    }
+
+    /// Returns all memtables, newest first.
     fn memtables(&self) -> impl Iterator<Item = &Memtable> {
-        std::iter::once(&self.memtable).chain(self.sealed.iter().rev().map(|sealed| &**sealed))
+        std::iter::once(&self.memtable).chain(self.immutable_memtables().map(Arc::as_ref))
     }
 
     fn get_uncached(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         match self.memtables().find_map(|memtable| memtable.get(key)) {
             Some(record) => Ok(record.shared_value()),
-            None => self.noted(self.tables.get(key)),
+            None => self.tree.current().get(key),
         }
     }
 
+    /// Stores all memtables and waits for that, unless the state is damaged.
     fn store_all(&mut self) -> Result<(), StateError> {
         self.settle(true)?;
-        if !self.memtable.is_empty() {
-            self.seal(None);
-            self.settle(true)?;
+        self.flush()?;
+        self.settle(true)
+    }
+
+    /// Waits until a thread ends, or the disk is stuck.
+    fn wait_for_end(&self, thread: &JoinHandle<()>) {
+        while !thread.is_finished() && !self.tree.progress.is_stuck() {
+            thread::sleep(END_POLL);
         }
-        Ok(())
     }
 }
 
@@ -438,48 +430,24 @@ impl Drop for FileMap {
     /// Stores all memtables, which saves work at the next start. If that fails, the log restores them.
     fn drop(&mut self) {
         let _ = self.store_all();
+        // Nothing may write to the directory after its lock is released.
+        self.tree.close();
+        self.scrubber.end();
+        self.hurry();
         self.give(Work::End);
-        let Some(flusher) = self.flusher.take() else { return };
-        // The thread may still wait for a merge.
-        while !flusher.is_finished() && !self.progress.is_stuck() {
-            thread::sleep(END_POLL);
-        }
-        if flusher.is_finished() {
-            let _ = flusher.join();
-        }
+        self.workers.iter().for_each(|worker| self.wait_for_end(worker));
+        self.tree.folder.close();
+        self.wait_for_end(&self.trash);
     }
 }
 
-/// Visits the pairs and removed keys of a range in order. If several memtables have a key, the first one
-/// wins. The tables come last.
-fn merged(
-    memtables: &mut dyn Iterator<Item = &Memtable>,
-    tables: &TableList,
-    (from, to): (&[u8], Option<&[u8]>),
-    visit: VisitWrite<'_>,
-) -> Result<(), StateError> {
-    let mut memtables: Vec<_> = memtables.map(|memtable| memtable.range(from, to).peekable()).collect();
-    let mut pairs = tables.range(from, to);
-    let mut stored = pairs.next().transpose()?;
-    loop {
-        // Returns the first of equal keys.
-        let newest = memtables
-            .iter_mut()
-            .filter_map(|memtable| memtable.peek().copied())
-            .min_by_key(|record| record.key);
-        let newest = newest.filter(|record| stored.as_ref().is_none_or(|(key, _)| *record.key <= **key));
-        let shared = newest.map(|record| record.shared());
-        let Some((key, value)) = shared.as_ref().or(stored.as_ref()) else { return Ok(()) };
-        if visit(key, value.as_ref()).is_break() {
-            return Ok(());
-        }
-        if let Some(newest) = newest {
-            memtables.iter_mut().for_each(|memtable| _ = memtable.next_if(|next| next.key == newest.key));
-        }
-        if newest.is_none() || stored.as_ref().is_some_and(|(next, _)| next == key) {
-            stored = pairs.next().transpose()?;
-        }
-    }
+/// Starts a thread with the member's priority. With a lower one it would fall behind on a busy machine.
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name(name.to_owned()).spawn(run)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no thread panics while it holds a lock")
 }
 
 fn borrowed(writes: &WriteBatch) -> impl Iterator<Item = memtable::Write<'_>> {
@@ -517,29 +485,34 @@ impl OrderedMap for FileMap {
         to: Option<&[u8]>,
         visit: VisitWrite<'_>,
     ) -> Result<(), StateError> {
-        self.noted(merged(&mut self.memtables(), &self.tables.list(), (from, to), visit))
+        self.tree.current().scan(self.memtables(), (from, to), visit)
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
         self.settle(false)?;
+        if self.free_bytes() == 0 {
+            // No flush makes room in a damaged state.
+            self.tree.current().damage.check()?;
+        }
         self.memtable.write(&mut borrowed(&writes));
         let KeyPrefixes { cached, large } = self.prefixes;
         for (key, value) in writes.range(&[cached], Some(&[cached + 1])) {
             self.row_cache.get_mut().set(key, value.map(|value| &value[..]));
         }
         if writes.range(&[large], Some(&[large + 1])).any(|(_, value)| value.is_none()) {
-            self.has_removals.store(true, Ordering::Relaxed);
+            self.hints.has_removals.store(true, Ordering::Relaxed);
         }
         if self.is_memtable_waiting() {
-            self.hurry.store(true, Ordering::Relaxed);
+            self.hurry();
         }
-        let (bytes, bytes_max) = self.memory_bytes();
-        if self.memtable.bytes() >= self.memtable_bytes_max() || bytes >= bytes_max {
+        let is_at_limit = self.unsealed_bytes() >= self.memtable_bytes_max() || self.free_bytes() == 0;
+        if is_at_limit && !self.is_damaged() {
             self.settle(true)?;
         }
-        if self.sealed.is_empty() && (self.is_memtable_full() || self.must_store.get()) {
+        if (self.is_memtable_full() || self.must_store.get()) && self.unsealed_bytes() > 0 && self.can_seal()
+        {
             if self.must_store.take() {
-                self.hurry.store(true, Ordering::Relaxed);
+                self.hurry();
             }
             self.seal(None);
         }

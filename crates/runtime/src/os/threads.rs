@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::time::Duration;
-use synod_storage::{LOG_THREAD, STATE_THREAD};
+use synod_storage::{LOG_THREAD, MERGE_THREAD, STATE_THREAD};
 
 /// Labels and names of the measured threads, apart from the event loop. They run as long as the member.
-const THREADS: [(&str, &str); 3] = [("log", LOG_THREAD), ("state", STATE_THREAD), ("merge", "fjall:worker")];
+const THREADS: [(&str, &str); 3] = [("log", LOG_THREAD), ("state", STATE_THREAD), ("merge", MERGE_THREAD)];
 
 /// Times of a thread since its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

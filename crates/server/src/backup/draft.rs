@@ -1,5 +1,6 @@
 //! Data directory of a new cluster's only member. It is prepared without a running member.
 
+use crate::engine::InFiles;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, SystemTime};
@@ -119,7 +120,14 @@ pub(super) fn open_map(path: &Path) -> Result<(AnyMap, Persisted), String> {
         let _ = tell.send(ticket);
     };
     let map = FileMap::open(path, crate::engine::PREFIXES, StateOptions::default(), persisted);
-    Ok((AnyMap::new(map.map_err(|error| error.to_string())?), told))
+    let map = map.map_err(|error| error.to_string())?;
+    check_intact(&map)?;
+    Ok((AnyMap::new(map), told))
+}
+
+/// Returns the damage of a map as an error. A damaged map never persists, and no peer can repair this one.
+fn check_intact(map: &FileMap) -> Result<(), String> {
+    synod_replica::map::StateMap::damage(map).map_or(Ok(()), Err)
 }
 
 /// Closes the state after it has persisted [`Salvaged::TICKET`].
@@ -131,6 +139,7 @@ pub(super) fn close_state(mut machine: Machine, persisted: &Persisted) -> Result
             // If an earlier part was still being stored, the state waits for the next call to continue.
             // That call also returns errors.
             Err(RecvTimeoutError::Timeout) => {
+                check_intact(&machine.files())?;
                 machine.persist(Salvaged::TICKET).map_err(|error| failed(error.to_string()))?;
             }
             Err(RecvTimeoutError::Disconnected) => {

@@ -248,9 +248,7 @@ fn stop(cluster: &mut Cluster, i: usize) {
         && let Err(error) = server.stop()
     {
         let said = error.to_string();
-        // fjall does not keep the cause if one of its merges fails.
-        let is_for_space = said.contains("No space left") || said.contains("an earlier write to its files");
-        assert!(said.contains("this member stopped") && is_for_space, "{said}");
+        assert!(said.contains("this member stopped") && said.contains("No space left"), "{said}");
     }
 }
 

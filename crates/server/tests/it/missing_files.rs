@@ -22,9 +22,7 @@ fn entries(root: &Path, folder: &Path) -> Vec<PathBuf> {
 
 /// True if a file holds pairs, values or frames.
 fn holds_data(path: &Path) -> bool {
-    let is_in = |folder: &str| path.parent().is_some_and(|parent| parent.ends_with(folder));
-    is_in("tables")
-        || is_in("large-values")
+    path.extension().is_some_and(|kind| kind == "table" || kind == "values")
         || fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"SYNODLOG"))
 }
 
@@ -59,8 +57,8 @@ fn a_start_without_any_one_file_deletes_no_data() {
         assert_contents(&mut cluster, &source);
     }
     assert!(refused.contains(&"state"), "{refused:?}");
-    for name in ["synod-tree", "version", "0.jnl", "keyspaces/0/current", "keyspaces/1/current"] {
-        assert!(refused.contains(&format!("state/{name}").as_str()), "{name}: {refused:?}");
+    for name in ["root-a", "root-b"] {
+        assert!(!refused.contains(&format!("state/{name}").as_str()), "{name}: {refused:?}");
     }
 }
 
@@ -144,7 +142,7 @@ fn a_recovery_does_not_take_its_source_for_an_earlier_attempt() {
     let from = folder.path().join("n1.unfinished");
     copy(&stored().join(release()).join("raft/data"), &from);
     synod_server::recover(&from, &folder.path().join("n1"), None, |_| true).expect_err("it is refused");
-    assert!(from.join("state/synod-tree").exists());
+    assert!(from.join("state/root-a").exists());
 }
 
 #[test]

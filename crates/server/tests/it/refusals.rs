@@ -75,8 +75,8 @@ fn a_damaged_value_stops_the_member_with_advice_that_works() {
     put_surely(&cluster.endpoint(0), "large", &value);
     cluster.down(0);
     let state = cluster.configs[0].data_dir.join("state");
-    let trees = std::fs::read_dir(state.join("keyspaces")).expect("a list").flatten();
-    let file = trees.map(|tree| tree.path().join("large-values/1")).find(|file| file.exists());
+    let mut files = std::fs::read_dir(&state).expect("a list").flatten().map(|entry| entry.path());
+    let file = files.find(|file| file.extension().is_some_and(|kind| kind == "values"));
     let file = file.expect("a value file");
     let mut bytes = std::fs::read(&file).expect("read");
     bytes[9] ^= 1;

@@ -1,70 +1,48 @@
-//! The thread that flushes memtables.
+//! The thread that flushes memtables, collects the garbage of value files, and writes received states.
 //!
-//! fjall merges tables on a thread of its own. That thread attempts one merge for each stored run, which may
-//! be too few, and it ends after an error. A thread that only waits for it could wait forever. While the tree
-//! has too many runs, the flush thread therefore merges too: it either makes progress or gets the error.
-//!
-//! A compaction of the history deletes pairs all over the tree. fjall would move them from level to level,
-//! and rewrite each level many times before they reach the pairs that they delete. So a tree with many of
-//! them is merged as a whole, by a helper thread.
-//!
-//! After a memtable has failed, the thread stores no later one, but stays until the map is dropped. The
-//! member learns the cause from [`FileMap::check`](super::FileMap::check).
+//! Only this thread adds runs and changes the value files. After an error it stays until the map is dropped,
+//! because a damaged state can still be replaced.
 
+use super::file::Kind;
 use super::flush_schedule::FlushSlot;
-use super::incremental_sync::IncrementalSync;
-use super::merges::Merges;
-use super::progress::{Progress, Stored};
-use super::tables::{Published, TableList, Tree};
-use super::trash::Trash;
-use super::{Memtable, RUNS_MAX, RUNS_MERGED, StateError, TABLE_BYTES};
+use super::merge::Request;
+use super::merge_policy::{self, LEVELS, RUNS_MAX};
+use super::progress::{PAIRS_PER_REPORT, Stored};
+use super::scan::{self, ALL_KEYS, Scan};
+use super::table::{self, Run, RunWriter};
+use super::tree::{Tree, create_folder};
+use super::values::{ValueFile, ValueFiles};
+use super::version::Version;
+use super::{Memtable, StateError};
 use crate::space::free_and_total;
-use fjall::{Database, Keyspace};
-use lsm_tree::AbstractTree;
 use std::any::Any;
-use std::io;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use std::{io, thread};
 use synod_protocols::log::Ticket;
 use tokio::sync::oneshot;
 
-/// Interval at which the number of unmerged runs is checked.
+/// Interval at which a waiting flush checks the number of unmerged runs.
 const RUNS_POLL: Duration = Duration::from_millis(20);
-/// Number of merges that may leave as many runs as before. Then the whole tree is merged, because fjall's
-/// strategy can prefer a level in which it finds nothing to merge.
-const ATTEMPTS_MAX: u32 = 500;
-/// Interval at which the thread searches for completed merges, to publish their tables.
-const MERGES_POLL: Duration = Duration::from_millis(100);
-/// Number of searches without a merge after which the thread waits for work.
-const MERGES_POLLS_QUIET: u32 = 20;
-/// Time without work after which the member counts as idle.
+/// Pause before a garbage collection that no flush requires.
+const COLLECTION_PAUSE: Duration = Duration::from_millis(100);
+/// Time without flushes and without removals of large values after which the member counts as idle.
 const IDLE: Duration = Duration::from_secs(10);
-/// Pause between two removals of deleted pairs, as a multiple of the time that the first one took.
-const CLEANING_PAUSE_FACTOR: u32 = 50;
-/// Size of a tree, in bytes, up to which all tables are merged to remove deleted pairs. This takes a few
-/// seconds.
-const CLEANED_BYTES_MAX: u64 = 256 << 20;
-/// Number of deleted pairs that are worth it, if they are also a large enough part of all pairs.
-const DELETED_PAIRS_MIN: u64 = 10_000;
-/// Divisor of that part: for an idle member, and for one that stores memtables.
-const DELETED_DIVISOR_IDLE: u64 = 16;
-const DELETED_DIVISOR_BUSY: u64 = 8;
 
 /// A command for the flush thread.
 pub(super) enum Work {
-    /// Stores a memtable in this member's slot. If there is a ticket, reports that the state is durable up to
-    /// this memtable.
-    Flush { tree: Tree, memtable: Arc<Memtable>, ticket: Option<Ticket>, slot: Option<FlushSlot> },
+    Flush(Flush),
     /// Reports that everything is already stored.
     Nothing(Ticket),
-    /// Stores a part of a state received from another member.
-    Stage(Tree, Memtable, mpsc::Sender<Stored>),
-    /// Drops something. A memtable consists of thousands of allocations, and a list of tables may be the last
-    /// user of many files. Both would delay the member.
+    /// Stores the next part of a state received from another member.
+    Stage(Memtable, mpsc::Sender<Stored>),
+    /// Discards the staged parts.
+    Unstage,
+    /// Replaces the state by the staged parts and these writes.
+    Install(Memtable, mpsc::Sender<Stored>),
+    /// Drops something. A memtable consists of thousands of allocations, which would delay the member.
     Free(Box<dyn Any + Send>),
     /// Frees the space of deleted pairs, in a tree of any size.
     Defragment(oneshot::Sender<Stored>),
@@ -72,346 +50,222 @@ pub(super) enum Work {
     End,
 }
 
-/// State of the thread.
-pub(super) struct Flusher {
-    pub(super) database: Database,
-    pub(super) incremental_sync: IncrementalSync,
-    pub(super) trash: Trash,
-    pub(super) published: Published,
-    pub(super) progress: Arc<Progress>,
-    pub(super) merges: Arc<Merges>,
-    /// True if the thread must not wait for its slot.
-    pub(super) hurry: Arc<AtomicBool>,
+/// Memtables to store atomically, in this member's slot.
+pub(super) struct Flush {
+    /// Oldest first.
+    pub(super) memtables: Vec<Arc<Memtable>>,
+    pub(super) ticket: Option<Ticket>,
+    pub(super) slot: Option<FlushSlot>,
+    pub(super) done: mpsc::Sender<Stored>,
+}
+
+/// Flags with which the member influences the timing of the thread.
+#[derive(Default)]
+pub(super) struct Hints {
+    /// True if the thread must not wait for its slot, because the member waits for the thread.
+    pub(super) hurry: AtomicBool,
     /// True if the member has removed large values since the thread last looked. With few writes, a sweep of
     /// the history takes longer than [`IDLE`] to fill a memtable.
-    pub(super) has_removals: Arc<AtomicBool>,
-    pub(super) persisted: Box<dyn Fn(Ticket) + Send>,
-    /// Reports each stored memtable. `None` after one has failed.
-    pub(super) stored: Option<mpsc::Sender<Stored>>,
-    /// Takes the first error of a memtable or a garbage collection. `None` after one.
-    pub(super) failed: Option<mpsc::Sender<StateError>>,
-    /// Old lists that the member may still read. This thread drops them, because that may remove files.
-    pub(super) retired: Vec<Arc<TableList>>,
-    /// The helper thread that merges all tables.
-    pub(super) cleaning: Option<JoinHandle<Stored>>,
+    pub(super) has_removals: AtomicBool,
+}
+
+/// State of the thread.
+pub(super) struct Flusher {
+    tree: Arc<Tree>,
+    hints: Arc<Hints>,
+    merger: mpsc::Sender<Request>,
+    persisted: Box<dyn Fn(Ticket) + Send>,
+    /// The parts of a received state, as unmerged runs. No root names their files.
+    staged: Option<Version>,
+    is_idle: bool,
+    next_idle_check: Instant,
 }
 
 impl Flusher {
+    pub(super) fn new(
+        tree: Arc<Tree>,
+        hints: Arc<Hints>,
+        merger: mpsc::Sender<Request>,
+        persisted: Box<dyn Fn(Ticket) + Send>,
+    ) -> Flusher {
+        let next_idle_check = Instant::now() + IDLE;
+        Flusher { tree, hints, merger, persisted, staged: None, is_idle: false, next_idle_check }
+    }
+
     /// Does the incoming work until it ends.
-    pub(super) fn run(mut self, incoming: mpsc::Receiver<Work>) {
-        self.serve(&incoming);
-        // Nothing may write to the directory after its lock is released.
-        self.progress.begin();
-        self.incremental_sync.wake();
-        self.end_cleaning();
-    }
-
-    fn serve(&mut self, incoming: &mpsc::Receiver<Work>) {
-        let mut merges = 0;
-        let mut quiet = 0;
-        let mut clean_from = Instant::now();
+    pub(super) fn run(mut self, incoming: &mpsc::Receiver<Work>) {
+        let mut next_collection = Instant::now() + COLLECTION_PAUSE;
         loop {
-            self.retired.retain(|list| Arc::strong_count(list) > 1);
-            if self.cleaning.as_ref().is_some_and(JoinHandle::is_finished) {
-                self.end_cleaning();
-            }
-            let is_quiet = quiet >= MERGES_POLLS_QUIET;
-            match incoming.recv_timeout(if is_quiet { IDLE } else { MERGES_POLL }) {
-                Ok(work) => {
-                    quiet = 0;
-                    self.progress.begin();
-                    let next = self.perform(work);
-                    self.progress.end();
-                    if next.is_break() {
-                        return;
-                    }
+            let work = incoming.recv_timeout(next_collection.saturating_duration_since(Instant::now()));
+            self.tree.progress.begin();
+            // Ignore send errors: nobody waits for the result any more.
+            match work {
+                Ok(Work::Flush(flush)) => {
+                    self.on_flush(flush);
+                    next_collection = Instant::now() + COLLECTION_PAUSE;
                 }
-                Err(RecvTimeoutError::Timeout) => {
-                    // Otherwise this thread would copy values and pairs that the next memtable removes.
-                    let is_idle = is_quiet && !self.has_removals.swap(false, Ordering::Relaxed);
-                    if is_idle {
-                        self.published.list().tree.values().begin_memtable();
-                    }
-                    self.progress.begin();
-                    let has_collected = self.collect_garbage().is_some();
-                    self.progress.end();
-                    // Read first, so that the next search finds a merge that ends meanwhile.
-                    let is_merging = self.database.active_compactions() > 0 || self.cleaning.is_some();
-                    let completed = self.database.compactions_completed();
-                    quiet = if has_collected || is_merging || completed != merges { 0 } else { quiet + 1 };
-                    if completed != merges {
-                        merges = completed;
-                        self.publish();
-                    }
-                    let begun = Instant::now();
-                    if is_idle && quiet > 0 && begun >= clean_from {
-                        let tree = self.published.list().tree.keyspace.clone();
-                        if self.failed.is_some() && is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE) {
-                            match clean(&self.database, &tree, &self.merges) {
-                                Ok(()) => self.publish(),
-                                // It needed more space than there is. The member can do without it.
-                                Err(error) if error.is_denial() => {}
-                                Err(error) => self.fail(error),
-                            }
-                        }
-                        clean_from = begun + begun.elapsed() * CLEANING_PAUSE_FACTOR;
-                    }
+                Ok(Work::Nothing(ticket)) => (self.persisted)(ticket),
+                Ok(Work::Stage(memtable, done)) => _ = done.send(self.stage(memtable)),
+                Ok(Work::Unstage) => self.staged = None,
+                Ok(Work::Install(writes, done)) => _ = done.send(self.install(writes)),
+                Ok(Work::Free(garbage)) => drop(garbage),
+                Ok(Work::Defragment(done)) => {
+                    while !done.is_closed() && self.maybe_collect_garbage(true).is_some() {}
+                    self.tell_merger(Request::Defragment(done));
                 }
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => next_collection = self.on_timeout(),
+                // The progress stays busy, so that the map notices if another thread never ends.
+                Ok(Work::End) | Err(RecvTimeoutError::Disconnected) => return,
             }
+            self.tree.progress.end();
         }
     }
 
-    fn perform(&mut self, work: Work) -> ControlFlow<()> {
-        match work {
-            // Without the failed memtable, no later one may be stored.
-            Work::Flush { .. } | Work::Nothing(_) if self.stored.is_none() => {}
-            Work::Flush { tree, memtable, ticket, slot } => {
-                if let Some(slot) = slot {
-                    slot.wait(&self.hurry);
-                }
-                self.has_removals.store(false, Ordering::Relaxed);
-                tree.values().begin_memtable();
-                let result = self.store(&tree, &memtable);
-                // Drop this reference first, so that the map holds the last one.
-                drop(memtable);
-                let mut bytes = match result {
-                    Ok(bytes) => bytes,
-                    Err(error) => {
-                        self.fail(error);
-                        self.stored = None;
-                        return ControlFlow::Continue(());
-                    }
-                };
-                self.publish();
-                if let Some(ticket) = ticket {
-                    (self.persisted)(ticket);
-                }
-                if self.stored.as_ref().is_some_and(|stored| stored.send(Ok(())).is_err()) {
-                    return ControlFlow::Break(());
-                }
-                self.maybe_begin_cleaning(&tree.keyspace);
-                // Frees at least as much as the memtable added, so that garbage cannot pile up under load.
-                while let Some(freed) = self.collect_garbage()
-                    && freed < bytes
-                {
-                    bytes -= freed;
-                }
-            }
-            Work::Nothing(ticket) => (self.persisted)(ticket),
-            Work::Stage(tree, memtable, stored) => {
-                // Ignore send errors: the staging may have been cancelled.
-                let _ = stored.send(self.store(&tree, &memtable).map(drop));
-            }
-            Work::Free(garbage) => drop(garbage),
-            Work::Defragment(done) if done.is_closed() => {}
-            Work::Defragment(done) => match self.defragment() {
-                Err(error) if !error.is_denial() => self.fail(error),
-                // Ignore send errors: the client has left.
-                result if self.failed.is_some() => drop(done.send(result)),
-                _ => {}
-            },
-            Work::End => return ControlFlow::Break(()),
+    fn on_flush(&mut self, Flush { memtables, ticket, slot, done }: Flush) {
+        if let Some(slot) = slot {
+            slot.wait(&self.hints.hurry);
         }
-        ControlFlow::Continue(())
+        self.hints.has_removals.store(false, Ordering::Relaxed);
+        let mut bytes: u64 = memtables.iter().map(|memtable| memtable.bytes() as u64).sum();
+        let result = self.flush(memtables).inspect_err(|error| self.tree.report(&self.tree.current(), error));
+        let ticket = ticket.filter(|_| result.is_ok());
+        // Ignore send errors: the map was dropped.
+        let _ = done.send(result);
+        if let Some(ticket) = ticket {
+            (self.persisted)(ticket);
+        }
+        (self.is_idle, self.next_idle_check) = (false, Instant::now() + IDLE);
+        self.tell_merger(Request::Flushed);
+        // Frees at least as much as the memtables added, so that garbage cannot pile up under load.
+        while let Some(freed) = self.maybe_collect_garbage(false)
+            && freed < bytes
+        {
+            bytes -= freed;
+        }
     }
 
-    /// Collects the garbage of the value files, and merges all tables if they have deleted pairs.
-    fn defragment(&mut self) -> Stored {
-        self.end_cleaning();
-        let tree = self.published.list().tree.clone();
-        tree.values().begin_memtable();
-        while self.collect_garbage().is_some() {}
-        if self.failed.is_some() && tree.keyspace.tree.tombstone_count() > 0 {
-            if !has_room_for_copy(&tree.keyspace) {
-                let needed = (2 * tree.keyspace.disk_space()).div_ceil(1 << 20);
-                let why = format!("it needs {needed} MiB of free disk space. Free some, or raise the quota");
-                return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
+    /// Collects some garbage. Returns the time of the next attempt.
+    fn on_timeout(&mut self) -> Instant {
+        if Instant::now() >= self.next_idle_check {
+            self.next_idle_check = Instant::now() + IDLE;
+            // During a sweep, the threads would copy values and pairs that the next flush removes.
+            self.is_idle = !self.hints.has_removals.swap(false, Ordering::Relaxed);
+            if self.is_idle {
+                self.tell_merger(Request::Idle);
             }
-            self.incremental_sync.wake();
-            // A merge writes nothing while it reads deleted pairs, which would look like a stall.
-            self.progress.end();
-            clean(&self.database, &tree.keyspace, &self.merges)?;
         }
-        self.publish();
+        match self.maybe_collect_garbage(self.is_idle) {
+            Some(_) => Instant::now() + COLLECTION_PAUSE,
+            None => self.next_idle_check,
+        }
+    }
+
+    fn tell_merger(&self, request: Request) {
+        if self.merger.send(request).is_err() {
+            let error = io::Error::other("the thread that merges tables has ended");
+            self.tree.report(&self.tree.current(), &error.into());
+        }
+    }
+
+    fn flush(&self, memtables: Vec<Arc<Memtable>>) -> Stored {
+        loop {
+            let base = self.tree.current();
+            self.tree.check_writable(&base)?;
+            if base.unmerged_runs() < RUNS_MAX {
+                let written = self.write(&base, &memtables)?;
+                return self.tree.update(&base, |version| written.add_to(version));
+            }
+            thread::sleep(RUNS_POLL);
+        }
+    }
+
+    /// Adds a run to the staged state. An error discards that state.
+    fn stage(&mut self, memtable: Memtable) -> Stored {
+        create_folder(&self.tree.folder.path)?;
+        let mut staged = self.staged.take().unwrap_or_else(|| Version::empty(self.tree.current().large));
+        self.write(&staged, &[Arc::new(memtable)])?.add_to(&mut staged);
+        self.staged = Some(staged);
         Ok(())
     }
 
-    /// Begins to merge all tables if that is worth it, just before fjall would merge the newest runs.
-    fn maybe_begin_cleaning(&mut self, tree: &Keyspace) {
-        let is_due = tree.l0_table_count() + 1 == usize::from(RUNS_MERGED);
-        if is_due && self.cleaning.is_none() && is_worth_cleaning(tree, DELETED_DIVISOR_BUSY) {
-            let (database, tree, merges) = (self.database.clone(), tree.clone(), Arc::clone(&self.merges));
-            let helper = thread::Builder::new().name("synod-cleaning".to_owned());
-            // Without a thread, fjall merges the runs.
-            self.cleaning = helper.spawn(move || clean(&database, &tree, &merges)).ok();
+    fn install(&mut self, writes: Memtable) -> Stored {
+        let mut staged = self.staged.take().ok_or_else(nothing_staged)?;
+        // The keys ascend from part to part, so the parts form one level without a merge.
+        let level = merge_policy::level_for(&staged.descriptors());
+        let parts = std::mem::replace(&mut staged.runs, vec![Run::new(); LEVELS]);
+        staged.runs[level] = parts.into_iter().rev().flatten().collect();
+        if !table::is_run(&staged.runs[level]) {
+            return Err(io::Error::other("the keys of the received state are out of order").into());
         }
+        self.write(&staged, &[Arc::new(writes)])?.add_to(&mut staged);
+        staged.tables().try_for_each(|table| table.check())?;
+        staged.damage.check()?;
+        self.tree.install(staged)
     }
 
-    /// Waits for the helper thread, if there is one, and publishes its tables.
-    fn end_cleaning(&mut self) {
-        match self.cleaning.take().map(JoinHandle::join) {
-            None => {}
-            Some(Ok(Ok(()))) => self.publish(),
-            Some(Ok(Err(error))) => self.fail(error),
-            Some(Err(_)) => {
-                self.fail(io::Error::other("the thread that merges all tables has panicked").into())
+    /// Writes memtables, of which the oldest comes first, into new files.
+    fn write(&self, base: &Version, memtables: &[Arc<Memtable>]) -> Result<Written, StateError> {
+        let mut tables = RunWriter::new(&self.tree.folder, &base.damage, Kind::Table);
+        let mut large = RunWriter::new(&self.tree.folder, &base.damage, Kind::Values);
+        let mut values = base.values.clone();
+        values.begin_flush();
+        let sources = memtables.iter().rev().map(|memtable| scan::of_memtable(memtable, ALL_KEYS));
+        for (count, pair) in Scan::new(sources).enumerate() {
+            let (key, value) = pair?;
+            if base.is_large(&key) {
+                values.remove(&key)?;
+                if value.is_some() {
+                    large.add(key, value)?;
+                }
+            } else {
+                tables.add(key, value)?;
+            }
+            if count % PAIRS_PER_REPORT == 0 {
+                self.tree.progress.advance();
             }
         }
+        Ok(Written { run: tables.finish()?, values: values.replaced(&[], large.finish()?) })
     }
 
-    /// Reports an error that must stop the member, unless there was an earlier one.
-    fn fail(&mut self, error: StateError) {
-        let is_damage = error.is_damage();
-        if let Some(failed) = self.failed.take() {
-            // Ignore send errors: the member has stopped.
-            let _ = failed.send(error);
-        }
-        if !is_damage {
-            // After a failed sync, the next memtable could overwrite the list of tables that the disk names.
-            self.stored = None;
-        }
-    }
-
-    /// Publishes the tree's current tables, and retires the old list.
-    fn publish(&mut self) {
-        let (old, new) = (self.published.renew(), self.published.list());
-        old.files().difference(&new.files()).for_each(|file| self.trash.add(file));
-        self.retired.push(old);
-    }
-
-    /// Adds a memtable to the tree as its newest run, atomically. Returns the size of its values, in bytes.
-    fn store(&self, tree: &Tree, memtable: &Memtable) -> Result<u64, StateError> {
-        if memtable.is_empty() {
-            return Ok(0);
-        }
-        make_room(&self.database, &tree.keyspace, &self.merges, || self.incremental_sync.wake())?;
-        tree.values().store(&tree.keyspace, memtable, &|| self.progress.advance())
-    }
-
-    /// Collects the garbage of some value files. Returns the number of freed bytes, or `None` if it did
-    /// nothing.
-    ///
-    /// The values are the newest ones in the tree, because only this thread adds runs. Memtables in memory
-    /// are stored later, so their changes still take precedence.
-    fn collect_garbage(&mut self) -> Option<u64> {
-        self.failed.as_ref()?;
-        let tree = self.published.list().tree.clone();
+    /// Collects the garbage of some value files. Returns the freed bytes, or `None` if it did nothing.
+    fn maybe_collect_garbage(&self, is_idle: bool) -> Option<u64> {
+        let base = self.tree.current();
+        self.tree.check_writable(&base).ok()?;
         // A collection must not fill the disk: the log and merges need space too.
-        let room = free_and_total(tree.keyspace.path()).map_or(u64::MAX, |(free, _)| free / 4);
-        let survivors = tree.values().survivors(&tree.keyspace, room).transpose()?;
-        match survivors.and_then(|(memtable, freed)| self.store(&tree, &memtable).map(|_| freed)) {
-            Ok(freed) => {
-                self.publish();
-                Some(freed)
-            }
-            Err(error) => {
-                self.fail(error);
-                None
-            }
+        let room = free_and_total(&self.tree.folder.path).map_or(u64::MAX, |(free, _)| free / 4);
+        let files = base.values.select_garbage(room, is_idle)?;
+        self.rewrite(&base, files).inspect_err(|error| self.tree.report(&base, error)).ok()?;
+        self.tree.progress.advance();
+        Some(files.iter().map(|file| file.removed.bytes).sum())
+    }
+
+    /// Replaces value files by a copy of their remaining values. Verifies each value that it copies.
+    fn rewrite(&self, base: &Version, files: &[ValueFile]) -> Stored {
+        let mut copy = RunWriter::new(&self.tree.folder, &base.damage, Kind::Values);
+        for pair in Scan::new(files.iter().map(|file| file.source(ALL_KEYS))) {
+            let (key, value) = pair?;
+            copy.add(key, value)?;
+        }
+        let values = base.values.replaced(files, copy.finish()?);
+        self.tree.update(base, |version| version.values = values)
+    }
+}
+
+/// The new run of a flush, and all value files after it.
+struct Written {
+    run: Run,
+    values: ValueFiles,
+}
+
+impl Written {
+    fn add_to(self, version: &mut Version) {
+        version.values = self.values;
+        if !self.run.is_empty() {
+            version.runs.insert(0, self.run);
         }
     }
 }
 
-/// Waits until the tree has room for another run, and merges its tables if nobody else does. Calls `wake` at
-/// every check.
-pub(super) fn make_room(database: &Database, tree: &Keyspace, merges: &Merges, wake: impl Fn()) -> Stored {
-    let mut runs_min = usize::MAX;
-    let mut attempts = 0;
-    loop {
-        wake();
-        let runs = tree.l0_table_count();
-        if runs < RUNS_MAX {
-            return Ok(());
-        }
-        if runs < runs_min {
-            (runs_min, attempts) = (runs, 0);
-        }
-        if attempts == ATTEMPTS_MAX {
-            attempts = 0;
-            merges.count(|| tree.major_compact())?;
-        } else if database.active_compactions() == 0 {
-            attempts += 1;
-            let strategy = tree.config.compaction_strategy.clone();
-            // Nobody reads old versions of a pair: lists of tables keep the files that they need.
-            merges.count(|| tree.tree.compact(strategy, database.visible_seqno().saturating_sub(1)))?;
-        }
-        thread::sleep(RUNS_POLL);
-    }
-}
-
-/// True if a tree is small, the disk has room for a copy, and one of `divisor` pairs is deleted.
-fn is_worth_cleaning(tree: &Keyspace, divisor: u64) -> bool {
-    tree.disk_space() <= CLEANED_BYTES_MAX
-        && tree.tree.tombstone_count() >= DELETED_PAIRS_MIN.max(tree.approximate_len() as u64 / divisor)
-        && has_room_for_copy(tree)
-}
-
-fn has_room_for_copy(tree: &Keyspace) -> bool {
-    free_and_total(tree.path()).is_ok_and(|(free, _)| free / 2 >= tree.disk_space())
-}
-
-/// Merges all tables of a tree, which removes its deleted pairs. Scans visit these pairs until then.
-fn clean(database: &Database, tree: &Keyspace, merges: &Merges) -> Stored {
-    // Nobody reads old versions of a pair: lists of tables keep the files that they need.
-    merges.count(|| tree.tree.major_compact(TABLE_BYTES, database.visible_seqno()))?;
-    // Otherwise the tree would keep the replaced tables until its next merge.
-    Ok(tree.tree.get_version_history_lock().maintenance(tree.path(), database.visible_seqno())?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use fjall::KeyspaceCreateOptions;
-
-    #[test]
-    fn a_full_tree_is_merged_without_fjalls_thread() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().expect("opens");
-        let tree = database.keyspace("pairs", KeyspaceCreateOptions::default).expect("created");
-        for i in 0..RUNS_MAX {
-            let mut run = tree.start_ingestion().expect("begins");
-            run.write("a", i.to_string().as_bytes()).expect("written");
-            run.write(format!("k{i:02}").as_bytes(), "v").expect("written");
-            run.finish().expect("stored");
-        }
-        assert_eq!(tree.l0_table_count(), RUNS_MAX, "nobody merges");
-        let merges = Merges::default();
-        make_room(&database, &tree, &merges, || {}).expect("merges");
-        assert!(matches!(merges.figures(), (0, 1.., _)), "the metrics include it");
-        assert!(tree.l0_table_count() < RUNS_MAX);
-        let newest = tree.get("a").expect("reads").expect("a value");
-        assert_eq!(*newest, *(RUNS_MAX - 1).to_string().as_bytes());
-        assert_eq!(tree.len().expect("counts"), RUNS_MAX + 1);
-    }
-
-    #[test]
-    fn deleted_pairs_are_removed_from_a_small_tree() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().expect("opens");
-        let tree = database.keyspace("pairs", KeyspaceCreateOptions::default).expect("created");
-        let published = Published::new(&Tree::open(&database, tree.clone(), b'w').expect("opens"));
-        let key = |i| format!("k{i:06}").into_bytes();
-        let mut run = tree.start_ingestion().expect("begins");
-        (0..=DELETED_PAIRS_MIN).for_each(|i| run.write(key(i), "v").expect("written"));
-        run.finish().expect("stored");
-        let mut run = tree.start_ingestion().expect("begins");
-        (1..DELETED_PAIRS_MIN).for_each(|i| run.write_tombstone(key(i)).expect("written"));
-        run.finish().expect("stored");
-        assert!(!is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE), "too few for a merge");
-
-        let mut run = tree.start_ingestion().expect("begins");
-        run.write_tombstone(key(DELETED_PAIRS_MIN)).expect("written");
-        run.finish().expect("stored");
-        assert!(is_worth_cleaning(&tree, DELETED_DIVISOR_IDLE));
-        let merges = Merges::default();
-        clean(&database, &tree, &merges).expect("merges");
-        assert!(matches!(merges.figures(), (0, 1, _)), "the metrics include it");
-        published.renew();
-        assert_eq!(tree.tree.tombstone_count(), 0);
-        assert_eq!(tree.len().expect("counts"), 1);
-        assert_eq!(std::fs::read_dir(tree.path().join("tables")).expect("a list").count(), 1);
-        assert_eq!(published.get(&key(0)).expect("reads").as_deref(), Some(&b"v"[..]));
-        assert_eq!(published.get(&key(1)).expect("reads"), None);
-    }
+pub(super) fn nothing_staged() -> StateError {
+    io::Error::other("there is no received state to install").into()
 }

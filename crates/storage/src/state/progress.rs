@@ -1,7 +1,7 @@
 //! Detects a flush thread that has stopped.
 //!
-//! A disk that does not answer, and faults of fjall, can stop the thread for good. A member that waits for it
-//! would then hang without a message.
+//! A disk that does not answer can stop the thread for good. A member that waits for it would then hang
+//! without a message.
 
 use super::StateError;
 use std::io;
@@ -16,6 +16,9 @@ const STALL_POLL: Duration = Duration::from_millis(100);
 /// Number of checks that must find no progress. If the whole process was paused, the thread continues
 /// between them.
 const STALL_POLLS: u32 = 10;
+
+/// Number of pairs that a flush or a merge handles between two reports.
+pub(super) const PAIRS_PER_REPORT: usize = 64;
 
 /// Result of storing a memtable.
 pub(super) type Stored = Result<(), StateError>;
@@ -51,7 +54,7 @@ impl Progress {
     }
 
     /// True if the thread has work.
-    pub(super) fn is_busy(&self) -> bool {
+    fn is_busy(&self) -> bool {
         self.is_busy.load(Ordering::Acquire)
     }
 
@@ -66,6 +69,15 @@ impl Progress {
     /// True if the thread may never end.
     pub(super) fn is_stuck(&self) -> bool {
         self.stalled() >= STALL_MAX
+    }
+
+    /// Returns a result of the flush thread, or `None` while the thread works on it.
+    pub(super) fn poll(stored: &mpsc::Receiver<Stored>) -> Option<Stored> {
+        match stored.try_recv() {
+            Ok(result) => Some(result),
+            Err(mpsc::TryRecvError::Empty) => None,
+            Err(mpsc::TryRecvError::Disconnected) => Some(Err(ended())),
+        }
     }
 
     /// Waits for a result of the flush thread, as long as the thread makes progress.
@@ -91,7 +103,7 @@ impl Progress {
 }
 
 /// The error if the flush thread has ended.
-pub(super) fn ended() -> StateError {
+fn ended() -> StateError {
     io::Error::other("the thread that writes the state has ended").into()
 }
 

@@ -4,7 +4,7 @@
 //! and a block. Here it reads one bucket: a few neighbouring cache lines, which the write then changes in
 //! place.
 
-use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
+use super::block::hash;
 use std::ops::Range;
 
 /// Size of a bucket, in bytes. A pair that does not fit into an empty one is not cached.
@@ -65,7 +65,7 @@ impl RowCache {
     fn bucket(&mut self, key: &[u8]) -> &mut Bucket {
         let (buckets, _) = self.bytes.as_chunks_mut();
         let count = buckets.len() as u64;
-        &mut buckets[(Bloom::get_hash(key) % count) as usize]
+        &mut buckets[(hash(key) % count) as usize]
     }
 }
 

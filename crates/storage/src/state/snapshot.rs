@@ -1,55 +1,44 @@
 //! Snapshots for other members: views for sending the state, and staging for receiving it.
 //!
-//! A received state is staged in a second tree. Installing it makes that tree the current one. A pointer
-//! file, replaced by a rename, names the current tree. Opening the map removes all others.
+//! A received state is staged in new files beside the current ones. Installing it writes a root that names
+//! only those. Neither step reads the current state, so both work while it is damaged.
 
-use super::flush::Work;
-use super::inventory::{Inventory, point_at};
-use super::progress::{Progress, Stored, ended};
+use super::flush::{Work, nothing_staged};
+use super::progress::{Progress, Stored};
 use super::read_ahead::ReadAhead;
-use super::tables::{TableList, Tree};
-use super::{FileMap, Memtable, RUNS_MERGED, StateError, TABLE_BYTES, borrowed, merged};
-use crate::sync_directory;
+use super::version::Version;
+use super::{FileMap, Memtable, StateError, borrowed};
 use bytes::Bytes;
-use fjall::compaction::Leveled;
-use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
-use fjall::{KeyspaceCreateOptions, PersistMode};
-use std::io;
+use std::mem;
 use std::ops::ControlFlow;
-use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use synod_protocols::log::Ticket;
 use synod_replica::StagingStep;
 use synod_replica::map::{StateMap, VisitWrite, WriteBatch};
 
-/// Name of the initial tree.
-const FIRST_TREE: &str = "pairs";
-/// Size of the runs in which staged pairs are stored, in bytes. Each run becomes a table that is not merged
-/// later, and a start reads the end of every table.
+/// Size of the runs in which staged pairs are stored, in bytes.
 const STAGE_BYTES: usize = 16 << 20;
-/// Size of the newest memtable up to which a view copies it, in bytes. A larger one is sealed, because
-/// copying it would delay the member.
-const VIEW_COPY_BYTES_MAX: usize = 1 << 20;
+/// Size of the newest memtable up to which a view copies its index, in bytes. A larger one is frozen, because
+/// the copy would delay the member. This also limits the number of frozen memtables that reads search.
+const VIEW_COPY_BYTES_MAX: usize = 4 << 20;
 
 /// An immutable view of the pairs after a commit.
 pub struct FileView {
     /// `None` only while the view is being dropped.
-    pairs: Option<(ReadAhead, Arc<Frozen>)>,
+    pairs: Option<(ReadAhead, Arc<Pairs>)>,
     work: mpsc::Sender<Work>,
 }
 
 /// The pairs of a view.
-struct Frozen {
-    /// Changes that are not in `tables` yet, newest first.
+struct Pairs {
+    /// Changes that are not in `version` yet, newest first.
     memtables: Vec<Arc<Memtable>>,
-    tables: Arc<TableList>,
+    version: Arc<Version>,
 }
 
-impl Frozen {
+impl Pairs {
     fn scan(&self, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
-        let memtables = &mut self.memtables.iter().map(|memtable| &**memtable);
-        merged(memtables, &self.tables, (from, None), visit)
+        self.version.scan(self.memtables.iter().map(Arc::as_ref), (from, None), visit)
     }
 }
 
@@ -63,9 +52,8 @@ impl Drop for FileView {
 }
 
 /// A received state that is not installed yet.
+#[derive(Default)]
 pub(super) struct Staging {
-    name: String,
-    tree: Tree,
     memtable: Memtable,
     /// The run that is being stored.
     storing: Option<mpsc::Receiver<Stored>>,
@@ -92,60 +80,58 @@ impl Staging {
         Ok(false)
     }
 
-    /// Starts to store `memtable` as the next run, after the current one.
-    fn store(&mut self, memtable: Memtable, progress: &Progress, work: &mpsc::Sender<Work>) -> Stored {
+    /// Starts to store the gathered pairs as the next run, after the current one.
+    fn store(&mut self, progress: &Progress, work: &mpsc::Sender<Work>) -> Stored {
         self.settle(progress)?;
-        let (tell, stored) = mpsc::channel();
+        let (done, stored) = mpsc::channel();
         self.storing = Some(stored);
-        work.send(Work::Stage(self.tree.clone(), memtable, tell)).map_err(|_| ended())
+        // If the thread has ended, `stored` closes.
+        let _ = work.send(Work::Stage(mem::take(&mut self.memtable), done));
+        Ok(())
     }
-}
 
-/// Options of new trees. fjall stores them with the tree.
-fn options() -> KeyspaceCreateOptions {
-    let strategy = Leveled::default().with_l0_threshold(RUNS_MERGED).with_table_target_size(TABLE_BYTES);
-    // fjall's filters for new runs test twice as many bits. Each is a cache miss, for every put.
-    let filters = FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)));
-    KeyspaceCreateOptions::default()
-        .compaction_strategy(Arc::new(strategy))
-        .filter_policy(filters)
-        // The cache has four shards for each core, and keeps no block that is larger than a shard. Every read
-        // would load such an index or filter again.
-        .index_block_partitioning_policy(PartitioningPolicy::all(true))
-        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
-}
-
-/// Creates the first tree of a new database.
-pub(super) fn create_tree(database: &fjall::Database, path: &Path) -> Result<(), StateError> {
-    database.keyspace(FIRST_TREE, options)?;
-    Ok(point_at(path, FIRST_TREE)?)
-}
-
-/// Opens the current tree. If that succeeds, removes all others.
-pub(super) fn open_tree(
-    database: &fjall::Database,
-    path: &Path,
-    Inventory { current, list_sequence }: Inventory,
-    large: u8,
-) -> Result<Tree, StateError> {
-    // After a restart, fjall continues from the numbers in the trees themselves, and uses the ids of removed
-    // trees again. The old removal could then hide a new tree in the list, and the next start would delete
-    // it.
-    database.supervisor.seqno.fetch_max(list_sequence);
-    // The last process may have been killed before its change of the pointer was durable.
-    sync_directory(path)?;
-    let tree = Tree::open(database, database.keyspace(&current, options)?, large)?;
-    for other in database.list_keyspace_names() {
-        if *other != *current {
-            remove_tree(database, &other)?;
+    /// Stores a run if one is due. Returns true if the step `next` would not wait for a run.
+    fn poll(
+        &mut self,
+        next: StagingStep,
+        progress: &Progress,
+        work: &mpsc::Sender<Work>,
+    ) -> Result<bool, StateError> {
+        self.is_complete = next == StagingStep::Install;
+        let has_run = match next {
+            // One run is gathered while the previous one is stored.
+            StagingStep::Stage if self.memtable.bytes() < STAGE_BYTES => return Ok(true),
+            StagingStep::Stage | StagingStep::Install => !self.memtable.is_empty(),
+            StagingStep::Unstage => false,
+        };
+        if self.is_storing(progress)? {
+            return Ok(false);
         }
+        if has_run {
+            self.store(progress, work)?;
+        }
+        Ok(!has_run || next == StagingStep::Stage)
     }
-    Ok(tree)
+
+    /// Stores the remaining pairs and `writes`, and waits until they are the durable state.
+    fn install(mut self, writes: &WriteBatch, progress: &Progress, work: &mpsc::Sender<Work>) -> Stored {
+        self.store(progress, work)?;
+        self.settle(progress)?;
+        let mut memtable = Memtable::default();
+        memtable.write(&mut borrowed(writes));
+        let (done, installed) = mpsc::channel();
+        // If the thread has ended, `installed` closes.
+        let _ = work.send(Work::Install(memtable, done));
+        progress.wait_for(&installed)
+    }
 }
 
-fn remove_tree(database: &fjall::Database, name: &str) -> Result<(), StateError> {
-    let tree = database.keyspace(name, KeyspaceCreateOptions::default)?;
-    Ok(database.delete_keyspace(tree)?)
+impl FileMap {
+    /// Discards a received state after an error, so that it cannot be installed without one of its parts.
+    fn abandon_staging(&mut self, error: &StateError) {
+        self.tree.current().damage.note(error);
+        self.unstage();
+    }
 }
 
 impl StateMap for FileMap {
@@ -154,12 +140,12 @@ impl StateMap for FileMap {
     fn view(&mut self) -> Result<FileView, StateError> {
         self.settle(false)?;
         if self.memtable.bytes() > VIEW_COPY_BYTES_MAX {
-            self.seal(None);
+            self.freeze();
         }
-        let sealed = self.sealed.iter().rev().cloned();
+        let older = self.immutable_memtables().cloned();
         // The tables may already contain the sealed memtables. That does no harm: memtables take precedence.
-        let memtables = std::iter::once(Arc::new(self.memtable.clone())).chain(sealed).collect();
-        let pairs = Arc::new(Frozen { memtables, tables: self.tables.list() });
+        let memtables = std::iter::once(Arc::new(self.memtable.clone())).chain(older).collect();
+        let pairs = Arc::new(Pairs { memtables, version: self.tree.current() });
         let same = Arc::clone(&pairs);
         // Ignore errors: the member meets them when it reads the same pairs.
         let ahead = ReadAhead::start(move |visit| drop(same.scan(b"", visit)));
@@ -176,52 +162,54 @@ impl StateMap for FileMap {
             ControlFlow::Continue(())
         });
         ahead.advance(bytes);
-        self.noted(result)
+        result
     }
 
     fn get_in_view(&self, view: &FileView, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let Some((_, pairs)) = &view.pairs else { return Ok(None) };
         match pairs.memtables.iter().find_map(|memtable| memtable.get(key)) {
             Some(record) => Ok(record.shared_value()),
-            None => self.noted(pairs.tables.get(key)),
+            None => pairs.version.get(key),
         }
     }
 
+    fn damage(&self) -> Option<String> {
+        self.tree.damage()
+    }
+
+    /// Also keeps the commits whose flush has begun, because they may be durable.
+    fn revert(&mut self) -> Result<(), StateError> {
+        let kept = self.persisting.map_or(0, |(_, frozen)| frozen);
+        let discarded = (mem::take(&mut self.memtable), self.frozen.split_off(kept));
+        self.free(discarded);
+        self.row_cache.get_mut().clear();
+        Ok(())
+    }
+
     fn room_bytes(&self) -> usize {
+        if self.is_damaged() {
+            return self.free_bytes();
+        }
         if self.sealed.is_empty() {
             // The newest memtable can be sealed when it is full.
             return usize::MAX;
         }
-        let (bytes, bytes_max) = self.memory_bytes();
-        self.memtable_bytes_max().saturating_sub(self.memtable.bytes()).min(bytes_max.saturating_sub(bytes))
+        self.memtable_bytes_max().saturating_sub(self.unsealed_bytes()).min(self.free_bytes())
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), StateError> {
-        self.persisting = Some(ticket);
+        self.freeze();
+        self.persisting = Some((ticket, self.frozen.len()));
         self.settle(false)?;
-        self.go_on_persisting();
+        self.maybe_persist();
         Ok(())
     }
 
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), StateError> {
         if first {
             self.unstage();
-            let unused = |number: &u64| {
-                let name = format!("{FIRST_TREE}-{number}");
-                !self.database.keyspace_exists(&name)
-            };
-            let number = (1..).find(unused).unwrap_or_default();
-            let name = format!("{FIRST_TREE}-{number}");
-            let tree =
-                Tree::open(&self.database, self.database.keyspace(&name, options)?, self.prefixes.large)?;
-            self.staging = Some(Staging {
-                name,
-                tree,
-                memtable: Memtable::default(),
-                storing: None,
-                is_complete: false,
-            });
-            self.hurry.store(true, Ordering::Relaxed);
+            self.staging = Some(Staging::default());
+            self.hurry();
         }
         let Some(staging) = &mut self.staging else { return Ok(()) };
         staging.memtable.write(&mut pairs.iter().map(|(key, value)| (&key[..], Some(&value[..]))));
@@ -230,66 +218,38 @@ impl StateMap for FileMap {
 
     fn poll_staging(&mut self, next: StagingStep) -> Result<bool, StateError> {
         let Some(staging) = &mut self.staging else { return Ok(true) };
-        staging.is_complete = next == StagingStep::Install;
-        let has_run = match next {
-            // One run is gathered while the previous one is stored.
-            StagingStep::Stage if staging.memtable.bytes() < STAGE_BYTES => return Ok(true),
-            StagingStep::Stage | StagingStep::Install => !staging.memtable.is_empty(),
-            StagingStep::Unstage => false,
-        };
-        if staging.is_storing(&self.progress)? {
-            return Ok(false);
-        }
-        if has_run {
-            let memtable = std::mem::take(&mut staging.memtable);
-            staging.store(memtable, &self.progress, &self.work)?;
-            return Ok(next == StagingStep::Stage);
-        }
-        // An installation also waits for the memtables of the old state.
+        let polled = staging.poll(next, &self.tree.progress, &self.work);
+        let is_ready = polled.inspect_err(|error| self.abandon_staging(error))?;
+        // An installation also waits for a flush of the old state.
         self.settle(false)?;
-        Ok(next != StagingStep::Install || self.sealed.is_empty())
+        Ok(is_ready && (next != StagingStep::Install || self.flushing.is_none()))
     }
 
     fn unstage(&mut self) {
-        if let Some(mut staging) = self.staging.take() {
-            // If the removal fails, it happens when the map is opened again.
-            let _ = staging.settle(&self.progress);
-            let _ = self.database.delete_keyspace(staging.tree.keyspace.clone());
-            // The last user of a deleted tree removes its files.
-            self.free(staging.tree);
-        }
+        self.staging = None;
+        self.give(Work::Unstage);
     }
 
     fn install(&mut self, writes: WriteBatch) -> Result<(), StateError> {
-        let Some(mut staging) = self.staging.take() else {
-            return Err(io::Error::other("there is no received state to install").into());
-        };
-        let memtable = std::mem::take(&mut staging.memtable);
-        staging.store(memtable, &self.progress, &self.work)?;
-        let mut memtable = Memtable::default();
-        memtable.write(&mut borrowed(&writes));
-        staging.store(memtable, &self.progress, &self.work)?;
-        staging.settle(&self.progress)?;
-        self.database.persist(PersistMode::SyncAll)?;
-        // No write to the old state may still be in progress.
-        self.persisting = None;
-        self.settle(true)?;
-        point_at(&self.path, &staging.name)?;
-        self.memtable = Memtable::default();
-        self.row_cache.get_mut().clear();
-        let old = std::mem::replace(&mut self.tree, staging.tree);
-        let old_tables = self.tables.replace(&self.tree);
-        self.database.delete_keyspace(old.keyspace.clone())?;
-        // The last user of a deleted tree removes its files.
-        self.free((old, old_tables));
-        Ok(())
+        let staging = self.staging.take().ok_or_else(nothing_staged)?;
+        let installed = staging.install(&writes, &self.tree.progress, &self.work);
+        installed.inspect_err(|error| self.abandon_staging(error))?;
+        // The thread works in order, so a flush of the old state has ended.
+        (self.flushing, self.persisting) = (None, None);
+        let sealed = mem::take(&mut self.sealed);
+        self.free(sealed);
+        // Nothing has read the new files from the disk yet.
+        self.scrub_now();
+        self.revert()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::AtomicU64;
+    use crate::state::tests::{files, merge_all, stall, stored_pairs};
+    use std::path::Path;
+    use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::{Duration, Instant};
     use synod_replica::map::OrderedMap;
 
@@ -329,9 +289,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let mut map = open(directory.path());
         map.stage(true, Vec::new()).expect("stages");
-        let tree = map.staging.as_ref().expect("it is staged").tree.clone();
-        // The flush thread waits for this lock.
-        let stall = tree.values();
+        let stall = stall(&map);
         let theirs = ["k1", "k2"].map(|key| (Bytes::from(key), Bytes::from(vec![b'.'; STAGE_BYTES])));
         for pair in &theirs {
             assert!(map.poll_staging(StagingStep::Stage).expect("polls"));
@@ -342,7 +300,7 @@ mod tests {
         }
         drop(stall);
         wait_until_ready(&mut map, StagingStep::Install);
-        assert_eq!(tree.keyspace.len().expect("counts"), 2, "both are stored before the installation");
+        assert_eq!(files(directory.path(), ".table").len(), 2, "both are stored before the installation");
         map.install(WriteBatch::default()).expect("installs");
         assert!(pairs(&map, None) == theirs);
     }
@@ -353,9 +311,7 @@ mod tests {
         let mut map = open(directory.path());
         map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
         wait_until_ready(&mut map, StagingStep::Install);
-        let old = map.tree.clone();
-        // The flush thread waits for this lock.
-        let stall = old.values();
+        let stall = stall(&map);
         map.commit(batch(0, 10, "mine")).expect("commits");
         map.seal(None);
         assert!(!map.poll_staging(StagingStep::Install).expect("polls"));
@@ -415,9 +371,39 @@ mod tests {
         let view = map.view().expect("a view");
         map.commit(batch(0, 500, "new")).expect("commits");
         map.store_all().expect("stores");
-        map.tree.keyspace.major_compact().expect("compacts");
+        merge_all(&map);
         assert_eq!(pairs(&map, Some(&view)), expected);
         assert_ne!(pairs(&map, None), expected);
+    }
+
+    #[test]
+    fn a_view_causes_no_flush_and_a_revert_goes_back_behind_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        map.commit(batch(0, 1, &"v".repeat(VIEW_COPY_BYTES_MAX))).expect("commits");
+        let view = map.view().expect("a view");
+        assert_eq!((map.frozen.len(), map.sealed.len()), (1, 0));
+        map.revert().expect("reverts");
+        assert_eq!((pairs(&map, None).len(), pairs(&map, Some(&view)).len()), (0, 1));
+    }
+
+    #[test]
+    fn a_revert_keeps_the_commits_before_a_waiting_request_to_persist() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        let stall = stall(&map);
+        for number in 0..2 {
+            map.commit(batch(number, number + 1, "kept")).expect("commits");
+            map.persist(Ticket(number.into())).expect("begins");
+        }
+        let expected = pairs(&map, None);
+        let mut writes = batch(0, 3, "discarded");
+        writes.put("cached".into(), "discarded".into());
+        map.commit(writes).expect("commits");
+        map.revert().expect("reverts");
+        assert_eq!(map.get(b"cached").expect("reads"), None);
+        drop((stall, map));
+        assert_eq!(pairs(&open(directory.path()), None), expected);
     }
 
     #[test]
@@ -470,24 +456,20 @@ mod tests {
         drop(map);
         let map = open(directory.path());
         assert_eq!(pairs(&map, None).len(), expected.len() + 1);
-        assert_eq!(map.database.keyspace_count(), 1, "the old tree is gone");
+        assert_eq!(files(directory.path(), ".table").len(), map.tree.current().tables().count());
     }
 
     #[test]
-    fn a_crash_before_the_pointer_moves_leaves_the_old_state() {
+    fn a_restart_before_the_installation_leaves_the_old_state() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut map = open(directory.path());
         map.commit(batch(0, 100, "mine")).expect("commits");
         map.store_all().expect("stores");
         map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
-        let mut staging = map.staging.take().expect("it is staged");
-        let memtable = std::mem::take(&mut staging.memtable);
-        staging.store(memtable, &map.progress, &map.work).expect("begins");
-        staging.settle(&map.progress).expect("stores");
-        drop(staging);
+        wait_until_ready(&mut map, StagingStep::Install);
         drop(map);
         let mut map = open(directory.path());
-        assert_eq!((pairs(&map, None).len(), map.database.keyspace_count()), (100, 1));
+        assert_eq!((pairs(&map, None).len(), files(directory.path(), ".table").len()), (100, 1));
         // It can be staged again.
         map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
         map.install(WriteBatch::default()).expect("installs");
@@ -549,6 +531,6 @@ mod tests {
         map.commit(batch(10, 20, "memtable")).expect("commits");
         map.persist(Ticket(2)).expect("begins");
         wait_for(&mut map, 2);
-        assert_eq!(map.tree.keyspace.len().expect("counts"), 20);
+        assert_eq!(stored_pairs(&map), 20);
     }
 }

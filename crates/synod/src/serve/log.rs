@@ -102,15 +102,11 @@ impl Logger {
         })
     }
 
-    /// Makes this the log of the process, also for the state engine's libraries, which use the crate `log`.
+    /// Makes this the log of the process.
     ///
-    /// Nothing else of any dependency is logged, because such messages can contain requests and passwords.
+    /// Nothing of any dependency is logged, because such messages can contain requests and passwords.
     pub fn install(self: &Arc<Self>) {
-        let targets = Targets::new()
-            .with_targets([("synod", Level::INFO), (AUDIT_TARGET, Level::INFO)])
-            .with_targets([("fjall", Level::WARN), ("lsm_tree", Level::WARN)])
-            // The events of `log` pass this filter twice: with their own target, and then with this one.
-            .with_target("log", Level::WARN);
+        let targets = Targets::new().with_targets([("synod", Level::INFO), (AUDIT_TARGET, Level::INFO)]);
         tracing_subscriber::registry().with(targets).with(Events(Arc::clone(self))).init();
     }
 
@@ -125,11 +121,7 @@ impl Logger {
                 self.say(Level::ERROR, &format!("cannot write the audit log: {error}"));
             }
         }
-        let (level, text) = (*event.metadata().level(), fields.get("message").unwrap_or_default());
-        match fields.get("log.target") {
-            Some(module) => self.say(level, &format!("{module}: {text}")),
-            None => self.say(level, text),
-        }
+        self.say(*event.metadata().level(), fields.get("message").unwrap_or_default());
     }
 
     fn say(&self, level: Level, text: &str) {

@@ -45,7 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 const PURE: [&str; 5] = ["protocols", "replica", "etcd", "keyspaces", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
-const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "fjall"];
+const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
 
 /// Names that pure crates must not use outside their tests: clocks, sockets, files, threads, the environment,
 /// loggers, unordered collections and entropy.

@@ -106,38 +106,3 @@ fn the_status_of_a_member_that_waits_for_others_says_so_and_succeeds() {
     let (code, text) = status(&format!("{clients},{absent}"));
     assert!(code == Some(3) && text.contains("not started") && text.contains("no answer"), "{text}");
 }
-
-#[test]
-fn warnings_of_the_state_engines_libraries_are_logged_and_their_other_messages_are_not() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (data, log) = (folder.path().join("data"), folder.path().join("log"));
-    let run = || {
-        let member = Command::new(env!("CARGO_BIN_EXE_synod"))
-            .args(["serve", "--log-format", "json", "--member", "n1=127.0.0.1:0"])
-            .args(["--listen-clients", "127.0.0.1:0", "--data-dir"])
-            .arg(&data)
-            .stdin(Stdio::null())
-            .stderr(std::fs::File::create(&log).expect("a file"))
-            .spawn();
-        let (member, begun) = (Running(member.expect("it starts")), Instant::now());
-        loop {
-            let text = std::fs::read_to_string(&log).expect("readable");
-            if text.contains("is the leader") {
-                break;
-            }
-            assert!(begun.elapsed() < TIMEOUT && !text.contains(r#""level":"error""#), "{text}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        drop(member);
-        let is_of_engine = |text: &str| text.starts_with("fjall") || text.starts_with("lsm_tree");
-        lines(&log)
-            .into_iter()
-            .filter(|line| line["message"].as_str().is_some_and(is_of_engine))
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(run(), Vec::<Value>::new());
-    std::fs::write(data.join("state/keyspaces/stray"), "").expect("written");
-    let found = run();
-    let [line] = &found[..] else { panic!("{found:?}") };
-    assert!(line["level"] == "warn" && line["message"].to_string().contains("Found stray file"), "{line}");
-}

@@ -3,7 +3,6 @@
 //! A collection copies at most as many bytes as it frees, or it joins many small files. When none is left to
 //! do, the files have less than twice the size of their remaining values.
 
-use super::Descriptor;
 use std::ops::Range;
 
 /// Maximum size of the values that one collection copies, in bytes, unless they are all in one file.
@@ -13,10 +12,19 @@ const SMALL_BYTES: u64 = 1 << 20;
 /// Number of small neighbours that are joined even without garbage.
 const SMALL_FILES_MIN: usize = 16;
 
+/// Sizes of the values in a file, in bytes.
+pub(super) struct Usage {
+    pub(super) bytes: u64,
+    /// Size of the values that are not removed.
+    pub(super) live_bytes: u64,
+    /// `live_bytes` before the latest flush.
+    pub(super) earlier_bytes: u64,
+}
+
 /// Returns the files to collect next; none if nothing is worth it. `files` are in the order of their keys.
 /// The selected ones are neighbours, so the keys of the new file overlap with those of no other one. It has
 /// at most `room` bytes.
-pub(super) fn select(files: &[&Descriptor], room: u64) -> Range<usize> {
+pub(super) fn select(files: &[Usage], room: u64) -> Range<usize> {
     let (mut most, mut best) = (0, 0..0);
     for start in 0..files.len() {
         let (mut copied, mut freed) = (0, 0);
@@ -36,7 +44,7 @@ pub(super) fn select(files: &[&Descriptor], room: u64) -> Range<usize> {
     best
 }
 
-fn is_candidate(file: &Descriptor) -> bool {
+fn is_candidate(file: &Usage) -> bool {
     // A compaction of the history removes values from all files, over several memtables. Values that are
     // copied meanwhile would soon be garbage too.
     let is_shrinking = file.earlier_bytes - file.live_bytes > file.bytes / 64;
@@ -51,10 +59,10 @@ mod tests {
     fn selected(sizes: &[[u64; 3]]) -> Vec<usize> {
         let describe = |sizes: &[u64; 3]| {
             let [bytes, earlier_bytes, live_bytes] = sizes.map(|size| size << 10);
-            Descriptor { bytes, earlier_bytes, live_bytes, ..Descriptor::default() }
+            Usage { bytes, earlier_bytes, live_bytes }
         };
-        let files: Vec<Descriptor> = sizes.iter().map(describe).collect();
-        select(&files.iter().collect::<Vec<_>>(), 25 << 20).collect()
+        let files: Vec<Usage> = sizes.iter().map(describe).collect();
+        select(&files, 25 << 20).collect()
     }
 
     #[test]

@@ -1,0 +1,250 @@
+//! The root: the only list of the state's files, with the length and the checksums of each.
+//!
+//! There are two copies, so that damage to one loses nothing. Each is replaced by a rename. A crash may leave
+//! one old copy and one new copy. Either is correct, because nothing is removed or acknowledged until both
+//! are durable.
+//!
+//! A stale or foreign root has a valid checksum. So an empty file, the *stamp*, has the state's id and the
+//! root's generation in its name. It is created after the root is durable: a correct root is never older.
+
+use super::StateError;
+use super::file::{Extent, FileName, Kind, list};
+use super::merge_policy::LEVELS;
+use super::table::Descriptor;
+use super::values::Removed;
+use crate::files::evict_from_cache;
+use crate::sync_directory;
+use bytes::Bytes;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+use synod_protocols::wire::{put_bytes, put_list, put_varint};
+use synod_protocols::{DecodeError, Reader};
+
+pub(super) const COPIES: [&str; 2] = ["root-a", "root-b"];
+/// Names of the copies while they are written.
+const DRAFTS: [&str; 2] = ["root-a.new", "root-b.new"];
+/// Names that only the previous format has.
+const OLD_FORMAT: [&str; 2] = ["synod-tree", "keyspaces"];
+/// First bytes of a root. The last one is the version of the format of all the state's files.
+const MAGIC: &[u8; 8] = b"SYNODST\x03";
+/// Size of the magic, the body's length and the body's checksum, in bytes.
+const HEADER_BYTES: usize = 20;
+
+/// Identity of one root.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    /// A random number that all roots of a folder share.
+    pub(super) id: u64,
+    /// A number that grows with each root.
+    pub(super) generation: u64,
+}
+
+pub(super) struct Root {
+    pub(super) stamp: Stamp,
+    /// See [`Version::runs`](super::version::Version::runs).
+    pub(super) runs: Vec<Vec<Descriptor>>,
+    pub(super) values: Vec<(Descriptor, Removed)>,
+}
+
+/// The copies of the root in a folder. A new folder has neither valid nor damaged ones.
+#[derive(Default)]
+pub(super) struct Copies {
+    /// The newest comes last.
+    pub(super) valid: Vec<Root>,
+    pub(super) problems: Vec<String>,
+    stamps: Vec<Stamp>,
+}
+
+/// True if this module manages the file with this name.
+pub(super) fn owns(name: &str) -> bool {
+    COPIES.contains(&name) || DRAFTS.contains(&name) || Stamp::parse(name).is_some()
+}
+
+impl Copies {
+    /// Reads both copies, and changes nothing. Damage is no error.
+    pub(super) fn read(folder: &Path) -> Result<Copies, StateError> {
+        let mut copies = Copies::default();
+        let names = list(folder).map_err(|error| StateError::of_read(folder, error));
+        let Some(names) = copies.unless_damaged(names)? else { return Ok(copies) };
+        if names.iter().all(|name| DRAFTS.contains(&name.as_str())) {
+            return Ok(copies);
+        }
+        if names.iter().any(|name| OLD_FORMAT.contains(&name.as_str()))
+            && !names.iter().any(|name| owns(name))
+        {
+            return Err(StateError::OldFormat);
+        }
+        copies.stamps = names.iter().filter_map(|name| Stamp::parse(name)).collect();
+        for name in COPIES {
+            let root = copies.unless_damaged(Root::read(&folder.join(name), &copies.stamps))?;
+            copies.valid.extend(root);
+        }
+        if matches!(&copies.valid[..], [one, other] if one.stamp.id != other.stamp.id) {
+            let what = format!("{} belong to different states", COPIES.join(" and "));
+            copies.problems.push(StateError::damaged(folder, what).to_string());
+            copies.valid.clear();
+        }
+        copies.valid.sort_by_key(|root| root.stamp.generation);
+        Ok(copies)
+    }
+
+    /// Returns the stamp if both copies and the stamp's file agree.
+    pub(super) fn common_stamp(&self) -> Option<Stamp> {
+        let [one, other] = &self.valid[..] else { return None };
+        (one.stamp == other.stamp && self.stamps == [one.stamp]).then_some(one.stamp)
+    }
+
+    fn unless_damaged<T>(&mut self, result: Result<T, StateError>) -> Result<Option<T>, StateError> {
+        let Err(StateError::Damaged(problem)) = result else { return result.map(Some) };
+        self.problems.push(problem);
+        Ok(None)
+    }
+}
+
+impl Stamp {
+    pub(super) fn random() -> io::Result<Stamp> {
+        Ok(Stamp {
+            id: getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?,
+            generation: 0,
+        })
+    }
+
+    fn name(self) -> String {
+        format!("stamp-{:016x}-{}", self.id, self.generation)
+    }
+
+    fn parse(name: &str) -> Option<Stamp> {
+        let (id, generation) = name.strip_prefix("stamp-")?.split_once('-')?;
+        Some(Stamp { id: u64::from_str_radix(id, 16).ok()?, generation: generation.parse().ok()? })
+    }
+
+    /// Makes this the only stamp in a folder.
+    fn write(self, folder: &Path) -> io::Result<()> {
+        File::create(folder.join(self.name()))?;
+        for name in list(folder)? {
+            let Some(other) = Stamp::parse(&name).filter(|other| *other != self) else { continue };
+            fs::remove_file(folder.join(name))?;
+            // Only a stamp that accepts the new root may return after a power loss.
+            if other.objection(self).is_some() {
+                sync_directory(folder)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why a root cannot be the current one in a folder with this stamp.
+    fn objection(self, root: Stamp) -> Option<String> {
+        if root.id != self.id {
+            return Some(format!("it belongs to another state than {}", self.name()));
+        }
+        (root.generation < self.generation).then(|| format!("it is older than {}", self.name()))
+    }
+}
+
+impl Root {
+    /// Replaces both copies durably. The contents of the files that it names must be synced.
+    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
+        let body = self.encode();
+        let bytes = [header(&body), body].concat();
+        for draft in DRAFTS {
+            let mut file = File::create(folder.join(draft))?;
+            file.write_all(&bytes)?;
+            file.sync_data()?;
+        }
+        // The names of new files must be durable before a root has them.
+        sync_directory(folder)?;
+        for (draft, copy) in DRAFTS.into_iter().zip(COPIES) {
+            fs::rename(folder.join(draft), folder.join(copy))?;
+        }
+        sync_directory(folder)?;
+        self.stamp.write(folder)
+    }
+
+    pub(super) fn descriptors(&self) -> impl Iterator<Item = &Descriptor> {
+        self.runs.iter().flatten().chain(self.values.iter().map(|(descriptor, _)| descriptor))
+    }
+
+    fn read(path: &Path, stamps: &[Stamp]) -> Result<Root, StateError> {
+        let body = read_body(path).map_err(|error| StateError::of_read(path, error))?;
+        let body = body.ok_or_else(|| StateError::damaged(path, "it has a wrong checksum or length"))?;
+        let root = Root::decode(&mut Reader::new(body.into())).ok().filter(|root| root.runs.len() >= LEVELS);
+        let root = root.ok_or_else(|| StateError::damaged(path, "its list of files is invalid"))?;
+        match stamps.iter().find_map(|stamp| stamp.objection(root.stamp)) {
+            Some(objection) => Err(StateError::damaged(path, objection)),
+            None => Ok(root),
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = self.stamp.id.to_le_bytes().to_vec();
+        put_varint(&mut out, self.stamp.generation);
+        put_list(&mut out, &self.runs, |run, out| put_list(out, run, encode_descriptor));
+        put_list(&mut out, &self.values, |(descriptor, removed), out| {
+            encode_descriptor(descriptor, out);
+            put_varint(out, removed.count);
+            put_varint(out, removed.bytes);
+            put_bytes(out, &removed.bits);
+        });
+        out
+    }
+
+    fn decode(input: &mut Reader) -> Result<Root, DecodeError> {
+        let id = u64::from_le_bytes(input.array("an id")?);
+        let stamp = Stamp { id, generation: input.varint("a generation")? };
+        let table = |input: &mut Reader| decode_descriptor(input, Kind::Table);
+        let runs = input.list("runs", |input| input.list("tables", table))?;
+        let values = input.list("value files", |input| {
+            let descriptor = decode_descriptor(input, Kind::Values)?;
+            let (count, bytes) = (input.varint("a count")?, input.varint("a size")?);
+            Ok((descriptor, Removed { count, bytes, bits: Arc::new(input.bytes("bits")?.to_vec()) }))
+        })?;
+        Ok(Root { stamp, runs, values })
+    }
+}
+
+fn header(body: &[u8]) -> Vec<u8> {
+    [&MAGIC[..], &(body.len() as u64).to_le_bytes(), &crc32fast::hash(body).to_le_bytes()].concat()
+}
+
+/// Reads the body of a copy from the disk. Returns `None` if it does not match the header.
+fn read_body(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut file = File::open(path)?;
+    evict_from_cache(&file);
+    let mut found = [0; HEADER_BYTES];
+    file.read_exact(&mut found)?;
+    // Neither a damaged header nor a damaged length of the file may cause a large allocation.
+    let len = file.metadata()?.len().saturating_sub(HEADER_BYTES as u64);
+    if !found[MAGIC.len()..].starts_with(&len.to_le_bytes()) {
+        return Ok(None);
+    }
+    let mut body = vec![0; len as usize];
+    file.read_exact(&mut body)?;
+    Ok((header(&body) == found).then_some(body))
+}
+
+fn encode_descriptor(descriptor: &Descriptor, out: &mut Vec<u8>) {
+    put_varint(out, descriptor.name.number);
+    descriptor.whole.encode(out);
+    descriptor.top_index.encode(out);
+    put_bytes(out, &descriptor.first);
+    put_bytes(out, &descriptor.last);
+    put_varint(out, descriptor.pairs);
+    put_varint(out, descriptor.removals);
+    put_varint(out, descriptor.value_bytes);
+}
+
+fn decode_descriptor(input: &mut Reader, kind: Kind) -> Result<Descriptor, DecodeError> {
+    Ok(Descriptor {
+        name: FileName { number: input.varint("a number")?, kind },
+        whole: Extent::decode(input)?,
+        top_index: Extent::decode(input)?,
+        // Copied, because a slice would keep the whole root in memory.
+        first: Bytes::copy_from_slice(&input.bytes("a key")?),
+        last: Bytes::copy_from_slice(&input.bytes("a key")?),
+        pairs: input.varint("a count")?,
+        removals: input.varint("a count")?,
+        value_bytes: input.varint("a size")?,
+    })
+}

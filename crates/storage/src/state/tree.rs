@@ -1,0 +1,147 @@
+//! The current version, which the event loop reads and the background threads replace.
+//!
+//! A change writes new files, then the root, and then publishes the version. Files that the new root omits
+//! are removed after their last reader. So a crash can only leave files that no root names.
+
+use super::file::{FileName, Folder};
+use super::progress::Progress;
+use super::root::{self, Copies, Stamp};
+use super::version::Version;
+use super::{StateError, lock};
+use crate::{create_private, sync_directory};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock};
+
+pub(super) struct Tree {
+    pub(super) folder: Arc<Folder>,
+    pub(super) progress: Progress,
+    /// Number of damaged copies of the root that were replaced.
+    pub(super) healed_roots: AtomicU64,
+    /// Never locked during I/O.
+    current: Mutex<Arc<Version>>,
+    /// Stamp of the last root. Its lock orders all changes, and the event loop never takes it.
+    stamp: Mutex<Stamp>,
+    /// The first error that must stop the member.
+    failure: OnceLock<StateError>,
+    is_closed: AtomicBool,
+}
+
+impl Tree {
+    /// Opens or creates a state. If it finds damage that it cannot heal, it records that and changes nothing.
+    pub(super) fn open(folder: Folder, large: u8) -> Result<Tree, StateError> {
+        let folder = Arc::new(folder);
+        create_folder(&folder.path)?;
+        let mut copies = Copies::read(&folder.path)?;
+        let (stamp, version) = match copies.valid.pop() {
+            Some(root) => (root.stamp, Version::open(&folder, root, large)?),
+            None if copies.problems.is_empty() => (Stamp::random()?, Version::empty(large)),
+            None => (Stamp::random()?, Version::lost(large, copies.problems.join("; "))),
+        };
+        let tree = Tree {
+            folder,
+            progress: Progress::new(),
+            healed_roots: AtomicU64::new(0),
+            current: Mutex::new(Arc::new(version)),
+            stamp: Mutex::new(stamp),
+            failure: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
+        };
+        if tree.damage().is_none() {
+            // The last process may have been killed before its root was durable.
+            sync_directory(&tree.folder.path)?;
+            tree.heal_root()?;
+            tree.folder.remove_unused(|name| FileName::parse(name).is_some());
+        }
+        Ok(tree)
+    }
+
+    pub(super) fn current(&self) -> Arc<Version> {
+        Arc::clone(&lock(&self.current))
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        lock(&self.current).damage.get().cloned()
+    }
+
+    /// Returns the error that must stop the member.
+    pub(super) fn check(&self) -> Result<(), StateError> {
+        self.failure.get().map_or(Ok(()), |error| Err(error.duplicate()))
+    }
+
+    /// Checks that work which began with the version `base` may continue.
+    pub(super) fn check_writable(&self, base: &Version) -> Result<(), StateError> {
+        self.check()?;
+        base.damage.check()?;
+        if self.is_closed.load(Relaxed) || !base.damage.is_of_same_state(&self.current().damage) {
+            return Err(io::Error::other("the state was closed or replaced").into());
+        }
+        Ok(())
+    }
+
+    /// Records the error of work that began with `base`: as damage, or as the reason to stop the member.
+    pub(super) fn report(&self, base: &Version, error: &StateError) {
+        base.damage.note(error);
+        if self.check_writable(base).is_ok() {
+            self.failure.get_or_init(|| error.duplicate());
+        }
+    }
+
+    /// Changes the current version durably. It may be newer than `base`, with which the work began.
+    pub(super) fn update(&self, base: &Version, change: impl FnOnce(&mut Version)) -> Result<(), StateError> {
+        let mut stamp = lock(&self.stamp);
+        self.check_writable(base)?;
+        let mut version = Version::clone(&self.current());
+        change(&mut version);
+        self.publish(&mut stamp, version)
+    }
+
+    /// Replaces the state durably, even a damaged one. Then removes all other files.
+    pub(super) fn install(&self, version: Version) -> Result<(), StateError> {
+        let mut stamp = lock(&self.stamp);
+        self.check()?;
+        self.publish(&mut stamp, version)?;
+        self.folder.remove_unused(|name| !root::owns(name));
+        Ok(())
+    }
+
+    /// Writes the root again unless the disk has two current copies. Does not change a damaged state.
+    pub(super) fn heal_root(&self) -> Result<(), StateError> {
+        let mut stamp = lock(&self.stamp);
+        let (copies, version) = (Copies::read(&self.folder.path)?, self.current());
+        if copies.common_stamp() != Some(*stamp) && self.check_writable(&version).is_ok() {
+            self.publish(&mut stamp, Version::clone(&version))?;
+            self.healed_roots.fetch_add(copies.problems.len() as u64, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Cancels running merges, and refuses further updates.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+    }
+
+    fn publish(&self, stamp: &mut Stamp, version: Version) -> Result<(), StateError> {
+        let (old, path) = (self.current(), &self.folder.path);
+        // The root may become durable even if its write reports an error.
+        version.tables().for_each(|table| table.file.set_needed(true));
+        stamp.generation += 1;
+        let written = version.root(*stamp).write(path).map_err(|error| StateError::of_write(path, error));
+        written.inspect_err(|error| self.report(&old, error))?;
+        let kept: BTreeSet<FileName> = version.tables().map(|table| table.descriptor.name).collect();
+        old.tables().for_each(|table| table.file.set_needed(kept.contains(&table.descriptor.name)));
+        *lock(&self.current) = Arc::new(version);
+        Ok(())
+    }
+}
+
+/// Creates the state's folder durably, unless it exists.
+pub(super) fn create_folder(path: &Path) -> io::Result<()> {
+    if path.try_exists()? {
+        return Ok(());
+    }
+    create_private(path)?;
+    sync_directory(path.parent().expect("it is in a data directory"))
+}

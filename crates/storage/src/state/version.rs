@@ -1,0 +1,125 @@
+//! A version: the open files of one root.
+
+use super::Memtable;
+use super::error::{Damage, StateError};
+use super::file::{Caching, Folder};
+use super::merge_policy::LEVELS;
+use super::root::{Root, Stamp};
+use super::scan::{self, KeyRange, Scan};
+use super::table::{self, Descriptor, Run, Table};
+use super::values::{ValueFile, ValueFiles};
+use bytes::Bytes;
+use std::sync::Arc;
+use synod_replica::map::VisitWrite;
+
+/// The stored pairs at one time. The engine keeps their files at least as long as the version.
+#[derive(Clone)]
+pub(super) struct Version {
+    /// Newest first: a run for each flush that is not merged yet, then [`LEVELS`] levels, which may be empty.
+    pub(super) runs: Vec<Run>,
+    pub(super) values: ValueFiles,
+    pub(super) damage: Damage,
+    /// See [`KeyPrefixes::large`](super::KeyPrefixes::large).
+    pub(super) large: u8,
+    /// True if there is no valid root, so that the pairs are unknown.
+    is_lost: bool,
+}
+
+impl Version {
+    /// Returns the first version of a new state.
+    pub(super) fn empty(large: u8) -> Version {
+        let runs = vec![Run::new(); LEVELS];
+        Version { runs, values: ValueFiles::default(), damage: Damage::default(), large, is_lost: false }
+    }
+
+    /// Returns a version in which all reads fail with `problem`.
+    pub(super) fn lost(large: u8, problem: String) -> Version {
+        let version = Version { is_lost: true, ..Version::empty(large) };
+        version.damage.note(&StateError::Damaged(problem));
+        version
+    }
+
+    /// Opens the files of a root. Damage is recorded, and is no error.
+    pub(super) fn open(folder: &Arc<Folder>, root: Root, large: u8) -> Result<Version, StateError> {
+        let damage = Damage::default();
+        let open = |descriptor| Table::open(folder, &damage, descriptor);
+        let runs = root.runs.into_iter().map(|run| run.into_iter().map(open).collect());
+        let runs = runs.collect::<Result<_, _>>()?;
+        let values = root.values.into_iter().map(|(file, removed)| Ok(ValueFile::new(open(file)?, removed)));
+        let values = ValueFiles::new(values.collect::<Result<_, StateError>>()?);
+        Ok(Version { runs, values, damage, large, is_lost: false })
+    }
+
+    pub(super) fn root(&self, stamp: Stamp) -> Root {
+        let values = self.values.files().map(|file| (file.table.descriptor.clone(), file.removed.clone()));
+        Root { stamp, runs: self.descriptors(), values: values.collect() }
+    }
+
+    /// Returns the descriptors of each run.
+    pub(super) fn descriptors(&self) -> Vec<Vec<Descriptor>> {
+        self.runs.iter().map(|run| run.iter().map(|table| table.descriptor.clone()).collect()).collect()
+    }
+
+    /// Returns all tables, including the value files.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        self.runs.iter().flatten().chain(self.values.files().map(|file| &file.table))
+    }
+
+    pub(super) fn unmerged_runs(&self) -> usize {
+        self.runs.len() - LEVELS
+    }
+
+    /// Size of all files without the removed large values, in bytes.
+    pub(super) fn used_bytes(&self) -> u64 {
+        let removed: u64 = self.values.files().map(|file| file.removed.bytes).sum();
+        self.tables().map(|table| table.descriptor.whole.len).sum::<u64>() - removed
+    }
+
+    /// Estimated memory outside the cache, in bytes.
+    pub(super) fn index_bytes(&self) -> u64 {
+        let bits: usize = self.values.files().map(|file| file.removed.bits.len()).sum();
+        self.tables().map(|table| table.memory_bytes()).sum::<u64>() + bits as u64
+    }
+
+    /// True if the value of this key belongs in a value file.
+    pub(super) fn is_large(&self, key: &[u8]) -> bool {
+        key.first() == Some(&self.large)
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.check_root()?;
+        if self.is_large(key) {
+            return self.values.get(key);
+        }
+        for table in self.runs.iter().filter_map(|run| Some(&run[table::position(run, key)?])) {
+            if let Some((_, value)) = table.get(key)? {
+                // Copied, because a slice would keep its whole block in memory.
+                return Ok(value.as_deref().map(Bytes::copy_from_slice));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Visits the pairs and removed keys of a range in order. `memtables` take precedence, the newest first.
+    pub(super) fn scan<'a>(
+        &'a self,
+        memtables: impl Iterator<Item = &'a Memtable>,
+        range: KeyRange<'a>,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), StateError> {
+        self.check_root()?;
+        let memtables = memtables.map(|memtable| scan::of_memtable(memtable, range));
+        let runs = self.runs.iter().filter_map(|run| table::source(run, range, Caching::Use));
+        for pair in Scan::new(memtables.chain(runs).chain(self.values.sources(range))) {
+            let (key, value) = pair?;
+            if visit(&key, value.as_ref()).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_root(&self) -> Result<(), StateError> {
+        if self.is_lost { self.damage.check() } else { Ok(()) }
+    }
+}
