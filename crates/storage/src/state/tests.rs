@@ -1,5 +1,7 @@
 //! Tests of the state engine as one map.
 
+mod damage;
+
 use super::merge_policy::{Plan, RUNS_MAX, RUNS_MERGED};
 use super::*;
 use std::collections::BTreeMap;
