@@ -123,6 +123,12 @@ impl Session {
         Ok(Session { authorization, ..Session::new(cluster.endpoints(), 0, cluster.timeout) })
     }
 
+    /// Creates a session with the same user and timeout, for one member.
+    pub fn at(&self, endpoint: &str) -> Session {
+        let authorization = self.authorization.clone();
+        Session { authorization, ..Session::new(&[endpoint.to_owned()], 0, self.timeout) }
+    }
+
     /// Sets the session token for all later calls.
     pub fn show(&mut self, token: Option<String>) {
         self.token = token;

@@ -21,10 +21,10 @@ pub enum RequestError {
     /// Not executed: the disk of this member or of the leader is full.
     #[error("not executed: the disk of this member or of the leader is full. Free some space, and try again")]
     DiskFull,
-    /// Not executed: this member's log is damaged, so it no longer takes part.
+    /// Not executed: this member repairs its state, or its log has lost a vote.
     #[error(
-        "not executed: this member's log is damaged. Use another member. Replace this one: add a new member, \
-         then remove this one"
+        "not executed: this member's data is damaged. Use another member. This one logs if it repairs itself, \
+         or must be replaced"
     )]
     Damaged,
     /// Not executed: the command is too large.

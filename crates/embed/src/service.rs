@@ -161,7 +161,7 @@ impl<M: StateMachine> Service for EmbeddedService<M> {
 
     /// Publishes the applied index, before the responses of this turn leave. Continues a repair.
     fn turned(member: &Rc<Runtime<Self>>, core: &mut Core<Self>, _now: Time) -> Result<(), Error> {
-        member.service().applied.store(core.status().applied.0, Ordering::Release);
+        member.service().applied.fetch_max(core.status().applied.0, Ordering::Release);
         let is_log_damaged = core.is_repairing_log();
         core.state_mut().maybe_repair(is_log_damaged).map_err(|error| Error::Fatal(error.to_string()))
     }

@@ -50,7 +50,7 @@ pub enum Answer {
 /// Id of the store in requests about leases.
 pub const MODEL: ModelId = <Store<SharedMap> as DataModel>::ID;
 
-/// Turns a refusal by the store into a response. All other errors stop the member.
+/// Turns a refusal by the store into a response. All other errors are failures of the state.
 fn settle<T>(result: Result<T, Error<MapError>>) -> Result<Result<T, Refusal>, ModelError> {
     match result {
         Ok(value) => Ok(Ok(value)),

@@ -113,6 +113,16 @@ pub struct Config {
     /// the leader accepts writes more slowly. Default 256 MiB.
     #[serde(deserialize_with = "size")]
     pub state_buffer: u64,
+    /// Maximum rate at which scrubbing reads the state, in bytes per second. The logs have the same limit.
+    /// Default 16 MiB.
+    #[serde(deserialize_with = "size")]
+    pub scrub_bytes_per_second: u64,
+    /// Pause between two scrubbing passes, from 100 ms to 30 days. Default 10 min.
+    #[serde(deserialize_with = "duration")]
+    pub scrub_interval: Duration,
+    /// Pause between two comparisons of the members' states, from 100 ms to 30 days. Default 10 min.
+    #[serde(deserialize_with = "duration")]
+    pub compare_interval: Duration,
     /// Maximum estimated memory for the deletion of a range or a lease, in bytes, from 1 MiB to 64 GiB. A
     /// larger deletion is refused. Default 512 MiB.
     #[serde(deserialize_with = "size")]
@@ -134,8 +144,8 @@ pub struct Config {
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
     /// Default none.
     pub allow_origin: Vec<String>,
-    /// Enables fault injection: `POST /fault` can then cut and delay this member's links. Not for production.
-    /// Default off.
+    /// Enables fault injection: `POST /fault` can then cut and delay this member's links, and damage its
+    /// files. Not for production. Default off.
     pub fault_injection: bool,
     /// File to record this member's inputs to, for `synod replay`. Default none.
     pub flight_recorder: Option<PathBuf>,
@@ -187,6 +197,9 @@ impl Default for Config {
             disk_reserve: Reserve::Bytes(1 << 30),
             state_cache: state.cache_bytes,
             state_buffer: state.buffer_bytes,
+            scrub_bytes_per_second: state.scrub_bytes_per_second,
+            scrub_interval: state.scrub_interval,
+            compare_interval: Duration::from_secs(600),
             delete_buffer: shared.delete_buffer,
             weak_keyspace_quota: shared.weak_keyspace_quota,
             leases_max: 1_000_000,
@@ -225,6 +238,13 @@ impl Config {
         if !(Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&self.answer_timeout) {
             problems
                 .push(format!("answer-timeout: {:?} is out of range: use 100ms to 1h", self.answer_timeout));
+        }
+        for (option, pause) in
+            [("scrub-interval", self.scrub_interval), ("compare-interval", self.compare_interval)]
+        {
+            if !(Duration::from_millis(100)..=Duration::from_secs(720 * 3600)).contains(&pause) {
+                problems.push(format!("{option}: {pause:?} is out of range: use 100ms to 720h"));
+            }
         }
         let retention = Retention::parse(self.auto_compaction_mode, &self.auto_compaction_retention);
         problems.extend(retention.err().map(|why| format!("auto-compaction-retention: {why}")));
@@ -269,7 +289,9 @@ impl Config {
             priority: self.priority,
             lease_reads: self.lease_reads,
             seed: self.seed,
-            ..RuntimeConfig::default()
+            scrub_bytes_per_second: self.scrub_bytes_per_second,
+            scrub_interval: Some(self.scrub_interval),
+            compare_interval: Some(self.compare_interval),
         }
     }
 
@@ -278,7 +300,8 @@ impl Config {
         StateOptions {
             cache_bytes: self.state_cache,
             buffer_bytes: self.state_buffer,
-            ..StateOptions::default()
+            scrub_bytes_per_second: self.scrub_bytes_per_second,
+            scrub_interval: self.scrub_interval,
         }
     }
 

@@ -13,6 +13,7 @@ pub mod participants;
 mod server;
 mod transactions;
 mod transport;
+mod verify;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
@@ -34,3 +35,5 @@ pub use synod_runtime::os::{clock, local_addresses};
 pub use synod_runtime::runtime::{MemberInfo, Stop};
 pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, RevisionBump};
+pub use synod_storage::state::Verified;
+pub use verify::verify_directory;

@@ -199,9 +199,10 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     sync_directory(path)
 }
 
-const REPLACE: &str = "If files of this directory were moved, move them back. Otherwise replace the member: \
-    run `synod member replace NAME`, then the command that it prints. If a majority of the members is lost, \
-    see `synod recover --help`";
+const REPLACE: &str = "If files of this directory were moved, move them back. If this is the only member, \
+    keep its files and restore a backup (`synod snapshot restore --help`). Otherwise replace the member: run \
+    `synod member replace NAME`, then the command that it prints. If a majority of the members is lost, see \
+    `synod recover --help`";
 
 const REBUILD: &str = "If files of this directory were moved, move them back. If the cluster was not created \
     by `synod snapshot restore` or `synod recover`, the state can be rebuilt: move the directory `state` \
@@ -289,7 +290,8 @@ impl Drop for Lock {
     }
 }
 
-fn lock(path: &Path) -> Result<Lock, DirectoryError> {
+/// Locks a data directory without reading any of its files.
+pub fn lock(path: &Path) -> Result<Lock, DirectoryError> {
     let refused = |error: io::Error| DirectoryError::Unusable {
         path: path.to_owned(),
         why: format!(

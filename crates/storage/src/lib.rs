@@ -21,7 +21,7 @@ mod space;
 pub mod state;
 
 pub use directory::{
-    Directory, Lock, Owner, create_private, hold, sync_directory, sync_parents, write_identity,
+    Directory, Lock, Owner, create_private, hold, lock, sync_directory, sync_parents, write_identity,
 };
 pub use error::DirectoryError;
 pub use log::{DiskThread, FileDisk, TimedReply, fault};

@@ -50,7 +50,7 @@ use snapshot::Staging;
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread::{self, JoinHandle};
@@ -252,6 +252,11 @@ impl FileMap {
     /// Returns the progress of scrubbing.
     pub fn scrub_status(&self) -> ScrubStatus {
         self.scrubber.status()
+    }
+
+    /// Returns the paths of the immutable files that the root names.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        self.tree.current().tables().map(|table| table.file.path.clone()).collect()
     }
 
     /// Number of damaged copies of the root that this map has replaced. They do not set `StateMap::damage`.

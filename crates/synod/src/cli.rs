@@ -2,7 +2,8 @@
 
 use crate::{
     auth, cert, del, elect, flp, get, health, keyspace, lab, lease, lock, manual, member, move_leader,
-    participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, watch,
+    participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, verify,
+    watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -14,7 +15,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Try and learn", &["demo", "lab", "flp", "replay"]),
     ("Keys and coordination", &["put", "get", "del", "watch", "lease", "lock", "elect", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
-    ("Run a cluster", &["serve", "status", "health", "member", "move-leader", "snapshot", "recover"]),
+    (
+        "Run a cluster",
+        &["serve", "status", "health", "member", "move-leader", "snapshot", "verify", "recover"],
+    ),
     ("Security", &["cert", "auth", "user", "role"]),
     ("Test and measure", &["sim", "shrink", "check", "probe", "crash-test", "bench", "failover"]),
     ("Shell", &["completions", "man"]),
@@ -118,6 +122,9 @@ pub enum Command {
     /// Save, check and restore backups
     #[command(subcommand, after_help = snapshot::EXAMPLE)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Check a stopped data directory or a running cluster for damage
+    #[command(after_help = verify::EXAMPLE)]
+    Verify(verify::Verify),
     /// Transfer leadership to another member
     #[command(alias = "transfer", after_help = move_leader::EXAMPLE)]
     MoveLeader(move_leader::MoveLeader),

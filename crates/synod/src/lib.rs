@@ -42,6 +42,7 @@ mod snapshot;
 mod status;
 mod txn;
 mod user;
+mod verify;
 mod watch;
 
 use clap::FromArgMatches;
@@ -94,6 +95,7 @@ pub fn run() -> ExitCode {
         Command::CrashTest(options) => crash_test::run(&options),
         Command::Recover(options) => recover::run(&options),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Verify(options) => verify::run(&options),
         Command::MoveLeader(options) => move_leader::run(&options),
         Command::Bench(options) => bench::run(&options),
         Command::Failover(options) => failover::run(&options),

@@ -110,14 +110,15 @@ fn ask(cluster: &Cluster, endpoint: &str) -> Result<Result<StatusResponse, Strin
     }
 }
 
-/// Returns the reason why a member has not started yet. Such a member answers only HTTP/1.1.
+/// Returns the reason why a member has not started yet: it waits for others, or repairs its state first.
 fn why_not_started(endpoint: &str, timeout: Duration) -> Option<String> {
     let mut client = client_of(endpoint);
     block_on(async {
         let asked = client.ask(&Method::GET, "/readyz", &[], String::new());
-        let answer = tokio::time::timeout(timeout, asked).await.ok()?.ok()?.json();
-        let error = &answer["error"];
-        (error["code"] == "not-started").then(|| error["message"].as_str().map(str::to_owned))?
+        let answer = tokio::time::timeout(timeout, asked).await.ok()?.ok()?;
+        let (error, text) = (&answer.json()["error"], String::from_utf8_lossy(&answer.body));
+        let damage = text.lines().find_map(|line| line.strip_prefix("[-]data_corruption failed: "));
+        damage.or(error["message"].as_str().filter(|_| error["code"] == "not-started")).map(str::to_owned)
     })
 }
 
@@ -152,10 +153,11 @@ impl Found {
             false => "follower",
         };
         let reason = (!status.errors.is_empty()).then(|| status.errors.join("; "));
+        let cause = Some(&status.repair_cause).filter(|cause| !cause.is_empty());
         json!({"endpoint": endpoint, "cluster": format!("{:x}", self.id), "name": name(header.member_id),
             "role": role, "leader": name(status.leader), "term": status.raft_term, "log": status.raft_index,
             "applied": status.raft_applied_index, "revision": header.revision, "ready": reason.is_none(),
-            "reason": reason})
+            "reason": reason, "repairs": status.repairs, "repair-cause": cause})
     }
 }
 
@@ -188,5 +190,11 @@ fn print_table(rows: &[Value]) {
         } else {
             println!("{:<22} no answer: {}", text("endpoint"), text("error"));
         }
+    }
+    for row in rows.iter().filter(|row| row["repairs"].as_u64() > Some(0) || row["repair-cause"].is_string())
+    {
+        let name = row["name"].as_str().unwrap_or_default();
+        let cause = row["repair-cause"].as_str().unwrap_or("see its log");
+        println!("{name} has found damage: {cause}. Completed repairs since its start: {}.", row["repairs"]);
     }
 }

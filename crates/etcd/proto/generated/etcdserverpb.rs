@@ -916,6 +916,12 @@ pub struct StatusResponse {
     /// Synod only: the consensus protocol.
     #[prost(string, tag = "1002")]
     pub protocol: ::prost::alloc::string::String,
+    /// Synod only: number of repairs of the member's files since its start.
+    #[prost(uint64, tag = "1003")]
+    pub repairs: u64,
+    /// Synod only: cause of the running or last repair of the state.
+    #[prost(string, tag = "1004")]
+    pub repair_cause: ::prost::alloc::string::String,
 }
 /// Kind of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -1,13 +1,13 @@
 //! A call: the entry point of every request, in the server and in the simulator.
 
-use super::errors::StoreError;
 use super::operation::Operation;
 use super::recipes::{Next, Recipe};
-use super::request::{Body, Decoded};
+use super::request::{Body, Decoded, MembersCall};
 use super::{Access, Context, HostCall, Login, Reply, Request, Response, Rpc, ServiceState, StreamId, audit};
 use crate::{Refusal, Store};
 use bytes::Bytes;
 use synod_protocols::log::Epoch;
+use synod_replica::map::ModelError;
 use synod_replica::model::SharedMap;
 
 /// One request of a client, from its decoding to its response.
@@ -47,8 +47,8 @@ pub enum Step {
     Serve(HostCall),
     /// Send the result, and then [end](Call::end) the call.
     Done(Result<Response, Refusal>),
-    /// Stop the member: its state cannot be read.
-    Fatal(StoreError),
+    /// Report to the replica that the state cannot be read, and refuse the call.
+    Unreadable(ModelError),
 }
 
 impl Call {
@@ -129,6 +129,12 @@ impl Call {
     /// True if this member responds from its own state, which may be stale.
     pub fn is_local_read(&self) -> bool {
         self.body().is_some_and(Body::is_local_read)
+    }
+
+    /// True if the call reports about the member or the cluster. Only such calls are served during a repair.
+    pub fn is_monitoring(&self) -> bool {
+        let Some(body @ Body::Host(call)) = self.body() else { return false };
+        body.lists_alarms() || matches!(**call, HostCall::Status | HostCall::Members(MembersCall::List))
     }
 
     /// True if the call may propose a command that needs disk space.

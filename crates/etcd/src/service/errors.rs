@@ -26,6 +26,8 @@ impl Refusal {
     pub const BUSY: Self = refusal(Code::ResourceExhausted, "etcdserver: too many requests");
     /// The disks are too full for the command.
     pub const NO_SPACE: Self = refusal(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+    /// The alarm `CORRUPT` is raised.
+    pub const CORRUPT: Self = refusal(Code::DataLoss, "etcdserver: corrupt cluster");
     /// The key of a candidate for a lock or an election was deleted while it waited.
     pub const SESSION_EXPIRED: Self = refusal(Code::Unknown, "mutex: session is expired");
     /// The client has left.

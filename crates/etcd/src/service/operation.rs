@@ -14,6 +14,7 @@ use bytes::Bytes;
 use std::mem;
 use synod_protocols::log::Epoch;
 use synod_replica::LeaseTime;
+use synod_replica::map::ModelError;
 use synod_replica::model::SharedMap;
 
 #[derive(Debug)]
@@ -266,7 +267,10 @@ impl Operation {
                 return Step::ReadPart;
             }
             Err(Error::Refused(refusal)) => Err(refusal),
-            Err(error) => return Step::Fatal(error),
+            Err(Error::Map(error)) => return Step::Unreadable(ModelError::Map(error)),
+            Err(Error::Corrupt { table, what }) => {
+                return Step::Unreadable(ModelError::Corrupt { table, what });
+            }
         };
         self.unless_restarted(result).map_or(Step::Yield, Step::Done)
     }

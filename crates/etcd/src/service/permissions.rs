@@ -90,6 +90,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("GET /status", User),
     ("GET /events", Any(Events)),
     ("POST /fault", Admin),
+    ("POST /verify", Admin),
     ("GET /v1/keyspaces", User),
     ("GET /v1/keyspaces/{keyspace}", User),
     ("PUT /v1/keyspaces/{keyspace}", Admin),

@@ -200,7 +200,7 @@ impl WatchSets {
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new(Code::Internal, format!("the history cannot be read: {error}"))
+    Refusal::new(Code::Unavailable, format!("the history cannot be read ({error}): use another member"))
 }
 
 impl std::fmt::Debug for History {

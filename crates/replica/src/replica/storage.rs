@@ -1,6 +1,7 @@
 //! Log storage: appends to the log, their completion, and reads of older entries.
 
 use super::healing::FreshSegment;
+use super::repair::Cause;
 use super::{LogInput, Replica, fail};
 use crate::any_log::AnyMessage;
 use crate::asks::{Answer, Ask, Asks, Damage};
@@ -251,6 +252,9 @@ impl<S: StateMachine> Replica<S> {
         let Damage { segment, what } = damage;
         if self.log.scrubber.is_news(segment, &self.log.writer) {
             self.on_log_damaged(what, out);
+        } else if self.repairs.running.is_some() && ask.from > self.applied() {
+            // A repaired state cannot catch up without these entries, so it takes a newer one.
+            self.begin_repair(Cause::Lost, what, out);
         } else if ask.from > self.state.delivered && !self.awaits_fresh_segment() {
             // The entries are neither in memory nor in the state. Protocols repair that only at a start.
             return self.stop(

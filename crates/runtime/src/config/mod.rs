@@ -98,6 +98,9 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// Pause before each scrubbing pass; `None` for no regular passes. Default 10 min.
     pub scrub_interval: Option<Duration>,
+    /// Pause between two comparisons of the members' states. It needs a state machine with digests. Default
+    /// none.
+    pub compare_interval: Option<Duration>,
     /// Maximum estimated memory for the deletion of a range or a lease, in bytes, from 1 MiB to 64 GiB. A
     /// larger deletion is refused. Default 512 MiB.
     pub delete_buffer: u64,
@@ -142,6 +145,7 @@ impl Default for Config {
             segment_size: 16 << 20,
             scrub_bytes_per_second: 16 << 20,
             scrub_interval: Some(Duration::from_secs(600)),
+            compare_interval: None,
             delete_buffer: 512 << 20,
             weak_keyspace_quota: 128 << 20,
             flight_recorder: None,

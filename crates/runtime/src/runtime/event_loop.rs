@@ -450,6 +450,10 @@ impl<S: Service> Runtime<S> {
                 core.events.note(now, "repaired the log");
                 Ok(())
             }
+            Notice::Integrity(event) => {
+                self.on_integrity(core, now, &event);
+                Ok(())
+            }
             Notice::DiskFull => {
                 tracing::warn!("the disk is full, so writes are refused: free some space on its file system");
                 core.events.disk(now, "full");

@@ -102,14 +102,14 @@ impl Events {
     }
 
     /// Emits a text note.
-    pub(crate) fn note(&mut self, now: Time, text: &str) {
+    pub fn note(&mut self, now: Time, text: &str) {
         if self.watched() {
             self.emit(now, json!({"k": "note", "n": self.me.to_string(), "text": text}));
         }
     }
 
     /// Emits a disk event.
-    pub(crate) fn disk(&mut self, now: Time, op: &str) {
+    pub fn disk(&mut self, now: Time, op: &str) {
         if self.watched() {
             self.emit(now, json!({"k": "disk", "n": self.me.to_string(), "op": op}));
         }

@@ -13,11 +13,11 @@
 //! | file | content |
 //! |---|---|
 //! | `running.rs`, `admission.rs` | a member's thread from start to end; admission of a blank data directory |
-//! | `turn.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
+//! | `event_loop.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
 //! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
 //! | `members.rs` | membership, as the log has it |
 //! | `weak/` | causal and eventual keyspaces |
-//! | `scrub.rs` | scrubbing of all files except the state |
+//! | `integrity.rs`, `scrub.rs` | repairs and comparisons of the state; scrubbing of all other files |
 //! | `events.rs` | event stream for watchers |
 //! | `service.rs` | interface to the layers above: [`Service`], [`Listener`] |
 
@@ -26,6 +26,7 @@ mod applied;
 mod event_loop;
 mod events;
 mod handle;
+mod integrity;
 mod introduction;
 mod members;
 mod peers;
@@ -200,6 +201,8 @@ pub struct Runtime<S: Service> {
     has_begun: Cell<bool>,
     /// True once this member has contacted all reachable members, and takes part in the protocol.
     takes_part: watch::Sender<bool>,
+    /// Notified whenever the state stops being trusted.
+    distrust: Notify,
     /// Error found between two turns. The next turn stops the member with it.
     failure: RefCell<Option<Error>>,
     said: RefCell<LiteMap<(NodeId, String), Time>>,
@@ -271,6 +274,7 @@ impl<S: Service> Runtime<S> {
             begun: Notify::new(),
             has_begun: Cell::new(false),
             takes_part: watch::Sender::new(false),
+            distrust: Notify::new(),
             failure: RefCell::default(),
             said: RefCell::default(),
             stopping: Cell::new(false),

@@ -209,7 +209,7 @@ fn run<S: Service, D: Listener<S>>(
             D::serve(&member, listener);
             let _ = ready.send(addresses);
             let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {
-                Error::Fatal(why) if S::is_damaged(member.core.borrow().replica.machine()) => {
+                Error::Fatal(why) if member.state().damage().is_some() => {
                     Error::of_state(&directory.borrow(), why)
                 }
                 other => other,
@@ -302,6 +302,7 @@ fn replica_config(config: &Settings) -> Result<ReplicaConfig, Error> {
             segment_bytes: config.segment_size,
             scrub_bytes_per_second: config.scrub_bytes_per_second,
             scrub_interval: config.scrub_interval,
+            compare_interval: config.compare_interval,
             // The size of a client's request is checked on arrival. A transaction or saga may record more
             // than that: values read, and its own state.
             command_bytes_max: bytes(config.request_size_max) + PROCESS_BYTES_MAX,

@@ -49,11 +49,6 @@ pub trait Service: Sized + 'static {
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Self::Machine, Error>;
 
-    /// True if the state machine has found damage in its files.
-    fn is_damaged(_machine: &Self::Machine) -> bool {
-        false
-    }
-
     /// Returns the address for clients, which other members show in the member list.
     fn clients_at(config: &Self::Config) -> Option<String>;
 

@@ -92,6 +92,14 @@ fn apply_all(
         why,
         remedy: "Try the data directory of another surviving member",
     };
+    // This repairs a single damaged copy of the root.
+    drop(open_state(&path).map_err(state)?);
+    // The new cluster has no other copy, so damage in unread files would be permanent.
+    let verified =
+        synod_storage::state::verify(&path, &mut |_, _| {}).map_err(|error| state(error.to_string()))?;
+    if let Some(problem) = verified.problems.into_iter().next() {
+        return Err(state(problem));
+    }
     let (machine, persisted) = open_state(&path).map_err(state)?;
     let charter = &old.charter;
     let mut disk = FileDisk::open(work.join("log"));

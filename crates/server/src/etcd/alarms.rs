@@ -1,7 +1,8 @@
 //! The alarms of the etcd API.
 //!
 //! A member raises and clears the alarm about its free disk space by itself, see [`disk_alarm`]. The alarms
-//! that clients raise, and those about the quota, last until a client disarms them, as in etcd.
+//! that clients raise, and those about the quota, last until a client disarms them, as in etcd. Only
+//! comparisons of the members' states raise and end the alarm `CORRUPT`.
 //!
 //! [`disk_alarm`]: super::disk_alarm
 
@@ -43,11 +44,12 @@ fn no_space(id: NodeId) -> AlarmMember {
 
 /// Returns the raised alarms of a type, or all of them. As in etcd, a request cannot select a member.
 fn raised(member: &Member, wanted: AlarmType) -> Vec<AlarmMember> {
-    if wanted == AlarmType::Corrupt {
-        return Vec::new();
-    }
+    // As in etcd, the member is 0 if no majority shows which one is wrong.
+    let corrupt = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt.into() };
     let machine = member.state();
-    machine.alarms().union(machine.lasting_alarms()).copied().map(no_space).collect()
+    let alarms = machine.alarms().union(machine.lasting_alarms()).copied().map(no_space);
+    let alarms = alarms.chain(member.comparison().is_corrupt.then_some(corrupt));
+    alarms.filter(|alarm| [AlarmType::None, alarm.alarm()].contains(&wanted)).collect()
 }
 
 /// Raises or disarms an alarm, and returns it. Returns nothing if there is no such alarm to disarm.

@@ -3,7 +3,7 @@
 use super::calls::ResponseKind;
 use super::changes::{addition, is_learner, relocation};
 use super::unary::{self, Recipient};
-use super::{Member, alarms, auth, defragment, removal, snapshot, streams};
+use super::{Member, alarms, auth, defragment, integrity, removal, snapshot, streams};
 use crate::engine::InFiles;
 use crate::transport::grpc::{self, Accepted, Bounds, Responder};
 use crate::transport::{Caller, policy};
@@ -142,6 +142,7 @@ fn status(member: &Member) -> StatusResponse {
         Readiness::NoLeader => vec!["etcdserver: no leader".to_owned()],
         _ => super::disk_alarm::problem(member).into_iter().collect(),
     };
+    let (state_repairs, log_repairs) = integrity::repairs(member);
     StatusResponse {
         header: Some(header(member)),
         version: VERSION.to_owned(),
@@ -155,5 +156,7 @@ fn status(member: &Member) -> StatusResponse {
         is_learner: is_learning(member),
         cluster: member.config.cluster.clone(),
         protocol: member.protocol.to_owned(),
+        repairs: state_repairs + log_repairs,
+        repair_cause: member.repair_status().cause.unwrap_or_default(),
     }
 }

@@ -5,6 +5,7 @@ use super::auth::Logins;
 use super::changes::Schemes;
 use super::disk_alarm::DiskAlarm;
 use super::driver::LONG_READS_MAX;
+use super::integrity::Trust;
 use super::unary::{self, Recipient};
 use super::watch::Subscriptions;
 use crate::config::Config;
@@ -60,6 +61,7 @@ pub(crate) struct EtcdService {
     /// Client connections, and the limits on them.
     pub(crate) clients: Rc<Clients>,
     pub(super) disk_alarm: DiskAlarm,
+    pub(super) trust: Trust,
     /// Permits for long reads.
     pub(super) read_permits: Arc<Semaphore>,
     pub(crate) stats: Stats,
@@ -130,6 +132,7 @@ impl EtcdService {
             auth: Logins::default(),
             clients: Clients::new(config),
             disk_alarm: DiskAlarm::default(),
+            trust: Trust::default(),
             read_permits: Arc::new(Semaphore::new(LONG_READS_MAX)),
             stats: Stats::default(),
             subscriptions: Subscriptions::default(),

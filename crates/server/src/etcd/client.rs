@@ -1,7 +1,7 @@
 //! The client of a request, and checks of its permissions outside the etcd service.
 
-use super::Member;
 use super::auth::{self, Credentials};
+use super::{Member, integrity};
 use std::rc::Rc;
 use synod_etcd::Refusal;
 use synod_etcd::auth::Auth;
@@ -27,6 +27,9 @@ impl Client {
     /// # Errors
     /// The refusal for the client.
     pub(crate) fn check(&self, permission: Permission<'_>) -> Result<(), Refusal> {
+        if !integrity::knows_users(&self.member) {
+            return Err(integrity::refusal(&self.member));
+        }
         let login = self.credentials.login(&self.member);
         let state = self.member.state();
         let auth = state.store().auth();
@@ -39,7 +42,7 @@ impl Client {
     /// # Errors
     /// The refusal for the client.
     pub(crate) async fn permit_locally(&self, permission: Permission<'_>) -> Result<(), Refusal> {
-        if !self.is_restricted() {
+        if !self.is_restricted() && integrity::knows_users(&self.member) {
             return Ok(());
         }
         self.credentials.verify(&self.member).await?;

@@ -5,7 +5,7 @@
 //! operator chooses the time for each member.
 
 use super::api::refuse;
-use super::{Member, auth, driver};
+use super::{Member, auth, driver, integrity};
 use crate::engine::InFiles;
 use crate::transport::grpc::Responder;
 use std::fmt::Display;
@@ -55,6 +55,9 @@ async fn defragment(member: &Member, checked: Option<u64>, responder: &mut Respo
 
 /// Returns true once the compacted history is removed, and the removals are on their way to the disk.
 fn flush_removals(member: &Member) -> Result<bool, Refusal> {
+    if !member.is_state_trusted() {
+        return Err(integrity::refusal(member));
+    }
     if member.service().disk_alarm.is_low {
         return Err(failed("the disk is almost full. Free some space"));
     }

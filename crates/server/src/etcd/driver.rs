@@ -2,13 +2,12 @@
 
 use super::maintenance::disk_alarm;
 use super::watch::Subscription;
-use super::{Member, refusal_of};
+use super::{Member, integrity, refusal_of};
 use futures_util::future::LocalBoxFuture;
 use std::rc::Rc;
 use std::sync::Arc;
 use synod_etcd::service::{Call, Context, Freshness, HostCall, Reply, Request, Response, Step};
 use synod_etcd::{Code, Refusal};
-use synod_runtime::Error;
 use synod_runtime::keys;
 use synod_runtime::os::clock;
 use synod_service::{etcd_reply, etcd_request};
@@ -99,9 +98,9 @@ impl Driver {
             Step::Serve(call) => return Ok(Some(Output::Serve(call))),
             Step::Send(response) => return Ok(Some(Output::Send(response))),
             Step::Done(result) => return Ok(Some(Output::Done(result))),
-            Step::Fatal(error) => {
-                self.member.fail(Error::Fatal(format!("the state machine cannot be read: {error}")));
-                return Err(Refusal::STOPPED);
+            Step::Unreadable(error) => {
+                self.member.on_state_error("the state machine cannot be read", &error);
+                return Err(integrity::refusal(&self.member));
             }
         }
         Ok(None)
@@ -110,6 +109,9 @@ impl Driver {
 
 /// Makes a call's next step.
 pub(super) fn step(member: &Member, call: &mut Call) -> Step {
+    if !(member.is_state_trusted() || call.is_monitoring() && integrity::knows_users(member)) {
+        return Step::Done(Err(integrity::refusal(member)));
+    }
     // With little space left, the check asks the operating system.
     let is_out_of_space = call.may_write() && disk_alarm::is_out_of_space(member);
     with_context(member, |cx| {

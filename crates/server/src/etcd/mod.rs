@@ -6,6 +6,7 @@
 //! | `unary.rs`, `streams.rs` | begin a call, and send its responses |
 //! | `driver.rs`, `watch.rs` | carry out the steps of calls and watch streams, with back-pressure |
 //! | `calls.rs`, `service.rs` | [`EtcdService`]: waiting calls, and the hooks of the runtime |
+//! | `integrity.rs` | refuses calls while the state is not trusted |
 //! | `maintenance/` | background tasks |
 //!
 //! Processes on the log run in the layer above, which receives [`ProcessEvent`]s.
@@ -20,6 +21,7 @@ mod changes;
 mod client;
 mod defragment;
 mod driver;
+pub(crate) mod integrity;
 mod label;
 pub(crate) mod maintenance;
 mod removal;

@@ -1,8 +1,7 @@
 //! [`Service`] implementation of the store.
 
-use super::{Core, EtcdService, Machine, Member, label, watch};
+use super::{Core, EtcdService, Machine, Member, integrity, label, watch};
 use crate::config::Config;
-use crate::engine::InFiles;
 use bytes::Bytes;
 use std::rc::Rc;
 use synod_protocols::log::{Epoch, Role};
@@ -43,10 +42,6 @@ impl Service for EtcdService {
         Machine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
     }
 
-    fn is_damaged(machine: &Machine) -> bool {
-        machine.files().is_damaged()
-    }
-
     fn clients_at(config: &Config) -> Option<String> {
         config.advertised_client_address()
     }
@@ -60,8 +55,12 @@ impl Service for EtcdService {
     }
 
     fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
-        core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
-        member.service_mut().applied(core.state());
+        integrity::follow(member, core);
+        // An empty or old registry would delete weak keyspaces.
+        if core.is_state_trusted() {
+            core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
+            member.service_mut().applied(core.state());
+        }
         member.service_mut().state.on_applied(core.state_mut().store_mut());
         watch::maybe_wake(member);
         Ok(())

@@ -5,8 +5,8 @@
 
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
-use crate::etcd::Member;
 use crate::etcd::calls::{Machine, refusal_of};
+use crate::etcd::{Member, integrity};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
@@ -92,7 +92,12 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
             }
         };
         let Ok(mut messages) = responder.stream() else { return };
-        match send_all(&member, snapshot, &mut messages).await {
+        let sent = tokio::select! {
+            biased;
+            () = member.distrusted() => Err(Some(integrity::refusal(&member))),
+            sent = send_all(&member, snapshot, &mut messages) => sent,
+        };
+        match sent {
             Ok(()) => messages.end(),
             Err(Some(refusal)) => {
                 tracing::warn!("a backup has failed: {}", refusal.message);
@@ -115,6 +120,11 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
     let files = [file()?, file()?];
+    if member.comparison().is_disputed() {
+        let text = "the members' states differ, and it is not known yet which is right: start all members that \
+                    are down, and try again";
+        return Err(Refusal::new(Code::Unavailable, text));
+    }
     let keyspaces = member.weak().contents().map_err(incomplete)?;
     let (metadata, view) = member.view().map_err(|error| unreadable(&error))?;
     let state = member.state();

@@ -2,7 +2,7 @@
 
 use super::driver::{Driver, Output};
 use super::unary::until;
-use super::{Client, Credentials, Member, audit, watch};
+use super::{Client, Credentials, Member, audit, integrity, watch};
 use crate::transport::Caller;
 use crate::transport::grpc::{Disconnected, Messages, Requests, StreamedCall};
 use bytes::Bytes;
@@ -41,9 +41,11 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
             }
         };
         let ended = tokio::select! {
-            ended = serving => ended,
+            biased;
+            () = member.distrusted() => Err(Some(integrity::refusal(member))),
             () = until(deadline) => Err(Some(Refusal::DEADLINE_EXCEEDED)),
             () = leader_lost(member), if needs_leader => Err(Some(Refusal::NO_LEADER)),
+            ended = serving => ended,
         };
         match ended {
             Ok(()) => responses.end(),

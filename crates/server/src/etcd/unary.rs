@@ -5,7 +5,7 @@
 
 use super::driver::{self, Driver, Output};
 use super::session::{self, ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
-use super::{Audited, Client, Credentials, Member, api, auth, refusal_of};
+use super::{Audited, Client, Credentials, Member, api, auth, integrity, refusal_of};
 use crate::transport::Caller;
 use crate::transport::grpc::{self, Responder};
 use http::HeaderValue;
@@ -41,6 +41,9 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
     let audited = Audited::begin(&client, rpc.route.name, call.is_administrative(), call.audit_target());
     let responder = responder.on_end(move |refusal| audited.end_call(refusal));
     let mut recipient = Recipient { responder, deadline, session: None };
+    if !member.is_state_trusted() && !call.is_monitoring() {
+        return api::refuse(member, recipient.responder, &integrity::refusal(member));
+    }
     if is_verified && session.is_none() {
         return dispatch(member, call, recipient);
     }

@@ -42,8 +42,8 @@ pub(super) async fn admit(call: &Call) -> Result<(), ApiError> {
     let (method, path) = call.route.name.split_once(' ').unwrap_or_default();
     match path {
         _ if method == Method::GET => return Ok(()),
-        // Faults must be removable without a quorum.
-        "/fault" => return Ok(()),
+        // These concern only this member, and faults must be removable without a quorum.
+        "/fault" | "/verify" => return Ok(()),
         "/v1/keyspaces/{keyspace}" => {}
         // Keyspaces on the log catch up by themselves.
         _ if path.starts_with("/v1/keyspaces/") => return Ok(()),
@@ -169,6 +169,9 @@ fn refused(refusal: &Refusal, needed: &dyn Fn() -> String) -> ApiError {
         _ if *refusal == Refusal::AUTH_FAILED => "the user name or the password is wrong: correct it",
         _ if *refusal == Refusal::INVALID_TOKEN => "the token is invalid or has expired: log in again",
         _ if refusal.is_about_access() => return denied(&needed()),
+        _ if *refusal == ClientError::Damaged.into() => {
+            return AskError::Replica(ClientError::Damaged).into();
+        }
         Refusal { code: Code::ResourceExhausted, .. } => return AskError::Replica(ClientError::Busy).into(),
         _ => {
             let why = "this member is stopping, so nothing was done: use another member";

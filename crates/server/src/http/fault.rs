@@ -1,8 +1,9 @@
-//! Fault injection with `POST /fault`: cuts and delays links, if the configuration allows it.
+//! Fault injection with `POST /fault`: cuts and delays links, and damages files, if the configuration allows it.
 
 #[cfg(test)]
 use super::openapi::{answer, body, operation, page};
 use crate::config::parse_duration;
+use crate::engine::InFiles;
 use crate::etcd::Member;
 use crate::transport::http1::{Content, json_response, text};
 use http::{Response, StatusCode};
@@ -10,12 +11,25 @@ use litemap::LiteMap;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 use synod_protocols::NodeId;
+use synod_runtime::keys;
+use synod_runtime::os::clock;
+use synod_runtime::task::spawn_local;
 use synod_runtime::transport::FaultChange;
+use tokio::time::{sleep, timeout};
 
 /// Maximum delay of a link.
 const DELAY_MAX: Duration = Duration::from_secs(60);
+/// Time between a flipped bit and the scrubbing that finds it. An observer sees two steps then.
+const SCRUB_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which a flush is checked for its end.
+const FLUSH_POLL: Duration = Duration::from_millis(50);
 
 /// Body of `POST /fault`. Lists contain names of peers. `block` cuts both directions.
 #[derive(Debug, Default, Deserialize)]
@@ -28,9 +42,10 @@ struct FaultRequest {
     delay: HashMap<String, String>,
     /// Sets the wall clock ahead by this many milliseconds, or behind if negative.
     clock_ahead_ms: Option<i64>,
+    flip_bit: bool,
 }
 
-pub(super) fn fault(member: &Member, body: &[u8]) -> Response<Content> {
+pub(super) async fn fault(member: &Rc<Member>, body: &[u8]) -> Response<Content> {
     if !member.config.fault_injection {
         return text(
             StatusCode::NOT_FOUND,
@@ -50,10 +65,55 @@ pub(super) fn fault(member: &Member, body: &[u8]) -> Response<Content> {
                 member.inject_fault(peer, change);
             }
             request.clock_ahead_ms.into_iter().for_each(|millis| member.set_clock_ahead(millis));
-            json_response(StatusCode::OK, &json!({"ok": true}))
         }
-        Err(why) => text(StatusCode::BAD_REQUEST, &why),
+        Err(why) => return text(StatusCode::BAD_REQUEST, &why),
     }
+    if !request.flip_bit {
+        return json_response(StatusCode::OK, &json!({"ok": true}));
+    }
+    match flip_bit(member).await {
+        Ok((file, offset)) => {
+            json_response(StatusCode::OK, &json!({"ok": true, "file": file, "offset": offset}))
+        }
+        Err(why) => text(StatusCode::CONFLICT, &format!("no bit was flipped: {why}")),
+    }
+}
+
+/// Flips a random bit in a file of the state, and begins to scrub soon. Returns the file and the offset.
+async fn flip_bit(member: &Rc<Member>) -> io::Result<(String, u64)> {
+    if member.members().len() == 1 {
+        return Err(io::Error::other("this member has the only copy of the data. Add another member first"));
+    }
+    let random = u64::from_le_bytes(keys::random().map_err(|error| io::Error::other(error.to_string()))?);
+    let paths = timeout(member.config.request_timeout, stored_files(member)).await??;
+    let path = &paths[(random % paths.len() as u64) as usize];
+    let file = File::options().read(true).write(true).open(path)?;
+    let (offset, mut byte) = (random % file.metadata()?.len().max(1), [0]);
+    file.read_exact_at(&mut byte, offset)?;
+    file.write_all_at(&[byte[0] ^ 1], offset)?;
+
+    let name = path.strip_prefix(&member.config.data_dir).unwrap_or(path).display().to_string();
+    member.events().disk(clock::now(), "rot");
+    member.events().note(clock::now(), &format!("flipped a bit in byte {offset} of {name}"));
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        sleep(SCRUB_DELAY).await;
+        member.state().files().scrub_now();
+    });
+    Ok((name, offset))
+}
+
+/// Returns the state's files. A young state is only in memory, and is stored first.
+async fn stored_files(member: &Member) -> io::Result<Vec<PathBuf>> {
+    while member.is_state_trusted() {
+        let paths = member.state().files().paths();
+        if !paths.is_empty() {
+            return Ok(paths);
+        }
+        member.state_mut().files_mut().flush().map_err(io::Error::other)?;
+        sleep(FLUSH_POLL).await;
+    }
+    Err(io::Error::other("the state is already damaged. Wait for its repair"))
 }
 
 /// Returns the requested changes for each peer.
@@ -107,17 +167,22 @@ pub(super) fn paths() -> serde_json::Value {
                 "type": "integer",
                 "description": "Sets the wall clock of causal and eventual keyspaces ahead by this many \
                     milliseconds, or behind if negative."
+            },
+            "flip-bit": {
+                "type": "boolean",
+                "description": "Flips a random bit in a file of the state. Scrubbing begins a second later."
             }
         }
     });
     let operation = operation(
-        "Inject faults: cut or delay links, and change the clock",
+        "Inject faults: cut or delay links, change the clock, or flip a bit",
         "For tests. The member must have been started with --fault-injection.",
         [],
         [
             answer(200, "The faults are active.", json!({"type": "object"})),
             page(400, "Invalid request.", "text/plain"),
             page(404, "Fault injection is disabled on this member.", "text/plain"),
+            page(409, "No bit was flipped.", "text/plain"),
         ],
     );
     let example = json!({"block": [], "delay": {}, "clock-ahead-ms": 0});

@@ -18,14 +18,14 @@ type Check = (&'static str, fn(Readiness) -> bool);
 /// Checks of `/readyz`, without those of the state and the keyspaces. The names are etcd's if etcd has the
 /// same check.
 const CHECKS: [Check; 4] = [
-    ("data_corruption", |found| found != Readiness::Abstaining),
+    ("data_corruption", reads_locally),
     ("disk_space", |found| found != Readiness::DiskFull),
     ("serializable_read", reads_locally),
     ("linearizable_read", |found| matches!(found, Readiness::Ready | Readiness::DiskFull)),
 ];
 
 fn reads_locally(found: Readiness) -> bool {
-    found != Readiness::Abstaining
+    !matches!(found, Readiness::Abstaining | Readiness::Repairing { .. } | Readiness::Corrupt)
 }
 
 /// Handles `/livez`, which succeeds whenever the process responds. Failures found by the other checks cannot
@@ -105,7 +105,7 @@ pub(super) fn paths() -> serde_json::Value {
         ])},
         "/readyz": {"get": operation(
             "Check if the member can serve clients",
-            "Fails if the log is damaged, the disk is full, the state cannot be stored, no leader is known, \
+            "Fails if data is damaged, the disk is full, the state cannot be stored, no leader is known, \
              the member is still catching up after its start, or it lacks the data of a keyspace.",
             [verbose()],
             [

@@ -12,6 +12,7 @@ mod errors;
 mod fault;
 mod gateway;
 mod health;
+mod integrity;
 mod keys;
 mod keyspaces;
 mod leader;
@@ -27,7 +28,7 @@ mod sagas;
 mod transactions;
 
 use crate::config::Config;
-use crate::etcd::{Access, AskError, Audited, Client, Credentials, Member, Route, session as session_text};
+use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, session as session_text};
 use crate::transactions::Transactions;
 use crate::transport::http1::{self, ApiError, Content, body};
 use crate::transport::{Caller, ClientConnection, policy};
@@ -42,7 +43,6 @@ use send_wrapper::SendWrapper;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::rc::Rc;
-use synod_replica::{ClientError, Readiness};
 use synod_runtime::tls::Stream;
 
 /// Maximum body size of a fault injection request, in bytes.
@@ -116,7 +116,7 @@ async fn handle(
     // The query may contain anything, also a secret that was sent by mistake.
     let path = call.target.split('?').next().unwrap_or_default();
     let audited = Audited::begin(&call.client, call.route.name, is_admin, path.to_owned());
-    let answer = permitted(&call, handler).await;
+    let answer = integrity::guard(&call, permitted(&call, handler)).await;
     match &answer {
         Ok(response) if response.status().is_success() => audited.end(None),
         Ok(response) => audited.end(Some(&response.status().to_string())),
@@ -221,10 +221,6 @@ async fn parse(
         _ => body_bytes_max(&member.config),
     };
     let target = parts.uri.path_and_query().map_or_else(String::new, ToString::to_string);
-    // The API depends on the replicated state, which a damaged member no longer receives.
-    if path.starts_with("/v1/") && member.readiness() == Readiness::Abstaining {
-        return Err(AskError::Replica(ClientError::Damaged).into());
-    }
     let body = body(incoming, bytes_max, member.config.answer_timeout).await?;
     let credentials = Credentials::new(caller, parts.headers.get(AUTHORIZATION));
     let client = Client { member: Rc::clone(member), credentials };

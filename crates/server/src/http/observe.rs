@@ -73,6 +73,7 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
         "leader-changes": member.counters.leader_changes.get(),
         "client-connections": member.service().clients.connections(),
         "fault-injection": member.config.fault_injection,
+        "integrity": super::integrity::status(member),
         "peers": peers,
         "keyspaces": member.weak().status(),
     })

@@ -4,8 +4,8 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, fault, gateway, handle, health, keys, keyspaces, messages, metrics, observe,
-    openapi, participants, sagas, transactions,
+    Answer, Call, Connection, fault, gateway, handle, health, integrity, keys, keyspaces, messages, metrics,
+    observe, openapi, participants, sagas, transactions,
 };
 use crate::etcd::AskError;
 use crate::etcd::api::VERSION;
@@ -40,7 +40,8 @@ fn router() -> Router {
         .add("GET /openapi.json", document)
         .add("GET /status", async |call| Ok(json_response(StatusCode::OK, &observe::status(call.member()))))
         .add("GET /events", async |call| Ok(observe::events(call)))
-        .add("POST /fault", async |call| Ok(fault::fault(call.member(), &call.body)))
+        .add("POST /fault", async |call| Ok(fault::fault(call.member(), &call.body).await))
+        .add("POST /verify", integrity::verify)
         .add("GET /v1/keyspaces", keyspaces::list)
         .add("GET /v1/keyspaces/{keyspace}", keyspaces::show)
         .add("PUT /v1/keyspaces/{keyspace}", needs_space(keyspaces::create))

@@ -127,6 +127,10 @@ impl Task {
                 event = events.recv() => event,
                 () = sleep(wait) => None,
             };
+            // The event that says so may be behind others.
+            if self.host.leads() && !self.member.is_state_trusted() {
+                self.on_role(false);
+            }
             let mut batch = first.into_iter().chain(std::iter::from_fn(|| events.try_recv().ok()));
             if batch.try_for_each(|event| self.on_event(event)).is_break() {
                 return;
@@ -147,7 +151,9 @@ impl Task {
                 self.on_role(false);
                 return ControlFlow::Break(());
             }
-            Event::Member(ProcessEvent::Leads(leads)) => self.on_role(leads),
+            Event::Member(ProcessEvent::Leads(leads)) => {
+                self.on_role(leads && self.member.is_state_trusted())
+            }
             Event::Member(ProcessEvent::Proposed(proposal, outcome)) => {
                 self.step(Input::Proposed { proposal, outcome });
             }

@@ -20,8 +20,8 @@ pub(crate) async fn run(member: Rc<Member>) {
     };
     while !member.is_stopping() {
         let is_leader = member.log_status().leader == Some(member.id);
-        let entry = compaction.observe(clock::now(), member.state().store(), is_leader);
-        if let Some(entry) = entry {
+        let observe = || compaction.observe(clock::now(), member.state().store(), is_leader);
+        if let Some(entry) = member.is_state_trusted().then(observe).flatten() {
             // After an error, the next observation leads to the same compaction.
             let _ = member.request(Request::Command(entry)).await;
         }

@@ -14,9 +14,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Time without progress after which it is reported.
 const STALL_MIN: Duration = Duration::from_secs(10);
 
-/// Logs when storing the state stalls, and when it continues.
+/// Logs when storing the state stalls, when it continues, and when the engine has repaired its root.
 pub(crate) async fn watch(member: Rc<Member>) {
-    let mut was_stalled = false;
+    let (mut was_stalled, mut healed_roots) = (false, 0);
     loop {
         sleep(INTERVAL).await;
         let problem = stall(&member);
@@ -26,6 +26,12 @@ pub(crate) async fn watch(member: Rc<Member>) {
             _ => {}
         }
         was_stalled = problem.is_some();
+        let healed = member.state().files().healed_roots();
+        if std::mem::replace(&mut healed_roots, healed) < healed {
+            tracing::warn!(
+                "repaired a copy of the state's root, which was damaged or missing. Check the disk"
+            );
+        }
     }
 }
 

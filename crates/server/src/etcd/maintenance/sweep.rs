@@ -19,6 +19,8 @@ pub(crate) async fn run(member: Rc<Member>) {
         }
         match step(&member, &mut sweeper) {
             Ok(pause) => sleep(pause).await,
+            // The next turn begins a repair.
+            Err(_) if member.state().files().is_damaged() => sleep(Sweeper::INTERVAL).await,
             Err(why) => {
                 return member.fail(Error::Fatal(format!("the compacted history cannot be removed: {why}")));
             }
@@ -30,7 +32,7 @@ pub(crate) async fn run(member: Rc<Member>) {
 fn step(member: &Member, sweeper: &mut Sweeper) -> Result<Duration, Box<dyn std::error::Error>> {
     let space = member.service().disk_alarm.space;
     // With too little space, storing the state could fail, and would stop the member.
-    if space.free < space.needed {
+    if space.free < space.needed || !member.is_state_trusted() {
         return Ok(Sweeper::INTERVAL);
     }
     let mut state = member.state_mut();

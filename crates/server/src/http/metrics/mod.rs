@@ -1,6 +1,7 @@
 //! The answer to `GET /metrics`. All values are read from the member for each request.
 
 mod etcd;
+mod integrity;
 mod latency;
 
 use crate::engine::InFiles;
@@ -23,6 +24,7 @@ pub(super) fn text(member: &Member) -> String {
     write_memory(member, &mut out);
     write_peers(member, &mut out);
     member.weak().metrics(&mut out);
+    integrity::write(member, &mut out);
     latency::write(member, &mut out);
     etcd::write(member, (size, in_use), &mut out);
     out.finish()

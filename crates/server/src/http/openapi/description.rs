@@ -3,7 +3,8 @@
 use crate::etcd::{Access, Route};
 use crate::http::codes::CODES;
 use crate::http::{
-    access, fault, health, keys, keyspaces, level, messages, observe, participants, sagas, transactions,
+    access, fault, health, integrity, keys, keyspaces, level, messages, observe, participants, sagas,
+    transactions,
 };
 use serde_json::{Map, Value, json};
 
@@ -14,6 +15,7 @@ pub(super) fn document() -> Value {
         health::paths(),
         observe::paths(),
         fault::paths(),
+        integrity::paths(),
         keyspaces::paths(),
         keys::paths(),
         participants::paths(),

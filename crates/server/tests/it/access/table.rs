@@ -147,6 +147,7 @@ fn routes() -> Vec<Case> {
         http("GET /status", null(), User),
         http("GET /events", null(), one(named(Scope::Events, ""))),
         http("POST /fault", json!({}), Root),
+        http("POST /verify", null(), Root),
         http("GET /v1/keyspaces", null(), User),
         http("GET /v1/keyspaces/{keyspace}", null(), User),
         http("PUT /v1/keyspaces/{keyspace}", json!({"model": "linearizable"}), Root),

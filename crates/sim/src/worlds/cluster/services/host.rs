@@ -372,7 +372,7 @@ impl World<'_> {
         let (stepped, index) = (job.step(&mut cx, self.run.now), *index);
         match stepped {
             // The replica finds the damage in its next turn.
-            Stepped::Call(Step::Fatal(_)) if member.map.damage().is_some() => {
+            Stepped::Call(Step::Unreadable(_)) if member.map.damage().is_some() => {
                 self.feed(index, Input::Timeout)
             }
             Stepped::Call(step) => self.on_call_step(id, step),
@@ -401,7 +401,7 @@ impl World<'_> {
             Step::ReadPart => self.run.reach(situations::READ_IN_PARTS),
             Step::ReadHistory | Step::Yield => {}
             Step::Serve(call) => unreachable!("no simulated client makes the call {call:?}"),
-            Step::Fatal(error) => panic!("the simulated state cannot be read: {error}"),
+            Step::Unreadable(error) => panic!("the simulated state cannot be read: {error}"),
         }
         self.schedule(id);
     }

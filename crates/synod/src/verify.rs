@@ -1,0 +1,293 @@
+//! `synod verify`: checks a stopped data directory, or lets the members of a cluster check themselves.
+
+use clap::Args;
+use http::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use synod_client::api::{CallError, Session};
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::http::endpoint;
+use synod_client::progress::Progress;
+use synod_client::runtime::block_on;
+use synod_server::Verified;
+
+pub const EXAMPLE: &str = "\
+Examples:
+  synod verify --cluster
+  synod verify n1.data
+
+With a directory, the command compares every file with its checksums, and
+changes nothing. With --cluster, each member does that at the rate of its
+scrubbing, and the members compare their states. They repair the damage that
+they find, and the command waits for that.
+
+Exit codes:
+  0  everything is intact
+  1  damage was found, even if it is repaired now; or the login was refused
+  3  a member could not be checked
+  4  the directory is in use, has another format, or cannot be read";
+
+/// Interval between two requests for a member's progress.
+const POLL: Duration = Duration::from_millis(100);
+
+/// Options of `synod verify`.
+#[derive(Args, Debug)]
+pub struct Verify {
+    /// Data directory of a stopped member
+    #[arg(value_name = "DIR", required_unless_present = "is_cluster", conflicts_with = "is_cluster")]
+    pub directory: Option<PathBuf>,
+    /// Check all members of a running cluster
+    #[arg(long = "cluster")]
+    pub is_cluster: bool,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// The used fields of `GET /status`.
+#[derive(Clone, Deserialize)]
+struct Status {
+    name: String,
+    incarnation: u64,
+    leader: Option<String>,
+    readiness: String,
+    endpoints: Vec<String>,
+    peers: serde_json::Map<String, serde_json::Value>,
+    integrity: Integrity,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Integrity {
+    #[serde(flatten)]
+    counters: Counters,
+    repairing: bool,
+    blocked: bool,
+    repairs: u64,
+    cause: Option<String>,
+    pass_bytes: u64,
+    pass_bytes_done: u64,
+    has_digest: bool,
+    agrees: bool,
+    corrupt: bool,
+}
+
+/// Counters of a member's checks. `POST /verify` returns the values at their end.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Counters {
+    state_passes: u64,
+    log_passes: u64,
+    compared: u64,
+}
+
+/// The checks of one member.
+struct Check {
+    session: Session,
+    targets: Counters,
+    first: Status,
+    last: Status,
+    verdict: Option<Verdict>,
+}
+
+enum Verdict {
+    Intact,
+    Repaired(String),
+    Damaged(String),
+    Unknown(String),
+}
+
+pub fn run(options: &Verify) -> Done {
+    match &options.directory {
+        Some(directory) => verify_directory(directory, options.cluster.json),
+        None => report(&block_on(verify_cluster(&options.cluster))?, options.cluster.json),
+    }
+}
+
+fn verify_directory(directory: &Path, is_json: bool) -> Done {
+    let progress = Progress::new(0, "MiB");
+    let verified = synod_server::verify_directory(directory, &mut |done, total| show(&progress, done, total));
+    drop(progress);
+    let Verified { files, bytes, problems } =
+        verified.map_err(|error| Failure::Storage(error.to_string()))?;
+    if is_json {
+        println!(
+            "{}",
+            json!({"intact": problems.is_empty(), "files": files, "bytes": bytes, "problems": problems})
+        );
+    } else if problems.is_empty() {
+        println!("{} is intact: {files} files, {bytes} bytes.", directory.display());
+    } else {
+        println!("{}", problems.join("\n"));
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::No(format!(
+        "{} is damaged. Check the disk. Then start the member: it repairs itself from its peers, or says what to \
+         do.",
+        directory.display()
+    )))
+}
+
+/// Returns the name and the verdict of each member.
+async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Failure> {
+    let (mut checks, failures) = begin_checks(cluster).await?;
+    let (progress, mut worked_at) = (Progress::new(0, "MiB"), Instant::now());
+    // Any member may need the others' digests, so time counts only while all of them wait.
+    while checks.iter().any(|check| check.verdict.is_none()) && worked_at.elapsed() < cluster.timeout {
+        tokio::time::sleep(POLL).await;
+        for check in checks.iter_mut().filter(|check| check.verdict.is_none()) {
+            check.poll().await;
+        }
+        let can_compare = checks.iter().any(|check| {
+            let is_sound = !matches!(check.verdict, Some(Verdict::Damaged(_) | Verdict::Unknown(_)));
+            is_sound && check.last.leader.as_ref() == Some(&check.last.name)
+        });
+        if checks.iter().any(|check| check.verdict.is_none() && check.is_working(can_compare)) {
+            worked_at = Instant::now();
+        }
+        let sum = |of: fn(&Integrity) -> u64| checks.iter().map(|check| of(&check.last.integrity)).sum();
+        show(&progress, sum(|now| now.pass_bytes_done), sum(|now| now.pass_bytes));
+    }
+    let names: Vec<String> = checks.iter().flat_map(|check| check.last.peers.keys().cloned()).collect();
+    let uncompared =
+        || Verdict::Unknown("its files are intact, but no majority has compared its state".into());
+    let mut verdicts: Vec<_> =
+        checks.into_iter().map(|check| (check.last.name, check.verdict.unwrap_or_else(uncompared))).collect();
+    for name in names {
+        if verdicts.iter().all(|(known, _)| *known != name) {
+            verdicts.push((name, Verdict::Unknown(format!("no answer ({})", describe(&failures)))));
+        }
+    }
+    verdicts.sort_by(|one, other| one.0.cmp(&other.0));
+    Ok(verdicts)
+}
+
+/// Begins the checks at the given endpoints, and then at those of further members. Also returns the endpoints
+/// that have failed, with their errors.
+async fn begin_checks(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, String)>), Failure> {
+    let (login, mut queue) = (Session::of(cluster)?, VecDeque::from(cluster.endpoints().to_vec()));
+    let (mut checks, mut failures, mut tried) = (Vec::<Check>::new(), Vec::new(), Vec::new());
+    while let Some(address) = queue.pop_front().map(|address| endpoint(&address)) {
+        if tried.contains(&address) || checks.first().is_some_and(|one| checks.len() > one.first.peers.len())
+        {
+            continue;
+        }
+        match Check::begin(login.at(&address)).await {
+            Ok(check) if checks.iter().any(|known| known.first.name == check.first.name) => {}
+            Ok(check) => {
+                queue.extend(check.first.endpoints.iter().cloned());
+                checks.push(check);
+            }
+            Err(CallError::Unreachable(errors)) => failures.extend(errors),
+            Err(error) => return Err(error.into()),
+        }
+        tried.push(address);
+    }
+    if checks.is_empty() { Err(CallError::Unreachable(failures).into()) } else { Ok((checks, failures)) }
+}
+
+impl Check {
+    async fn begin(mut session: Session) -> Result<Check, CallError> {
+        let first: Status = call(&mut session, Method::GET, "/status").await?;
+        let targets = call(&mut session, Method::POST, "/verify").await?;
+        Ok(Check { session, targets, last: first.clone(), first, verdict: None })
+    }
+
+    async fn poll(&mut self) {
+        self.verdict = match call(&mut self.session, Method::GET, "/status").await {
+            Ok(status) => {
+                self.last = status;
+                self.judge()
+            }
+            Err(CallError::Unreachable(errors)) => {
+                Some(Verdict::Unknown(format!("no answer ({}). See its log", describe(&errors))))
+            }
+            Err(error) => Some(Verdict::Unknown(error.to_string())),
+        };
+    }
+
+    fn judge(&self) -> Option<Verdict> {
+        let now = &self.last.integrity;
+        if self.last.incarnation != self.first.incarnation {
+            Some(Verdict::Unknown("it was started again meanwhile".to_owned()))
+        } else if now.blocked || now.corrupt {
+            Some(Verdict::Damaged(self.last.readiness.clone()))
+        } else if self.is_checking_files() || !self.has_digest() || !now.agrees {
+            None
+        } else if now.repairs > self.first.integrity.repairs {
+            Some(Verdict::Repaired(now.cause.clone().unwrap_or_else(|| "see its log".to_owned())))
+        } else {
+            Some(Verdict::Intact)
+        }
+    }
+
+    /// True unless the member only waits for others.
+    fn is_working(&self, can_compare: bool) -> bool {
+        self.is_checking_files() || can_compare && self.last.leader.is_some() && !self.has_digest()
+    }
+
+    fn is_checking_files(&self) -> bool {
+        let (Integrity { counters, repairing, .. }, targets) = (&self.last.integrity, self.targets);
+        *repairing || counters.state_passes < targets.state_passes || counters.log_passes < targets.log_passes
+    }
+
+    fn has_digest(&self) -> bool {
+        self.last.integrity.has_digest && self.last.integrity.counters.compared >= self.targets.compared
+    }
+}
+
+async fn call<T: DeserializeOwned>(
+    session: &mut Session,
+    method: Method,
+    path: &str,
+) -> Result<T, CallError> {
+    serde_json::from_value(session.call(method, path, None).await?).map_err(|error| {
+        CallError::Unreachable(vec![(session.target().to_owned(), format!("not a member of Synod: {error}"))])
+    })
+}
+
+fn report(verdicts: &[(String, Verdict)], is_json: bool) -> Done {
+    for (name, verdict) in verdicts {
+        let (result, reason) = match verdict {
+            Verdict::Intact => ("intact", None),
+            Verdict::Repaired(why) => ("repaired", Some(why)),
+            Verdict::Damaged(why) => ("damaged", Some(why)),
+            Verdict::Unknown(why) => ("unknown", Some(why)),
+        };
+        match reason {
+            _ if is_json => println!("{}", json!({"name": name, "result": result, "reason": reason})),
+            Some(why) => println!("{name}  {result}: {why}"),
+            None => println!("{name}  {result}"),
+        }
+    }
+    let any = |is: fn(&Verdict) -> bool| verdicts.iter().any(|(_, verdict)| is(verdict));
+    if any(|verdict| matches!(verdict, Verdict::Damaged(_))) {
+        Err(Failure::No("The cluster has damage that it cannot repair now.".to_owned()))
+    } else if any(|verdict| matches!(verdict, Verdict::Repaired(_))) {
+        Err(Failure::No(
+            "Damage was found and repaired. Check the disks and memory of these members.".to_owned(),
+        ))
+    } else if any(|verdict| matches!(verdict, Verdict::Unknown(_))) {
+        Err(Failure::Unreachable(
+            "Not all members were checked. See `synod status`, and try again.".to_owned(),
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+fn describe(failures: &[(String, String)]) -> String {
+    let lines: Vec<String> = failures.iter().map(|(address, why)| format!("{address}: {why}")).collect();
+    if lines.is_empty() { "its address is unknown".to_owned() } else { lines.join("; ") }
+}
+
+fn show(progress: &Progress, bytes_done: u64, bytes: u64) {
+    progress.set_length(bytes >> 20);
+    progress.set_position(bytes_done >> 20);
+}
