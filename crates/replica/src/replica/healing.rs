@@ -62,6 +62,12 @@ impl<S: StateMachine> Replica<S> {
         self.log_scrub().is_repairing && self.log_status.role != Role::Abstaining
     }
 
+    /// True if the log has lost entries, and there is no other member that could have them.
+    pub(super) fn lacks_peer_for_log(&self) -> bool {
+        let status = self.log_status;
+        status.role == Role::Abstaining && status.leader.is_none() && self.process.members().len() == 1
+    }
+
     /// True while the vote may be intact in memory only.
     pub(super) fn awaits_fresh_segment(&self) -> bool {
         self.log.fresh.is_some_and(|fresh| fresh.restated > self.log.writer.durable())

@@ -33,7 +33,7 @@ impl<S: StateMachine> Replica<S> {
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.
     pub fn readiness(&self) -> Readiness {
         let (status, applied) = (self.log_status, self.state.metadata.applied);
-        if status.promise_lost {
+        if status.promise_lost || self.lacks_peer_for_log() {
             Readiness::Abstaining
         } else if self.log.is_full {
             Readiness::DiskFull
