@@ -88,7 +88,7 @@ fn a_replica_without_its_snapshot_is_refused_until_the_snapshot_is_back() {
     let (snapshot, aside) = (data.join("state/snapshot"), cluster.directory.path().join("aside"));
     std::fs::rename(&snapshot, &aside).expect("moved");
     let error = cluster.try_up(0).expect_err("it is refused").to_string();
-    assert!(error.contains("it is empty, but the log begins"), "{error}");
+    assert!(error.contains("but the log begins"), "{error}");
     std::fs::rename(&aside, &snapshot).expect("moved back");
     cluster.up(0);
     assert_eq!(count(&cluster.handle(0), &long), said);

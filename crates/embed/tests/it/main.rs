@@ -4,6 +4,7 @@
 mod common;
 
 mod cluster;
+mod damage;
 mod observation;
 mod retries;
 mod streams;

@@ -2,6 +2,7 @@
 
 use crate::disk::MemoryDisk;
 use crate::list::List;
+use crate::lost_vote::lose_vote;
 use crate::network::{MEMBERS, Network, config, protocols};
 use bytes::Bytes;
 use std::time::Duration;
@@ -184,21 +185,12 @@ fn a_member_without_a_vote_behind_the_damage_abstains_at_every_start() {
     for protocol in protocols() {
         let (mut network, id) = cluster_with(protocol, FEW);
         network.act(&format!("crash {id}"));
-        let frames = offsets(&network.cluster().member(id).disk).len();
-        network.act(&format!("isolate {id}"));
-        network.act(&format!("restart {id}"));
-        network.wait(Duration::from_millis(50));
-        network.act(&format!("crash {id}"));
-        {
-            // Only the frame of the second start is left behind the damage.
-            let mut cluster = network.cluster();
-            let disk = &mut cluster.member(id).disk;
-            let offsets = offsets(disk);
-            disk.flip(SegmentId(1), 8 * offsets[frames - 2]);
-            offsets[frames..].iter().for_each(|offset| disk.flip(SegmentId(1), 8 * offset));
-        }
+        let mut bytes = network.cluster().member(id).disk.bytes(SegmentId(1)).to_vec();
+        lose_vote(&mut bytes);
+        network.cluster().member(id).disk.write(SegmentId(1), 0, &bytes).expect("written");
         for _ in 0..3 {
             network.act(&format!("restart {id}"));
+            network.wait(Duration::from_millis(500));
             assert!(network.cluster().node(id).log_status().promise_lost, "{protocol:?}");
             network.act(&format!("crash {id}"));
         }

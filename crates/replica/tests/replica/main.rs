@@ -13,6 +13,7 @@ mod incarnations;
 mod list;
 mod long_steps;
 mod lost_ends;
+mod lost_vote;
 mod network;
 mod new_leader;
 mod readiness;

@@ -64,10 +64,9 @@ fn a_start_without_any_one_file_deletes_no_data() {
     }
 }
 
-/// Returns true if the member has reported damage, false if it serves its weak keyspace, and else `None`.
+/// Returns true if the member has reported lost data, false if it serves its weak keyspace, and else `None`.
 fn is_damaged(cluster: &Cluster) -> Option<bool> {
-    if cluster.said("is missing, but segment") || cluster.said("damaged") || cluster.said("no longer serves")
-    {
+    if cluster.said("This member does not vote") || cluster.said("no longer serves") {
         return Some(true);
     }
     let is_ready = crate::client::page(&cluster.endpoint(0), "/readyz")?.0 == 200;
@@ -131,7 +130,7 @@ fn a_recovered_member_without_its_state_is_refused_until_the_state_is_back() {
         cluster.down(0);
         fs::rename(&state, &aside).expect("moved");
         let error = cluster.try_up(0).expect_err("it is refused").to_string();
-        assert!(error.contains("it is empty, but the log begins"), "{protocol}: {error}");
+        assert!(error.contains("but the log begins"), "{protocol}: {error}");
         fs::remove_dir_all(&state).and_then(|()| fs::rename(&aside, &state)).expect("moved back");
         cluster.up(0);
         assert_eq!(get_surely(&cluster.endpoint(0), "old"), Some("1".into()), "{protocol}");

@@ -1,10 +1,12 @@
 //! Members as processes that are killed and paused, and etcd's own client. See `common/processes.rs`.
 
+#[path = "../../../replica/tests/replica/lost_vote.rs"]
+mod lost_vote;
+
 use crate::client::page;
 use crate::common::processes::Processes;
 use crate::common::*;
 use rustix::process::Signal;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb as pb;
@@ -13,7 +15,7 @@ use synod_server::Server;
 on_every_protocol! {
     acknowledged_writes_survive_a_crash_of_all_members;
     a_crashed_or_paused_leader_returns_as_a_follower;
-    a_member_with_a_damaged_log_refuses_clients;
+    a_member_that_may_have_lost_its_vote_refuses_clients;
 }
 
 fn acknowledged_writes_survive_a_crash_of_all_members(protocol: &str) {
@@ -47,7 +49,7 @@ fn acknowledged_writes_survive_a_crash_of_all_members(protocol: &str) {
     processes.children[2] = Some(child);
 }
 
-fn a_member_with_a_damaged_log_refuses_clients(protocol: &str) {
+fn a_member_that_may_have_lost_its_vote_refuses_clients(protocol: &str) {
     let mut processes = Processes::start(protocol, 3);
     let leader = processes.leader(&[0, 1, 2]);
     let (damaged, well) = ((leader + 1) % 3, processes.endpoint((leader + 2) % 3));
@@ -57,13 +59,10 @@ fn a_member_with_a_damaged_log_refuses_clients(protocol: &str) {
     let at = processes.endpoint(damaged);
     until("it has applied all", || (get(&at, "k39") == Ok(Some("v".into()))).then_some(()));
     let segment = processes.configs[damaged].data_dir.join("log/00000001.log");
-    // After the last record of a vote.
-    let position = content_bytes(&segment) / 8 * 7;
-    // A later write proves that the damaged one was synced. Otherwise it would count as interrupted.
-    put_surely(&well, "later", "v");
-    until("it has applied this too", || (get(&at, "later") == Ok(Some("v".into()))).then_some(()));
     processes.kill(damaged);
-    damage(&segment, position);
+    let mut bytes = std::fs::read(&segment).expect("a segment");
+    lost_vote::lose_vote(&mut bytes);
+    std::fs::write(&segment, bytes).expect("written");
     processes.up(damaged);
 
     let page = |path: &str| page(&at, path);
@@ -91,18 +90,6 @@ fn a_member_with_a_damaged_log_refuses_clients(protocol: &str) {
     let (code, refused) = page("/v1/keyspaces").expect("an answer");
     assert!(code == 503 && refused.contains("\"code\":\"damaged\""), "{refused}");
     assert_eq!(get_surely(&well, "new"), None, "what was refused was not written");
-}
-
-/// Returns the size of a segment's content.
-fn content_bytes(segment: &Path) -> usize {
-    let bytes = std::fs::read(segment).expect("a segment");
-    bytes.iter().rposition(|byte| *byte != 0).expect("something is written")
-}
-
-fn damage(segment: &Path, position: usize) {
-    let mut bytes = std::fs::read(segment).expect("a segment");
-    bytes[position..position + 8].fill(0x5A);
-    std::fs::write(segment, bytes).expect("written");
 }
 
 fn a_crashed_or_paused_leader_returns_as_a_follower(protocol: &str) {

@@ -145,7 +145,9 @@ fn a_torn_write_is_recovered_and_damaged_records_make_the_member_abstain() {
     assert_eq!(get_surely(&cluster.endpoint(0), "k49"), Some("value".into()));
     put_surely(&cluster.endpoint(0), "later", "too");
     cluster.down(0);
-    overwrite(&segment, end / 2, &[0x5A; 8]);
+    overwrite(&segment, end / 2, &[0x5A; 400]);
+    // As after a crash, only the log has the writes.
+    std::fs::remove_dir_all(cluster.configs[0].data_dir.join("state")).expect("removed");
     // The lost records may have been acknowledged. The member reports the damage and does not vote.
     cluster.up(0);
     until("it says so", || cluster.said("the log is damaged in segment 1").then_some(()));

@@ -271,7 +271,7 @@ fn a_restarted_member_keeps_its_updates_and_catches_up() {
 }
 
 #[test]
-fn a_replica_with_a_damaged_or_lost_log_abstains() {
+fn a_replica_with_a_damaged_or_lost_log_fetches_the_keyspace_again() {
     for corrupt in [true, false] {
         let mut cluster = Cluster::start(3);
         cluster.leader();
@@ -293,17 +293,14 @@ fn a_replica_with_a_damaged_or_lost_log_abstains() {
             false => fs::remove_dir_all(&directory).expect("removed"),
         }
         cluster.up(2);
-        until("it runs", || (cluster.api(2).figures("feed")["status"] == "damaged").then_some(()));
-        let refused = cluster.api(2).get("feed", "k0", &mut Session::default()).expect_err("it abstains");
-        assert!(refused.contains("the data on this member's disk are damaged"), "{refused}");
-        let said = "This member no longer serves the keyspace `feed`";
-        assert!(cluster.said(said), "{:?}", cluster.lines);
-        cluster.api(0).put("feed", "k0", "w", &mut Session::default()).expect("the others go on");
-        put_surely(&cluster.endpoint(2), "k", "v");
-        // The replica still abstains after a restart.
+        until("it is repaired", || cluster.said("repaired the log of the keyspace `feed`").then_some(()));
+        assert_eq!(cluster.api(2).get("feed", "k19", &mut Session::default()), value("v"));
+        cluster.api(2).put("feed", "k0", "w", &mut Session::default()).expect("it takes writes");
+        cluster.converge("feed");
+        assert_eq!(cluster.api(0).get("feed", "k0", &mut Session::default()), value("w"));
         cluster.down(2);
-        cluster.up(2);
-        until("it runs", || (cluster.api(2).figures("feed")["status"] == "damaged").then_some(()));
+        let verified = synod_runtime::verify_logs(&cluster.configs[2].data_dir).expect("verified");
+        assert_eq!(verified.problems, [""; 0]);
     }
 }
 
@@ -325,7 +322,7 @@ fn a_deleted_keyspace_disappears_on_returning_members_too() {
         until("it is gone", || (!directory.exists()).then_some(()));
         until("only the other one is noted", || {
             let noted = fs::read_to_string(cluster.configs[i].data_dir.join("KEYSPACES")).expect("a file");
-            (noted.lines().count() == 2).then_some(())
+            (noted.lines().count() == 3).then_some(())
         });
         until("the other runs", || (cluster.api(i).figures("cache")["status"] == "member").then_some(()));
     }

@@ -1,6 +1,9 @@
 //! Starts the demo on free ports in a folder of its own, and stops it at the end.
 #![allow(dead_code, unreachable_pub)] // Each test file uses only a part of this module.
 
+#[path = "../../../../replica/tests/replica/lost_vote.rs"]
+mod lost_vote;
+
 use http::Method;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -85,13 +88,11 @@ impl Demo {
         self.post(&json!({"do": verb, "node": node}));
     }
 
-    /// Overwrites a part of a stopped member's log, near its end.
+    /// Damages a stopped member's log so that it may have lost its vote.
     pub fn damage_log(&self, node: &str) {
         let segment = self.folder.join(node).join("log/00000001.log");
         let mut bytes = std::fs::read(&segment).expect("a segment");
-        let end = bytes.iter().rposition(|byte| *byte != 0).expect("something is written");
-        let at = end - end / 8;
-        bytes[at..at + 8].fill(0x5A);
+        lost_vote::lose_vote(&mut bytes);
         std::fs::write(&segment, bytes).expect("written");
     }
 
