@@ -222,8 +222,8 @@ impl<'a> World<'a> {
                     // The member knows that it has lost records. It must not act as if they had never
                     // existed.
                     self.checkers.on_wipe(index);
-                    self.run.counts.damaged += 1;
                 }
+                self.run.counts.damaged += u64::from(node.log_scrub().is_repairing);
                 self.checkers.on_start(self.run.now, index, node.process(), &status.log, applied);
                 self.checkers.on_state(self.run.now, index, applied.0, digest);
                 self.after(index);
@@ -236,7 +236,7 @@ impl<'a> World<'a> {
     fn check_damage(&mut self, index: u8, started: &Result<(), StartError>) {
         let member = &self.members[usize::from(index)];
         let damage = match started {
-            Ok(()) if member.node.as_ref().is_some_and(|replica| replica.status().damaged) => {
+            Ok(()) if member.node.as_ref().is_some_and(|replica| replica.log_scrub().is_repairing) => {
                 self.run.reach(situations::DAMAGED_LOG_OPENED);
                 "its log is damaged".to_owned()
             }
