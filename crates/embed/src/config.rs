@@ -70,7 +70,7 @@ pub struct Config {
     /// Size of a log segment, in bytes, from 64 KiB to 1 GiB. There is at most one snapshot for each segment.
     /// Default 16 MiB.
     pub segment_size: u64,
-    /// Maximum rate at which scrubbing reads the log, and also the snapshot, in bytes per second. Default 16 MiB.
+    /// Maximum rate at which scrubbing reads the log or the snapshot, in bytes per second. Default 16 MiB.
     pub scrub_bytes_per_second: u64,
     /// Pause before each scrubbing pass; `None` for no regular passes. Default 10 min.
     pub scrub_interval: Option<Duration>,

@@ -254,7 +254,7 @@ impl Writer {
         self.in_flight.is_none() && !self.batches.is_empty()
     }
 
-    /// Appends a summary, and the latest starts of all peers with the frames that each has reported as synced.
+    /// Appends a summary, and the latest starts of all peers with their synced frames.
     pub(crate) fn push_summary(&mut self, summary: &Summary, starts: &Incarnations) {
         self.push_frame(FrameKind::Summary, |body| {
             summary.encode(body);
@@ -293,7 +293,7 @@ impl Writer {
         self.batches.iter().filter(|batch| !batch.begins_segment).map(|batch| batch.bytes.len()).sum()
     }
 
-    /// Appends a frame that takes no further records. It joins even a full batch, so it costs no further sync.
+    /// Appends a frame that takes no further records. It joins even a full batch, so it costs no extra sync.
     fn push_frame(&mut self, kind: FrameKind, body: impl FnOnce(&mut Vec<u8>)) {
         if self.batches.is_empty() {
             self.batches.push_back(Batch::new(std::mem::take(&mut self.spare)));

@@ -73,7 +73,7 @@ impl<S: StateMachine> Replica<S> {
         self.log.fresh.is_some_and(|fresh| fresh.restated > self.log.writer.durable())
     }
 
-    /// Returns the first segment and the point of a compaction that removes all damage, once that is possible.
+    /// Returns the first segment and the point of a compaction that removes all damage, if it is possible.
     pub(super) fn cut_behind_damage(&mut self) -> Option<(SegmentId, SnapshotPoint)> {
         let fresh = self.log.fresh.filter(|_| self.is_healing_log() && !self.awaits_fresh_segment())?;
         let first = self.log.writer.segments().first_restated_from(fresh.restated)?;

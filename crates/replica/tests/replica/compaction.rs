@@ -148,7 +148,8 @@ fn a_log_that_was_cut_is_not_taken_for_whole_without_its_state() {
     hole.lose(SegmentId(first));
     let holed =
         Host::start(hole, host.node.machine().crash(0)).expect("the protocol knows what to make of it");
-    let names_it = |notice: &Notice| matches!(notice, Notice::LogDamaged(what) if what.contains(&format!("segment {first} ")));
+    let name = format!("segment {first} ");
+    let names_it = |notice: &Notice| matches!(notice, Notice::LogDamaged(what) if what.contains(&name));
     assert!(holed.notices.iter().any(names_it), "{:?}", holed.notices);
     let Err(error) = Host::start(MemoryDisk::default(), host.node.machine().crash(0)) else {
         panic!("the log is gone")

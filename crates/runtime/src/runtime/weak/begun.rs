@@ -44,7 +44,7 @@ impl BegunKeyspaces {
         Ok(BegunKeyspaces { directory: directory.to_owned(), spaces })
     }
 
-    /// Like [`BegunKeyspaces::read`], but empties a damaged file. Keyspaces with intact logs are then noted again.
+    /// Like [`BegunKeyspaces::read`], but empties a damaged file. Intact logs are then noted again.
     pub(super) fn open(directory: &Path) -> io::Result<BegunKeyspaces> {
         match BegunKeyspaces::read(directory) {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
