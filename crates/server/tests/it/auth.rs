@@ -12,7 +12,7 @@ fn change(endpoint: &str, method: &str, request: &impl prost::Message) {
     let _: pb::AuthEnableResponse = call(endpoint, &path, request, CALL).expect(method);
 }
 
-fn enable(endpoint: &str) {
+pub(crate) fn enable(endpoint: &str) {
     let root =
         pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
     change(endpoint, "UserAdd", &root);

@@ -32,6 +32,7 @@ mod postgres;
 mod processes;
 mod recipes;
 mod refusals;
+mod repair;
 #[path = "../../../etcd/tests/it/support/mod.rs"]
 mod requests;
 mod saga_services;

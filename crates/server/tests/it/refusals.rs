@@ -78,10 +78,8 @@ fn a_damaged_value_stops_the_member_with_advice_that_works() {
     let mut files = std::fs::read_dir(&state).expect("a list").flatten().map(|entry| entry.path());
     let file = files.find(|file| file.extension().is_some_and(|kind| kind == "values"));
     let file = file.expect("a value file");
-    let mut bytes = std::fs::read(&file).expect("read");
-    bytes[9] ^= 1;
-    std::fs::write(&file, bytes).expect("written");
     cluster.up(0);
+    overwrite(&file, 9, b"x");
     let server = cluster.servers[0].take().expect("it runs");
     until("the member stops", || {
         assert!(get(&cluster.endpoint(0), "large").is_err(), "a damaged value is not served");
