@@ -31,6 +31,20 @@ groups:
           summary: The Synod member {{ $labels.instance }} cannot serve clients
           description: The page /readyz of the member has the reason.
 
+      - alert: SynodDamageRepaired
+        expr: synod_repairs_total > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The Synod member {{ $labels.instance }} has repaired damaged data since its start
+          description: Check its disk and memory. Its log names the files. See docs/integrity.md.
+
+      - alert: SynodCorrupt
+        expr: synod_corrupt_alarm == 1
+        labels: { severity: critical }
+        annotations:
+          summary: The states of the Synod cluster {{ $labels.job }} differ, and no majority agrees
+          description: No client is served. See "The alarm CORRUPT" in docs/integrity.md.
+
       - alert: SynodDiskFull
         expr: synod_disk_alarm == 1
         labels: { severity: critical }

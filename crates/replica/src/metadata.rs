@@ -226,6 +226,14 @@ mod tests {
             epoch: Epoch(7),
             membership: Bytes::from_static(b"abc"),
             time: WallTime(300),
+            comparison: Comparison {
+                index: Index(8),
+                voters: vec![NodeId(3)],
+                digests: vec![(NodeId(3), 5)],
+                copies: Vec::new(),
+                confirmed: Index(4),
+                is_corrupt: true,
+            },
             ..Metadata::default()
         };
         for (member, incarnation) in [(3, 2), (1, 1)] {
@@ -242,7 +250,8 @@ mod tests {
             bytes,
             Bytes::from_static(
                 b"\x03\xc8\x01\x07\x03abc\xac\x02\x02\
-                  \x01\x01\x09\0\0\0\0\0\0\0\x01\x03\x02\x09\0\0\0\0\0\0\0\x01"
+                  \x01\x01\x09\0\0\0\0\0\0\0\x01\x03\x02\x09\0\0\0\0\0\0\0\x01\
+                  \x08\x01\x03\x01\x03\x05\x00\x04\x01"
             )
         );
         assert_eq!(Metadata::decode(bytes), Ok(metadata()));
@@ -251,11 +260,11 @@ mod tests {
     #[test]
     fn the_bytes_of_a_logs_start_never_change() {
         let whole = LogStart::default();
-        assert_eq!(whole.encode(), Bytes::from_static(b"\x01\x01\x00"));
+        assert_eq!(whole.encode(), Bytes::from_static(b"\x01\x01\x00\x00"));
         let cut = LogStart { base: Some(metadata().point()), first: SegmentId(9), ..whole };
-        assert_eq!(cut.encode(), Bytes::from_static(b"\x01\x09\x01\xc8\x01\x07\x03abc"));
-        let fetched = LogStart { installed: Index(5), ..cut.clone() };
-        assert_eq!(fetched.encode(), Bytes::from_static(b"\x01\x09\x02\xc8\x01\x07\x03abc\x05"));
+        assert_eq!(cut.encode(), Bytes::from_static(b"\x01\x09\x01\xc8\x01\x07\x03abc\x00"));
+        let fetched = LogStart { installed: Index(5), replaced: Index(6), ..cut.clone() };
+        assert_eq!(fetched.encode(), Bytes::from_static(b"\x01\x09\x02\xc8\x01\x07\x03abc\x05\x06"));
         for start in [whole, cut, fetched] {
             let bytes = start.encode();
             assert!((0..bytes.len()).all(|len| LogStart::decode(bytes.slice(..len)).is_err()));

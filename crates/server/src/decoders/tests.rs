@@ -18,7 +18,8 @@ use synod_replica::dedup::Sender;
 use synod_replica::identity::{Admission, Digits, LogState, MemberRecord};
 use synod_replica::recording::{Header, Recorder, RecoveryKind};
 use synod_replica::{
-    AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, SnapshotRequest, Start,
+    AnyMessage, AnyRecord, Introduction, LeaseAsk, LeaseTime, LogInput, RangeAnswer, RangeReply,
+    SnapshotRequest, Start,
 };
 use synod_runtime::transport::{CHALLENGE_BYTES, Kind, put_frame};
 
@@ -131,7 +132,12 @@ fn peer_messages() -> Vec<Vec<u8>> {
     ]);
     // These messages are the same for all protocols.
     let time = LeaseTime { granted: Duration::from_secs(9), left: Duration::from_millis(300) };
-    let common: [PeerMessage; 5] = [
+    let answer = RangeAnswer::Part { bytes: "pairs".into(), next: Some("b".into()), checksum: 7 };
+    let common = [
+        PeerMessage::RangeRequest { index: Index(9), from: "a".into() },
+        PeerMessage::RangeReply(Box::new(RangeReply { index: Index(9), from: "a".into(), answer })),
+        PeerMessage::Compare { after: Index(9) },
+        PeerMessage::Digest { index: Index(9), digest: u64::MAX, is_copy: true },
         PeerMessage::LeaseAsks {
             incarnation: Incarnation(2),
             asks: vec![LeaseAsk { number: 1, model: synod_replica::ModelId(0), lease: -7, renews: true }],

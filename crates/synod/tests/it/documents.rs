@@ -33,6 +33,9 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod lab", Not("runs until Ctrl-C; crates/lab tests the page")),
     ("synod lab export", With("", &[0])),
     ("synod replay", Not("needs a recording; recording.rs runs it")),
+    ("synod verify n1.data", Not("needs a stopped member; verify.rs runs it")),
+    // Other commands add members that never start.
+    ("synod verify --cluster", With("", &[0, 3])),
     ("synod recover", Not("needs a stopped member; members.rs runs it")),
     ("synod snapshot restore --from-etcd", Not("needs a snapshot of etcd; members.rs runs it")),
     ("synod member replace", Not("stops a member of the shared cluster; members.rs runs it")),

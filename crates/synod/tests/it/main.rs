@@ -33,4 +33,5 @@ mod snapshot;
 mod tls;
 mod txn;
 mod users;
+mod verify;
 mod waiting;

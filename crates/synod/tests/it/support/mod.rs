@@ -88,9 +88,14 @@ impl Demo {
         self.post(&json!({"do": verb, "node": node}));
     }
 
+    /// Returns a member's data directory.
+    pub fn data_dir(&self, node: &str) -> PathBuf {
+        self.folder.join(node)
+    }
+
     /// Damages a stopped member's log so that it may have lost its vote.
     pub fn damage_log(&self, node: &str) {
-        let segment = self.folder.join(node).join("log/00000001.log");
+        let segment = self.data_dir(node).join("log/00000001.log");
         let mut bytes = std::fs::read(&segment).expect("a segment");
         lost_vote::lose_vote(&mut bytes);
         std::fs::write(&segment, bytes).expect("written");
