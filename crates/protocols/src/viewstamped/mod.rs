@@ -182,6 +182,8 @@ pub struct Viewstamped {
     /// Last entry that the host had applied when this incarnation began. Earlier entries are not delivered
     /// again.
     replayed: OpNumber,
+    /// Last entry that the delivery skips: `replayed`, unless the host has gone back to an earlier state.
+    skipped: OpNumber,
     /// Request to the host for entries that peers need.
     catch_up: HostRead,
 
@@ -414,7 +416,10 @@ impl Viewstamped {
             LogRequest::Propose { ticket, commands } => self.on_propose(ticket, commands, out),
             LogRequest::Read { ticket } => self.on_read(ticket, out),
             LogRequest::Applied { index } => self.delivery.on_applied(index),
-            LogRequest::Redeliver { after } => self.delivery.rewind(after),
+            LogRequest::Redeliver { after } => {
+                self.skipped = self.skipped.min(after);
+                self.delivery.rewind(after);
+            }
             LogRequest::Compact { point } => self.on_compact(&point, out),
             LogRequest::TransferLeadership { ticket, to } => self.on_transfer(ticket, to, out),
             LogRequest::ChangeMembership { ticket, change } => self.on_change(ticket, change, out),

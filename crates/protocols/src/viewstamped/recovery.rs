@@ -90,6 +90,7 @@ impl Viewstamped {
             commit_heard: base_op,
             delivery: Delivery::after(base_op),
             replayed: Index::ZERO,
+            skipped: Index::ZERO,
             catch_up: HostRead::Idle,
             status: Status::ViewChange,
             leader: None,
@@ -172,7 +173,7 @@ impl Viewstamped {
             self.participation = Participation::Abstaining;
         }
         self.views.uncertain = self.participation == Participation::Abstaining;
-        self.replayed = applied;
+        (self.replayed, self.skipped) = (applied, applied);
         // A recovering replica may have its log from a deposed primary, with other entries than it applied.
         let known = if self.views.recovering { self.log.base() } else { self.log.last() };
         let applied = applied.clamp(self.log.base(), known);

@@ -78,7 +78,7 @@ impl Viewstamped {
 
     fn tell_committed(&self, first: OpNumber, entries: Entries, out: &mut Effects<Self>) {
         let mut committed = Committed { first, entries };
-        committed.skip_to(self.replayed);
+        committed.skip_to(self.skipped);
         if !committed.entries.is_empty() {
             // Early: it names only entries that a quorum and this replica have stored durably.
             out.event_early(LogEvent::Committed(committed));
