@@ -13,6 +13,12 @@ pub(crate) const BLOCKED: &str = "the state is damaged, and the reachable member
     copy. This member keeps its files and tries again. Start all members that are down, and replace none. If \
     all are damaged, restore a backup (`synod snapshot restore --help`)";
 
+/// Advice for a damaged log that no peer can repair.
+pub(crate) const LOG_BLOCKED: &str = "the log is damaged, and no reachable member leads or has applied the \
+    lost entries. This member keeps its files and tries again. Start all members that are down, and replace \
+    none. If all run, recover from the member with the most complete log (`synod recover --help`), or \
+    restore a backup";
+
 /// A change of the state's integrity. `Display` gives a line for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntegrityEvent {
@@ -23,6 +29,8 @@ pub enum IntegrityEvent {
     Interrupted(String),
     /// Several attempts have found no intact copy.
     Blocked,
+    /// Several attempts have found neither a leader nor a state that covers the damage of the log.
+    LogBlocked,
     /// The state is intact, and at least as new as before the damage.
     Repaired(RepairSource),
     /// The alarm `CORRUPT` was raised. The host must end all calls and streams of clients.
@@ -65,6 +73,7 @@ impl fmt::Display for IntegrityEvent {
                 write!(f, "the repair begins again, because {why}. It needs disk space for a second state")
             }
             IntegrityEvent::Blocked => f.write_str(BLOCKED),
+            IntegrityEvent::LogBlocked => f.write_str(LOG_BLOCKED),
             IntegrityEvent::Repaired(RepairSource::Peer(peer)) => {
                 write!(f, "repaired the state with a snapshot of member {}", peer.0)
             }

@@ -39,6 +39,7 @@ pub mod disk_space;
 pub mod expiry;
 mod forward;
 pub mod founding;
+mod fragments;
 pub mod frame;
 pub mod identity;
 pub mod incarnations;

@@ -94,6 +94,15 @@ pub enum PeerMessage {
     },
     /// Reply to a [`PeerMessage::RangeRequest`].
     RangeReply(Box<RangeReply>),
+    /// Request of a member whose log has lost entries, for a [`PeerMessage::Progress`].
+    ProgressRequest,
+    /// Reply to a [`PeerMessage::ProgressRequest`].
+    Progress {
+        /// Last entry that a snapshot of the sender would cover; zero if it sends none.
+        applied: Index,
+        /// True if the sender leads.
+        is_leader: bool,
+    },
     /// Request to the leader for a [comparison](crate::comparison).
     Compare {
         /// Last comparison that the sender knows. A later one satisfies the request.
@@ -267,6 +276,8 @@ const RANGE_REQUEST: u8 = 11;
 const RANGE_REPLY: u8 = 12;
 const COMPARE: u8 = 13;
 const DIGEST: u8 = 14;
+const PROGRESS_REQUEST: u8 = 15;
+const PROGRESS: u8 = 16;
 
 impl PeerMessage {
     /// True if later messages may overtake this one, except others for which this is true. These messages
@@ -370,6 +381,8 @@ impl PeerMessage {
             }
             PeerMessage::RangeRequest { index, from } => tagged(RANGE_REQUEST, &(*index, from.clone()), out),
             PeerMessage::RangeReply(reply) => tagged(RANGE_REPLY, &**reply, out),
+            PeerMessage::ProgressRequest => out.push(PROGRESS_REQUEST),
+            PeerMessage::Progress { applied, is_leader } => tagged(PROGRESS, &(*applied, *is_leader), out),
             PeerMessage::Compare { after } => tagged(COMPARE, after, out),
             PeerMessage::Digest { index, digest, is_copy } => {
                 tagged(DIGEST, &(*index, *digest, *is_copy), out)
@@ -436,6 +449,10 @@ impl PeerMessage {
                 Wire::decode(input).map(|(index, from)| PeerMessage::RangeRequest { index, from })
             }
             RANGE_REPLY => Wire::decode(input).map(Box::new).map(PeerMessage::RangeReply),
+            PROGRESS_REQUEST => Ok(PeerMessage::ProgressRequest),
+            PROGRESS => {
+                Wire::decode(input).map(|(applied, is_leader)| PeerMessage::Progress { applied, is_leader })
+            }
             COMPARE => Wire::decode(input).map(|after| PeerMessage::Compare { after }),
             DIGEST => Wire::decode(input).map(|(index, digest, is_copy)| PeerMessage::Digest {
                 index,
@@ -521,6 +538,8 @@ impl Describe for PeerMessage {
             PeerMessage::Busy { .. } => "Busy",
             PeerMessage::RangeRequest { .. } => "RangeRequest",
             PeerMessage::RangeReply(_) => "RangeReply",
+            PeerMessage::ProgressRequest => "ProgressRequest",
+            PeerMessage::Progress { .. } => "Progress",
             PeerMessage::Compare { .. } => "Compare",
             PeerMessage::Digest { .. } => "Digest",
         }
@@ -562,6 +581,8 @@ impl Describe for PeerMessage {
                 RangeAnswer::Part { bytes, .. } => format!("{} bytes at entry {}", bytes.len(), reply.index),
                 other => format!("{other:?}"),
             },
+            PeerMessage::ProgressRequest => "the log has lost entries".to_owned(),
+            PeerMessage::Progress { applied, .. } => format!("entry {applied} is applied"),
             PeerMessage::Compare { after } => format!("after entry {after}"),
             PeerMessage::Digest { index, digest, .. } => format!("{digest:016x} at entry {index}"),
         }

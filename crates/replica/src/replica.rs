@@ -18,6 +18,7 @@ mod requests;
 mod salvage;
 mod snapshots;
 mod storage;
+mod suspension;
 mod upgrade;
 
 use crate::any_log::{AnyLog, LogEffects, LogInput, LogProtocol};
@@ -43,6 +44,7 @@ pub use salvage::{Salvaged, found_alone, salvage, skip_member_ids};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;
+use suspension::Suspension;
 use synod_protocols::log::{Index, LogAsk, LogEvent, LogRequest, LogStatus, MemberIds, Role, Ticket};
 use synod_protocols::{NodeId, Time};
 
@@ -60,6 +62,8 @@ pub struct Replica<S: StateMachine> {
     /// Inputs that the protocol caused itself: messages to itself, and answers to its requests.
     returns: VecDeque<LogInput>,
     recorder: Option<Recorder>,
+    /// Present while the protocol takes no steps, because the log is damaged.
+    suspension: Option<Box<Suspension>>,
 
     log: LogState,
     state: AppliedState<S>,
@@ -135,6 +139,7 @@ impl<S: StateMachine> Replica<S> {
             effects,
             returns: VecDeque::new(),
             recorder,
+            suspension: recovered.fragments.map(|fragments| Suspension::new(fragments, config.timing, now)),
             started: writer.last_sequence(),
             log: LogState::new(writer, recovered.durable_start, &config, now),
             state: AppliedState::new(machine, metadata, log_start),
@@ -158,11 +163,8 @@ impl<S: StateMachine> Replica<S> {
         }
         replica.log.note_damage(recovered.damage, recovered.has_lost_records, out);
         replica.check_stored_state(lost, out)?;
-        replica.absorb(now, out);
-        replica.drive_returns(now, out);
-        if replica.log.writer.segments().lacks_restated() {
-            replica.restate();
-        }
+        replica.log.committed = recovered.committed;
+        replica.absorb_recovery(now, out);
         Ok(replica)
     }
 
@@ -209,6 +211,7 @@ impl<S: StateMachine> Replica<S> {
         if !self.stopped && self.snapshots.fetch.as_ref().is_some_and(|fetch| fetch.retry_at <= now) {
             self.continue_fetch(now, out);
         }
+        self.continue_suspension(now, out);
         if !self.stopped {
             self.end_waits(now);
             self.end_leased(now, out);
@@ -257,7 +260,10 @@ impl<S: StateMachine> Replica<S> {
         let ClientState { outgoing, reads, changes, send_at, read_at, resend_at, .. } = &self.clients;
         // Compares the deadlines one by one, without allocation, because hosts call this after every input.
         let never = Time(u64::MAX);
-        let mut earliest = self.process.deadline().unwrap_or(never);
+        let mut earliest = match &self.suspension {
+            Some(suspension) => suspension.request_at,
+            None => self.process.deadline().unwrap_or(never),
+        };
         let mut at_the_latest = |other: Option<Time>| {
             if let Some(other) = other {
                 earliest = earliest.min(other);
@@ -351,6 +357,12 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn run(&mut self, now: Time, input: LogInput, out: &mut Outbox<S>) {
+        if let Some(suspension) = &mut self.suspension {
+            if let Some(event) = suspension.step(input) {
+                self.on_event(now, event, out);
+            }
+            return;
+        }
         if let Some(recorder) = &mut self.recorder {
             recorder.input(now, &input);
         }
@@ -359,6 +371,21 @@ impl<S: StateMachine> Replica<S> {
         self.log_status = self.process.status();
         if !self.effects.is_empty() {
             self.absorb(now, out);
+        }
+    }
+
+    /// Distributes the effects of a recovery. The state then catches up with the recorded commit index, so
+    /// that it can repair peers without a leader.
+    fn absorb_recovery(&mut self, now: Time, out: &mut Outbox<S>) {
+        let after = self.applied();
+        if after < self.log.committed {
+            self.effects.events.retain(|emit| !matches!(emit.event, LogEvent::Committed(_)));
+            self.returns.push_back(LogInput::Request(LogRequest::Redeliver { after }));
+        }
+        self.absorb(now, out);
+        self.drive_returns(now, out);
+        if self.log.writer.segments().lacks_restated() {
+            self.restate();
         }
     }
 
@@ -414,7 +441,10 @@ impl<S: StateMachine> Replica<S> {
         match event {
             // The state may lack the entry that stopped the member.
             _ if self.stopped => {}
-            LogEvent::Committed(committed) => self.on_committed(now, committed, out),
+            LogEvent::Committed(committed) => {
+                self.log.note_committed(now, committed.last());
+                self.on_committed(now, committed, out);
+            }
             LogEvent::ReadReady { ticket, index, valid_until } => {
                 self.clients.reads.on_ready(ticket, index, valid_until);
                 self.leases.on_ready(ticket, index, valid_until);

@@ -2,6 +2,7 @@
 
 use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogProtocol};
 use crate::disk::Disk;
+use crate::fragments::Fragments;
 use crate::frame::{Frame, FrameKind, LogIdentity};
 use crate::incarnations::{Incarnations, Start};
 use crate::interface::{Bootstrap, ReplicaConfig, StartError};
@@ -11,7 +12,7 @@ use crate::recording::{Header, Recorder, RecoveryKind};
 use crate::recovery::{LogEnd, Loss, Scanned, ScannedFrame, Scanner};
 use crate::survey::{Summary, Survey, undecodable};
 use crate::writer::LogIndex;
-use synod_protocols::log::{Index, LogBase, LogConfig, SnapshotPoint};
+use synod_protocols::log::{Index, LogBase, LogConfig, Role, SnapshotPoint};
 use synod_protocols::{Incarnation, Reader, Recovery, Time};
 
 /// Result of a recovery.
@@ -40,6 +41,10 @@ pub(crate) struct Recovered {
     pub(crate) damage: Vec<String>,
     /// True if the damage has cost records that the state does not cover.
     pub(crate) has_lost_records: bool,
+    /// Commit index that the log records. The protocol assumes that these entries were delivered.
+    pub(crate) committed: Index,
+    /// Intact parts of the log, if the protocol is to be suspended. It then only gives status and members.
+    pub(crate) fragments: Option<Fragments>,
 }
 
 /// Purpose of a recovery.
@@ -56,6 +61,8 @@ struct Plan {
     start: LogStart,
     /// Last entry that the state has applied, or will have applied after its repair.
     applied: Index,
+    /// Commit index that the log records, or zero if the protocol cannot rely on it.
+    committed: Index,
     /// True if frames are lost.
     is_damaged: bool,
     /// Number of losses that the state covers. The protocol gets only the records behind them.
@@ -78,9 +85,18 @@ pub(crate) fn recover(
     // A salvage continues the state that exists, however old it is.
     let durable_start = if purpose == Purpose::Run { survey.log_start(stored) } else { stored.clone() };
     let plan = Plan::new(purpose, &survey, durable_start.clone(), metadata.point())?;
+    let mut fragments = None;
+    if purpose == Purpose::Run && survey.behind_loss.undefined() > Some(plan.applied) {
+        fragments =
+            Fragments::read(protocol, Scanner::open(disk, identity, plan.start.first)?, plan.applied)?;
+    }
     let mut source = Source::new(protocol, Scanner::open(disk, identity, plan.start.first)?);
-    let (process, effects) = replay(purpose, config, &plan, &mut source, now)?;
+    let (process, mut effects) = replay(purpose, config, &plan, &mut source, now)?;
     let Source { scanner, index, incarnation, mut starts, recorder, mut damage, losses, .. } = source;
+    let fragments = fragments.filter(|_| would_drop_log(&*process, &effects, config));
+    if fragments.is_some() {
+        effects = LogEffects { events: effects.events, ..LogEffects::default() };
+    }
     let mut has_lost_records = losses > plan.losses_covered;
     let last = process.status().last;
     // The protocol itself handles the missing end of a damaged log.
@@ -107,14 +123,33 @@ pub(crate) fn recover(
         index,
         start,
         starts,
-        recorder,
+        recorder: recorder.filter(|_| fragments.is_none()),
         log_start: plan.start,
         is_start_recorded: survey.start.unwrap_or_default() == durable_start,
         durable_start,
         is_state_lost: metadata.applied < plan.applied,
         damage,
         has_lost_records,
+        committed: plan.committed,
+        fragments,
     })
+}
+
+pub(crate) fn log_config(config: &ReplicaConfig) -> LogConfig {
+    LogConfig {
+        timing: config.timing,
+        limits: config.log,
+        priority: config.priority,
+        lease: config.lease,
+        ..LogConfig::new(config.id, config.members.clone(), config.seed)
+    }
+}
+
+/// True if a recovered protocol is about to drop its log, to receive it again from a leader.
+fn would_drop_log(process: &dyn AnyLog, effects: &LogEffects, config: &ReplicaConfig) -> bool {
+    let status = process.status();
+    let is_alone = matches!(&process.members()[..], [only] if only.id == config.id);
+    status.role == Role::Abstaining && !status.promise_lost && !effects.records.is_empty() && !is_alone
 }
 
 impl Plan {
@@ -132,12 +167,14 @@ impl Plan {
             )));
         }
         let applied = state.index.max(start.base_index());
-        let is_covered = purpose == Purpose::Run && survey.is_loss_covered(applied);
+        let is_covered = purpose == Purpose::Run && survey.behind_loss.is_reached(applied, start.installed);
         if is_covered && state.index > start.base_index() {
             start.base = Some(state);
         }
         let losses_covered = if is_covered { survey.losses } else { 0 };
-        Ok(Plan { start, applied, is_damaged: survey.losses > 0, losses_covered })
+        let is_complete = purpose == Purpose::Run && losses_covered == survey.losses;
+        let committed = if is_complete { survey.committed } else { Index::ZERO };
+        Ok(Plan { start, applied, committed, is_damaged: survey.losses > 0, losses_covered })
     }
 
     fn recovery_kind(
@@ -176,14 +213,9 @@ fn replay(
     while source.losses < plan.losses_covered && source.next_record()?.is_some() {}
     source.load()?;
     let kind = plan.recovery_kind(purpose, config.bootstrap, source)?;
-    let log_config = LogConfig {
-        timing: config.timing,
-        limits: config.log,
-        priority: config.priority,
-        lease: config.lease,
-        ..LogConfig::new(config.id, config.members.clone(), config.seed)
-    };
-    let base = LogBase { applied: plan.applied, snapshot: start.base.clone(), installed: start.installed };
+    let log_config = log_config(config);
+    let applied = plan.applied.max(plan.committed);
+    let base = LogBase { applied, snapshot: start.base.clone(), installed: start.installed };
     if config.record {
         let header = Header {
             protocol: protocol.name().into(),

@@ -20,14 +20,19 @@ use crate::interface::StartError;
 use crate::metadata::LogStart;
 use crate::recovery::{Scanned, Scanner};
 use bytes::Bytes;
-use synod_protocols::log::Index;
+use synod_protocols::log::{Epoch, Index, LogStatus};
 use synod_protocols::wire::put_varint;
 use synod_protocols::{DecodeError, Reader};
 
 /// Redundant state of the protocol, as of all earlier frames. It ends each batch, and is in each mark.
+#[derive(Clone)]
 pub(crate) struct Summary {
     /// Last entry of the log.
     pub(crate) last: Index,
+    /// Last entry of the log that was delivered as committed. Zero while the member abstains.
+    pub(crate) committed: Index,
+    /// Result of [`prefix_of`].
+    pub(crate) prefix_of: Option<Epoch>,
     /// The state that belongs to no log position, such as term and vote.
     pub(crate) vote: AnyRecord,
 }
@@ -35,12 +40,24 @@ pub(crate) struct Summary {
 impl Summary {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.last.0);
+        put_varint(out, self.committed.0);
+        put_varint(out, self.prefix_of.map_or(0, |epoch| epoch.0));
         self.vote.encode(out);
     }
 
     pub(crate) fn decode(protocol: LogProtocol, input: &mut Reader) -> Result<Summary, DecodeError> {
-        Ok(Summary { last: Index(input.varint("the last entry")?), vote: protocol.decode_record(input)? })
+        Ok(Summary {
+            last: Index(input.varint("the last entry")?),
+            committed: Index(input.varint("the commit index")?),
+            prefix_of: Some(Epoch(input.varint("the log's epoch")?)).filter(|epoch| epoch.0 > 0),
+            vote: protocol.decode_record(input)?,
+        })
     }
+}
+
+/// Returns the member's epoch if the last entry is of that epoch. The log is then a prefix of the leader's.
+pub(crate) fn prefix_of(status: &LogStatus) -> Option<Epoch> {
+    (status.last_epoch == status.epoch).then_some(status.epoch)
 }
 
 /// Findings of a first reading of a log.
@@ -54,12 +71,14 @@ pub struct Survey {
     pub start: Option<LogStart>,
     /// Number of places where frames are lost.
     pub(crate) losses: usize,
-    behind_loss: BehindLoss,
+    /// Commit index of the last summary.
+    pub(crate) committed: Index,
+    pub(crate) behind_loss: BehindLoss,
 }
 
-/// Contents of the frames behind the last loss.
+/// Contents of the frames behind a loss.
 #[derive(Debug, Default)]
-struct BehindLoss {
+pub(crate) struct BehindLoss {
     has_vote: bool,
     /// Last entry that these frames do not define, and last entry of the log.
     entries: Option<(Index, Index)>,
@@ -97,13 +116,6 @@ impl Survey {
         start
     }
 
-    /// True if frames are lost, but a state that ends with `applied` makes up for all of them.
-    pub(crate) fn is_loss_covered(&self, applied: Index) -> bool {
-        let BehindLoss { has_vote, entries } = self.behind_loss;
-        // A state beyond the last entry must not hide that the log has lost its end.
-        has_vote && entries.is_some_and(|(undefined, last)| (undefined..=last).contains(&applied))
-    }
-
     fn read(protocol: LogProtocol, mut scanner: Scanner<'_>) -> Result<Survey, StartError> {
         let mut survey = Survey::default();
         while let Some(scanned) = scanner.next_frame()? {
@@ -127,6 +139,9 @@ impl Survey {
     }
 
     fn take(&mut self, protocol: LogProtocol, frame: &Frame) -> Result<(), DecodeError> {
+        if matches!(frame.kind, FrameKind::Summary | FrameKind::Mark) {
+            self.committed = Summary::decode(protocol, &mut Reader::new(frame.body.clone()))?.committed;
+        }
         if frame.kind == FrameKind::LogStart {
             // A copy, because the start must not keep the scanner's buffer alive.
             self.start = Some(LogStart::decode(Bytes::copy_from_slice(&frame.body))?);
@@ -138,7 +153,20 @@ impl Survey {
 }
 
 impl BehindLoss {
-    fn take(&mut self, protocol: LogProtocol, frame: &Frame) -> Result<(), DecodeError> {
+    /// True if a state that ends with `applied` makes up for all earlier frames. `installed` is the point of
+    /// its last snapshot from a peer.
+    pub(crate) fn is_reached(&self, applied: Index, installed: Index) -> bool {
+        // Only a snapshot takes a state beyond the last entry. Otherwise the log has lost its end.
+        let reaches = |(undefined, last)| (undefined..=installed.max(last)).contains(&applied);
+        self.has_vote && self.entries.is_some_and(reaches)
+    }
+
+    /// Returns the last entry that these frames do not define. `None` if they lack a vote.
+    pub(crate) fn undefined(&self) -> Option<Index> {
+        self.entries.filter(|_| self.has_vote).map(|(undefined, _)| undefined)
+    }
+
+    pub(crate) fn take(&mut self, protocol: LogProtocol, frame: &Frame) -> Result<(), DecodeError> {
         let mut body = Reader::new(frame.body.clone());
         match frame.kind {
             FrameKind::Records => {

@@ -69,7 +69,10 @@ impl<S: StateMachine> Replica<S> {
 
     /// Decides whether to compact the log with the next commit, and up to which point.
     fn choose_cut(&mut self, now: Time) -> Option<Compaction> {
-        if self.snapshots.compaction.is_some() || self.log.removal_after.is_some() {
+        if self.snapshots.compaction.is_some()
+            || self.log.removal_after.is_some()
+            || self.suspension.is_some()
+        {
             return None;
         }
         // The log must keep the entries after a snapshot that is being sent, and those that a peer reads.

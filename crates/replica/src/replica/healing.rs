@@ -54,7 +54,9 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn on_log_damaged(&mut self, what: String, out: &mut Outbox<S>) {
         out.notices.push(Notice::LogDamaged(what));
         self.log.scrubber.begin_repair(&self.log.writer);
-        self.begin_fresh_segment();
+        if self.suspension.is_none() {
+            self.begin_fresh_segment();
+        }
     }
 
     /// True if damaged segments are to be removed. A member that abstains keeps them for a salvage.

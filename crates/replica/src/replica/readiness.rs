@@ -1,7 +1,7 @@
 //! Readiness: whether a member can serve clients, and if not, the reason.
 
 use super::Replica;
-use crate::integrity::{BLOCKED, CORRUPT};
+use crate::integrity::{BLOCKED, CORRUPT, LOG_BLOCKED};
 use crate::machine::StateMachine;
 use std::fmt;
 use synod_protocols::log::Index;
@@ -24,6 +24,8 @@ pub enum Readiness {
     /// The disk may have lost a vote or a promise. The member receives no entries and must be replaced.
     /// Commands and reads are refused with [`ClientError::Damaged`](crate::ClientError::Damaged).
     Abstaining,
+    /// The log has lost entries, and neither a leader nor another peer has provided them.
+    LogBlocked,
     /// The state is damaged, and the member repairs it. It still votes, but refuses commands and reads.
     Repairing {
         /// True if several attempts have found no intact copy.
@@ -51,6 +53,8 @@ impl<S: StateMachine> Replica<S> {
         let (status, applied) = (self.log_status, self.state.metadata.applied);
         if status.promise_lost || self.lacks_peer_for_log() {
             Readiness::Abstaining
+        } else if self.suspension.as_ref().is_some_and(|suspension| suspension.is_blocked()) {
+            Readiness::LogBlocked
         } else if let Some(repair) = &self.repairs.running {
             Readiness::Repairing { is_blocked: repair.is_blocked() }
         } else if self.state.metadata.comparison.is_corrupt {
@@ -85,6 +89,7 @@ impl fmt::Display for Readiness {
                 "repairing: the state on this member's disk is damaged. Use another member meanwhile",
             ),
             Readiness::Repairing { is_blocked: true } => f.write_str(BLOCKED),
+            Readiness::LogBlocked => f.write_str(LOG_BLOCKED),
             Readiness::Corrupt => f.write_str(CORRUPT),
             Readiness::DiskFull => f.write_str("the disk is full: free some space on its file system"),
         }

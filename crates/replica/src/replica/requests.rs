@@ -169,6 +169,8 @@ impl<S: StateMachine> Replica<S> {
                     out,
                 );
             }
+            PeerMessage::ProgressRequest => self.on_progress_request(from, out),
+            PeerMessage::Progress { applied, is_leader } => self.on_progress(from, applied, is_leader),
             PeerMessage::Busy { leader } => {
                 if self.log_status.leader == Some(leader) {
                     self.leases.on_peer_busy(now, self.config.timing.election);

@@ -162,7 +162,7 @@ impl<S: StateMachine> Replica<S> {
 }
 
 /// Returns the entries `first..end`, as far as the log has them.
-fn entries(log: &dyn AnyLog, first: Index, end: Index) -> Committed {
+pub(super) fn entries(log: &dyn AnyLog, first: Index, end: Index) -> Committed {
     let entries = (first.0..end.0).map_while(|index| log.entry(Index(index)));
     let entries = entries.map(|(epoch, payload)| Entry { epoch, payload: payload.clone() }).collect();
     Committed { first, entries }

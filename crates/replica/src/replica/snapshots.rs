@@ -255,6 +255,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     pub(super) fn fetch_from(&mut self, now: Time, from: NodeId, index: Index, out: &mut Outbox<S>) {
+        // After a start, the protocol counts the entries up to the recorded commit index as delivered.
+        let committed = self.log.committed;
+        let index = if self.state.delivered < committed { index.max(committed) } else { index };
         self.snapshots.fetch = Some(Fetch::new(from, index, now));
         self.continue_fetch(now, out);
     }

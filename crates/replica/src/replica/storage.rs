@@ -12,12 +12,12 @@ use crate::machine::StateMachine;
 use crate::metadata::LogStart;
 use crate::peer::PeerMessage;
 use crate::scrub::Scrubber;
-use crate::survey::Summary;
+use crate::survey::{Summary, prefix_of};
 use crate::types::earlier;
 use crate::writer::Writer;
 use bytes::Bytes;
 use std::time::Duration;
-use synod_protocols::log::{LogAnswer, LogEvent, Ticket};
+use synod_protocols::log::{Index, LogAnswer, LogEvent, Role, Ticket};
 use synod_protocols::release::{Held, Local};
 use synod_protocols::{StorageFault, Time};
 
@@ -47,6 +47,8 @@ pub(super) struct LogState {
     pub(super) is_full: bool,
     /// True if records were lost when this incarnation began.
     pub(super) damaged: bool,
+    /// Last entry that the protocol has delivered from this log, in this or an earlier incarnation.
+    pub(super) committed: Index,
 }
 
 impl LogState {
@@ -65,6 +67,7 @@ impl LogState {
             full_until: None,
             is_full: false,
             damaged: false,
+            committed: Index::ZERO,
         }
     }
 
@@ -90,6 +93,14 @@ impl LogState {
         (self.start, self.removal_after) = (start, Some(self.writer.last_sequence()));
     }
 
+    /// Raises the commit index that the next summary or mark records.
+    pub(super) fn note_committed(&mut self, now: Time, index: Index) {
+        if index > self.committed && self.writer.is_idle() {
+            self.mark_at.get_or_insert(now + MARK_DELAY);
+        }
+        self.committed = self.committed.max(index);
+    }
+
     /// Time of the next disk command that does not depend on new records.
     #[inline]
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -113,9 +124,9 @@ impl<S: StateMachine> Replica<S> {
         if !self.log.writer.has_waiting() && self.log.mark_at.is_none_or(|at| at > now) {
             return;
         }
-        let summary = Summary { last: self.log_status.last, vote: self.process.restated() };
-        if self.log.writer.has_waiting() {
-            self.log.writer.push_summary(&summary, &self.starts);
+        let summary = self.summary();
+        if let Some(summary) = summary.as_ref().filter(|_| self.log.writer.has_waiting()) {
+            self.log.writer.push_summary(summary, &self.starts);
         }
         if self.log.writer.wants_restated() {
             self.restate();
@@ -125,6 +136,7 @@ impl<S: StateMachine> Replica<S> {
             Some(command) => command,
             None if self.log.mark_at.is_some_and(|at| at <= now) => {
                 self.log.mark_at = None;
+                let Some(summary) = summary else { return };
                 let mark = self.log.writer.start_mark(ticket, &self.starts, |body| summary.encode(body));
                 let Some(command) = mark else { return };
                 command
@@ -136,8 +148,26 @@ impl<S: StateMachine> Replica<S> {
         out.disk.push(command);
     }
 
-    /// Appends the state that belongs to no log position.
+    /// Returns the summary of all frames. A suspended member can only repeat the one that its log ends with.
+    fn summary(&self) -> Option<Summary> {
+        if let Some(suspension) = &self.suspension {
+            return suspension.fragments.last.summary.clone();
+        }
+        let status = &self.log_status;
+        let committed = if status.role == Role::Abstaining { Index::ZERO } else { self.log.committed };
+        Some(Summary {
+            last: status.last,
+            committed,
+            prefix_of: prefix_of(status),
+            vote: self.process.restated(),
+        })
+    }
+
+    /// Appends the state that belongs to no log position. A suspension delays that until its end.
     pub(super) fn restate(&mut self) {
+        if self.suspension.is_some() {
+            return;
+        }
         let record = self.process.restated();
         self.log.writer.push_restated(&self.starts, |body| record.encode(body));
         self.log.writer.push_log_start(&self.log.start);

@@ -307,6 +307,10 @@ impl Process for Script {
                 self.base = point.clone();
                 self.compacted.push(point);
             }
+            Input::Request(LogRequest::Redeliver { after }) => {
+                let committed = std::mem::replace(&mut self.committed, after);
+                self.commit(committed, out);
+            }
             Input::Request(request) => self.changes.push(request),
             Input::Answer(LogAnswer::Snapshot { point }) => {
                 self.log.clear();

@@ -57,7 +57,7 @@ impl<S: Service> Runtime<S> {
                 tracing::error!("{line}");
                 self.distrust.notify_waiters();
             }
-            IntegrityEvent::Blocked => tracing::error!("{line}"),
+            IntegrityEvent::Blocked | IntegrityEvent::LogBlocked => tracing::error!("{line}"),
             IntegrityEvent::Interrupted(_) => self.log_once(self.id, line.clone()),
             IntegrityEvent::Repaired(_) => {
                 tracing::info!("{line}");

@@ -52,7 +52,10 @@ impl World<'_> {
                 }
                 true
             }
-            IntegrityEvent::Interrupted(_) | IntegrityEvent::Blocked | IntegrityEvent::AlarmCleared => true,
+            IntegrityEvent::Interrupted(_)
+            | IntegrityEvent::Blocked
+            | IntegrityEvent::LogBlocked
+            | IntegrityEvent::AlarmCleared => true,
         };
         if !is_explained {
             self.checkers.violation(self.run.now, "repair", format!("n{n} reports without a fault: {event}"));
