@@ -93,7 +93,7 @@ fn await_repair(network: &mut Network, id: NodeId) {
 }
 
 /// Checks that all logs are intact, and that all members have all commands after a restart.
-fn assert_healthy(protocol: LogProtocol, network: &mut Network, commands: usize) {
+pub(crate) fn assert_healthy(protocol: LogProtocol, network: &mut Network, commands: usize) {
     for id in MEMBERS {
         network.act(&format!("crash {id}"));
         let identity = LogIdentity { cluster: config(id).cluster, node: id, protocol: protocol.name() };

@@ -5,6 +5,7 @@ mod clients;
 mod compaction;
 mod crash_images;
 mod damaged_logs;
+mod damaged_majority;
 mod disk;
 mod founder;
 mod healing;
