@@ -6,9 +6,9 @@
 //! sends a message. Every transfer moves one unit from a random account on one server to one on the other. At
 //! the end, the coordinator is killed under load, and the next one completes its transactions.
 
-#[path = "../tests/it/outside/coordinator.rs"]
+#[path = "../tests/it/external/coordinator.rs"]
 mod coordinator;
-#[path = "../tests/it/outside/database.rs"]
+#[path = "../tests/it/external/database.rs"]
 mod database;
 
 use bytes::Bytes;

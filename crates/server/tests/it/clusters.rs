@@ -1,7 +1,7 @@
 //! Messages between clusters: envelopes, endpoints that are down or not the leader, and a participant in the
 //! other cluster.
 
-use crate::outside::web::{Answered, Web, WebRequest};
+use crate::external::web::{Answered, Web, WebRequest};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::future::Future;

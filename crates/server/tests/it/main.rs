@@ -17,6 +17,7 @@ mod differential;
 #[allow(dead_code, reason = "other crates use all of it")]
 #[path = "../../../bench/tests/it/etcd_process.rs"]
 mod etcd_process;
+mod external;
 mod forged;
 mod full_disk;
 mod hostile_clients;
@@ -27,7 +28,6 @@ mod limits;
 mod migration;
 mod missing_files;
 mod monitoring;
-mod outside;
 mod postgres;
 mod processes;
 mod recipes;

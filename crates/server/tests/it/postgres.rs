@@ -1,9 +1,9 @@
 //! PostgreSQL as a participant of two-phase commit. The server is real and gets killed, and the coordinator
 //! crashes.
 
-use crate::outside::coordinator::{Death, Journal, Running};
-use crate::outside::database::{PASSWORD, Server};
-use crate::outside::proxy::{Cut, Proxy};
+use crate::external::coordinator::{Death, Journal, Running};
+use crate::external::database::{PASSWORD, Server};
+use crate::external::proxy::{Cut, Proxy};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::future::Future;

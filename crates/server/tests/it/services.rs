@@ -1,8 +1,8 @@
 //! HTTP services in sagas that answer late, receive duplicates, or crash after they have acted.
 
-use crate::outside::bank::{Bank, Mishap};
-use crate::outside::orchestrator::Host;
-use crate::outside::web::Web;
+use crate::external::bank::{Bank, Mishap};
+use crate::external::orchestrator::Host;
+use crate::external::web::Web;
 use bytes::Bytes;
 use serde_json::json;
 use std::collections::BTreeMap;

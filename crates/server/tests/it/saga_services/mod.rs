@@ -6,8 +6,8 @@
 use crate::client::{Answer, follow};
 use crate::common::processes::Processes;
 use crate::common::*;
-use crate::outside::bank::{Bank, Mishap};
-use crate::outside::web::Web;
+use crate::external::bank::{Bank, Mishap};
+use crate::external::web::Web;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

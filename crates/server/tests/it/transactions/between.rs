@@ -5,7 +5,7 @@
 //! also replaces the reply addresses in the envelopes by its own.
 
 use crate::client::{Answer, exchange};
-use crate::outside::web::{Answered, Web, WebRequest};
+use crate::external::web::{Answered, Web, WebRequest};
 use std::net::TcpStream;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};

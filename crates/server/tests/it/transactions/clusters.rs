@@ -2,7 +2,7 @@
 
 use super::between::Proxy;
 use super::*;
-use crate::outside::web::{Answered, WebRequest};
+use crate::external::web::{Answered, WebRequest};
 use std::time::Duration;
 use synod_protocols::commit::{Decision, KeyOp, Message, Stamp, TxnId, Vote};
 use synod_protocols::{NodeId, Wire};

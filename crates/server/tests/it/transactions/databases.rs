@@ -1,7 +1,7 @@
 //! Transactions between a PostgreSQL database and a keyspace.
 
 use super::*;
-use crate::outside::database::{PASSWORD, Server};
+use crate::external::database::{PASSWORD, Server};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A database that is registered as `ledger`, with an account of 1,000. The runtime is for the test's own

@@ -9,7 +9,7 @@ use super::databases::{Ledger, payment};
 use super::pair::first;
 use super::*;
 use crate::common::processes::Processes;
-use crate::outside::proxy::Cut;
+use crate::external::proxy::Cut;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
@@ -109,7 +109,7 @@ fn a_transaction_with_a_database_ends_after_a_restart_of_all_members() {
     let mut cluster = Processes::start("raft", 3);
     let endpoints = cluster.endpoints();
     bank(&endpoints[0], "bank1", &["x"]);
-    let form = json!({"kind": "postgres", "url": crate::outside::database::Server::url_at(wire.proxy.port(), "bank")});
+    let form = json!({"kind": "postgres", "url": crate::external::database::Server::url_at(wire.proxy.port(), "bank")});
     let made = surely(&endpoints[0], "PUT", "/v1/participants/ledger", &form);
     assert_eq!(made.status, 201, "{made:?}");
     for (at, balance) in [("COMMIT PREPARED", 999), ("PREPARE TRANSACTION", 999)] {
