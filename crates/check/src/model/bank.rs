@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use super::{Model, boolean, integer, unknown};
+use super::{Entry, Model, Shortcut, boolean, integer, shortcuts, unknown};
 use crate::history::{Call, History, Reply};
 
 /// Value of a header's `initial` if the recorder did not know the balances, as in Jepsen's histories.
 pub(crate) const UNKNOWN_BALANCES: &str = "unknown";
 
 /// Accounts with their balances, sorted. An account that is missing has 0.
-type Balances = Vec<(String, i64)>;
+pub(super) type Balances = Vec<(String, i64)>;
 
 /// Accounts with integer balances.
 ///
@@ -180,6 +180,10 @@ impl Model for Bank {
         // The first read defines balances that were unknown.
         matches!(op, BankOp::Read) && (self.initial.is_some() || answer.is_none())
             || answer == Some(&BankAnswer::Refused)
+    }
+
+    fn shortcut(&self, entries: &[Entry<Self>], stop: &mut dyn FnMut() -> bool) -> Shortcut {
+        shortcuts::balances::order(self, entries, stop).map_or(Shortcut::None, Shortcut::Order)
     }
 
     fn state_bytes(&self, state: &Self::State) -> usize {

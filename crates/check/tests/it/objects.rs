@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::common::{Random, brute_force, entries, shown, simulated};
 use serde_json::{Value, json};
-use synod_check::history::{Call, Header, History, Outcome, Reply};
+use synod_check::history::{Call, Header, History, Outcome, Recorder, Reply};
 use synod_check::judge::Object;
 use synod_check::linearizable::{Limits, Verdict, check, verify};
 use synod_check::model::*;
@@ -565,6 +565,61 @@ fn revisions_that_contradict_each_other_are_named() {
         let Verdict::No(no) = report.expect("etcd").verdict else { panic!("{text}") };
         assert!(no.explanation.contains(words), "{}", no.explanation);
         assert!(no.minimal && no.operations.len() <= 2, "{}", no.explanation);
+    }
+}
+
+/// Returns a bank without overdrafts, and its header. The accounts are named by their numbers.
+fn bank(accounts: u64, balance: u64) -> (Bank, Header) {
+    let mut header = Header::new("bank");
+    header.initial = (0..accounts).map(|account| (account.to_string(), balance)).collect();
+    header.more.insert("overdraft".into(), false.into());
+    (Bank::of(&Recorder::new(header.clone()).finish()).expect("a bank"), header)
+}
+
+fn bank_call(random: &mut Random, accounts: u64, amount_max: u64) -> Call {
+    if random.one_in(3) {
+        return Call::new("read");
+    }
+    let mut transfer = call("transfer", 1 + random.below(amount_max));
+    for side in ["from", "to"] {
+        transfer.more.insert(side.into(), random.below(accounts).to_string().into());
+    }
+    transfer
+}
+
+fn bank_answer(state: &<Bank as Model>::State, call: &Call) -> Reply {
+    let balances: Value = state.iter().flatten().cloned().collect();
+    let Some(from) = call.more.get("from").and_then(Value::as_str) else { return Reply::value(balances) };
+    Reply::value(balances[from].as_i64() >= call.value.as_ref().and_then(Value::as_i64))
+}
+
+#[test]
+fn banks_agree_with_brute_force() {
+    let (model, header) = bank(3, 2);
+    Campaign {
+        model,
+        header,
+        seeds: 0..4_000,
+        call: &|random, _| bank_call(random, 3, 3),
+        answer: &bank_answer,
+        made_up: &|random| random.one_in(2).into(),
+        shortcuts: true,
+        strands: false,
+    }
+    .run();
+}
+
+#[test]
+fn a_bank_with_many_transfers_of_unknown_outcome_needs_no_search() {
+    let (model, header) = bank(16, 10_000);
+    for seed in 0..20 {
+        let call = &|random: &mut Random, _| bank_call(random, 16, 200);
+        let history =
+            simulated(&model, header.clone(), &mut Random(seed), (7, 400), true, call, &bank_answer);
+        let limits = Limits { configurations_max: 1, ..Limits::default() };
+        let report = check(&model, &history, &limits, &mut || false).expect("a bank");
+        let Verdict::Yes(witness) = &report.verdict else { panic!("seed {seed} is not decided") };
+        verify(&model, &history, witness).expect("a linearization");
     }
 }
 

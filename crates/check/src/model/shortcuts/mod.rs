@@ -1,5 +1,6 @@
 //! Fast algorithms for the linearizability of specific objects; see [`super::Model::shortcut`].
 
+pub(super) mod balances;
 pub(super) mod counting;
 mod elements;
 pub(super) mod fifo;
