@@ -1,6 +1,6 @@
 //! gRPC client on one HTTP/2 connection. Its callers connect, with or without TLS.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::{Ping, PingPong};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use percent_encoding::percent_decode;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 
 /// Length of the prefix of a gRPC message, in bytes: compression flag and message length.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// A gRPC status code other than 0, and its text.
 pub type Status = (u32, String);
@@ -256,17 +256,31 @@ impl Answers {
 }
 
 /// Encodes a message with gRPC's prefix.
+///
+/// # Panics
+/// As [`frame_with`].
 pub fn frame(message: &impl Message) -> Bytes {
-    frame_encoded(&message.encode_to_vec())
+    frame_with(message.encoded_len(), |out| message.encode(out).expect("a buffer that grows has room"))
 }
 
-/// Adds gRPC's prefix to an encoded message: a compression flag and four bytes of length.
+/// Adds gRPC's prefix to an encoded message.
+///
+/// # Panics
+/// As [`frame_with`].
+pub fn frame_encoded(message: &[u8]) -> Bytes {
+    frame_with(message.len(), |out| out.put_slice(message))
+}
+
+/// Returns gRPC's prefix, followed by the message of `len` bytes that `write` writes.
 ///
 /// # Panics
 /// If the message has 4 GiB or more.
-pub fn frame_encoded(message: &[u8]) -> Bytes {
-    let length = u32::try_from(message.len()).expect("requests are small").to_be_bytes();
-    [&[0][..], &length, message].concat().into()
+pub fn frame_with(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + len);
+    out.put_u8(0);
+    out.put_u32(u32::try_from(len).expect("messages are bounded far below 4 GiB"));
+    write(&mut out);
+    out.freeze()
 }
 
 /// Removes the first message from the received bytes, if it is complete.

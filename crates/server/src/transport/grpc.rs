@@ -14,7 +14,7 @@ use super::authority::Corrected;
 use super::call_counts::CountedCall;
 use super::limits::{ClientConnection, InProgress};
 use super::origin;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -26,6 +26,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_etcd::{Code, Refusal};
+use synod_http::grpc::{PREFIX_BYTES, frame, frame_with};
 use synod_http::origin::{Policy, Refused};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
@@ -39,8 +40,6 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Maximum size of a call's headers, in bytes.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
-/// Length of the prefix of a gRPC message, in bytes: compression flag and message length.
-pub(crate) const PREFIX_BYTES: usize = 5;
 /// Allowance for encoding overhead, in bytes: a message that exceeds the request limit by more is not read.
 /// As in etcd.
 const OVERHEAD_BYTES: usize = 512 << 10;
@@ -441,20 +440,6 @@ type Again = Box<dyn FnOnce(Responder)>;
 /// Receives the result of a call: the refusal, or `None` after a success.
 type Told = Box<dyn FnOnce(Option<&Refusal>)>;
 
-/// Encodes a gRPC message with its prefix. `write` writes the message, which has `len` bytes.
-pub(crate) fn frame(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
-    let mut out = BytesMut::with_capacity(PREFIX_BYTES + len);
-    out.put_u8(0);
-    out.put_u32(u32::try_from(len).expect("an answer is bounded far below 4 GiB"));
-    write(&mut out);
-    out.freeze()
-}
-
-/// Encodes a message as a frame.
-fn encoded(message: &impl Message) -> Bytes {
-    frame(message.encoded_len(), |out| message.encode(out).expect("a buffer that grows has room"))
-}
-
 impl Responder {
     /// Adds a session token to the response.
     pub(crate) fn in_session(mut self, token: &str) -> Responder {
@@ -491,17 +476,17 @@ impl Responder {
 
     /// Sends the result of a read as the response. Errors are ignored: the client has disconnected.
     pub(crate) fn answer(self, message: &impl Message) {
-        self.send_read(encoded(message));
+        self.send_read(frame(message));
     }
 
     /// Sends the result of a change as the response.
     pub(crate) fn answer_change(self, message: &impl Message) {
-        self.send_result(encoded(message));
+        self.send_result(frame(message));
     }
 
     /// Sends a response of the etcd service.
     pub(crate) fn respond(self, response: &synod_etcd::service::Response) {
-        let frame = frame(response.message_len(), |out| response.encode_message(out));
+        let frame = frame_with(response.message_len(), |out| response.encode_message(out));
         match response {
             synod_etcd::service::Response::Command(_) => self.send_result(frame),
             _ => self.send_read(frame),

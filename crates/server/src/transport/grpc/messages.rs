@@ -1,6 +1,6 @@
 //! Responses of several messages, and large ones. Both are sent in pieces, under the client's flow control.
 
-use super::{ANSWER_AT_ONCE_BYTES, APPLICATION_GRPC, Responder, add_error, encoded, finish};
+use super::{ANSWER_AT_ONCE_BYTES, APPLICATION_GRPC, Responder, add_error, finish};
 use crate::transport::call_counts::CountedCall;
 use crate::transport::limits::{ClientConnection, InProgress};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_etcd::Refusal;
+use synod_http::grpc::{PREFIX_BYTES, frame, frame_with};
 use synod_runtime::task::spawn_local;
 use tokio::time::sleep;
 
@@ -66,7 +67,7 @@ impl Messages {
     /// Sends a message, and counts it as unread until the connection has sent it. Waits while there are too
     /// many unread answers, because a refusal would end the whole response. Has no timeout.
     pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Disconnected> {
-        self.send_encoded(message.encoded_len(), || encoded(message)).await
+        self.send_encoded(message.encoded_len(), || frame(message)).await
     }
 
     /// Same as [`Messages::send`], for a response of the etcd service.
@@ -75,11 +76,11 @@ impl Messages {
         response: &synod_etcd::service::Response,
     ) -> Result<(), Disconnected> {
         let len = response.message_len();
-        self.send_encoded(len, || super::frame(len, |out| response.encode_message(out))).await
+        self.send_encoded(len, || frame_with(len, |out| response.encode_message(out))).await
     }
 
     async fn send_encoded(&mut self, len: usize, encode: impl Fn() -> Bytes) -> Result<(), Disconnected> {
-        let bytes = super::PREFIX_BYTES + len;
+        let bytes = PREFIX_BYTES + len;
         let counted = loop {
             // Waiting messages share their values. Each encoded one is a copy.
             match self.request.count_if_room(bytes, &encode) {
@@ -97,7 +98,7 @@ impl Messages {
     /// unread at once, also beyond the limits.
     pub(crate) async fn send_changes(&mut self, messages: Vec<impl Message>) -> Result<(), Disconnected> {
         let charged = |frame: Bytes| self.request.connection().charge_changes(frame.len()).attach(frame);
-        let frames: Vec<Bytes> = messages.into_iter().map(|message| charged(encoded(&message))).collect();
+        let frames: Vec<Bytes> = messages.into_iter().map(|message| charged(frame(&message))).collect();
         for frame in frames {
             self.send_frame(frame).await?;
         }

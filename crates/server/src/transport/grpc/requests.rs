@@ -1,12 +1,13 @@
 //! Calls with any number of messages in both directions.
 
-use super::{Incoming, Messages, NEEDS_LEADER, PREFIX_BYTES, refuse, too_long};
+use super::{Incoming, Messages, NEEDS_LEADER, refuse, too_long};
 use crate::transport::limits::{ClientConnection, Held};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use http::{HeaderValue, Request};
 use std::rc::Rc;
 use synod_etcd::{Code, Refusal};
+use synod_http::grpc::PREFIX_BYTES;
 use synod_protocols::Time;
 
 /// A streamed call whose headers have arrived.
