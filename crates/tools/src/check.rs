@@ -183,7 +183,7 @@ pub struct Subject {
 }
 
 /// Judges a history, prints and writes the judgement, and returns the exit code.
-pub fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> Result<u8, String> {
+pub(crate) fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> Result<u8, String> {
     let Subject { shown, format, object, model, inconclusive } = asked;
     let required = required(judging)?;
     if history.operations.is_empty() {

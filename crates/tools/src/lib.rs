@@ -16,4 +16,6 @@ pub mod demo;
 pub mod failover;
 mod prefix;
 pub mod probe;
-pub mod supervisor;
+mod supervisor;
+
+pub use supervisor::is_tls_variable;

@@ -97,7 +97,7 @@ mod tests {
         let command = Security::augment_args(clap::Command::new("serve"));
         for option in command.get_arguments() {
             let variable = option.get_env().expect("every option has a variable");
-            assert!(synod_tools::supervisor::is_tls_variable(&variable.to_string_lossy()), "{variable:?}");
+            assert!(synod_tools::is_tls_variable(&variable.to_string_lossy()), "{variable:?}");
         }
     }
     use synod_server::Config;

@@ -12,7 +12,7 @@
 //!
 //! All keys begin with a random prefix, and are deleted at the end.
 
-pub mod log;
+pub(crate) mod log;
 mod nemesis;
 mod session;
 mod workload;
