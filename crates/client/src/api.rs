@@ -119,7 +119,7 @@ impl Session {
     /// Creates a session with the endpoints, the timeout and the user of a command.
     pub fn of(cluster: &Cluster) -> Result<Session, CallError> {
         let invalid = |message| CallError::Refused { status: 400, code: String::new(), message };
-        let authorization = cluster.login.basic().map_err(invalid)?;
+        let authorization = cluster.login.basic().map_err(|error| invalid(error.to_string()))?;
         Ok(Session { authorization, ..Session::new(cluster.endpoints(), 0, cluster.timeout) })
     }
 
@@ -208,7 +208,7 @@ impl Session {
     ) -> Attempt {
         match tokio::time::timeout_at(until.into(), self.client.connect()).await {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => return Attempt::NotDone(why),
+            Ok(Err(error)) => return Attempt::NotDone(error.to_string()),
             Err(_) => return Attempt::NotDone(NO_CONNECTION.into()),
         }
         let headers = [("synod-session", &self.token), ("authorization", &self.authorization)];

@@ -43,15 +43,14 @@ pub struct Login {
 impl Login {
     /// Returns the header `Authorization` with the user's password, if there is a user. A member verifies it
     /// without a quorum.
-    pub fn basic(&self) -> Result<Option<String>, String> {
+    pub fn basic(&self) -> Result<Option<String>, PasswordError> {
         Ok(self.name_and_password()?.map(|(name, password)| basic_authorization(name, password)))
     }
 
     /// Returns the user's name and password, if there is a user.
-    pub fn name_and_password(&self) -> Result<Option<(&str, &str)>, String> {
+    pub fn name_and_password(&self) -> Result<Option<(&str, &str)>, PasswordError> {
         let Some(User { name, password }) = &self.user else { return Ok(None) };
-        let password =
-            password.as_deref().ok_or("--user and SYNOD_USER need a name, a colon and the password")?;
+        let password = password.as_deref().ok_or(PasswordError::Missing)?;
         Ok(Some((name, password)))
     }
 }
@@ -68,29 +67,42 @@ pub struct PasswordSource {
 }
 
 impl PasswordSource {
-    /// Returns the password, or `None` without a source. The error is one line for the user.
-    pub fn read(&self) -> Result<Option<String>, String> {
+    /// Returns the password, or `None` without a source.
+    pub fn read(&self) -> Result<Option<String>, PasswordError> {
         let (text, from) = match (&self.password_env, &self.password_file) {
             (Some(name), _) => {
-                let text = std::env::var(name).map_err(|_| {
-                    format!("--password-env: the variable {name} is not set, or is not UTF-8.")
-                })?;
+                let text = std::env::var(name).map_err(|_| PasswordError::Variable(name.clone()))?;
                 (text, name.clone())
             }
             (None, Some(path)) => {
                 let from = path.display().to_string();
                 let text = std::fs::read_to_string(path)
-                    .map_err(|error| format!("--password-file: cannot read {from}: {error}."))?;
+                    .map_err(|error| PasswordError::File(from.clone(), error))?;
                 (text.lines().next().unwrap_or_default().to_owned(), from)
             }
             (None, None) => return Ok(None),
         };
         match text.len() {
-            0 => Err(format!("The password in {from} is empty.")),
+            0 => Err(PasswordError::Empty(from)),
             1..=PASSWORD_BYTES_MAX => Ok(Some(text)),
-            _ => Err(format!("The password in {from} is longer than {PASSWORD_BYTES_MAX} bytes.")),
+            _ => Err(PasswordError::TooLong(from)),
         }
     }
+}
+
+/// Reason why a password cannot be used. It names the source, and never the password.
+#[derive(Debug, thiserror::Error)]
+pub enum PasswordError {
+    #[error("--user and SYNOD_USER need a name, a colon and the password")]
+    Missing,
+    #[error("--password-env: the variable {0} is not set, or is not UTF-8.")]
+    Variable(String),
+    #[error("--password-file: cannot read {0}: {1}.")]
+    File(String, std::io::Error),
+    #[error("The password in {0} is empty.")]
+    Empty(String),
+    #[error("The password in {0} is longer than {PASSWORD_BYTES_MAX} bytes.")]
+    TooLong(String),
 }
 
 /// Name and password of a user. `Debug` shows neither.
@@ -186,14 +198,23 @@ fn demo_endpoints() -> &'static str {
 }
 
 /// Returns the full name of a replicated log, given any of its names.
-pub fn protocol(text: &str) -> Result<String, String> {
+pub fn protocol(text: &str) -> Result<String, ProtocolError> {
     if text == "paxos" {
-        return Err("single-decree Paxos agrees on one value only. Use `multi-paxos` for a replicated log, \
-                    or see `synod flp`"
-            .into());
+        return Err(ProtocolError::SingleDecree);
     }
-    let known = || format!("use one of {}", REPLICATED_LOGS.join(", "));
-    replicated_log(text).map(String::from).ok_or_else(known)
+    replicated_log(text).map(String::from).ok_or(ProtocolError::Unknown)
+}
+
+/// Reason why a name is not that of a replicated log.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    #[error(
+        "single-decree Paxos agrees on one value only. Use `multi-paxos` for a replicated log, or see \
+         `synod flp`"
+    )]
+    SingleDecree,
+    #[error("use one of {}", REPLICATED_LOGS.join(", "))]
+    Unknown,
 }
 
 #[cfg(test)]
@@ -203,7 +224,10 @@ mod tests {
     #[test]
     fn paxos_is_refused_with_what_to_write_instead() {
         assert_eq!(protocol("vr").as_deref(), Ok("viewstamped"));
-        assert!(protocol("paxos").is_err_and(|why| why.contains("`multi-paxos`")));
-        assert!(protocol("gossip").is_err_and(|why| why.contains("raft, multi-paxos, zab, viewstamped")));
+        assert!(protocol("paxos").is_err_and(|why| why.to_string().contains("`multi-paxos`")));
+        assert!(
+            protocol("gossip")
+                .is_err_and(|why| why.to_string().contains("raft, multi-paxos, zab, viewstamped"))
+        );
     }
 }

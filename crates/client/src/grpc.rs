@@ -4,7 +4,7 @@ pub use synod_http::grpc::{Answers, Connection, NoAnswer, Status};
 
 use super::http::{authority, is_secure};
 use super::tls;
-use crate::arguments::{Cluster, Login};
+use crate::arguments::{Cluster, Login, PasswordError};
 use crate::failure::Failure;
 use crate::runtime::block_on;
 use http::header::HeaderValue;
@@ -119,8 +119,8 @@ pub async fn call_without_quorum<Request: Message, Answer: Message + Default>(
     }
 }
 
-fn invalid_login(message: String) -> CallError {
-    CallError::Refused { code: Code::InvalidArgument.number().into(), message }
+fn invalid_login(error: PasswordError) -> CallError {
+    CallError::Refused { code: Code::InvalidArgument.number().into(), message: error.to_string() }
 }
 
 /// Returns a token for the user of a command. `None`: it has no user, or permissions are not checked.

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use http::header::LOCATION;
 use http::{Method, StatusCode};
+use std::io;
 use synod_http::client::{Connection, Lines, Request};
-use synod_server::tls::{Client, Protocol, dial};
+use synod_server::tls::{Client, Protocol, TlsError, dial};
 
 pub use synod_http::client::{Answer, NoAnswer};
 
@@ -15,20 +16,20 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct HttpClient {
     address: String,
-    /// TLS client, or the reason why there is none.
-    tls: Result<Client, String>,
+    /// TLS client, or the reason why it could not be loaded.
+    tls: Option<Result<Client, TlsError>>,
     connection: Option<Connection>,
 }
 
 impl HttpClient {
     /// Creates a client of the server at `address`, an [`endpoint`]. The first request connects.
     pub fn new(address: &str) -> HttpClient {
-        HttpClient { address: address.to_owned(), tls: Err("TLS is not set up".to_owned()), connection: None }
+        HttpClient { address: address.to_owned(), tls: None, connection: None }
     }
 
     /// Sets the TLS client for an address with `https://`. An error is reported by the first request.
-    pub fn with_tls(self, tls: Result<Client, String>) -> HttpClient {
-        HttpClient { tls, ..self }
+    pub fn with_tls(self, tls: Result<Client, TlsError>) -> HttpClient {
+        HttpClient { tls: Some(tls), ..self }
     }
 
     /// Address of the server, as given to [`HttpClient::new`].
@@ -37,15 +38,17 @@ impl HttpClient {
     }
 
     /// Connects unless there is a connection.
-    pub async fn connect(&mut self) -> Result<(), String> {
+    pub async fn connect(&mut self) -> io::Result<()> {
         if self.connection.is_none() {
-            let tls = match is_secure(&self.address) {
-                true => Some(self.tls.as_ref().map_err(String::clone)?),
-                false => None,
+            let tls = match &self.tls {
+                _ if !is_secure(&self.address) => None,
+                Some(Ok(client)) => Some(client),
+                Some(Err(error)) => return Err(io::Error::other(error.clone())),
+                None => return Err(io::Error::other("TLS is not set up")),
             };
             let host = authority(&self.address);
-            let stream = dial(host, tls, Protocol::Http1).await.map_err(|error| error.to_string())?;
-            let connection = Connection::new(stream, host).await.map_err(|error| error.to_string())?;
+            let stream = dial(host, tls, Protocol::Http1).await?;
+            let connection = Connection::new(stream, host).await.map_err(io::Error::other)?;
             self.connection = Some(connection);
         }
         Ok(())
@@ -73,7 +76,7 @@ impl HttpClient {
     }
 
     async fn connected(&mut self) -> Result<Connection, NoAnswer> {
-        self.connect().await.map_err(NoAnswer::NotSent)?;
+        self.connect().await.map_err(|error| NoAnswer::NotSent(error.to_string()))?;
         Ok(self.connection.take().expect("it has just connected"))
     }
 }

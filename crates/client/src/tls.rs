@@ -5,10 +5,10 @@ use crate::arguments::TlsOptions;
 use clap::{ArgMatches, FromArgMatches};
 use std::io;
 use std::sync::OnceLock;
-use synod_server::tls::{Client, ClientFiles, Protocol, Stream, dial};
+use synod_server::tls::{Client, ClientFiles, Protocol, Stream, TlsError, dial};
 
 static OPTIONS: OnceLock<TlsOptions> = OnceLock::new();
-static CLIENT: OnceLock<Result<Client, String>> = OnceLock::new();
+static CLIENT: OnceLock<Result<Client, TlsError>> = OnceLock::new();
 
 /// Id of an option, by which a command that has them is recognized.
 const CACERT: &str = "tls-cacert";
@@ -17,7 +17,7 @@ const CACERT: &str = "tls-cacert";
 ///
 /// # Errors
 /// The reason why a file cannot be used.
-pub fn configure(matches: &ArgMatches) -> Result<(), String> {
+pub fn configure(matches: &ArgMatches) -> Result<(), TlsError> {
     let mut command = matches;
     while let Some((_, inner)) = command.subcommand() {
         command = inner;
@@ -36,13 +36,12 @@ pub fn configure(matches: &ArgMatches) -> Result<(), String> {
 ///
 /// # Errors
 /// The reason why a file cannot be used.
-pub fn client() -> Result<Client, String> {
+pub fn client() -> Result<Client, TlsError> {
     let load = || {
         let TlsOptions { cacert, cert, key, insecure_skip_tls_verify } =
             OPTIONS.get().cloned().unwrap_or_default();
         let skip_verification = insecure_skip_tls_verify;
         Client::new(&ClientFiles { trusted_ca: cacert, identity: cert.zip(key), skip_verification })
-            .map_err(|error| error.to_string())
     };
     CLIENT.get_or_init(load).clone()
 }

@@ -67,8 +67,7 @@ async fn check(options: &Health, address: &str) -> Result<(), String> {
             return Ok(());
         }
         let identity = options.cert_file.clone().zip(options.key_file.clone());
-        let tls = Client::new(&ClientFiles { identity, skip_verification: true, trusted_ca: None })
-            .map_err(|error| error.to_string());
+        let tls = Client::new(&ClientFiles { identity, skip_verification: true, trusted_ca: None });
         answer = get(HttpClient::new(&format!("https://{address}")).with_tls(tls), path)
             .await
             .map_err(|why| format!("cannot be asked with TLS: {why}. Check --cert-file and --key-file"))?;

@@ -129,7 +129,7 @@ fn remove(options: &ParticipantRemove) -> Done {
 
 /// Returns the API request for the options. The error is one line for the user.
 fn form(options: &ParticipantAdd) -> Result<Value, String> {
-    let password = options.password.read()?;
+    let password = options.password.read().map_err(|error| error.to_string())?;
     let mut form = if let Some(url) = &options.postgres {
         json!({"kind": "postgres", "url": with_password(url, password.as_deref())?})
     } else if let Some(url) = &options.http {

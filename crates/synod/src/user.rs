@@ -157,5 +157,6 @@ fn grant_role(cluster: &Cluster, user: &str, role: &str) -> Done {
 
 fn required(source: &PasswordSource) -> Result<String, Failure> {
     let missing = || "The password is missing. Set --password-env or --password-file.".to_owned();
-    source.read().and_then(|password| password.ok_or_else(missing)).map_err(Failure::Usage)
+    let password = source.read().map_err(|error| Failure::Usage(error.to_string()))?;
+    password.ok_or_else(missing).map_err(Failure::Usage)
 }

@@ -29,7 +29,7 @@ const STATEMENTS_MAX: usize = 64;
 const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SELECT pg_advisory_unlock_all()";
 
 /// Returns the TLS configuration for a connection, or the reason why there is none.
-pub type LoadTls = fn() -> Result<rustls::ClientConfig, String>;
+pub type LoadTls = fn() -> Result<rustls::ClientConfig, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Reason why an operation failed. After `Lost` the outcome is unknown; after all others it had no effect.
 #[derive(Debug)]
@@ -284,7 +284,7 @@ impl Sessions {
     async fn connect(&self) -> Result<Session, Failure> {
         let (client, driver) = match self.config.get_ssl_mode() {
             SslMode::Require => {
-                let tls = (self.tls)().map_err(Failure::Unreachable)?;
+                let tls = (self.tls)().map_err(|error| Failure::Unreachable(error.to_string()))?;
                 self.connect_with(MakeRustlsConnect::new(tls)).await?
             }
             // Other modes do not protect from an attacker, who could turn TLS off.

@@ -299,7 +299,7 @@ impl Service {
             }
             Service::Http(_) => {
                 let bytes = Bytes::from(work.to_string());
-                HttpService::check(&bytes).map_err(Wrong::Words)?;
+                HttpService::check(&bytes).map_err(|error| Wrong::Words(error.to_string()))?;
                 Ok(bytes)
             }
         }

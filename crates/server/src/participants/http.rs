@@ -76,6 +76,11 @@ struct Step<'a> {
     is_final: bool,
 }
 
+/// Invalid work for a service, with the reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct BadWork(String);
+
 impl HttpService {
     /// Creates an adapter for the service at `url`. `cluster` is the first part of all idempotency keys. A
     /// request that exceeds `timeout` has an unknown outcome, and is repeated.
@@ -95,9 +100,9 @@ impl HttpService {
     /// Validates the work of a step.
     ///
     /// # Errors
-    /// A message with the problem, for the user.
-    pub fn check(work: &[u8]) -> Result<(), String> {
-        parse(work).map(drop)
+    /// The work is malformed, or its path leaves the registered URL.
+    pub fn check(work: &[u8]) -> Result<(), BadWork> {
+        parse(work).map(drop).map_err(BadWork)
     }
 
     /// Handles a message and returns the answer. Returns `None` if the outcome is unknown.

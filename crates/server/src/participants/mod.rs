@@ -25,7 +25,7 @@ pub(crate) use remote_cluster::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
-pub use self::http::{HttpService, OUTPUT_BYTES_MAX};
+pub use self::http::{BadWork, HttpService, OUTPUT_BYTES_MAX};
 pub use client::{BadUrl, Credentials};
 pub use remote_cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH,
@@ -49,10 +49,8 @@ pub(crate) fn database(
     use synod_runtime::tls::outgoing::client;
     let adapter = Postgres::new(url, participant, Timing::default())?;
     Ok(match shows_certificate {
-        true => adapter.with_tls(|| Ok(client(true).map_err(|error| error.to_string())?.without_protocol())),
-        false => {
-            adapter.with_tls(|| Ok(client(false).map_err(|error| error.to_string())?.without_protocol()))
-        }
+        true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),
+        false => adapter.with_tls(|| Ok(client(false)?.without_protocol())),
     })
 }
 

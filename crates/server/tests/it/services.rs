@@ -248,14 +248,14 @@ fn invalid_work_and_urls_are_refused_with_advice() {
         (json!({"post": {"path": "/x", "body": []}}), "is invalid"),
     ] {
         let error = HttpService::check(work.to_string().as_bytes()).expect_err("it is wrong");
-        assert!(error.contains(reason), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
     }
     assert_eq!(HttpService::check(&post("/debit", json!({"account": "a"}))), Ok(()));
 }
 
 #[test]
 fn a_path_cannot_leave_the_registered_url() {
-    let check = |path: &str| HttpService::check(&post(path, json!({})));
+    let check = |path: &str| HttpService::check(&post(path, json!({}))).map_err(|error| error.to_string());
     for path in [
         "/..",
         "/a/../../b",

@@ -206,7 +206,7 @@ fn tls_of(endpoints: &[String]) -> Result<Option<Tls>, Failure> {
     if !endpoints.iter().any(|endpoint| is_secure(endpoint)) {
         return Ok(None);
     }
-    let client = tls::client().map_err(Failure::Usage)?;
+    let client = tls::client().map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(Some(Tls(client.config(Protocol::Http2))))
 }
 
