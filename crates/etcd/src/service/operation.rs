@@ -113,6 +113,12 @@ impl Operation {
             (Phase::CatchingUp, Reply::Reached, _) => {
                 return self.enter(Phase::Unauthorized { has_caught_up: true });
             }
+            (Phase::Proposed { .. }, Reply::Applied(Err(refusal)), _)
+                if refusal == Refusal::USER_EMPTY && *login != Login::Anonymous =>
+            {
+                // The client has named a user, but this member may not have known that it needs one.
+                self.recheck(store).and(Err(refusal))
+            }
             (Phase::Proposed { .. }, Reply::Applied(outcome), _) => outcome.map(|mut response| {
                 complete(response.header_mut());
                 Response::Command(response)
