@@ -1,6 +1,6 @@
 //! Permissions at members that do not know the current users and roles.
 
-use crate::common::streams::Watch;
+use crate::common::streams::{Stream, Watch};
 use crate::common::*;
 use std::time::Duration;
 use synod_etcd::proto::authpb::UserAddOptions;
@@ -20,22 +20,116 @@ fn enable(endpoint: &str) {
     change(endpoint, "AuthEnable", &pb::AuthEnableRequest {});
 }
 
+/// A cluster with permissions, and a member that was cut off before they were enabled.
+struct Split {
+    _cluster: Cluster,
+    current: String,
+    outdated: String,
+    /// Names of the other members, in JSON.
+    peers: String,
+}
+
+impl Split {
+    fn new() -> Split {
+        let cluster = Cluster::steady(3);
+        let leader = cluster.leader();
+        let (current, outdated) = (cluster.endpoint(leader), cluster.endpoint((leader + 1) % 3));
+        let peers = format!(r#"["n{}","n{}"]"#, leader + 1, (leader + 2) % 3 + 1);
+        assert_eq!(post_fault(&outdated, &format!(r#"{{"block":{peers}}}"#)).0, 200);
+        put_surely(&current, "a", "1");
+        enable(&current);
+        Split { _cluster: cluster, current, outdated, peers }
+    }
+
+    fn heal(&self) {
+        assert_eq!(post_fault(&self.outdated, &format!(r#"{{"unblock":{}}}"#, self.peers)).0, 200);
+    }
+}
+
+/// Writes the value 2 to the key `a`.
+fn put_as(endpoint: &str, authorization: &str) -> Option<crate::client::Answer> {
+    let put = r#"{"key":"YQ==","value":"Mg=="}"#;
+    crate::client::exchange(endpoint, "POST", "/v3/kv/put", &[("authorization", authorization)], put)
+}
+
+fn metric(endpoint: &str, name: &str) -> Option<u64> {
+    let (_, text) = crate::client::page(endpoint, "/metrics")?;
+    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+}
+
+#[test]
+fn a_watch_stream_accepts_a_token_once_its_member_has_caught_up() {
+    let split = Split::new();
+    let token = authenticate(&split.current, "root", "secret").expect("a token");
+    let mut watch =
+        Watch(Stream::open_with(&split.outdated, "/etcdserverpb.Watch/Watch", &[("token", &token)]));
+    // The response shows that the stream no longer waits for the token's entry.
+    watch.create(pb::WatchCreateRequest { key: "b".into(), ..Default::default() });
+    split.heal();
+    until("the member knows the token", || put_as(&split.outdated, &token).filter(|put| put.status == 200));
+    let request = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+    watch.request(pb::watch_request::RequestUnion::CreateRequest(request));
+    let created = until("a response", || Some(watch.0.next::<pb::WatchResponse>()).filter(|it| it.created));
+    assert!(!created.canceled, "{created:?}");
+}
+
+#[test]
+fn an_outdated_member_does_not_tell_a_user_that_it_has_no_name() {
+    let split = Split::new();
+    let (endpoint, password) = (split.outdated.clone(), synod_server::basic_authorization("root", "secret"));
+    let put = std::thread::spawn(move || put_as(&endpoint, &password));
+    let is_pending = || metric(&split.outdated, "etcd_server_proposals_pending") > Some(0);
+    until("the put has arrived", || (is_pending() || put.is_finished()).then_some(()));
+    split.heal();
+    let answer = put.join().expect("no panic").expect("an answer").json();
+    assert!(!answer.to_string().contains("user name is empty"), "{answer}");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn transactions_with_a_false_token_are_not_kept_decoded() {
+    use pb::request_op::Request;
+    const CALLS: usize = 40;
+    let cluster = processes::Processes::start("raft", 1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "ready", "yes");
+    let txn = |request| pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(request) }; 40],
+        ..Default::default()
+    };
+    let read = Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() });
+    let body = synod_http::grpc::frame(&txn(Request::RequestTxn(txn(Request::RequestTxn(txn(read))))));
+    let decoded_bytes = CALLS * 40 * 40 * 40 * size_of::<pb::RequestOp>();
+    let call = || async {
+        let stream = tokio::net::TcpStream::connect(&endpoint).await.expect("the member listens");
+        // The member waits for the entry that the token names.
+        let token = [("token", "false.999999")];
+        call_with_metadata(stream, "/etcdserverpb.KV/Txn", &token, body.clone(), TIMEOUT)
+            .await
+            .expect("a status")
+    };
+    let resident = || until("metrics", || metric(&endpoint, "process_resident_memory_bytes"));
+    let (before, mut growth_max) = (resident(), 0);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    std::thread::scope(|scope| {
+        let calls: Vec<_> =
+            (0..CALLS).map(|_| scope.spawn(|| assert!(runtime.block_on(call()).is_err()))).collect();
+        until("all calls end", || {
+            growth_max = resident().saturating_sub(before).max(growth_max);
+            calls.iter().all(|call| call.is_finished()).then_some(())
+        });
+    });
+    assert!(growth_max < decoded_bytes as u64 / 2, "{growth_max} of {decoded_bytes} bytes were kept");
+}
+
 #[test]
 fn a_watch_that_an_outdated_member_has_permitted_receives_nothing_later() {
-    let cluster = Cluster::steady(3);
-    let leader = cluster.leader();
-    let (current, outdated) = (cluster.endpoint(leader), cluster.endpoint((leader + 1) % 3));
-    let names = format!(r#"["n{}","n{}"]"#, leader + 1, (leader + 2) % 3 + 1);
-    assert_eq!(post_fault(&outdated, &format!(r#"{{"block":{names}}}"#)).0, 200);
-    put_surely(&current, "a", "1");
-    enable(&current);
-    let mut watch = Watch::prefix(&outdated, "a", 0);
-    assert_eq!(post_fault(&outdated, &format!(r#"{{"unblock":{names}}}"#)).0, 200);
+    let split = Split::new();
+    let mut watch = Watch::prefix(&split.outdated, "a", 0);
+    split.heal();
     // The member may apply the put before the later entries. That change was not protected.
-    let token = authenticate(&current, "root", "secret").expect("a token");
-    let put = r#"{"key":"YQ==","value":"Mg=="}"#;
-    let answer = crate::client::exchange(&current, "POST", "/v3/kv/put", &[("authorization", &token)], put);
-    assert_eq!(answer.expect("an answer").status, 200);
+    let token = authenticate(&split.current, "root", "secret").expect("a token");
+    assert_eq!(put_as(&split.current, &token).expect("an answer").status, 200);
     let ended = until("the watch ends", || {
         let response: pb::WatchResponse = watch.0.next();
         assert!(response.events.iter().filter_map(|event| event.kv.as_ref()).all(|kv| kv.value == "1"));
@@ -53,8 +147,7 @@ fn a_watch_that_began_before_permissions_were_enabled_continues() {
     get_surely(&endpoint, "b");
     enable(&endpoint);
     let token = authenticate(&endpoint, "root", "secret").expect("a token");
-    let put = r#"{"key":"YQ==","value":"Mg=="}"#;
-    crate::client::exchange(&endpoint, "POST", "/v3/kv/put", &[("authorization", &token)], put);
+    put_as(&endpoint, &token);
     assert_eq!(watch.values(1)[0].1, "2");
 }
 

@@ -325,6 +325,41 @@ fn ports_are_free_again_after_a_stop() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_call_that_arrives_during_a_stop_keeps_no_file_open() {
+    let mut cluster = alone();
+    let endpoint = cluster.endpoint(0);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    std::thread::scope(|scope| {
+        runtime.block_on(async {
+            let mut client = connected(&endpoint).await;
+            let mut open = async |method: &str| {
+                std::future::poll_fn(|cx| client.poll_ready(cx)).await.expect("connected");
+                let request = http::Request::post(format!("http://{endpoint}/etcdserverpb.{method}"));
+                let request = request.header("content-type", "application/grpc").body(()).expect("valid");
+                client.send_request(request, false).expect("sent")
+            };
+            let (response, mut put) = open("KV/Put").await;
+            let (watch, _requests) = open("Watch/Watch").await;
+            let mut watch = watch.await.expect("headers").into_body();
+            let cluster = &mut cluster;
+            scope.spawn(move || cluster.down(0));
+            // The end of the watch shows that the stop has begun. The connection may close at any time now.
+            let _ = watch.trailers().await;
+            let request = pb::PutRequest { key: "late".into(), ..Default::default() };
+            let _ = put.send_data(synod_http::grpc::frame(&request), true);
+            let _ = response.await;
+        });
+    });
+    let directory = cluster.configs[0].data_dir.canonicalize().expect("it exists");
+    until("all files are closed", || {
+        let descriptors = std::fs::read_dir("/proc/self/fd").expect("Linux").flatten();
+        let mut files = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok());
+        files.all(|file| !file.starts_with(&directory)).then_some(())
+    });
+}
+
+#[test]
 fn unfinished_requests_on_one_connection_are_bounded() {
     let cluster = alone();
     let endpoint = cluster.endpoint(0);

@@ -49,7 +49,9 @@ fn clients_that_need_a_leader_leave_a_member_without_one() {
     cluster.leader();
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "ready", "yes");
-    let open = |needs_leader| Stream::open_with(&endpoint, "/etcdserverpb.Watch/Watch", needs_leader);
+    let open = |needs_leader: bool| {
+        Stream::open_with(&endpoint, "/etcdserverpb.Watch/Watch", &[("hasleader", &needs_leader.to_string())])
+    };
     let (mut leaves, mut stays) = (Watch(open(true)), Watch(open(false)));
     leaves.create(watch("a"));
     stays.create(watch("a"));

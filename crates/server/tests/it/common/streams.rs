@@ -20,11 +20,11 @@ pub struct Stream {
 impl Stream {
     /// Opens a call. Waits for the response's headers.
     pub fn open(endpoint: &str, method: &str) -> Stream {
-        Stream::open_with(endpoint, method, false)
+        Stream::open_with(endpoint, method, &[])
     }
 
-    /// Opens a call that may end when the member has no leader.
-    pub fn open_with(endpoint: &str, method: &str, needs_leader: bool) -> Stream {
+    /// Opens a call with metadata.
+    pub fn open_with(endpoint: &str, method: &str, metadata: &[(&'static str, &str)]) -> Stream {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let (connection, (requests, answers)) = runtime.block_on(async {
             let stream = tokio::net::TcpStream::connect(endpoint).await.expect("the member listens");
@@ -32,7 +32,9 @@ impl Stream {
             let limits = Limits { stream_window: 65_535, connection_window: 65_535, ..Limits::default() };
             let connection = Connection::new(stream, format!("http://{endpoint}"), limits).await;
             let mut connection = connection.expect("it speaks HTTP/2");
-            connection.metadata.insert("hasleader", needs_leader.to_string().parse().expect("text"));
+            for (name, value) in metadata {
+                connection.metadata.insert(*name, value.parse().expect("text"));
+            }
             let call = connection.send(method, [], false).await.expect("headers");
             (connection, call)
         });
