@@ -10,7 +10,7 @@ use synod_storage::state::{self, Verified};
 /// An intact but old copy of the directory, or of its state, has no problems. The member's start finds it.
 ///
 /// # Errors
-/// The directory is in use, has another format, or cannot be read. Damage is no error.
+/// The directory is in use, has another format, or cannot be read. Damage is not an error.
 pub fn verify_directory(data_dir: &Path, progress: &mut dyn FnMut(u64, u64)) -> Result<Verified, Error> {
     let unusable = |why: String| Error::Directory { path: data_dir.to_owned(), why };
     if !data_dir.join("IDENTITY").exists() {

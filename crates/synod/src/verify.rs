@@ -24,7 +24,7 @@ Examples:
 With a directory, the command compares every file with its checksums, and
 changes nothing. With --cluster, each member does that at the rate of its
 scrubbing, and the members compare their states. They repair the damage that
-they find, and the command waits for that.
+they find, and the command waits up to two minutes for that.
 
 Exit codes:
   0  everything is intact
@@ -34,6 +34,8 @@ Exit codes:
 
 /// Interval between two requests for a member's progress.
 const POLL: Duration = Duration::from_millis(100);
+/// Maximum time for which the command waits for a repair, after the member's scrubbing.
+const REPAIR_WAIT: Duration = Duration::from_secs(120);
 
 /// Options of `synod verify`.
 #[derive(Args, Debug)]
@@ -91,6 +93,8 @@ struct Check {
     targets: Counters,
     first: Status,
     last: Status,
+    /// Last time at which the member was still scrubbing.
+    scrubbed_at: Instant,
     verdict: Option<Verdict>,
 }
 
@@ -196,13 +200,16 @@ impl Check {
     async fn begin(mut session: Session) -> Result<Check, CallError> {
         let first: Status = call(&mut session, Method::GET, "/status").await?;
         let targets = call(&mut session, Method::POST, "/verify").await?;
-        Ok(Check { session, targets, last: first.clone(), first, verdict: None })
+        Ok(Check { session, targets, last: first.clone(), first, scrubbed_at: Instant::now(), verdict: None })
     }
 
     async fn poll(&mut self) {
         self.verdict = match call(&mut self.session, Method::GET, "/status").await {
             Ok(status) => {
                 self.last = status;
+                if self.is_scrubbing() {
+                    self.scrubbed_at = Instant::now();
+                }
                 self.judge()
             }
             Err(CallError::Unreachable(errors)) => {
@@ -218,6 +225,8 @@ impl Check {
             Some(Verdict::Unknown("it was started again meanwhile".to_owned()))
         } else if now.blocked || now.corrupt {
             Some(Verdict::Damaged(self.last.readiness.clone()))
+        } else if now.repairing && self.scrubbed_at.elapsed() > REPAIR_WAIT {
+            Some(Verdict::Damaged("its repair has not ended yet: see its log".to_owned()))
         } else if self.is_checking_files() || !self.has_digest() || !now.agrees {
             None
         } else if now.repairs > self.first.integrity.repairs {
@@ -233,8 +242,12 @@ impl Check {
     }
 
     fn is_checking_files(&self) -> bool {
-        let (Integrity { counters, repairing, .. }, targets) = (&self.last.integrity, self.targets);
-        *repairing || counters.state_passes < targets.state_passes || counters.log_passes < targets.log_passes
+        self.is_scrubbing() || self.last.integrity.repairing
+    }
+
+    fn is_scrubbing(&self) -> bool {
+        let (counters, targets) = (self.last.integrity.counters, self.targets);
+        counters.state_passes < targets.state_passes || counters.log_passes < targets.log_passes
     }
 
     fn has_digest(&self) -> bool {
@@ -268,7 +281,7 @@ fn report(verdicts: &[(String, Verdict)], is_json: bool) -> Done {
     }
     let any = |is: fn(&Verdict) -> bool| verdicts.iter().any(|(_, verdict)| is(verdict));
     if any(|verdict| matches!(verdict, Verdict::Damaged(_))) {
-        Err(Failure::No("The cluster has damage that it cannot repair now.".to_owned()))
+        Err(Failure::No("The cluster has damage that is not repaired.".to_owned()))
     } else if any(|verdict| matches!(verdict, Verdict::Repaired(_))) {
         Err(Failure::No(
             "Damage was found and repaired. Check the disks and memory of these members.".to_owned(),

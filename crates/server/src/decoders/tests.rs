@@ -136,6 +136,7 @@ fn peer_messages() -> Vec<Vec<u8>> {
     let common = [
         PeerMessage::RangeRequest { index: Index(9), from: "a".into() },
         PeerMessage::RangeReply(Box::new(RangeReply { index: Index(9), from: "a".into(), answer })),
+        PeerMessage::Progress { applied: Index(9), is_leader: true },
         PeerMessage::Compare { after: Index(9) },
         PeerMessage::Digest { index: Index(9), digest: u64::MAX, is_copy: true },
         PeerMessage::LeaseAsks {

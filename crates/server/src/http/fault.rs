@@ -1,4 +1,4 @@
-//! Fault injection with `POST /fault`: cuts and delays links, and damages files, if the configuration allows it.
+//! Fault injection with `POST /fault`: cuts and delays links, and damages files, if it is enabled.
 
 #[cfg(test)]
 use super::openapi::{answer, body, operation, page};

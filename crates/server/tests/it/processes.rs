@@ -85,7 +85,7 @@ fn a_member_that_may_have_lost_its_vote_refuses_clients(protocol: &str) {
     {
         let refused = refused.expect_err("it abstains");
         assert_eq!(refused.code, 14, "{refused:?}");
-        assert!(refused.message.contains("this member's log is damaged: use another member"), "{refused:?}");
+        assert!(refused.message.contains("this member's data is damaged: use another member"), "{refused:?}");
     }
     let (code, refused) = page("/v1/keyspaces").expect("an answer");
     assert!(code == 503 && refused.contains("\"code\":\"damaged\""), "{refused}");

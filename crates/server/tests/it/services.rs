@@ -1,8 +1,8 @@
 //! HTTP services in sagas that answer late, receive duplicates, or crash after they have acted.
 
-use crate::outside::bank::{Bank, Mishap};
-use crate::outside::orchestrator::Host;
-use crate::outside::web::Web;
+use crate::external::bank::{Bank, Mishap};
+use crate::external::orchestrator::Host;
+use crate::external::web::Web;
 use bytes::Bytes;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -248,14 +248,14 @@ fn invalid_work_and_urls_are_refused_with_advice() {
         (json!({"post": {"path": "/x", "body": []}}), "is invalid"),
     ] {
         let error = HttpService::check(work.to_string().as_bytes()).expect_err("it is wrong");
-        assert!(error.contains(reason), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
     }
     assert_eq!(HttpService::check(&post("/debit", json!({"account": "a"}))), Ok(()));
 }
 
 #[test]
 fn a_path_cannot_leave_the_registered_url() {
-    let check = |path: &str| HttpService::check(&post(path, json!({})));
+    let check = |path: &str| HttpService::check(&post(path, json!({}))).map_err(|error| error.to_string());
     for path in [
         "/..",
         "/a/../../b",

@@ -53,7 +53,8 @@ fn write(cluster: &Cluster, numbers: std::ops::Range<usize>, session: &mut Sessi
         put_surely(&endpoint, &key, &value);
         if number.is_multiple_of(10) {
             for (name, session) in KEYSPACES.into_iter().zip([&mut Session::default(), &mut *session]) {
-                until("a key is written", || Api::to(&endpoint).put(name, &key, &value, session).ok());
+                let leader = || Api::to(&cluster.endpoint(cluster.leader()));
+                until("a key is written", || leader().put(name, &key, &value, session).ok());
             }
         }
     }

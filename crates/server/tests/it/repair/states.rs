@@ -96,8 +96,8 @@ fn a_backup_that_meets_damage_fails_with_a_log_line_and_a_later_one_succeeds() {
     damage_value(&cluster.configs[0].data_dir, 2);
     crate::backup::save(&endpoint, &file);
     assert!(cluster.said("a backup has failed") && cluster.said("repaired the state"));
-    let (_restored, endpoints) = crate::backup::restored("raft", &file);
-    assert_eq!(get_surely(&endpoints[0], &key(2)), Some(value(2)));
+    let (restored, _) = crate::backup::restored("raft", &file);
+    assert_eq!(get_surely(&restored.endpoint(0), &key(2)), Some(value(2)));
 }
 
 #[test]

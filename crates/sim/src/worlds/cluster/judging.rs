@@ -73,6 +73,9 @@ impl World<'_> {
             crate::report::outcome::seconds(self.progress.due),
         );
         let Some(shown) = self.progress.shown else {
+            if self.has_no_common_index() {
+                return None;
+            }
             let why = format!("no write succeeded from {from} to {due} (election timeout {election})");
             self.checkers.violation(self.run.now, "progress", why);
             self.report_violations();

@@ -4,6 +4,7 @@ use super::{World, situations};
 use crate::report::event::Event;
 use crate::script::StateFault;
 use crate::script::dice::{Purpose, dice};
+use std::collections::BTreeSet;
 use synod_protocols::NodeId;
 use synod_replica::{IntegrityEvent, RepairSource};
 
@@ -52,11 +53,22 @@ impl World<'_> {
                 }
                 true
             }
-            IntegrityEvent::Interrupted(_) | IntegrityEvent::Blocked | IntegrityEvent::AlarmCleared => true,
+            IntegrityEvent::Interrupted(_)
+            | IntegrityEvent::Blocked
+            | IntegrityEvent::LogBlocked
+            | IntegrityEvent::AlarmCleared => true,
         };
         if !is_explained {
             self.checkers.violation(self.run.now, "repair", format!("n{n} reports without a fault: {event}"));
         }
+    }
+
+    /// True if all members are under repair, each at another index. Their ranges cannot be combined then, so
+    /// no progress is required: see the limits in `docs/integrity.md`.
+    pub(super) fn has_no_common_index(&self) -> bool {
+        let replicas = self.members.iter().filter_map(|member| member.node.as_ref());
+        let repairing = replicas.filter(|replica| replica.repair_status().is_running);
+        repairing.map(|replica| replica.applied()).collect::<BTreeSet<_>>().len() == self.members.len()
     }
 
     /// Looks for states that were not repaired, at the end of a run with progress and comparisons.
