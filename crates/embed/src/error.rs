@@ -23,8 +23,8 @@ pub enum RequestError {
     DiskFull,
     /// Not executed: this member repairs its state, or its log has lost a vote.
     #[error(
-        "not executed: this member's data is damaged. Use another member. This one logs if it repairs itself, \
-         or must be replaced"
+        "not executed: this member's data is damaged. Use another member. This one logs if it repairs \
+         itself, or must be replaced"
     )]
     Damaged,
     /// Not executed: the command is too large.

@@ -4,14 +4,14 @@ use std::fmt;
 use synod_protocols::NodeId;
 
 /// Advice for the alarm `CORRUPT`.
-pub(crate) const CORRUPT: &str = "the members' states differ, and no majority agrees, so the alarm CORRUPT is \
-    raised. Nothing was overwritten. Start all members that are down. If the alarm stays, keep all data \
+pub(crate) const CORRUPT: &str = "the members' states differ, and no majority agrees, so the alarm CORRUPT \
+    is raised. Nothing was overwritten. Start all members that are down. If the alarm stays, keep all data \
     directories, and restore a backup or recover from the member that you trust (`synod recover --help`)";
 
 /// Advice for a repair that finds no intact copy.
-pub(crate) const BLOCKED: &str = "the state is damaged, and the reachable members have not provided an intact \
-    copy. This member keeps its files and tries again. Start all members that are down, and replace none. If \
-    all are damaged, restore a backup (`synod snapshot restore --help`)";
+pub(crate) const BLOCKED: &str = "the state is damaged, and the reachable members have not provided an \
+    intact copy. This member keeps its files and tries again. Start all members that are down, and replace \
+    none. If all are damaged, restore a backup (`synod snapshot restore --help`)";
 
 /// Advice for a damaged log that no peer can repair.
 pub(crate) const LOG_BLOCKED: &str = "the log is damaged, and no reachable member leads or has applied the \

@@ -132,8 +132,8 @@ fn verify_directory(directory: &Path, is_json: bool) -> Done {
         return Ok(());
     }
     Err(Failure::No(format!(
-        "{} is damaged. Check the disk. Then start the member: it repairs itself from its peers, or says what to \
-         do.",
+        "{} is damaged. Check the disk. Then start the member: it repairs itself from its peers, or says \
+         what to do.",
         directory.display()
     )))
 }

@@ -34,8 +34,8 @@ impl From<AskError> for ApiError {
             AskError::Replica(ClientError::Damaged) => ApiError::new(
                 unavailable,
                 "damaged",
-                "this member's data is damaged, so nothing was done: use another member. `synod status` shows \
-                 if this one repairs itself, or what to do",
+                "this member's data is damaged, so nothing was done: use another member. `synod status` \
+                 shows if this one repairs itself, or what to do",
             ),
             AskError::Replica(ClientError::TooLarge) => ApiError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,

@@ -121,8 +121,8 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
     let files = [file()?, file()?];
     if member.comparison().is_disputed() {
-        let text = "the members' states differ, and it is not known yet which is right: start all members that \
-                    are down, and try again";
+        let text = "the members' states differ, and it is not known yet which is right: start all members \
+                    that are down, and try again";
         return Err(Refusal::new(Code::Unavailable, text));
     }
     let keyspaces = member.weak().contents().map_err(incomplete)?;

@@ -25,7 +25,10 @@ const CHECKS: [Check; 4] = [
 ];
 
 fn reads_locally(found: Readiness) -> bool {
-    !matches!(found, Readiness::Abstaining | Readiness::Repairing { .. } | Readiness::Corrupt)
+    !matches!(
+        found,
+        Readiness::Abstaining | Readiness::LogBlocked | Readiness::Repairing { .. } | Readiness::Corrupt
+    )
 }
 
 /// Handles `/livez`, which succeeds whenever the process responds. Failures found by the other checks cannot
