@@ -14,7 +14,7 @@ use synod_protocols::log::{Epoch, Index, MembershipChange, Role, Ticket};
 use synod_protocols::{NodeId, Time, Wire};
 use synod_replica::application::Execution;
 use synod_replica::identity::MemberRecord;
-use synod_replica::{Change, Outcome, Reply, Request};
+use synod_replica::{Change, Outcome, PersistError, Reply, Request};
 use synod_runtime::config::Settings;
 use synod_runtime::runtime::{Core, Listener, MemberInfo, NotReached, Persisted, Runtime, Service};
 use synod_runtime::task::spawn_local;
@@ -115,7 +115,8 @@ impl<M: StateMachine> Service for EmbeddedService<M> {
     ) -> Result<Machine<M>, Error> {
         let (machine, published) = self.initial.take().expect("a member has one state");
         // Ignore send errors: the member has stopped.
-        let tell = move |ticket, result| drop(persisted.send((ticket, result)));
+        let tell =
+            move |ticket, result: Result<_, _>| drop(persisted.send((ticket, result.map_err(PersistError))));
         Machine::open(&directory.state(), machine, published, tell)
             .map_err(|error| Error::of_state(directory, error.to_string()))
     }

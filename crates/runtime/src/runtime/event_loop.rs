@@ -10,7 +10,7 @@ use std::time::Duration;
 use synod_protocols::log::Role;
 use synod_protocols::{LinkSession, NodeId, Time};
 use synod_replica::identity::replace_command;
-use synod_replica::{DiskReply, Input, Notice, PeerMessage, PersistError};
+use synod_replica::{DiskReply, Input, Notice, PeerMessage};
 use synod_storage::TimedReply;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -280,9 +280,7 @@ impl<S: Service> Runtime<S> {
                     link.unstick();
                 }
             }
-            Event::Persisted { ticket, result } => {
-                core.step(now, Input::Persisted { ticket, result: result.map_err(PersistError) })
-            }
+            Event::Persisted { ticket, result } => core.step(now, Input::Persisted { ticket, result }),
             Event::Fault { peer, change } => {
                 let Some(link) = core.links.get_mut(&peer) else { return };
                 let (before, fault) = (link.fault(), link.fault().after(change));

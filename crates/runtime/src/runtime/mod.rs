@@ -65,7 +65,7 @@ use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
 use synod_protocols::{NodeId, Time};
 use synod_replica::founding::{self, AdmissionDecision, Answer, Applicant};
-use synod_replica::{Change, Input, Outbox, Replica, Request, StateMachine};
+use synod_replica::{Change, Input, Outbox, PersistError, Replica, Request, StateMachine};
 use synod_storage::key::SIGNATURE_BYTES;
 use synod_storage::{Directory, DiskThread, Recorder};
 use tokio::sync::{Notify, watch};
@@ -102,7 +102,7 @@ pub(crate) enum Event<S: Service> {
     /// A request from a client.
     Client { ticket: Ticket, request: Request<QueryOf<S>> },
     /// The answer to [`StateMachine::persist`]: the state is durable, or could not be stored.
-    Persisted { ticket: Ticket, result: Result<(), String> },
+    Persisted { ticket: Ticket, result: Result<(), PersistError> },
     /// A fault is injected into a link, or removed.
     Fault { peer: NodeId, change: FaultChange },
     /// A message from a peer for a weak keyspace.
@@ -133,7 +133,7 @@ impl<S: Service> Event<S> {
 }
 
 /// Result of making the state durable, sent by the storing thread.
-pub type Persisted = (Ticket, Result<(), String>);
+pub type Persisted = (Ticket, Result<(), PersistError>);
 
 /// Counters since the member started.
 #[derive(Debug, Default)]
