@@ -141,8 +141,8 @@ fn a_log_that_was_cut_is_not_taken_for_whole_without_its_state() {
     let mut host = Host::running();
     until_persist(&mut host, 1);
     host.persist();
-    let emptied = Host::start(host.disk.clone(), List::default());
-    assert!(matches!(emptied, Err(StartError::Machine(why)) if why.contains("the log begins with entry")));
+    let emptied = Host::start(host.disk.clone(), List::default()).expect("it starts with a repair");
+    assert!(emptied.node.repair_status().cause.is_some_and(|why| why.contains("the log begins with entry")));
     let mut hole = host.disk.clone();
     let first = hole.ids()[0];
     hole.lose(SegmentId(first));

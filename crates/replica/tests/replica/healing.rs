@@ -123,10 +123,9 @@ fn a_state_that_ends_before_the_recorded_start_is_reported_as_lost() {
         let disk = network.cluster().member(id).disk.clone();
         let base = network.cluster().node(id).log_status().base;
         for machine in [older, List::default()] {
-            let Err(StartError::Machine(why)) = start(protocol, id, &disk, machine) else {
-                panic!("{protocol:?}")
-            };
-            assert!(why.contains(&format!("begins with entry {}.", base.next())), "{why}");
+            let node = start(protocol, id, &disk, machine).expect("it starts");
+            let why = node.repair_status().cause.expect("a repair begins");
+            assert!(why.contains(&format!("begins with entry {}", base.next())), "{why}");
         }
     }
 }
@@ -292,7 +291,7 @@ fn a_peer_that_needs_damaged_entries_gets_a_snapshot() {
         network.wait(Duration::from_millis(100));
         let without_state =
             start(protocol, NodeId(3), &network.cluster().member(NodeId(3)).disk, List::default());
-        assert!(matches!(without_state, Err(StartError::Machine(_))), "the log records the snapshot");
+        assert!(!without_state.expect("it starts").is_state_trusted(), "the log records the snapshot");
         assert_healthy(protocol, &mut network, MANY);
     }
 }

@@ -1,6 +1,7 @@
 //! Damage to the real files of a cluster, and its repair.
 
 mod faults;
+mod logs;
 mod random;
 mod states;
 
@@ -110,8 +111,12 @@ fn files(folder: &Path, endings: &[&str]) -> Vec<PathBuf> {
 
 /// Flips a bit in the stored value of an even key of the etcd store.
 fn damage_value(data_dir: &Path, number: usize) {
+    flip_bit_of_value(files(&data_dir.join("state"), &[".values"]), number);
+}
+
+fn flip_bit_of_value(paths: Vec<PathBuf>, number: usize) {
     let (value, mut is_found) = (value(number), false);
-    for path in files(&data_dir.join("state"), &[".values"]) {
+    for path in paths {
         let bytes = fs::read(&path).expect("readable");
         if let Some(at) = bytes.windows(10).position(|bytes| bytes == &value.as_bytes()[..10]) {
             let file = fs::File::options().write(true).open(path).expect("writable");
