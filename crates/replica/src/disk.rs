@@ -18,6 +18,8 @@ pub struct SegmentId(pub u64);
 pub enum DiskFault {
     /// The disk is full. Nothing was written; the operation may be retried.
     Full,
+    /// A read has failed for lack of memory or file descriptors. That says nothing about the file.
+    Exhausted(String),
     /// Any other error. It is unknown what a failed write or sync left on disk, so the member must stop.
     Failed(String),
 }
@@ -26,6 +28,7 @@ impl fmt::Display for DiskFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             DiskFault::Full => write!(f, "the disk is full"),
+            DiskFault::Exhausted(why) => write!(f, "the log cannot be read now: {why}"),
             DiskFault::Failed(why) => write!(f, "the disk failed: {why}"),
         }
     }

@@ -236,6 +236,7 @@ impl<S: StateMachine> Replica<S> {
             self.scrub_log(now, out);
             self.store(now, out);
             self.continue_repair(now, out);
+            self.maybe_end_restoring();
             self.append(now, out);
         }
         // A replica that stops may have been interrupted between two positions.

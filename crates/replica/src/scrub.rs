@@ -16,6 +16,8 @@ use synod_protocols::log::Ticket;
 
 /// Size of one read in bytes, unless a frame is larger. An append may have to wait for one read.
 const READ_BYTES: u64 = 256 << 10;
+/// Pause before a read is repeated that has failed for lack of resources.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Progress of the scrubbing of a log, in this incarnation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,6 +133,10 @@ impl Scrubber {
     /// Checks the result of the read in flight. Returns a description of damage that needs a new repair.
     pub fn on_read(&mut self, result: Result<Bytes, DiskFault>, writer: &Writer) -> Option<String> {
         self.reading = None;
+        if let Err(DiskFault::Exhausted(_)) = result {
+            self.read_at = self.read_at + RETRY_PAUSE;
+            return None;
+        }
         let pass = self.pass.as_mut()?;
         let mut cursor = pass.pop_front()?;
         let before = cursor.offset;

@@ -9,6 +9,7 @@ mod segments;
 use crate::LOG_THREAD;
 use bytes::{Bytes, BytesMut};
 use litemap::LiteMap;
+use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -264,7 +265,10 @@ impl Disk for FileDisk {
             file.read_exact_at(&mut bytes, offset)?;
             Ok(bytes.freeze())
         };
-        self.open_to_read(segment).and_then(read).map_err(fault("reading"))
+        self.open_to_read(segment).and_then(read).map_err(|error| match Errno::from_io_error(&error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => DiskFault::Exhausted(error.to_string()),
+            _ => fault("reading")(error),
+        })
     }
 
     fn create(&mut self, segment: SegmentId, bytes: u64) -> Result<(), DiskFault> {

@@ -36,6 +36,8 @@ Exit codes:
 const POLL: Duration = Duration::from_millis(100);
 /// Maximum time for which the command waits for a repair, after the member's scrubbing.
 const REPAIR_WAIT: Duration = Duration::from_secs(120);
+/// Lowest expected speed of a member's digest. It bounds the wait for a digest that never reaches the leader.
+const DIGEST_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
 /// Options of `synod verify`.
 #[derive(Args, Debug)]
@@ -140,7 +142,11 @@ fn verify_directory(directory: &Path, is_json: bool) -> Done {
 
 /// Returns the name and the verdict of each member.
 async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Failure> {
-    let (mut checks, failures) = begin_checks(cluster).await?;
+    let (mut checks, failures) = find_members(cluster).await?;
+    // Only now, because a comparison can begin repairs at all members, and each must be counted.
+    for check in &mut checks {
+        check.targets = call(&mut check.session, Method::POST, "/verify").await?;
+    }
     let (progress, mut worked_at) = (Progress::new(0, "MiB"), Instant::now());
     // Any member may need the others' digests, so time counts only while all of them wait.
     while checks.iter().any(|check| check.verdict.is_none()) && worked_at.elapsed() < cluster.timeout {
@@ -172,9 +178,9 @@ async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Fai
     Ok(verdicts)
 }
 
-/// Begins the checks at the given endpoints, and then at those of further members. Also returns the endpoints
+/// Reads the status at the given endpoints, and then at those of further members. Also returns the endpoints
 /// that have failed, with their errors.
-async fn begin_checks(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, String)>), Failure> {
+async fn find_members(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, String)>), Failure> {
     let (login, mut queue) = (Session::of(cluster)?, VecDeque::from(cluster.endpoints().to_vec()));
     let (mut checks, mut failures, mut tried) = (Vec::<Check>::new(), Vec::new(), Vec::new());
     while let Some(address) = queue.pop_front().map(|address| endpoint(&address)) {
@@ -182,7 +188,7 @@ async fn begin_checks(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, Str
         {
             continue;
         }
-        match Check::begin(login.at(&address)).await {
+        match Check::new(login.at(&address)).await {
             Ok(check) if checks.iter().any(|known| known.first.name == check.first.name) => {}
             Ok(check) => {
                 queue.extend(check.first.endpoints.iter().cloned());
@@ -197,9 +203,9 @@ async fn begin_checks(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, Str
 }
 
 impl Check {
-    async fn begin(mut session: Session) -> Result<Check, CallError> {
+    async fn new(mut session: Session) -> Result<Check, CallError> {
         let first: Status = call(&mut session, Method::GET, "/status").await?;
-        let targets = call(&mut session, Method::POST, "/verify").await?;
+        let targets = first.integrity.counters;
         Ok(Check { session, targets, last: first.clone(), first, scrubbed_at: Instant::now(), verdict: None })
     }
 
@@ -230,7 +236,10 @@ impl Check {
         } else if self.is_checking_files() || !self.has_digest() || !now.agrees {
             None
         } else if now.repairs > self.first.integrity.repairs {
-            Some(Verdict::Repaired(now.cause.clone().unwrap_or_else(|| "see its log".to_owned())))
+            // The cause is that of the state's last repair, which may be an earlier one.
+            let before = &self.first.integrity;
+            let cause = now.cause.clone().filter(|_| before.repairing || now.cause != before.cause);
+            Some(Verdict::Repaired(cause.unwrap_or_else(|| "see its log".to_owned())))
         } else {
             Some(Verdict::Intact)
         }
@@ -238,7 +247,10 @@ impl Check {
 
     /// True unless the member only waits for others.
     fn is_working(&self, can_compare: bool) -> bool {
-        self.is_checking_files() || can_compare && self.last.leader.is_some() && !self.has_digest()
+        let digest_time = Duration::from_secs(self.last.integrity.pass_bytes / DIGEST_BYTES_PER_SECOND_MIN);
+        let is_in_time = self.scrubbed_at.elapsed() < REPAIR_WAIT + digest_time;
+        self.is_checking_files()
+            || can_compare && is_in_time && self.last.leader.is_some() && !self.has_digest()
     }
 
     fn is_checking_files(&self) -> bool {

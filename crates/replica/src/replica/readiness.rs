@@ -4,7 +4,7 @@ use super::Replica;
 use crate::integrity::{BLOCKED, CORRUPT, LOG_BLOCKED};
 use crate::machine::StateMachine;
 use std::fmt;
-use synod_protocols::log::Index;
+use synod_protocols::log::{Index, Role};
 
 /// Ability of a member to serve clients. `Display` gives the reason and the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Readiness {
     Abstaining,
     /// The log has lost entries, and neither a leader nor another peer has provided them.
     LogBlocked,
-    /// The state is damaged, and the member repairs it. It still votes, but refuses commands and reads.
+    /// The member repairs its state, or fetches entries that its log has lost. It refuses commands and reads.
     Repairing {
         /// True if several attempts have found no intact copy.
         is_blocked: bool,
@@ -38,12 +38,13 @@ pub enum Readiness {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// True unless the state is under repair, or the alarm `CORRUPT` is raised.
+    /// True unless the state is under repair, it waits for lost entries, or the alarm `CORRUPT` is raised.
     ///
     /// Otherwise [`Replica::machine`] may be empty, wrong or older than before, including its users. A host
     /// must not show it to clients or act on it.
     pub fn is_state_trusted(&self) -> bool {
-        self.repairs.running.is_none() && !self.state.metadata.comparison.is_corrupt
+        let awaits_entries = self.log.is_restoring && !self.abstains();
+        self.repairs.running.is_none() && !awaits_entries && !self.state.metadata.comparison.is_corrupt
     }
 
     /// Returns the ability of the member to serve clients now.
@@ -51,12 +52,14 @@ impl<S: StateMachine> Replica<S> {
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.
     pub fn readiness(&self) -> Readiness {
         let (status, applied) = (self.log_status, self.state.metadata.applied);
-        if status.promise_lost || self.lacks_peer_for_log() {
+        if self.abstains() {
             Readiness::Abstaining
         } else if self.suspension.as_ref().is_some_and(|suspension| suspension.is_blocked()) {
             Readiness::LogBlocked
         } else if let Some(repair) = &self.repairs.running {
             Readiness::Repairing { is_blocked: repair.is_blocked() }
+        } else if self.log.is_restoring {
+            Readiness::Repairing { is_blocked: false }
         } else if self.state.metadata.comparison.is_corrupt {
             Readiness::Corrupt
         } else if self.log.is_full {
@@ -68,6 +71,19 @@ impl<S: StateMachine> Replica<S> {
         } else {
             Readiness::Ready
         }
+    }
+
+    /// True if the log's damage is beyond repair.
+    pub(super) fn abstains(&self) -> bool {
+        self.log_status.promise_lost || self.lacks_peer_for_log()
+    }
+
+    /// Trusts the state again once it has applied the entries that the log had lost.
+    pub(super) fn maybe_end_restoring(&mut self) {
+        self.log.is_restoring = self.log.is_restoring
+            && (self.suspension.is_some()
+                || self.log_status.role == Role::Abstaining
+                || self.applied() < self.clients.catch_up_to.max(self.log.committed));
     }
 }
 
@@ -86,7 +102,7 @@ impl fmt::Display for Readiness {
                  member replace NAME`, then the command that it prints",
             ),
             Readiness::Repairing { is_blocked: false } => f.write_str(
-                "repairing: the state on this member's disk is damaged. Use another member meanwhile",
+                "repairing: the data on this member's disk is damaged. Use another member meanwhile",
             ),
             Readiness::Repairing { is_blocked: true } => f.write_str(BLOCKED),
             Readiness::LogBlocked => f.write_str(LOG_BLOCKED),

@@ -255,7 +255,7 @@ impl<S: StateMachine> Replica<S> {
     ) {
         let deadline = now + self.config.limits.request_timeout;
         let full = self.requests() >= self.config.limits.requests_max;
-        let abstains = self.log_status.promise_lost;
+        let abstains = self.abstains();
         match request {
             // A member that abstains receives no committed entries. Its state may even be older than its
             // earlier answers: a crash may lose what the storage engine had not stored, and the log could not

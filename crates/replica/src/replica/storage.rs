@@ -47,6 +47,8 @@ pub(super) struct LogState {
     pub(super) is_full: bool,
     /// True if records were lost when this incarnation began.
     pub(super) damaged: bool,
+    /// True until the state has their entries. Meanwhile it may be older than its earlier answers.
+    pub(super) is_restoring: bool,
     /// Last entry that the protocol has delivered from this log, in this or an earlier incarnation.
     pub(super) committed: Index,
 }
@@ -67,6 +69,7 @@ impl LogState {
             full_until: None,
             is_full: false,
             damaged: false,
+            is_restoring: false,
             committed: Index::ZERO,
         }
     }
@@ -81,7 +84,7 @@ impl LogState {
         if !damage.is_empty() {
             self.scrubber.begin_repair(&self.writer);
         }
-        self.damaged = has_lost_records;
+        (self.damaged, self.is_restoring) = (has_lost_records, has_lost_records);
         let notice = if has_lost_records { Notice::Damaged } else { Notice::LogDamaged };
         out.notices.extend(damage.into_iter().map(notice));
     }
@@ -196,7 +199,7 @@ impl<S: StateMachine> Replica<S> {
                 }
                 return;
             }
-            Err(DiskFault::Failed(why)) => {
+            Err(DiskFault::Failed(why) | DiskFault::Exhausted(why)) => {
                 // Never retried: it is unknown what a failed sync left on disk, and a later successful sync
                 // proves nothing about it (Rebello et al., "Can applications recover from fsync failures?",
                 // ATC'20).

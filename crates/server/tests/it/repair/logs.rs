@@ -20,6 +20,11 @@ fn members_with_damage_in_different_entries_recover_without_a_leader(protocol: &
         fs::remove_dir_all(data_dir.join("state")).expect("removed");
         flip_bit_of_value(files(&data_dir.join("log"), &[".log"]), 5 + 10 * i);
         cluster.up(i);
+        if i == 0 {
+            // Its state is older than before, and so are its users.
+            let local = pb::RangeRequest { key: key(39).into(), serializable: true, ..Default::default() };
+            assert!(range(&endpoints[0], &local).expect_err("refused").message.contains("damaged"));
+        }
     }
     for endpoint in &endpoints {
         (0..40).for_each(|number| assert_eq!(get_surely(endpoint, &key(number)), Some(value(number))));

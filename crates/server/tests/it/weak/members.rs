@@ -32,11 +32,12 @@ impl Cluster {
         }
     }
 
-    /// Restarts a member without its log of the causal keyspace, and without the list that a repair needs.
+    /// Restarts a member with a truncated log of the causal keyspace, and without the list for its repair.
     fn lose_log(&mut self, i: usize) {
         let directory = self.directory(i, "causal");
         self.down(i);
-        fs::remove_dir_all(directory).expect("removed");
+        let segment = fs::File::options().write(true).open(directory.join("00000001.log"));
+        segment.and_then(|segment| segment.set_len(200)).expect("truncated");
         fs::write(self.configs[i].data_dir.join("KEYSPACES"), "damaged").expect("written");
         self.up(i);
         until("it runs", || (self.api(i).figures("causal")["status"] == "damaged").then_some(()));

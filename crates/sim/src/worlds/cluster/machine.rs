@@ -341,7 +341,7 @@ mod tests {
     fn put(map: &mut SimMap, key: &'static str, value: &'static str) {
         let mut batch = WriteBatch::default();
         batch.put(Bytes::from(key), Bytes::from(value));
-        let Ok(()) = map.commit(batch);
+        map.commit(batch).expect("nothing is damaged");
     }
 
     #[test]
@@ -361,7 +361,7 @@ mod tests {
         for seed in 0..100 {
             let mut map = SimMap::new();
             put(&mut map, "a", "1");
-            let Ok(()) = map.persist(Ticket(1));
+            map.persist(Ticket(1)).expect("nothing is damaged");
             put(&mut map, "b", "2");
             map.persisted(Ticket(1));
             map.crash(&mut Rng::new(seed));
@@ -375,7 +375,7 @@ mod tests {
         batch.put(Bytes::from_static(b"last"), Bytes::from(number.to_string()));
         batch.put(Bytes::from(format!("key {number}")), Bytes::new());
         batch.remove(Bytes::from(format!("key {}", number / 2)));
-        let Ok(()) = map.commit(batch);
+        map.commit(batch).expect("nothing is damaged");
     }
 
     #[test]
@@ -384,7 +384,7 @@ mod tests {
             let mut map = SimMap::new();
             (0..durable).for_each(|number| commit(&mut map, number));
             let expected = map.copy();
-            let Ok(()) = map.persist(Ticket(1));
+            map.persist(Ticket(1)).expect("nothing is damaged");
             (0..meanwhile).for_each(|number| commit(&mut map, durable + number));
             map.persisted(Ticket(1));
             (0..later).for_each(|number| commit(&mut map, durable + meanwhile + number));

@@ -13,7 +13,7 @@ use synod_replica::map::{MemoryMap, OrderedMap};
 const PAIRS_PER_FAULT: usize = 3;
 
 /// Error of a read that needs a damaged pair.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct Unreadable;
 
 /// The pairs with a wrong checksum.
