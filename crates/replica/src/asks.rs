@@ -33,13 +33,15 @@ struct Extent {
     last_sequence: u64,
 }
 
+type ReadResult = Result<Bytes, DiskFault>;
+
 /// A request whose disk reads are in flight.
 #[derive(Debug)]
 struct Reading {
     ask: Ask,
     /// Value of [`Writer::replaced`] when the reads were issued. If it has changed, the reads may be stale.
     replaced: u64,
-    extents: Vec<(Ticket, Extent, Option<Result<Bytes, DiskFault>>)>,
+    extents: Vec<(Ticket, Extent, Option<ReadResult>)>,
 }
 
 /// All unanswered requests. The protocol bounds their number.

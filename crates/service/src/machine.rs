@@ -33,7 +33,8 @@ pub struct ModelMachine<M> {
 impl<M: DataModel> ModelMachine<M> {
     /// Opens the state in `map`. An empty map is an empty state.
     ///
-    /// If [damage](StateMachine::damage) prevents that, the models are empty. The replica then repairs the map.
+    /// If [damage](StateMachine::damage) prevents that, the models are empty. The replica then repairs the
+    /// map.
     ///
     /// # Errors
     /// Other errors of the map, and a map with invalid data.

@@ -56,7 +56,11 @@ fn the_cut_stops_the_strong_levels_where_it_leaves_them_alone_and_the_page_says_
     let says = |page: &mut Page, level: &str| page.text(&format!("[data-level={level}] .cap-says"));
     let strong = says(&mut page, "linearizable");
     assert!(strong.contains(&format!("n1 refuses all {} requests", linearizable.1)), "{strong}");
-    assert!(says(&mut page, "sequential").contains(&format!("n1 refuses all {} writes", sequential.0)));
+    // It also refuses the read of a session that has seen a write which the cut keeps from n1.
+    let (said, (count, all)) = (says(&mut page, "sequential"), sequential);
+    let expected =
+        [format!("n1 refuses all {count} writes"), format!("n1 refuses {count} of {all} requests")];
+    assert!(expected.iter().any(|text| said.contains(text)), "{said}");
     assert!(says(&mut page, "causal").contains(&format!("n1 answers all {} requests", causal.1)));
     assert!(says(&mut page, "eventual").contains("have the same data"));
     // Only a linearizable read never misses a write. At the weak levels, both sides miss writes.

@@ -85,7 +85,8 @@ pub struct Script {
     pub users: u16,
     /// Period whose history the automatic compaction keeps, if there is one.
     pub auto_compaction: Option<Span>,
-    /// Pause between two comparisons of the replicas, and between two passes that scrub a log. Default `None`.
+    /// Pause between two comparisons of the replicas, and between two passes that scrub a log. Default
+    /// `None`.
     pub verify: Option<Span>,
     /// Number of clients that use ranges, transactions, old revisions and compactions, up to
     /// [`CLIENTS_MAX`]. With them, the other clients write some large values too.

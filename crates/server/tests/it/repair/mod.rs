@@ -19,6 +19,8 @@ use synod_etcd::proto::etcdserverpb as pb;
 const KEYS: usize = 120;
 /// Keyspaces, which are named after their models.
 const KEYSPACES: [&str; 2] = ["linearizable", "causal"];
+/// Size of segments with which logs are compacted soon, so that a repair needs peers.
+const COMPACTED: u64 = 64 << 10;
 
 fn key(number: usize) -> String {
     format!("key-{number:03}")
@@ -29,11 +31,11 @@ fn value(number: usize) -> String {
     format!("value-{number:03}.").repeat(if number.is_multiple_of(2) { 400 } else { 2 })
 }
 
-/// Starts three members whose logs are compacted soon, so that a repair needs peers.
-fn start(protocol: &str) -> Cluster {
+/// Starts three members, and creates the keyspaces.
+fn start(protocol: &str, segment_size: u64) -> Cluster {
     let mut cluster = Cluster::stopped(3);
     for config in &mut cluster.configs {
-        (config.protocol, config.segment_size) = (protocol.to_owned(), 64 << 10);
+        (config.protocol, config.segment_size) = (protocol.to_owned(), segment_size);
         (config.heartbeat, config.election_timeout) = (Duration::from_millis(30), Duration::from_millis(200));
         config.request_timeout = Duration::from_secs(1);
     }

@@ -80,7 +80,8 @@ impl Case {
 
 impl Fixture {
     fn new(protocol: &str) -> Fixture {
-        let mut fixture = Fixture { cluster: start(protocol), session: Session::default(), damages: 0 };
+        let mut fixture =
+            Fixture { cluster: start(protocol, COMPACTED), session: Session::default(), damages: 0 };
         write(&fixture.cluster, 0..KEYS / 2, &mut fixture.session);
         fixture.stop_and_copy("earlier");
         (0..3).for_each(|i| fixture.cluster.up(i));

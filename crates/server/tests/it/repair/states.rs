@@ -7,13 +7,16 @@ use synod_etcd::{CURRENT, LARGE_VALUES};
 use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_storage::state::{FileMap, KeyPrefixes, StateOptions};
 
+/// Size of segments with which no member needs a snapshot. A copy would not count in a comparison.
+const UNCOMPACTED: u64 = 1 << 20;
+
 on_every_protocol! {
     members_with_damage_in_different_values_repair_each_other;
 }
 
 /// Returns a stopped cluster with all data of the model.
-fn filled(protocol: &str) -> (Cluster, Session) {
-    let (mut cluster, mut session) = (start(protocol), Session::default());
+fn filled(protocol: &str, segment_size: u64) -> (Cluster, Session) {
+    let (mut cluster, mut session) = (start(protocol, segment_size), Session::default());
     write(&cluster, 0..KEYS, &mut session);
     wait_for_all_data(&cluster, &session);
     (0..3).for_each(|i| cluster.down(i));
@@ -42,7 +45,7 @@ fn wait_for_line(cluster: &Cluster, text: &str) {
 }
 
 fn members_with_damage_in_different_values_repair_each_other(protocol: &str) {
-    let (mut cluster, session) = filled(protocol);
+    let (mut cluster, session) = filled(protocol, COMPACTED);
     for i in 0..3 {
         damage_value(&cluster.configs[i].data_dir, 2 + 40 * i);
         cluster.up(i);
@@ -54,7 +57,7 @@ fn members_with_damage_in_different_values_repair_each_other(protocol: &str) {
 
 #[test]
 fn members_without_an_intact_copy_keep_their_files_and_say_what_to_do() {
-    let (mut cluster, session) = filled("raft");
+    let (mut cluster, session) = filled("raft", COMPACTED);
     let state = cluster.configs[0].data_dir.join("state");
     let before = files(&state, &[".values"]);
     for i in 0..3 {
@@ -70,7 +73,7 @@ fn members_without_an_intact_copy_keep_their_files_and_say_what_to_do() {
 
 #[test]
 fn a_leader_that_finds_damage_ends_its_watches_and_gives_up_the_leadership() {
-    let (mut cluster, session) = filled("raft");
+    let (mut cluster, session) = filled("raft", COMPACTED);
     for i in 0..3 {
         cluster.configs[i].election_timeout = Duration::from_secs(1);
         cluster.up(i);
@@ -89,7 +92,7 @@ fn a_leader_that_finds_damage_ends_its_watches_and_gives_up_the_leadership() {
 
 #[test]
 fn a_backup_that_meets_damage_fails_with_a_log_line_and_a_later_one_succeeds() {
-    let (mut cluster, _) = filled("raft");
+    let (mut cluster, _) = filled("raft", COMPACTED);
     (0..3).for_each(|i| cluster.up(i));
     let (endpoint, file) = (cluster.endpoint(0), cluster.directory.path().join("backup"));
     until("the first pass has ended", || integrity(&endpoint).filter(|now| now["state-passes"] == 1));
@@ -102,7 +105,7 @@ fn a_backup_that_meets_damage_fails_with_a_log_line_and_a_later_one_succeeds() {
 
 #[test]
 fn a_member_that_has_lost_its_users_permits_nothing() {
-    let (mut cluster, _) = filled("raft");
+    let (mut cluster, _) = filled("raft", COMPACTED);
     for i in 0..3 {
         cluster.configs[i].request_timeout = CALL;
         cluster.up(i);
@@ -132,7 +135,7 @@ fn a_member_that_has_lost_its_users_permits_nothing() {
 
 #[test]
 fn a_diverged_minority_repairs_itself() {
-    let (mut cluster, session) = filled("raft");
+    let (mut cluster, session) = filled("raft", UNCOMPACTED);
     diverge(&cluster.configs[1].data_dir, b'x');
     for i in 0..3 {
         cluster.configs[i].compare_interval = Duration::from_millis(100);
@@ -146,7 +149,7 @@ fn a_diverged_minority_repairs_itself() {
 
 #[test]
 fn without_a_majority_the_alarm_is_raised_and_nothing_is_overwritten() {
-    let (mut cluster, session) = filled("raft");
+    let (mut cluster, session) = filled("raft", UNCOMPACTED);
     diverge(&cluster.configs[1].data_dir, b'x');
     (0..2).for_each(|i| cluster.up(i));
     let endpoint = cluster.endpoint(0);

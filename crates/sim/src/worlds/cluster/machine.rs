@@ -419,8 +419,8 @@ mod tests {
         for seed in 0..20 {
             let mut map = SimMap::new();
             put(&mut map, "a", "1");
-            let Ok(()) = map.stage(true, vec![(Bytes::from("b"), Bytes::from("2"))]);
-            let Ok(()) = map.install(WriteBatch::default());
+            map.stage(true, vec![(Bytes::from("b"), Bytes::from("2"))]).expect("nothing is damaged");
+            map.install(WriteBatch::default()).expect("nothing is damaged");
             map.crash(&mut Rng::new(seed));
             assert_eq!((map.get(b"a"), map.get(b"b")), (Ok(None), Ok(Some(Bytes::from("2")))));
             let mut same = SimMap::new();
