@@ -92,6 +92,7 @@ pub(crate) fn recover(
     }
     let mut source = Source::new(protocol, Scanner::open(disk, identity, plan.start.first)?);
     let (process, mut effects) = replay(purpose, config, &plan, &mut source, now)?;
+    let lacks_start = source.lacks_start;
     let Source { scanner, index, incarnation, mut starts, recorder, mut damage, losses, .. } = source;
     let fragments = fragments.filter(|_| would_drop_log(&*process, &effects, config));
     if fragments.is_some() {
@@ -114,7 +115,9 @@ pub(crate) fn recover(
         Purpose::Run => scanner.finish(config.salt)?,
         Purpose::Salvage => scanner.abandon(),
     };
-    let start = Start { incarnation: Incarnation(incarnation.0 + 1), nonce: config.nonce };
+    // No start has a higher number than the frame that records it.
+    let used = if lacks_start { incarnation.0.max(end.next_sequence - 1) } else { incarnation.0 };
+    let start = Start { incarnation: Incarnation(used + 1), nonce: config.nonce };
     starts.begin(start, end.next_sequence - 1);
     Ok(Recovered {
         process,
@@ -313,6 +316,8 @@ struct Source<'d> {
     index: LogIndex,
     /// Highest incarnation number that may have been used.
     incarnation: Incarnation,
+    /// True if no record of a start follows the last loss. `incarnation` may then be too low.
+    lacks_start: bool,
     starts: Incarnations,
     /// True if records are lost directly after the frame being read.
     lost: bool,
@@ -336,6 +341,7 @@ impl<'d> Source<'d> {
             span: None,
             first_position: None,
             incarnation: Incarnation(0),
+            lacks_start: false,
             starts: Incarnations::default(),
             lost: false,
             losses: 0,
@@ -373,7 +379,7 @@ impl<'d> Source<'d> {
                     continue;
                 }
                 Some(Scanned::Lost(Loss { what, frames })) => {
-                    (self.lost, self.lacks_vote) = (true, true);
+                    (self.lost, self.lacks_vote, self.lacks_start) = (true, true, true);
                     self.losses += 1;
                     self.damage.push(what);
                     // Each lost frame may have started an incarnation, and incarnation numbers must be
@@ -436,6 +442,7 @@ impl<'d> Source<'d> {
         noted.map_err(|why| StartError::Foreign {
             what: format!("the starts in frame {} cannot be decoded: {why}", found.frame.sequence),
         })?;
+        self.lacks_start &= found.frame.kind == FrameKind::Met;
         self.incarnation = self.incarnation.max(self.starts.incarnation());
         Ok(rest)
     }

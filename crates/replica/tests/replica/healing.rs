@@ -131,6 +131,32 @@ fn a_state_that_ends_before_the_recorded_start_is_reported_as_lost() {
 }
 
 #[test]
+fn a_start_gets_a_new_number_although_the_record_of_all_earlier_starts_is_damaged() {
+    for protocol in protocols() {
+        let (mut network, id) = cluster_with(protocol, FEW);
+        (0..5).for_each(|_| {
+            network.act(&format!("restart {id}"));
+            put(&mut network, 1, 500);
+        });
+        put(&mut network, MANY, 500);
+        let used = network.cluster().node(id).status().incarnation;
+        let machine = network.cluster().node(id).machine().clone();
+        let mut disk = network.cluster().member(id).disk.clone();
+        for segment in disk.ids().into_iter().map(SegmentId) {
+            let mut offset = SEGMENT_HEADER_BYTES;
+            loop {
+                let header = peek_frame_header(&disk.bytes(segment)[offset..]).expect("a segment restates");
+                if header.kind == FrameKind::Restated {
+                    break disk.flip(segment, 8 * (offset + FRAME_HEADER_BYTES));
+                }
+                offset += header.frame_len();
+            }
+        }
+        assert!(start(protocol, id, &disk, machine).expect("it starts").status().incarnation > used);
+    }
+}
+
+#[test]
 fn an_older_state_that_reaches_the_recorded_start_needs_no_repair() {
     for protocol in protocols() {
         let (mut network, id) = cluster_with(protocol, 0);
