@@ -435,7 +435,7 @@ mod tests {
         for seed in 0..300 {
             let mut map = SimMap::new();
             let mut digests = vec![map.digest()];
-            for (key, value) in [("a", "1"), ("b", "2"), ("a", "3"), ("c", "4")] {
+            for (key, value) in [("a", "1"), ("bb", "2"), ("a", "3"), ("c", "4")] {
                 put(&mut map, key, value);
                 digests.push(map.digest());
             }
