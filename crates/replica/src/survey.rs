@@ -8,7 +8,7 @@
 //!
 //! # Damage that the state covers
 //!
-//! A record replaces all entries from its first one on, and a [`Summary`] names the last entry. So the first
+//! A record replaces all entries from its first one on, and a `Summary` names the last entry. So the first
 //! of them behind the damage limits the entries that earlier frames can contribute. If the state has applied
 //! these entries, and the vote is repeated behind the damage, no earlier frame is needed. The damage then
 //! equals a compaction.
