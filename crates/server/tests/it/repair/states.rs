@@ -18,6 +18,13 @@ on_every_protocol! {
 fn filled(protocol: &str, segment_size: u64) -> (Cluster, Session) {
     let (mut cluster, mut session) = (start(protocol, segment_size), Session::default());
     write(&cluster, 0..KEYS, &mut session);
+    // A complete log would repair any damage.
+    for config in cluster.configs.iter().filter(|_| segment_size == COMPACTED) {
+        until("the log is compacted", || {
+            put_surely(&cluster.endpoint(0), "filler", "1");
+            (!config.data_dir.join("log/00000001.log").exists()).then_some(())
+        });
+    }
     wait_for_all_data(&cluster, &session);
     (0..3).for_each(|i| cluster.down(i));
     (cluster, session)
