@@ -229,9 +229,9 @@ impl Link {
     fn fate(&self, message: &Message, is_request: bool) -> (Fate, Option<Sender<()>>) {
         let (fates, done) = {
             let mut state = self.state();
-            // An abort may arrive before the Prepare.
-            let is_meant = moves_money(message) || message.name() == "Abort";
-            if state.aim.is_some() && state.txn.is_none() && is_meant {
+            // An abort may arrive before the Prepare. It may also be a late one of an earlier read.
+            let is_meant = |aim: &Aim| moves_money(message) || [aim.at, message.name()] == ["Abort"; 2];
+            if state.aim.as_ref().is_some_and(is_meant) && state.txn.is_none() {
                 state.txn = message.txn();
             }
             if state.txn.is_none() || state.txn != message.txn() {

@@ -137,7 +137,6 @@ impl Scene {
     }
 
     fn inject(&mut self, (at, cut): (&'static str, Cut), fault: Fault, must: Must) -> &'static str {
-        let before = self.rest();
         let mut body = payment(1);
         if at == ROLLBACK {
             // After an earlier refusal, the database would not prepare at all.
@@ -145,12 +144,13 @@ impl Scene {
             let late = json!({"participant": "direct", "work": work});
             body["branches"].as_array_mut().expect("a list").push(late);
         }
-        let (client, still) = until("the transaction comes to this statement", || {
+        let (before, client, still) = until("the transaction comes to this statement", || {
+            let before = self.rest();
             let still = self.wire.proxy.stop(cut, at);
             let (endpoint, body) = (self.endpoints[self.cluster.lead()].clone(), body.clone());
             let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
             first(&still.stands, || client.is_finished())?;
-            Some((client, still))
+            Some((before, client, still))
         });
         match fault {
             KillLeader | Ghost => self.cluster.kill(self.cluster.lead()),

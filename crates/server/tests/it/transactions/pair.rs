@@ -150,21 +150,19 @@ impl Pair {
         open(&self.there).is_some_and(|open| open.iter().any(|one| one["in-doubt"] == true))
     }
 
-    /// Runs a transaction until the chosen message is held. Starts it again if it ended before that, because
-    /// of a lock for example.
+    /// Runs a transaction until the chosen message is held. Returns `None` if it has ended before that. It may
+    /// have committed then, so the caller must read the balances again.
     pub(super) fn begin(
         &self,
         at: &'static str,
         loss: Loss,
         body: &Value,
-    ) -> (JoinHandle<Option<Answer>>, Stopped) {
-        until("the transaction comes to this step", || {
-            let stops = self.between.aim(at, loss);
-            let (endpoint, body) = (self.here[self.one.lead()].clone(), body.clone());
-            let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
-            let stopped = first(&stops, || client.is_finished())?;
-            Some((client, stopped))
-        })
+    ) -> Option<(JoinHandle<Option<Answer>>, Stopped)> {
+        let stops = self.between.aim(at, loss);
+        let (endpoint, body) = (self.here[self.one.lead()].clone(), body.clone());
+        let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
+        let stopped = first(&stops, || client.is_finished())?;
+        Some((client, stopped))
     }
 }
 

@@ -274,7 +274,7 @@ fn a_transfer_survives_two_faults_at_random_steps() {
     let seed = seed.unwrap_or_else(|| {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
     });
-    println!("the same again: {SEED}={seed} cargo test -p synod-server --test it transactions drawn");
+    println!("the same again: {SEED}={seed} cargo test -p synod-server --test it two_faults_at_random");
     let mut rng = Rng::new(seed);
     let mut pick = |count: usize| rng.below(count as u64) as usize;
     // After these faults the transaction has already ended, so a second one would have no effect.
@@ -334,7 +334,7 @@ impl Pair {
             (_, true) => Loss::Repetitions,
             _ => Loss::Nothing,
         };
-        let (client, stopped) = self.begin(at, loss, &body);
+        let (client, stopped) = self.begin(at, loss, &body)?;
         if (flow, at) == (Refused, "Abort") && !self.promises_soon() {
             // The refusal can come before a Prepare has found the other leader. No Prepare follows then.
             stopped.meets(Fate::Deliver);
