@@ -288,6 +288,15 @@ impl FileMap {
         Ok(is_ready)
     }
 
+    /// Notices the end of a flush, and begins a requested one that has waited for it. Every commit does
+    /// that too. Call it from time to time, because an idle member commits nothing.
+    ///
+    /// # Errors
+    /// The state cannot be stored.
+    pub fn poll(&mut self) -> Result<(), StateError> {
+        self.settle(false)
+    }
+
     /// True if optional writes should wait. If a full memtable waits for an earlier one, or the state is
     /// damaged, they would fill the memory. If a received state is complete, each new memtable would postpone
     /// its installation.

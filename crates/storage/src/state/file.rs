@@ -3,6 +3,7 @@
 use super::block::{Block, BlockCache};
 use super::error::{Damage, StateError};
 use super::lock;
+use crate::sync_directory;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -19,6 +20,9 @@ use synod_protocols::{DecodeError, Reader};
 const PIECE_BYTES: usize = 1 << 20;
 /// Maximum number of files that a process keeps open. Others are opened for each read.
 const OPEN_FILES_MAX: u64 = 2048;
+
+/// Beginning of the name of an empty file. The name ends with the last number of a damaged state's files.
+const REPAIR_MARKER: &str = "repair-after-";
 
 static OPEN_FILES: AtomicU64 = AtomicU64::new(0);
 
@@ -111,7 +115,7 @@ impl Folder {
     }
 
     /// Removes the selected files in the background, unless they are in use.
-    pub(super) fn remove_unused(&self, is_selected: fn(&str) -> bool) {
+    pub(super) fn remove_unused(&self, is_selected: impl Fn(&str) -> bool) {
         // Ignore errors: the next start tries again.
         for name in list(&self.path).unwrap_or_default().iter().filter(|name| is_selected(name)) {
             let parsed = FileName::parse(name).inspect(|name| self.reserve(*name));
@@ -119,6 +123,37 @@ impl Folder {
                 self.remove(self.path.join(name));
             }
         }
+    }
+
+    /// Records durably that all further files belong to a repair, unless that is recorded already. A start
+    /// may find no root, and could not tell them from the damaged state's files otherwise.
+    pub(super) fn begin_repair(&self) -> io::Result<()> {
+        let names = list(&self.path)?;
+        names.iter().filter_map(|name| FileName::parse(name)).for_each(|name| self.reserve(name));
+        if let Some(last) = self.repair_marker() {
+            self.last_number.fetch_max(last, Relaxed);
+            return Ok(());
+        }
+        File::create(self.path.join(format!("{REPAIR_MARKER}{}", self.last_number.load(Relaxed))))?;
+        sync_directory(&self.path)
+    }
+
+    /// Undoes [`Folder::begin_repair`]. The next write of a root makes that durable.
+    pub(super) fn end_repair(&self) -> io::Result<()> {
+        let marker = self.repair_marker().map(|last| self.path.join(format!("{REPAIR_MARKER}{last}")));
+        marker.map_or(Ok(()), fs::remove_file)
+    }
+
+    /// Removes the files that an earlier process has written for a repair.
+    pub(super) fn remove_interrupted_repair(&self) {
+        if let Some(last) = self.repair_marker() {
+            self.remove_unused(|name| FileName::parse(name).is_some_and(|name| name.number > last));
+        }
+    }
+
+    fn repair_marker(&self) -> Option<u64> {
+        let number = |name: &String| name.strip_prefix(REPAIR_MARKER)?.parse::<i64>().ok()?.try_into().ok();
+        list(&self.path).ok()?.iter().find_map(number)
     }
 
     /// Ends the removal of files. The next start removes those that become obsolete later.

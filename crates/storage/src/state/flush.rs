@@ -182,6 +182,9 @@ impl Flusher {
     /// Adds a run to the staged state. An error discards that state.
     fn stage(&mut self, memtable: Memtable) -> Stored {
         create_folder(&self.tree.folder.path)?;
+        if self.staged.is_none() && self.tree.damage().is_some() {
+            self.tree.folder.begin_repair()?;
+        }
         let mut staged = self.staged.take().unwrap_or_else(|| Version::empty(self.tree.current().large));
         self.write(&staged, &[Arc::new(memtable)])?.add_to(&mut staged);
         self.staged = Some(staged);

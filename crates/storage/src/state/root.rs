@@ -144,8 +144,8 @@ impl Stamp {
 }
 
 impl Root {
-    /// Replaces both copies durably. The contents of the files that it names must be synced.
-    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
+    /// Writes drafts of both copies durably. The contents of the files that it names must be synced.
+    pub(super) fn write_drafts(&self, folder: &Path) -> io::Result<()> {
         let body = self.encode();
         let bytes = [header(&body), body].concat();
         for draft in DRAFTS {
@@ -154,7 +154,11 @@ impl Root {
             file.sync_data()?;
         }
         // The names of new files must be durable before a root has them.
-        sync_directory(folder)?;
+        sync_directory(folder)
+    }
+
+    /// Replaces both copies by their drafts, durably.
+    pub(super) fn replace_copies(&self, folder: &Path) -> io::Result<()> {
         for (draft, copy) in DRAFTS.into_iter().zip(COPIES) {
             fs::rename(folder.join(draft), folder.join(copy))?;
         }

@@ -322,6 +322,19 @@ mod tests {
     }
 
     #[test]
+    fn polling_begins_a_request_to_persist_that_has_waited_for_a_flush() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut map = open(directory.path());
+        let stall = stall(&map);
+        map.commit(batch(0, 1, "first")).expect("commits");
+        map.seal(None);
+        map.commit(batch(1, 2, "second")).expect("commits");
+        map.persist(Ticket(1)).expect("it waits");
+        drop(stall);
+        crate::state::tests::until("both are stored", || map.poll().is_ok() && stored_pairs(&map) == 2);
+    }
+
+    #[test]
     fn optional_writes_wait_only_for_a_complete_snapshot() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut map = open(directory.path());

@@ -30,7 +30,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Opens or creates a state. If it finds damage that it cannot heal, it records that and changes nothing.
+    /// Opens or creates a state. If it finds damage that it cannot heal, it records that and keeps its files.
     pub(super) fn open(folder: Folder, large: u8) -> Result<Tree, StateError> {
         let folder = Arc::new(folder);
         create_folder(&folder.path)?;
@@ -52,8 +52,11 @@ impl Tree {
         if tree.damage().is_none() {
             // The last process may have been killed before its root was durable.
             sync_directory(&tree.folder.path)?;
+            tree.folder.end_repair()?;
             tree.heal_root()?;
             tree.folder.remove_unused(|name| FileName::parse(name).is_some());
+        } else {
+            tree.folder.remove_interrupted_repair();
         }
         Ok(tree)
     }
@@ -102,6 +105,7 @@ impl Tree {
     pub(super) fn install(&self, version: Version) -> Result<(), StateError> {
         let mut stamp = lock(&self.stamp);
         self.check()?;
+        self.folder.end_repair().map_err(|error| StateError::of_write(&self.folder.path, error))?;
         self.publish(&mut stamp, version)?;
         self.folder.remove_unused(|name| !root::owns(name));
         Ok(())
@@ -125,11 +129,15 @@ impl Tree {
 
     fn publish(&self, stamp: &mut Stamp, version: Version) -> Result<(), StateError> {
         let (old, path) = (self.current(), &self.folder.path);
+        let root = version.root(Stamp { generation: stamp.generation + 1, ..*stamp });
+        // No root names the new files yet, so the caller may continue without them.
+        let drafted = root.write_drafts(path).map_err(|error| StateError::of_write(path, error));
+        drafted.inspect_err(|error| old.damage.note(error))?;
         // The root may become durable even if its write reports an error.
         version.tables().for_each(|table| table.file.set_needed(true));
-        stamp.generation += 1;
-        let written = version.root(*stamp).write(path).map_err(|error| StateError::of_write(path, error));
-        written.inspect_err(|error| self.report(&old, error))?;
+        *stamp = root.stamp;
+        let replaced = root.replace_copies(path).map_err(|error| StateError::of_write(path, error));
+        replaced.inspect_err(|error| self.report(&old, error))?;
         let kept: BTreeSet<FileName> = version.tables().map(|table| table.descriptor.name).collect();
         old.tables().for_each(|table| table.file.set_needed(kept.contains(&table.descriptor.name)));
         *lock(&self.current) = Arc::new(version);

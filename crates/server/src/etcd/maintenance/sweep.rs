@@ -13,7 +13,7 @@ use tokio::time::sleep;
 pub(crate) async fn run(member: Rc<Member>) {
     let mut sweeper = Sweeper::default();
     while !member.is_stopping() {
-        let stored = member.state().files().check();
+        let stored = member.state_mut().files_mut().poll();
         if let Err(why) = stored {
             return member.fail(Error::Fatal(format!("the state cannot be stored: {why}")));
         }

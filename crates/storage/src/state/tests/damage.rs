@@ -181,6 +181,35 @@ fn a_deleted_state_takes_commits_until_its_buffer_is_full_and_can_be_replaced() 
 }
 
 #[test]
+fn a_repair_whose_root_cannot_be_written_leaves_no_files() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut map = open_without_root(directory.path());
+    fs::create_dir(directory.path().join("root-a.new")).expect("created");
+    for _ in 0..3 {
+        stage_one_pair(&mut map);
+        map.install(WriteBatch::default()).expect_err("the draft cannot be written");
+    }
+    until("only the old table is left", || files(directory.path(), ".table").len() == 1);
+}
+
+#[test]
+fn a_start_removes_the_files_of_an_interrupted_repair_and_keeps_the_old_ones() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (path, mut map) = (directory.path(), open_without_root(directory.path()));
+    let old = files(path, ".table");
+    for _ in 0..3 {
+        stage_one_pair(&mut map);
+        let killed = contents(path);
+        drop(map);
+        restore(path, &killed);
+        map = open(path);
+        until("only the old table is left", || files(path, ".table") == old);
+    }
+    install(&mut map, &Model::from([("b".into(), "2".into())]));
+    assert!(files(path, "repair").is_empty() && problems(path).is_empty());
+}
+
+#[test]
 fn a_staged_state_without_one_of_its_files_is_not_installed() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path());
@@ -340,6 +369,18 @@ impl Fixture {
 fn open(path: &Path) -> FileMap {
     let options = StateOptions { cache_bytes: 1 << 20, buffer_bytes: 1 << 20, ..StateOptions::default() };
     FileMap::open(path, TEST_PREFIXES, options, |_| {}).expect("damage is no error")
+}
+
+/// Opens a state with one table, which has lost both copies of its root.
+fn open_without_root(path: &Path) -> FileMap {
+    store(&mut open(path), &[("a", Some("1"))]);
+    files(path, "root-").iter().for_each(|root| fs::remove_file(root).expect("removed"));
+    open(path)
+}
+
+fn stage_one_pair(map: &mut FileMap) {
+    map.stage(true, vec![("b".into(), "2".into())]).expect("stages");
+    until("it is stored", || map.poll_staging(StagingStep::Install).expect("polls"));
 }
 
 fn key(prefix: char, number: u64) -> Bytes {
