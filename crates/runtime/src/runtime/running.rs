@@ -183,7 +183,7 @@ fn run<S: Service, D: Listener<S>>(
             let (disk, replies) = DiskThread::start(disk).map_err(system("a thread"))?;
             let watchdog = Watchdog::start(settings.election_timeout).map_err(system("a thread"))?;
 
-            let (weak, weak_replies) = Weak::open(&settings)?;
+            let (weak, weak_replies) = Weak::open(&settings, replica.log_status().last)?;
             let directory = Rc::new(RefCell::new(directory));
             let holds = (settings, Rc::clone(&directory));
             let member = Runtime::new(

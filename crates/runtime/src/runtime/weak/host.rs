@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use synod_keyspaces::weak::{Blank, Digests, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes};
 use synod_keyspaces::{Keyspace, KeyspaceId, Registry};
-use synod_protocols::log::{MemberIds, Ticket};
+use synod_protocols::log::{Index, MemberIds, Ticket};
 use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret};
 use synod_protocols::{Incarnation, LinkSession, NodeId, Time};
 use synod_replica::{DiskFault, StartError};
@@ -109,12 +109,13 @@ pub struct Weak {
 
 /// Starting and stopping keyspaces.
 impl Weak {
-    /// Creates the host without any keyspaces. The receiver returns replies of the disk thread.
-    pub fn open(config: &Settings) -> Result<(Weak, mpsc::UnboundedReceiver<Replied>), Error> {
+    /// Creates the host without any keyspaces. The receiver returns replies of the disk thread. `last` is the
+    /// last entry of the replicated log.
+    pub fn open(config: &Settings, last: Index) -> Result<(Weak, mpsc::UnboundedReceiver<Replied>), Error> {
         let (disk, replies) = WeakDisk::new();
-        let begun = BegunKeyspaces::open(&config.data_dir).map_err(|error| Error::Directory {
+        let begun = BegunKeyspaces::open(&config.data_dir, last).map_err(|error| Error::Directory {
             path: config.data_dir.clone(),
-            why: format!("its file KEYSPACES cannot be read: {error}"),
+            why: format!("its file KEYSPACES cannot be read or written: {error}"),
         })?;
         let weak = Weak {
             config: config.clone(),
@@ -266,6 +267,7 @@ impl Weak {
             replica,
             blank: match founds {
                 _ if self.begun.contains(id) => Blank::Lost,
+                true if self.begun.may_contain(id) => Blank::Lost,
                 true => Blank::Founds,
                 false => Blank::Joins,
             },

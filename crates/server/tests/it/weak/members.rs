@@ -83,6 +83,25 @@ fn a_new_member_catches_up_although_the_leader_has_no_replica(protocol: &str) {
 }
 
 #[test]
+fn a_member_without_its_logs_and_their_list_does_not_serve_empty_keyspaces() {
+    let mut cluster = Cluster::start(3);
+    cluster.fill();
+    cluster.down(2);
+    fs::remove_dir_all(cluster.configs[2].data_dir.join("keyspaces")).expect("removed");
+    fs::remove_file(cluster.configs[2].data_dir.join("KEYSPACES")).expect("removed");
+    for _ in 0..2 {
+        cluster.up(2);
+        for space in SPACES {
+            let status =
+                until("it runs", || cluster.api(2).figures(space)["status"].as_str().map(String::from));
+            assert_eq!(status, "damaged", "{space}");
+        }
+        cluster.down(2);
+    }
+    assert!(cluster.said("synod member replace"));
+}
+
+#[test]
 fn a_member_that_missed_the_creation_is_not_ready_and_serves_nothing_without_the_data() {
     let mut cluster = Cluster::start(3);
     cluster.leader();
