@@ -9,7 +9,7 @@ use crate::transactions::Transactions;
 use crate::transport::{Caller, ClientConnection};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_runtime::Error;
 use synod_runtime::os::close_when_silent;
 use synod_runtime::runtime::{Listener, Waits, is_public, listen};
@@ -22,6 +22,8 @@ use tokio::time::{sleep, timeout};
 const SNIFF_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for telling a client that the member has not started.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time for which a client of a new member waits until that has caught up. It is rejected then.
+const ADMISSION_WAIT: Duration = Duration::from_millis(800);
 /// Time without traffic after which the kernel sends keep-alives to a client.
 const CLIENT_IDLE: Duration = Duration::from_secs(30);
 /// Interval between keep-alives to a client.
@@ -62,16 +64,7 @@ impl Listener<EtcdService> for ClientPort {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let (tls, waits) = (tls.clone(), waits.borrow().clone());
-                    let answer = async move {
-                        let stream = match tls {
-                            Some(tls) => secure::begin_before_start(&tls, stream).await,
-                            None => Some(Stream::Plain(stream)),
-                        };
-                        if let Some(stream) = stream {
-                            http::reject(stream, waits).await;
-                        }
-                    };
-                    tokio::task::spawn_local(timeout(REJECT_TIMEOUT, answer));
+                    spawn_local(async move { reject_client(tls.as_deref(), stream, waits).await });
                 }
                 Err(_) => sleep(Duration::from_millis(100)).await,
             }
@@ -125,6 +118,10 @@ async fn serve_client(
     if tuned.is_err() {
         return;
     }
+    if !await_admission(member).await {
+        let why = format!("this member is new, and has not caught up yet ({})", member.readiness());
+        return reject_client(tls, stream, why).await;
+    }
     let begun = match tls {
         Some(tls) => secure::begin(member, tls, stream, client).await,
         None => match timeout(SNIFF_TIMEOUT, speaks_http2(&stream)).await {
@@ -140,6 +137,35 @@ async fn serve_client(
         Some((stream, false)) => http::serve(transactions, stream, client).await,
         None => {}
     }
+}
+
+/// Waits until the state has the users that the cluster had when this member was added. Returns false after
+/// [`ADMISSION_WAIT`].
+async fn await_admission(member: &Member) -> bool {
+    let deadline = Instant::now() + ADMISSION_WAIT;
+    while !member.has_applied_admission() {
+        let (next, left) =
+            (member.applied_index().next(), deadline.saturating_duration_since(Instant::now()));
+        if left.is_zero() || member.wait_for_index(next, left).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Tells a client why the member has not started.
+async fn reject_client(tls: Option<&PortTls>, stream: TcpStream, why: String) {
+    let answer = async {
+        let stream = match tls {
+            Some(tls) => secure::begin_before_start(tls, stream).await,
+            None => Some(Stream::Plain(stream)),
+        };
+        if let Some(stream) = stream {
+            http::reject(stream, why).await;
+        }
+    };
+    // Ignore a timeout: the client had time enough to read the answer.
+    let _ = timeout(REJECT_TIMEOUT, answer).await;
 }
 
 /// Returns true if a client begins HTTP/2, and `None` if it disconnects. HTTP/2 begins with `PRI`, which is

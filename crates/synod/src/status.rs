@@ -110,7 +110,7 @@ fn ask(cluster: &Cluster, endpoint: &str) -> Result<Result<StatusResponse, Strin
     }
 }
 
-/// Returns the reason why a member has not started yet: it waits for others, or repairs its state first.
+/// Returns the reason why a member serves no clients yet: it waits for others, or repairs its state first.
 fn why_not_started(endpoint: &str, timeout: Duration) -> Option<String> {
     let mut client = client_of(endpoint);
     block_on(async {
@@ -173,7 +173,7 @@ fn print_table(rows: &[Value]) {
             other => other.to_string(),
         };
         if row["role"].is_null() && row["error"].is_null() {
-            println!("{:<22} not started: {}", text("endpoint"), text("reason"));
+            println!("{:<22} not serving: {}", text("endpoint"), text("reason"));
         } else if row["error"].is_null() {
             println!(
                 "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>width$}  {}",

@@ -47,6 +47,12 @@ impl<S: StateMachine> Replica<S> {
         self.repairs.running.is_none() && !awaits_entries && !self.state.metadata.comparison.is_corrupt
     }
 
+    /// True if the state has applied the entry that added this member. An earlier state may lack the users
+    /// that the cluster had by then, so a host must not serve clients from it.
+    pub fn has_applied_admission(&self) -> bool {
+        self.config.id <= self.applied_members().highest
+    }
+
     /// Returns the ability of the member to serve clients now.
     ///
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.

@@ -119,6 +119,11 @@ impl<S: Service> Runtime<S> {
         self.core.borrow().replica.readiness()
     }
 
+    /// True if the state has applied the entry that added this member. Until then, no client may use it.
+    pub fn has_applied_admission(&self) -> bool {
+        self.core.borrow().replica.has_applied_admission()
+    }
+
     /// Tells the replica if its disk is almost full.
     pub fn set_short_of_space(&self, is_short: bool) {
         self.core.borrow_mut().replica.set_short_of_space(is_short);

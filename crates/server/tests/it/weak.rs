@@ -366,11 +366,19 @@ fn an_added_member_catches_up_and_a_removed_one_never_returns() {
 
 /// Adds a member called n4 and starts it. Returns its id.
 fn add(cluster: &mut Cluster) -> u64 {
+    let id = add_stopped(cluster);
+    cluster.up(cluster.configs.len() - 1);
+    id
+}
+
+/// Adds the member `n4` without starting it, and returns its id.
+pub(crate) fn add_stopped(cluster: &mut Cluster) -> u64 {
     let more = configs(cluster.directory.path(), 4);
     let address = more[3].members[3].clone();
     let clients = address.clients.clone().expect("one");
     let peer_urls = vec![format!("http://{}", address.peers)];
-    let request = pb::MemberAddRequest { peer_urls, client_address: clients, ..Default::default() };
+    let request =
+        pb::MemberAddRequest { peer_urls, client_address: clients, name: "n4".into(), ..Default::default() };
     let added = until("it is added", || {
         let method = "/etcdserverpb.Cluster/MemberAdd";
         call::<_, pb::MemberAddResponse>(&cluster.endpoint(0), method, &request, CALL).ok()
@@ -383,7 +391,6 @@ fn add(cluster: &mut Cluster) -> u64 {
         ..cluster.configs[0].clone()
     });
     cluster.servers.push(None);
-    cluster.up(cluster.configs.len() - 1);
     added.member.expect("the new member").id
 }
 

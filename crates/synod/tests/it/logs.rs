@@ -102,7 +102,7 @@ fn the_status_of_a_member_that_waits_for_others_says_so_and_succeeds() {
         std::thread::sleep(Duration::from_millis(20));
     }
     let (code, text) = status(&clients);
-    assert!(code == Some(0) && text.contains("not started: waits for all founding members: n2"), "{text}");
+    assert!(code == Some(0) && text.contains("not serving: waits for all founding members: n2"), "{text}");
     let (code, text) = status(&format!("{clients},{absent}"));
-    assert!(code == Some(3) && text.contains("not started") && text.contains("no answer"), "{text}");
+    assert!(code == Some(3) && text.contains("not serving") && text.contains("no answer"), "{text}");
 }

@@ -3,6 +3,7 @@
 mod audit;
 mod clusters;
 mod keyspaces;
+mod new_member;
 mod sagas;
 mod table;
 
