@@ -213,8 +213,8 @@ impl Checkers {
 
     /// Handles an installed snapshot, which is durable and covers the log up to `index`.
     ///
-    /// The member promises these entries only with its next sync, which records the snapshot in the log. If it
-    /// loses its state before that, it starts with its earlier log.
+    /// The member promises these entries only with its next sync, which records the snapshot in the log. If
+    /// it loses its state before that, it starts with its earlier log.
     pub(crate) fn on_installed(&mut self, member: u8, index: u64) {
         let shadow = &mut self.members[usize::from(member)];
         // Later entries in its log may be gone, because they may belong to another history.

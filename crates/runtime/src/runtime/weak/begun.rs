@@ -6,8 +6,8 @@
 //! It also has an incarnation for each keyspace. No update id of this member has an incarnation above both
 //! that one and the member's own. So a replica that has lost its log can still choose unused ids.
 //!
-//! If the file itself is lost, the member may have written to any keyspace that its replicated log has created.
-//! The new file records the end of that log.
+//! If the file itself is lost, the member may have written to any keyspace that its replicated log has
+//! created. The new file records the end of that log.
 
 use litemap::LiteMap;
 use std::fs::{self, File};

@@ -150,8 +150,8 @@ impl Pair {
         open(&self.there).is_some_and(|open| open.iter().any(|one| one["in-doubt"] == true))
     }
 
-    /// Runs a transaction until the chosen message is held. Returns `None` if it has ended before that. It may
-    /// have committed then, so the caller must read the balances again.
+    /// Runs a transaction until the chosen message is held. Returns `None` if it has ended before that. It
+    /// may have committed then, so the caller must read the balances again.
     pub(super) fn begin(
         &self,
         at: &'static str,
