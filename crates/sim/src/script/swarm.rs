@@ -73,7 +73,6 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
         limits: limits(&mut rng, only),
         segment: [4 << 10, 16 << 10, 64 << 10, 256 << 10][rng.below(4) as usize],
         clients: Some(workload(&mut rng, election)),
-        progress: Some(Progress { elections: PROGRESS_ELECTIONS }),
         ..Script::default()
     };
     // The state grows with a run. In a long one, so many parts would take longer than progress may.
@@ -96,7 +95,11 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
         add_service_clients(&mut script);
         state_faults::configure(&mut script, fault);
     }
-    let end = swarm.until.0.saturating_sub(SETTLE_ELECTIONS * election.0).max(swarm.until.0 / 4);
+    // Members whose states differ first wait 15 election timeouts for the hashes of the others.
+    let dispute = if only == Some(Fault::DivergedState) { 15 } else { 0 };
+    script.progress = Some(Progress { elections: PROGRESS_ELECTIONS + dispute });
+    let settle = (SETTLE_ELECTIONS + u64::from(dispute)) * election.0;
+    let end = swarm.until.0.saturating_sub(settle).max(swarm.until.0 / 4);
     let mut faults = Draft::new(rng, &script, end, only);
     match only {
         Some(fault) if fault.is_story() => faults.repeat(fault),
