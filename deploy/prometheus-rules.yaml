@@ -106,3 +106,20 @@ groups:
         annotations:
           summary: A manual resolution contradicts a transaction at {{ $labels.instance }}
           description: Run `synod txn list`, and correct the data of the participant.
+
+      - alert: SynodSagasStuck
+        expr: max by (job, service) (synod_service_steps_stuck) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Sagas of the Synod cluster {{ $labels.job }} are stuck at {{ $labels.service }}
+          description: >-
+            {{ $value }} steps can neither finish nor be given up. Run `synod saga list --state stuck`. Repair
+            the service and resume the steps, or resolve them.
+
+      - alert: SynodTransactionStuck
+        expr: synod_transactions_oldest_seconds > 120
+        labels: { severity: critical }
+        annotations:
+          summary: A transaction at {{ $labels.instance }} does not end
+          description: It holds locks. Run `synod txn list --open` to find the system that it waits for.

@@ -12,7 +12,8 @@ use crate::runtime::block_on;
 use http::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Reason of an attempt that ended before there was a connection.
 const NO_CONNECTION: &str = "no connection before the timeout";
@@ -104,6 +105,8 @@ pub struct Session {
     token: Option<String>,
     /// Name and password of the user, as the header `Authorization`.
     authorization: Option<String>,
+    /// Idempotency key of the call in progress.
+    key: Option<String>,
 }
 
 impl Session {
@@ -113,7 +116,7 @@ impl Session {
         let endpoints: Vec<String> = endpoints.iter().map(|address| endpoint(address)).collect();
         let target = endpoints.get(number % endpoints.len().max(1)).map_or("", String::as_str);
         let client = client_of(target);
-        Session { endpoints, turns: number, client, timeout, token: None, authorization: None }
+        Session { endpoints, turns: number, client, timeout, token: None, authorization: None, key: None }
     }
 
     /// Creates a session with the endpoints, the timeout and the user of a command.
@@ -152,6 +155,39 @@ impl Session {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, CallError> {
+        self.key = None;
+        self.repeat(method, path, body, &mut None).await
+    }
+
+    /// Sends a change with an idempotency key, and retries it after unknown outcomes too. It takes effect at
+    /// most once. See [`new_key`].
+    pub async fn call_once(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        key: &str,
+    ) -> Result<Value, CallError> {
+        let mut unknown = None;
+        self.key = Some(key.to_owned());
+        match (self.repeat(method, path, body, &mut unknown).await, unknown) {
+            // These say nothing about the earlier attempt.
+            (
+                Err(CallError::Unreachable(_) | CallError::Refused { status: 401 | 403 | 429 | 500.., .. }),
+                Some(why),
+            ) => Err(CallError::Unknown(format!("{why}; the idempotency key was {key}"))),
+            (result, _) => result,
+        }
+    }
+
+    /// Makes the attempts of a call. Sets `unknown` to the reason of one whose outcome is unknown.
+    async fn repeat(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        unknown: &mut Option<String>,
+    ) -> Result<Value, CallError> {
         let until = Instant::now() + self.timeout;
         let mut tried: Vec<(String, String)> = Vec::new();
         let mut redirects = 0;
@@ -162,6 +198,7 @@ impl Session {
                     let (code, message) = told(&answer);
                     return Err(CallError::Refused { status: status.as_u16(), code, message });
                 }
+                Attempt::Unknown(why) if self.key.is_some() => unknown.insert(why).clone(),
                 Attempt::Unknown(why) if method != Method::GET => return Err(CallError::Unknown(why)),
                 Attempt::Elsewhere(leader) if leader == self.target() => {
                     "it redirects to itself: its cluster has no leader yet".to_owned()
@@ -217,7 +254,11 @@ impl Session {
             Ok(Err(error)) => return Attempt::NotDone(error.to_string()),
             Err(_) => return Attempt::NotDone(NO_CONNECTION.into()),
         }
-        let headers = [("synod-session", &self.token), ("authorization", &self.authorization)];
+        let headers = [
+            ("synod-session", &self.token),
+            ("authorization", &self.authorization),
+            ("idempotency-key", &self.key),
+        ];
         let headers: Vec<_> =
             headers.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))).collect();
         let body = body.map(Value::to_string).unwrap_or_default();
@@ -258,6 +299,19 @@ pub fn client_of(endpoint: &str) -> HttpClient {
 /// Sends one request of a command. `path` is, for example, `/v1/sagas`.
 pub fn call(cluster: &Cluster, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CallError> {
     block_on(Session::of(cluster)?.call(method, path, body))
+}
+
+/// Sends one POST request of a command with an idempotency key: `key`, or else a new one.
+pub fn post_once(cluster: &Cluster, path: &str, body: &Value, key: Option<&str>) -> Result<Value, CallError> {
+    let key = key.map_or_else(new_key, str::to_owned);
+    block_on(Session::of(cluster)?.call_once(Method::POST, path, Some(body), &key))
+}
+
+/// Returns a random idempotency key.
+pub fn new_key() -> String {
+    // The standard library seeds each hasher from the operating system.
+    let random = || RandomState::new().hash_one(SystemTime::now());
+    format!("{:016x}{:016x}", random(), random())
 }
 
 /// Repeats an idempotent request until it succeeds, is refused with a status from 400 to 499, or the time is

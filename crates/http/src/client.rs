@@ -122,18 +122,33 @@ impl Connection {
     /// # Errors
     /// The reason for a missing, invalid or too large answer.
     pub async fn ask(
-        mut self,
+        self,
         request: &Request<'_>,
         bytes_max: usize,
     ) -> Result<(Answer, Connection), NoAnswer> {
+        match self.ask_for_any_size(request, bytes_max).await? {
+            (answer, Some(connection)) => Ok((answer, connection)),
+            (_, None) => Err(NoAnswer::Lost(format!("the answer is larger than {bytes_max} bytes"))),
+        }
+    }
+
+    /// Same as [`Connection::ask`], but a larger answer is returned without its body and without the
+    /// connection.
+    ///
+    /// # Errors
+    /// The reason for a missing or invalid answer.
+    pub async fn ask_for_any_size(
+        mut self,
+        request: &Request<'_>,
+        bytes_max: usize,
+    ) -> Result<(Answer, Option<Connection>), NoAnswer> {
         let (head, body) = self.send(request).await?.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
-            NoAnswer::Lost(match error.is::<LengthLimitError>() {
-                true => format!("the answer is larger than {bytes_max} bytes"),
-                false => CUT_OFF.to_owned(),
-            })
-        })?;
-        Ok((Answer { status: head.status, headers: head.headers, body: body.to_bytes() }, self))
+        let (body, connection) = match Limited::new(body, bytes_max).collect().await {
+            Ok(body) => (body.to_bytes(), Some(self)),
+            Err(error) if error.is::<LengthLimitError>() => (Bytes::new(), None),
+            Err(_) => return Err(NoAnswer::Lost(CUT_OFF.to_owned())),
+        };
+        Ok((Answer { status: head.status, headers: head.headers, body }, connection))
     }
 
     /// Sends a request with a streaming answer. `line_bytes_max` limits the size of each line.

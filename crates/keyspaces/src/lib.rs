@@ -1,7 +1,8 @@
 //! Keyspaces with four consistency levels, and transactions and sagas across them, without I/O.
 //!
 //! - [`Keyspaces`] is the [data model](synod_replica::model) on the replicated log. It holds the
-//!   [`Registry`], the values of linearizable and sequential keyspaces, and the journals of the processes.
+//!   [`Registry`], the versions of linearizable and sequential keyspaces, outcomes, sagas, and the journals
+//!   of the processes.
 //! - [`processes`] runs transaction participants, the coordinator and the saga orchestrator on that log.
 //! - [`transactions`] serves the clients of these processes.
 //! - [`reads`], [`writes`] and [`session`] serve the clients of linearizable and sequential keyspaces.
@@ -17,8 +18,9 @@ pub mod weak;
 pub mod writes;
 
 pub use state::{
-    CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact, DESCRIPTION_BYTES_MAX,
-    Done, EXTERNAL_PARTICIPANTS_MAX, Entry, ExternalParticipant, Journal, KEYSPACES_MAX, Keyspace,
-    KeyspaceId, Keyspaces, LIST_BYTES_MAX, Model, MustRun, NAME_BYTES_MAX, ProcessId, Refusal, Registry,
-    Resolution, Response, Secret, Step, TAG, UnknownModel, Verdict, Visible,
+    Branches, CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact,
+    DESCRIPTION_BYTES_MAX, Done, EXTERNAL_PARTICIPANTS_MAX, Entry, Executed, ExternalParticipant, History,
+    IdempotencyKey, Journal, KEYSPACES_MAX, Keyspace, KeyspaceId, Keyspaces, LIST_BYTES_MAX, Label, Model,
+    MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry, Resolution,
+    Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };

@@ -8,11 +8,14 @@
 //! | sequential, causal | the log index that its [session](crate::session) has seen, and prepared writes |
 //! | eventual | nothing |
 //!
+//! A read then takes the snapshot of its member's current [`Version`], or of a version that its client names.
+//! Reads at one version see one state of all keyspaces, on any member. They take no locks.
+//!
 //! A write that another cluster's transaction has prepared here may be acknowledged there already. So a read
 //! of its key waits for the outcome, see [`Visible`].
 
 use crate::session::{SessionError, WAIT};
-use crate::{KeyspaceId, Keyspaces, Model, Visible};
+use crate::{KeyspaceId, Keyspaces, Model, Version, Visible};
 use bytes::Bytes;
 use synod_protocols::commit::TxnId;
 use synod_protocols::log::Index;
@@ -27,6 +30,8 @@ pub struct ReadRequest {
     pub level: Model,
     /// The keys to read.
     pub keys: Keys,
+    /// Version to read; `None` for the current one.
+    pub at: Option<Version>,
     /// Log index that the client's session has seen.
     pub seen: Index,
     /// Time after which the read no longer waits for prepared writes.
@@ -36,11 +41,9 @@ pub struct ReadRequest {
 /// The keys that a read covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// One key. The read may come before a transaction that is prepared after its beginning. So it waits for
-    /// one transaction at most.
+    /// One key.
     One(Bytes),
-    /// Several keys. The read waits until none of them is in doubt. Otherwise it could show a commit, and
-    /// miss one that was acknowledged before that.
+    /// Several keys.
     Page {
         /// Beginning of all keys.
         prefix: Bytes,
@@ -58,6 +61,8 @@ pub struct Read {
     /// Id of this cluster's coordinator.
     coordinator: NodeId,
     phase: Phase,
+    /// True if this member has applied all that was acknowledged before the read began.
+    is_confirmed: bool,
 }
 
 /// The next thing that the host of a [`Read`] must do.
@@ -81,6 +86,8 @@ pub enum Progress {
         pairs: Vec<(Bytes, Bytes)>,
         /// Log index of the state that was read, for the session's next token.
         index: Index,
+        /// Version that was read.
+        version: Version,
     },
 }
 
@@ -97,6 +104,12 @@ pub enum ReadError {
          consistency=eventual, a read does not wait, but may miss an acknowledged commit"
     )]
     InDoubt(TxnId),
+    /// The version has expired, or is not one of this cluster.
+    #[error(
+        "the version {0} is no longer stored, or is not one of this cluster: read again without it. \
+         `version-retention` sets how long versions are kept"
+    )]
+    TooOld(Version),
     /// The keyspace was dropped meanwhile. Another one may have its name now.
     #[error("the keyspace was deleted")]
     Dropped,
@@ -124,13 +137,13 @@ impl Read {
             Model::Sequential | Model::Causal => Phase::CatchingUp(now + WAIT),
             Model::Eventual => Phase::Fresh,
         };
-        Read { request, coordinator, phase }
+        Read { request, coordinator, phase, is_confirmed: false }
     }
 
     /// Handles the completion of [`Progress::Confirm`].
     pub fn on_confirmed(&mut self) {
         assert_eq!(self.phase, Phase::Unconfirmed, "a read is confirmed once");
-        self.phase = Phase::Fresh;
+        (self.phase, self.is_confirmed) = (Phase::Fresh, true);
     }
 
     /// Continues the read. `state` covers the log up to `applied`.
@@ -157,22 +170,35 @@ impl Read {
             }
             Phase::CatchingUp(_) | Phase::Fresh | Phase::InDoubt(_) => {}
         }
-        let Visible { found, in_doubt } = self.look_up(state)?;
-        let has_waited = matches!((self.phase, &self.request.keys), (Phase::InDoubt(_), Keys::One(_)));
-        match in_doubt.filter(|_| level != Model::Eventual && !has_waited) {
+        let version = self.request.at.unwrap_or(state.version());
+        // The read of one key keeps its version, so it never waits for transactions that are prepared later.
+        // A page cannot: a later transaction of another cluster may precede the awaited one in the serial
+        // order.
+        if matches!(self.request.keys, Keys::One(_)) {
+            self.request.at = Some(version);
+        }
+        if version > state.version() && !self.is_confirmed {
+            self.phase = Phase::Unconfirmed;
+            return Ok(Progress::Confirm);
+        }
+        let Visible { found, in_doubt } = self.look_up(state, version)?;
+        match in_doubt.filter(|_| level != Model::Eventual) {
             Some(txn) => {
                 assert!(state.is_prepared(space, txn), "a transaction in doubt is prepared");
                 self.phase = Phase::InDoubt(txn);
                 self.poll(now, applied, state)
             }
-            None => Ok(Progress::Done { pairs: found, index: applied }),
+            None => Ok(Progress::Done { pairs: found, index: applied, version }),
         }
     }
 
-    fn look_up(&self, state: &Keyspaces) -> Result<Visible<Vec<(Bytes, Bytes)>>, ReadError> {
-        let (space, own) = (self.request.space, self.coordinator);
+    fn look_up(&self, state: &Keyspaces, at: Version) -> Result<Visible<Vec<(Bytes, Bytes)>>, ReadError> {
+        let (space, own) = (self.request.space, (self.coordinator, at));
         if state.registry().keyspace_on_log(space).is_none() {
             return Err(ReadError::Dropped);
+        }
+        if !state.has_version(at) {
+            return Err(ReadError::TooOld(at));
         }
         let visible = match &self.request.keys {
             Keys::One(key) => state.visible_value(own, space, key).map(|Visible { found, in_doubt }| {

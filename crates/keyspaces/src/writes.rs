@@ -1,5 +1,5 @@
 //! Writes to linearizable and sequential keyspaces. The leader runs the writes of a request as a
-//! [transaction](crate::transactions) with a single participant, which takes one log entry.
+//! [transaction](crate::transactions) on one keyspace, which takes one log entry.
 
 use crate::transactions::BadRequest;
 use bytes::Bytes;

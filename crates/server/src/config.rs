@@ -123,6 +123,12 @@ pub struct Config {
     /// Pause between two comparisons of the members' states, from 100 ms to 30 days. Default 10 min.
     #[serde(deserialize_with = "duration")]
     pub compare_interval: Duration,
+    /// Time for which replaced values of keyspaces stay readable, from 1 s to 30 days. Default 5 min.
+    #[serde(deserialize_with = "duration")]
+    pub version_retention: Duration,
+    /// Time for which finished sagas and idempotency keys are kept, from 1 s to 365 days. Default 24 h.
+    #[serde(deserialize_with = "duration")]
+    pub outcome_retention: Duration,
     /// Maximum estimated memory for the deletion of a range or a lease, in bytes, from 1 MiB to 64 GiB. A
     /// larger deletion is refused. Default 512 MiB.
     #[serde(deserialize_with = "size")]
@@ -200,6 +206,8 @@ impl Default for Config {
             scrub_bytes_per_second: state.scrub_bytes_per_second,
             scrub_interval: state.scrub_interval,
             compare_interval: Duration::from_secs(600),
+            version_retention: synod_keyspaces::Retention::default().versions,
+            outcome_retention: synod_keyspaces::Retention::default().outcomes,
             delete_buffer: shared.delete_buffer,
             weak_keyspace_quota: shared.weak_keyspace_quota,
             leases_max: 1_000_000,
@@ -244,6 +252,14 @@ impl Config {
         {
             if !(Duration::from_millis(100)..=Duration::from_secs(720 * 3600)).contains(&pause) {
                 problems.push(format!("{option}: {pause:?} is out of range: use 100ms to 720h"));
+            }
+        }
+        for (option, time, hours) in [
+            ("version-retention", self.version_retention, 720),
+            ("outcome-retention", self.outcome_retention, 8_760),
+        ] {
+            if !(Duration::from_secs(1)..=Duration::from_secs(hours * 3600)).contains(&time) {
+                problems.push(format!("{option}: {time:?} is out of range: use 1s to {hours}h"));
             }
         }
         let retention = Retention::parse(self.auto_compaction_mode, &self.auto_compaction_retention);

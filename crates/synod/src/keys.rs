@@ -4,7 +4,7 @@ use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde_json::Value;
-use synod_client::api::{Session, segment};
+use synod_client::api::{CallError, Session, new_key, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::Failure;
 
@@ -86,7 +86,16 @@ impl Asking {
         let pairs: Vec<String> =
             query.iter().chain(&level).map(|(name, value)| format!("{name}={}", segment(value))).collect();
         let target = if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) };
-        let answer = self.session.call(method, &target, body).await?;
+        let answer = match method {
+            Method::GET => self.session.read(&target).await,
+            _ => match self.session.call_once(method.clone(), &target, body, &new_key()).await {
+                // The keyspace is causal or eventual.
+                Err(CallError::Refused { code, .. }) if code == "idempotency-not-here" => {
+                    self.session.call(method, &target, body).await
+                }
+                answer => answer,
+            },
+        }?;
         if let (Some(place), Some(token)) = (&self.place, answer["session"].as_str()) {
             session_file::keep(place, token)?;
             self.session.show(Some(token.to_owned()));

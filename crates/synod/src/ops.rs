@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 /// Forms of an operation, for error messages.
 pub const FORMS: &str = "get KEY, put KEY VALUE, delete KEY, expect KEY VALUE|none, add KEY N [min N], \
+                         scan PREFIX [after KEY] [limit N], unchanged KEY|prefix PREFIX since VERSION, \
                          or at a database: sql \"STATEMENT\" [PARAMETER ...] [rows N]";
 /// Maximum number of operations in a text. The cluster may allow fewer.
 const OPS_MAX: usize = 10_000;
@@ -97,6 +98,23 @@ fn operation(words: &[Word]) -> Result<Value, String> {
         ("add", [key, by, min, least]) if min.is("min") => Ok(json!({"add":
             {"key": key.text, "by": amount(by, &said())?, "at-least": whole(least, &said())?}})),
         ("add", _) => form("add KEY N [min N], for example add a -100 min 0"),
+        ("scan", [prefix, options @ ..]) => {
+            let mut scan = json!({"prefix": prefix.text});
+            for option in options.chunks(2) {
+                match option {
+                    [name, key] if name.is("after") => scan["after"] = key.text.as_str().into(),
+                    [name, limit] if name.is("limit") => scan["limit"] = whole(limit, &said())?.into(),
+                    _ => return form("scan PREFIX [after KEY] [limit N]"),
+                }
+            }
+            Ok(json!({"scan": scan}))
+        }
+        ("unchanged", [key, since, version]) if since.is("since") => {
+            Ok(json!({"unchanged": {"key": key.text, "since": version.text}}))
+        }
+        ("unchanged", [word, prefix, since, version]) if word.is("prefix") && since.is("since") => {
+            Ok(json!({"unchanged": {"prefix": prefix.text, "since": version.text}}))
+        }
         ("sql", [statement, rest @ ..]) => sql(statement, rest, &said()),
         ("sql", _) => form("sql \"STATEMENT\" [PARAMETER ...] [rows N]"),
         _ => form(FORMS),
@@ -119,10 +137,14 @@ fn sql(statement: &Word, rest: &[Word], said: &str) -> Result<Value, String> {
     Ok(op)
 }
 
-/// Parses a whole number. Text with `${STEP}` is kept, since a saga replaces it by the result of that step.
+/// Parses a whole number. Text with `${STEP}` or `{{PARAMETER}}` is kept, since a saga replaces it.
 /// The cluster refuses it elsewhere.
 fn amount(word: &Word, said: &str) -> Result<Value, String> {
-    if word.text.contains("${") { Ok(word.text.clone().into()) } else { Ok(whole(word, said)?.into()) }
+    if word.text.contains("${") || word.text.contains("{{") {
+        Ok(word.text.clone().into())
+    } else {
+        Ok(whole(word, said)?.into())
+    }
 }
 
 fn whole(word: &Word, said: &str) -> Result<i64, String> {

@@ -154,8 +154,14 @@ fn serve(config: Config, until_stdin_closes: bool, logger: &Logger) -> Done {
     let (clients, peers) = (server.client_address(), server.peer_address());
     tracing::info!("clients at {clients}, peers at {peers}");
     block_on(async {
+        let planned = async {
+            asked_to_stop().await;
+            server.stop_handle().stop_after_transfer();
+            // A second signal does not wait for the transfer.
+            asked_to_stop().await;
+        };
         tokio::select! {
-            () = asked_to_stop() => {}
+            () = planned => {}
             () = leash(until_stdin_closes) => {}
             () = end_of(&server) => {}
         }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use synod_client::api::{self, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
+use synod_server::participants::check_numbers;
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -35,11 +36,19 @@ Operations at a participant, separated by `;`:
   delete KEY              delete a key
   expect KEY VALUE|none   abort unless the key has this value, or none
   add KEY N [min N]       add to a whole number; abort below the minimum
+  scan PREFIX [after KEY] [limit N]
+                          read the keys with a prefix, 1,000 by default
+  unchanged KEY|prefix PREFIX since VERSION
+                          abort if it has changed since an earlier read
   sql \"STATEMENT\" [PARAMETER ...] [rows N]
                           run SQL at a database; abort if another number of
                           rows changed
 
-A participant is a linearizable or sequential keyspace, or an external system.";
+A participant is a linearizable or sequential keyspace, or an external system.
+An HTTP service gets its work as JSON: --at shop '{\"reserve\": \"book\"}'.
+
+The command repeats its request after a lost response, with an idempotency key.
+To repeat the whole command safely, choose the key with --idempotency-key.";
 
 /// Maximum size of a transaction's file in bytes. The cluster may allow less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -79,6 +88,12 @@ pub struct TxnRun {
     /// Commit protocol [default: auto]
     #[arg(long, value_enum)]
     pub route: Option<Route>,
+    /// Read the snapshot at this version, which an earlier read has printed
+    #[arg(long, value_name = "VERSION")]
+    pub snapshot: Option<u64>,
+    /// Key under which the outcome is stored; a repetition gets that outcome [default: a random one]
+    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
+    pub idempotency_key: Option<String>,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -139,6 +154,9 @@ pub struct TxnResolve {
     /// Let the participant abort it
     #[arg(long, group = "decision")]
     pub abort: bool,
+    /// Stop sending a commit to an external participant that is lost for good
+    #[arg(long, group = "decision")]
+    pub forget: bool,
     /// Resolve without asking for confirmation
     #[arg(long)]
     pub yes: bool,
@@ -163,11 +181,15 @@ fn execute(options: &TxnRun) -> Done {
     if let Some(route) = options.route {
         request["route"] = route.name().into();
     }
+    if let Some(version) = options.snapshot {
+        request["at"] = version.to_string().into();
+    }
     if request["timeout-ms"].is_null() {
         let time = options.cluster.timeout.saturating_sub(ANSWER_MARGIN).max(options.cluster.timeout / 2);
         request["timeout-ms"] = (time.as_millis() as u64).into();
     }
-    let answer = api::call(&options.cluster, Method::POST, "/v1/transactions", Some(&request))?;
+    let answer =
+        api::post_once(&options.cluster, "/v1/transactions", &request, options.idempotency_key.as_deref())?;
     match options.cluster.json {
         true => println!("{answer}"),
         false => print!("{}", ended(&request, &answer)),
@@ -191,6 +213,7 @@ fn from_file(path: &Path) -> Result<Value, Failure> {
         return Err(Failure::Usage(format!("{shown} is larger than {FILE_BYTES_MAX} bytes.")));
     }
     let form = r#"Example: {"branches": [{"participant": "bank1", "work": [{"get": {"key": "a"}}]}]}"#;
+    check_numbers(&text).map_err(|why| Failure::Usage(format!("{shown}: {why}.")))?;
     let request: Value = serde_json::from_str(&text)
         .map_err(|error| Failure::Usage(format!("{shown} is not JSON ({error}). {form}")))?;
     match request["branches"].is_array() {
@@ -207,7 +230,11 @@ fn branches(said: &[String]) -> Result<Vec<Value>, String> {
         let [participant, text] = pair else {
             return Err("--at needs a participant and its operations.".into());
         };
-        let work = ops::parse(text).map_err(|why| format!("--at {participant}: {why}"))?;
+        let work = match text.trim_start().starts_with('{') {
+            true => json_of(text).map(|work| vec![work]),
+            false => ops::parse(text),
+        };
+        let work = work.map_err(|why| format!("--at {participant}: {why}"))?;
         match branches.iter_mut().find(|(name, _)| name == participant) {
             Some((_, already)) => already.extend(work),
             None => branches.push((participant.clone(), work)),
@@ -215,6 +242,17 @@ fn branches(said: &[String]) -> Result<Vec<Value>, String> {
     }
     let branch = |(participant, work)| json!({"participant": participant, "work": work});
     Ok(branches.into_iter().map(branch).collect())
+}
+
+fn json_of(text: &str) -> Result<Value, String> {
+    check_numbers(text)?;
+    serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))
+}
+
+/// Parses the value of `--idempotency-key`.
+pub(crate) fn idempotency_key(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=255).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid { Ok(text.into()) } else { Err("use 1 to 255 printable ASCII characters, without spaces") }
 }
 
 /// Formats the outcome of a transaction and the values that it read.
@@ -226,32 +264,39 @@ fn ended(request: &Value, answer: &Value) -> String {
         "abort" => "aborted: nothing was changed",
         other => other,
     };
-    let _ = writeln!(out, "{}  {done}  ({})", text("transaction"), route(text("route")));
+    let route = match text("route") {
+        "one-entry" => "one log entry".to_owned(),
+        "two-phase" => "two-phase commit".to_owned(),
+        "snapshot" if answer["version"].is_string() => format!("snapshot at version {}", text("version")),
+        other => other.to_owned(),
+    };
+    let _ = writeln!(out, "{}  {done}  ({route})", text("transaction"));
     if let Some(why) = answer["why"].as_str() {
         let _ = writeln!(out, "  because {why}");
+    }
+    if answer["retry"] == true {
+        let _ = writeln!(out, "  A new attempt may succeed ({}).", text("code"));
     }
     for branch in request["branches"].as_array().into_iter().flatten() {
         let name = branch["participant"].as_str().unwrap_or("?");
         let mut answers = answer["answers"][name].as_array().into_iter().flatten();
-        let asked =
-            branch["work"].as_array().into_iter().flatten().filter_map(|op| op["get"]["key"].as_str());
-        for key in asked {
-            let Some(found) = answers.next() else { break };
-            let _ = writeln!(out, "  {name:<12} {key} = {}", ops::value(found));
+        let reads = branch["work"].as_array().into_iter().flatten();
+        for op in reads.filter(|op| op.get("get").is_some() || op.get("scan").is_some()) {
+            let pairs = match answers.next() {
+                Some(Value::Array(pairs)) => {
+                    pairs.iter().map(|pair| (&pair["key"], &pair["value"])).collect()
+                }
+                found => Vec::from_iter(found.map(|found| (&op["get"]["key"], found))),
+            };
+            for (key, value) in pairs {
+                let _ = writeln!(out, "  {name:<12} {} = {}", key.as_str().unwrap_or("?"), ops::value(value));
+            }
         }
         for more in answers {
             let _ = writeln!(out, "  {name:<12} {}", ops::value(more));
         }
     }
     out
-}
-
-fn route(name: &str) -> &str {
-    match name {
-        "one-entry" => "one log entry",
-        "two-phase" => "two-phase commit",
-        other => other,
-    }
 }
 
 fn list(options: &TxnList) -> Done {
@@ -428,19 +473,29 @@ fn drawn(one: &Value) -> String {
 }
 
 fn resolve(options: &TxnResolve) -> Done {
-    let decision = if options.commit { "commit" } else { "abort" };
+    let decision = match (options.commit, options.abort) {
+        (true, _) => "commit",
+        (_, true) => "abort",
+        _ => "forget",
+    };
     let one = fetch(&options.cluster, &options.id)?;
-    if let Some(why) = not_to_be_resolved(&one, &options.participant) {
+    if let Some(why) = not_to_be_resolved(&one, &options.participant).filter(|_| !options.forget) {
         return Err(Failure::No(format!("{} {why}. Nothing was changed.", options.id)));
     }
     eprint!("{}", drawn(&one));
-    eprintln!(
-        "\nWARNING: this {decision}s {0} at {1} without the coordinator's decision. If that decision \
-         differs, the\n\
-         transaction takes effect at some participants only, and is not repaired automatically.\n\
-         Ask the operators of the coordinator first. If it is only slow, wait.",
-        options.id, options.participant
-    );
+    let (id, participant) = (&options.id, &options.participant);
+    match options.forget {
+        true => eprintln!(
+            "\nWARNING: the commit of {id} is no longer sent to {participant}. Apply its changes there\n\
+             manually. If it has only moved, register its new address instead."
+        ),
+        false => eprintln!(
+            "\nWARNING: this {decision}s {id} at {participant} without the coordinator's decision. If that \
+             decision differs, the\n\
+             transaction takes effect at some participants only, and is not repaired automatically.\n\
+             Ask the operators of the coordinator first. If it is only slow, wait."
+        ),
+    }
     if !options.yes {
         confirm(&options.id)?;
     }
@@ -472,14 +527,14 @@ fn not_to_be_resolved(one: &Value, participant: &str) -> Option<String> {
 }
 
 /// Asks the user to type the transaction's name. Fails without a terminal, or if the text differs.
-fn confirm(id: &str) -> Result<(), Failure> {
+pub fn confirm(id: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage(
             "Standard input is not a terminal, so nobody can confirm: add --yes to resolve without asking."
                 .into(),
         ));
     }
-    eprint!("To resolve it, type the name of the transaction: ");
+    eprint!("To resolve it, type its name: ");
     let _ = std::io::stderr().flush();
     let mut said = String::new();
     let _ = std::io::stdin().read_line(&mut said);

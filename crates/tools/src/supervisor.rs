@@ -2,6 +2,7 @@
 //! events.
 
 mod member;
+mod second_cluster;
 
 use litemap::LiteMap;
 use member::{Member, State, lock, post_fault};
@@ -71,8 +72,9 @@ struct Shared {
     /// Boot clock at the start of the cluster, which is time 0 on the page.
     origin: u64,
     protocol: String,
-    /// History file of the clients that the page starts.
-    asked: PathBuf,
+    folder: PathBuf,
+    /// The second cluster, once the page has added it.
+    bank: tokio::sync::OnceCell<Supervisor>,
     /// True while the clients that the page started are running.
     asking: AtomicBool,
 }
@@ -190,7 +192,8 @@ impl Supervisor {
             events: broadcast::channel(EVENTS_MAX).0,
             origin: clock::now().0,
             protocol: protocol.into(),
-            asked: folder.join("asked.jsonl"),
+            folder: folder.to_owned(),
+            bank: tokio::sync::OnceCell::new(),
             asking: AtomicBool::new(false),
         };
         let supervisor = Supervisor { shared: Arc::new(shared) };
@@ -313,6 +316,9 @@ impl Supervisor {
 
     /// Stops all members: first with SIGTERM, after 3 s with SIGKILL.
     pub async fn stop(&self) {
+        if let Some(bank) = self.shared.bank.get() {
+            Box::pin(bank.stop()).await;
+        }
         for member in &self.shared.members {
             // A paused process cannot handle SIGTERM.
             let _ = member.signal(Signal::CONT);
@@ -341,13 +347,18 @@ impl Supervisor {
         begun
     }
 
+    /// Returns the history file of the clients that the page starts.
+    fn history_file(&self) -> PathBuf {
+        self.shared.folder.join("asked.jsonl")
+    }
+
     fn start_asking(&self) -> Result<(), String> {
         let program = std::env::current_exe().map_err(|e| format!("Cannot find this program: {e}."))?;
         // Creates the file now: without it, the page would assume that no clients run.
-        File::create(&self.shared.asked).map_err(|e| format!("Cannot create the history file: {e}."))?;
+        File::create(self.history_file()).map_err(|e| format!("Cannot create the history file: {e}."))?;
         let mut command = Command::new(program);
         command.arg("probe").args(ASKING).args(["--endpoints", &self.endpoints().join(",")]);
-        let mut child = Process::start(command.arg("--history").arg(&self.shared.asked), None)
+        let mut child = Process::start(command.arg("--history").arg(self.history_file()), None)
             .map_err(|e| format!("Cannot start the clients: {e}."))?;
         self.tell(json!({"k": "note", "text": "the clients start"}));
         let supervisor = self.clone();
@@ -562,6 +573,7 @@ impl LiveCluster for Supervisor {
                 LiveVerb::Heal,
                 LiveVerb::FlipBit,
                 LiveVerb::Ask,
+                LiveVerb::AddBank,
             ],
             note: None,
             t: self.now(),
@@ -582,13 +594,18 @@ impl LiveCluster for Supervisor {
             }
             return Ok(());
         }
-        if action.verb == LiveVerb::Ask {
-            return self.ask();
+        match action.verb {
+            LiveVerb::Ask => return self.ask(),
+            LiveVerb::AddBank => {
+                self.add_bank();
+                return Ok(());
+            }
+            _ => {}
         }
         let i = self.position(action.node.as_ref())?;
         let member = &self.shared.members[i];
         match action.verb {
-            LiveVerb::Ask => self.ask(),
+            LiveVerb::Ask | LiveVerb::AddBank => unreachable!("these have no target member"),
             LiveVerb::FlipBit => self.flip_bit(i),
             LiveVerb::Kill => {
                 member.signal(Signal::KILL)?;
@@ -635,7 +652,7 @@ impl LiveCluster for Supervisor {
 
     fn history(&self) -> Option<LiveHistory> {
         let growing = self.shared.asking.load(Ordering::SeqCst);
-        let file = File::open(&self.shared.asked).ok()?;
+        let file = File::open(self.history_file()).ok()?;
         let mut text = Vec::new();
         file.take(HISTORY_BYTES_MAX as u64).read_to_end(&mut text).ok()?;
         Some(LiveHistory { text, growing })

@@ -9,7 +9,7 @@ use crate::auth::Auth;
 use crate::proto::authpb::Scope;
 use crate::proto::authpb::permission::Type;
 use Access::{Admin, AdminOrOwn, Any, Keys, Open, Read, User, Write};
-use Scope::{Coordinator, Events, Keyspace, Sagas, Transactions};
+use Scope::{Coordinator, Events, Keyspace, Participant, Sagas, Transactions};
 
 /// The permission of a call or route, while authentication is enabled. The role `root` has all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +114,8 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("GET /v1/sagas/{id}", Any(Sagas)),
     ("POST /v1/sagas/{id}/cancel", Write(Sagas)),
     ("POST /v1/sagas/{id}/steps/{step}/resume", Write(Sagas)),
+    ("POST /v1/sagas/{id}/steps/{step}/resolve", Admin),
+    ("POST /v1/saga-results", Any(Participant)),
 ];
 
 /// An entry of [`PERMISSIONS`].

@@ -52,6 +52,11 @@ impl Clients {
         has_room
     }
 
+    /// Makes a client's timeout due.
+    pub(super) fn give_up(&mut self, ticket: Ticket) {
+        self.waiting.get_mut(&ticket).into_iter().for_each(|client| client.timeout = Duration::ZERO);
+    }
+
     /// Returns the time of the next client's timeout.
     pub(super) fn deadline(&self) -> Option<Time> {
         let waiting = self.waiting.values().filter(|client| !client.is_given_up);
@@ -108,6 +113,12 @@ impl Clients {
             RefusalReason::NotOpen | RefusalReason::Deposed => Failure::Unavailable,
         };
         self.fail(ticket, failure, out);
+    }
+
+    pub(super) fn forgotten(&mut self, ticket: Ticket, out: &mut Outbox) {
+        if self.waiting.remove(&ticket).is_some() {
+            out.reply(ticket, Outcome::Forgotten);
+        }
     }
 
     fn fail(&mut self, ticket: Ticket, failure: Failure, out: &mut Outbox) {

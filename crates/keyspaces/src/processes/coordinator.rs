@@ -6,7 +6,7 @@ use super::instance::Output;
 use super::{Failure, Outbox, ProcessHost, ProcessMessage};
 use crate::state::{KeyspaceId, ProcessId, Step};
 use std::time::Duration;
-use synod_protocols::commit::{self, ByParticipant, Coordinator};
+use synod_protocols::commit::{self, Coordinator};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Input, NodeId, Time};
 
@@ -15,14 +15,12 @@ impl ProcessHost {
         &mut self,
         now: Time,
         ticket: Ticket,
-        branches: ByParticipant,
+        request: commit::Request,
         timeout: Duration,
         out: &mut Outbox,
     ) {
         match self.clients.take(now, ticket, timeout) {
-            true => {
-                self.coordinate(now, Input::Request(commit::Request::Run { ticket, branches }), out);
-            }
+            true => self.coordinate(now, Input::Request(request), out),
             false => out.fail(ticket, Failure::Busy),
         }
     }
@@ -55,6 +53,7 @@ impl ProcessHost {
                 commit::Event::Decided { txn, decision, answers, why } => {
                     self.clients.decided(txn, decision, answers, why, out);
                 }
+                commit::Event::Forgotten { ticket } => self.clients.forgotten(ticket, out),
                 commit::Event::Deposed { .. } => {
                     self.coordinator.cease(now);
                     self.clients.on_incarnation_end(out);
@@ -81,8 +80,8 @@ impl ProcessHost {
                 self.take_coordinator_output(now, output, out);
                 for input in held {
                     // A client that has timed out was told that nothing was done.
-                    let is_over = matches!(&input, Input::Request(commit::Request::Run { ticket, .. })
-                        if !self.clients.waits(*ticket));
+                    let is_over =
+                        matches!(&input, Input::Request(request) if !self.clients.waits(request.ticket()));
                     if !is_over {
                         self.coordinate(now, input, out);
                     }

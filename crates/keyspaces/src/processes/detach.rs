@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use synod_protocols::commit::{self, Phase, TxnId};
 use synod_protocols::log::Index;
-use synod_protocols::saga::{self, Orchestrator, SagaId, SagaRecord, StepState};
-use synod_protocols::{Checkpoint, Effects, NodeId, Process, Recovery, Time, Wire};
+use synod_protocols::saga::{self, Saga, SagaId, SagaRecord, StepState};
+use synod_protocols::{NodeId, Time, Wire};
 use synod_replica::ClusterId;
 use synod_replica::model::ModelError;
 
@@ -78,44 +78,51 @@ pub fn detach(
     member: NodeId,
     mut applied: Index,
 ) -> Result<(Unfinished, Index), OfflineError> {
-    let (sagas, counted) = sagas(state)?;
+    let (sagas, last_saga) = (abandon_sagas(state)?, last_saga(state)?);
     state.forget_journal(ProcessId::Orchestrator)?;
     let coordinator = commit::Config::new(coordinator_of(old));
     let mut host =
-        ProcessHost::new(HostConfig { member, coordinator, orchestrator: saga::Config::default() });
+        ProcessHost::new(HostConfig { member, coordinator, orchestrator: saga::Limits::default() });
     settle(&mut host, state, &mut applied)?;
     let unfinished = Unfinished { sagas, ..remaining(&host, state)? };
     state.detach(member)?;
-    if let Some(counted) = counted {
-        // New sagas get new numbers, because keyspaces remember the steps of the old ones.
-        append(state, &mut applied, member, ProcessId::Orchestrator, counted.to_bytes())?;
+    if let Some(saga) = last_saga {
+        // New sagas get new numbers, because the state keeps the finished ones.
+        append(
+            state,
+            &mut applied,
+            member,
+            ProcessId::Orchestrator,
+            SagaRecord::Counted { saga }.to_bytes(),
+        )?;
     }
     Ok((unfinished, applied))
 }
 
-/// Unfinished sagas, each with the steps that may have acted.
-type Sagas = Vec<(SagaId, Vec<String>)>;
-
-/// Returns the unfinished sagas, and the record with the latest saga's number if there was one.
-fn sagas(state: &Keyspaces) -> Result<(Sagas, Option<SagaRecord>), OfflineError> {
-    let records = state.records(ProcessId::Orchestrator)?;
-    if records.is_empty() {
-        return Ok(Default::default());
+/// Removes the unfinished sagas. Returns them in ascending order, each with the steps that may have acted.
+fn abandon_sagas(state: &mut Keyspaces) -> Result<Vec<(SagaId, Vec<String>)>, OfflineError> {
+    let (mut sagas, mut below) = (Vec::new(), SagaId(u64::MAX));
+    while let Some(id) = state.saga_below(below, true)? {
+        let saga = Saga::replay(state.saga_history(id)?.into_iter().map(|(_, record)| record));
+        let saga =
+            saga.ok_or_else(|| OfflineError::Unreadable(format!("the saga {id} has no valid plan")))?;
+        let started =
+            saga.plan.steps.iter().zip(&saga.steps).filter(|(_, step)| step.state != StepState::Pending);
+        sagas.push((id, started.map(|(planned, _)| planned.name.clone()).collect()));
+        state.abandon_saga(id)?;
+        below = id;
     }
-    let records: Result<Vec<SagaRecord>, _> = records.into_iter().map(SagaRecord::from_bytes).collect();
-    let records = records.map_err(|error| {
-        OfflineError::Unreadable(format!("a record of the saga orchestrator is damaged: {error}"))
-    })?;
-    let mut records = records.into_iter();
-    let (config, from) = (saga::Config::default(), Recovery::Resume { records: &mut records });
-    let orchestrator = Orchestrator::recover(config, from, (), Time(1), &mut Effects::new());
-    let unfinished = orchestrator.shown().filter(|saga| !saga.is_over).map(|saga| {
-        let steps = saga.plan.steps.iter().zip(&saga.steps);
-        let may_have_acted = steps.filter(|(_, (step, ..))| !matches!(step, StepState::Pending));
-        let names: Vec<String> = may_have_acted.map(|(planned, _)| planned.name.clone()).collect();
-        (saga.saga, names)
-    });
-    Ok((unfinished.collect(), orchestrator.checkpoint().pop()))
+    sagas.reverse();
+    Ok(sagas)
+}
+
+/// Returns the highest id that was used for a saga or skipped, if there is one.
+pub(super) fn last_saga(state: &Keyspaces) -> Result<Option<SagaId>, OfflineError> {
+    let id = |record| SagaRecord::from_bytes(record).map(|record| record.subject().0);
+    let ids: Result<Vec<SagaId>, _> = state.records(ProcessId::Orchestrator)?.into_iter().map(id).collect();
+    let damaged =
+        |error| OfflineError::Unreadable(format!("a record of the saga orchestrator is damaged: {error}"));
+    Ok(ids.map_err(damaged)?.into_iter().max())
 }
 
 /// Runs the processes until they only wait for somebody who is not on the log. Drops all other messages.

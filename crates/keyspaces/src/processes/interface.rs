@@ -1,6 +1,7 @@
 //! Types that a [`ProcessHost`](super::ProcessHost) and its program exchange.
 
 use crate::state::{KeyspaceId, ProcessId, Step, Verdict};
+use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_protocols::commit::{
@@ -17,8 +18,8 @@ pub struct HostConfig {
     pub member: NodeId,
     /// Configuration of the coordinator, equal on all members.
     pub coordinator: commit::Config,
-    /// Configuration of the orchestrator, equal on all members.
-    pub orchestrator: saga::Config,
+    /// Limits of the orchestrator.
+    pub orchestrator: saga::Limits,
 }
 
 /// A message between processes of transactions.
@@ -77,6 +78,26 @@ pub enum Input {
         /// Time after which the transaction is aborted, if it still can be.
         timeout: Duration,
     },
+    /// Same as [`Input::Run`], for [`commit::Request::RunInTwoPhases`].
+    RunInTwoPhases {
+        /// Returned with the reply. Unique among the waiting clients.
+        ticket: Ticket,
+        /// Work by participant.
+        branches: ByParticipant,
+        /// Time after which the transaction is aborted, if it still can be.
+        timeout: Duration,
+        /// The client's encoded [`IdempotencyKey`](crate::IdempotencyKey), if it has one.
+        receipt: Option<Bytes>,
+    },
+    /// An operator's [`commit::Request::Forget`]. It is answered by a [`Reply`].
+    Forget {
+        /// Returned with the reply. Unique among the waiting clients.
+        ticket: Ticket,
+        /// The transaction.
+        txn: TxnId,
+        /// The participant.
+        participant: NodeId,
+    },
     /// A manual resolution at a keyspace. It is answered by [`Notice::Participant`].
     Resolve {
         /// The keyspace.
@@ -92,6 +113,11 @@ pub enum Input {
         from: NodeId,
         /// The answer.
         message: saga::Message,
+    },
+    /// Lets the timeout of a transaction pass now, so that it aborts unless it is decided.
+    GiveUp {
+        /// Ticket of its request. Unknown ones are ignored.
+        ticket: Ticket,
     },
     /// The host's deadline has passed, or the processes that must run have changed.
     Timeout,
@@ -156,6 +182,8 @@ pub enum Outcome {
         /// Reason for an abort.
         why: Option<AbortReason>,
     },
+    /// The coordinator no longer waits for the participant.
+    Forgotten,
     /// The saga has begun, or has accepted the request.
     Saga(SagaId),
     /// The request about a saga was refused and changed nothing.

@@ -42,6 +42,11 @@
 //! participant keeps no values between steps. Before a step, it gets those that the work reads: from its own
 //! entries that are not applied yet, or else from the state.
 //!
+//! # Sagas
+//!
+//! The state stores the orchestrator's records under their sagas. A new incarnation loads the unfinished
+//! sagas in small parts, so that the leader keeps serving its log meanwhile.
+//!
 //! # Compaction
 //!
 //! From time to time a process writes a checkpoint: a few records that replace all earlier ones
@@ -84,9 +89,11 @@ use litemap::LiteMap;
 use orchestrator::SagaClients;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_protocols::commit::{Changes, Coordinator, Decision, Keyspace, Message, Participant, TxnId};
+use synod_protocols::commit::{
+    Changes, Coordinator, Decision, Keyspace, Message, Participant, Request, TxnId,
+};
 use synod_protocols::log::Index;
-use synod_protocols::saga::Orchestrator;
+use synod_protocols::saga::{Orchestrator, SagaId};
 #[cfg(doc)]
 use synod_protocols::{Checkpoint, Process};
 use synod_protocols::{Input as ProcessInput, NodeId, Time};
@@ -94,6 +101,8 @@ use synod_replica::ClientError;
 
 /// Id of the orchestrator in messages. It is not visible outside of this member.
 const ORCHESTRATOR: NodeId = NodeId(u64::MAX);
+/// Time after which the outcome of an [`Input::Forget`] is unknown.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The processes on the log, as run by one member. See [the module](self).
 #[derive(Debug)]
@@ -108,6 +117,8 @@ pub struct ProcessHost {
     unapplied: LiteMap<KeyspaceId, VecDeque<Changes>>,
     clients: Clients,
     saga_clients: SagaClients,
+    /// While the orchestrator is loading: the unfinished sagas below this id are still missing.
+    unloaded: SagaId,
     /// Messages that are not delivered yet.
     messages: VecDeque<ProcessMessage>,
     /// Number of proposals so far.
@@ -125,6 +136,7 @@ impl ProcessHost {
             unapplied: LiteMap::new(),
             clients: Clients::default(),
             saga_clients: SagaClients::default(),
+            unloaded: SagaId(0),
             messages: VecDeque::new(),
             proposals: 0,
             config,
@@ -138,7 +150,16 @@ impl ProcessHost {
             _ if !self.leads => refuse(input, out),
             Input::Proposed { proposal, outcome } => self.on_proposed(now, proposal, outcome, state, out),
             Input::Message(message) => self.messages.push_back(message),
-            Input::Run { ticket, branches, timeout } => self.run(now, ticket, branches, timeout, out),
+            Input::Run { ticket, branches, timeout } => {
+                self.run(now, ticket, Request::Run { ticket, branches }, timeout, out);
+            }
+            Input::RunInTwoPhases { ticket, branches, timeout, receipt } => {
+                self.run(now, ticket, Request::RunInTwoPhases { ticket, branches, receipt }, timeout, out);
+            }
+            Input::Forget { ticket, txn, participant } => {
+                self.run(now, ticket, Request::Forget { ticket, txn, participant }, FORGET_TIMEOUT, out);
+            }
+            Input::GiveUp { ticket } => self.clients.give_up(ticket),
             Input::Resolve { space, request } => {
                 self.participate(now, space, ProcessInput::Request(request), state, out);
             }
@@ -151,6 +172,7 @@ impl ProcessHost {
             }
             Input::Timeout => {
                 self.want_what_must_run(now, state.must_run(), out);
+                self.maybe_load_sagas(now, state, out);
                 self.on_timeout(now, state, out);
             }
         }
@@ -163,7 +185,8 @@ impl ProcessHost {
     pub fn deadline(&self) -> Option<Time> {
         let keyspaces = self.keyspaces.values().filter_map(Hosted::next_at);
         let others = [self.coordinator.next_at(), self.orchestrator.next_at(), self.clients.deadline()];
-        keyspaces.chain(others.into_iter().flatten()).min()
+        let loading = self.orchestrator().is_some_and(Orchestrator::is_loading).then_some(Time::ZERO);
+        keyspaces.chain(others.into_iter().flatten()).chain(loading).min()
     }
 }
 
@@ -214,8 +237,12 @@ impl ProcessHost {
 /// Answers the clients of a member that is not the leader. Senders of messages retry with the leader.
 fn refuse(input: Input, out: &mut Outbox) {
     match input {
-        Input::Run { ticket, .. } => out.fail(ticket, Failure::NotLeader),
-        Input::Saga(request) => out.fail(orchestrator::ticket_of(&request), Failure::NotLeader),
+        Input::Run { ticket, .. } | Input::RunInTwoPhases { ticket, .. } | Input::Forget { ticket, .. } => {
+            out.fail(ticket, Failure::NotLeader);
+        }
+        Input::Saga(request) => {
+            request.ticket().into_iter().for_each(|ticket| out.fail(ticket, Failure::NotLeader))
+        }
         _ => {}
     }
 }
@@ -298,7 +325,7 @@ impl ProcessHost {
             }
             ProcessId::Orchestrator => {
                 let heard = self.orchestrator.on_proposed(now, proposal, outcome, state, out);
-                self.on_orchestrator_heard(now, heard, out);
+                self.on_orchestrator_heard(now, heard, state, out);
             }
             ProcessId::Keyspace(space) => {
                 let Some(hosted) = self.keyspaces.get_mut(&space) else { return };
@@ -311,7 +338,7 @@ impl ProcessHost {
 
 /// Sends a message to a process that is not on this log. An abort withdraws its unsent `Prepare` instead.
 ///
-/// A keyspace here refuses a conflict at once, and the client tries again. Each attempt would otherwise take
+/// A keyspace here refuses a conflict at once, and the host tries again. Each attempt would otherwise take
 /// locks at the other participants, which the winner of the conflict needs. If an earlier `Prepare` was sent,
 /// its participant asks for the decision, as after a lost message.
 fn send_outside(sent: ProcessMessage, out: &mut Outbox) {

@@ -3,11 +3,15 @@
 use super::hosted::{HELD_MAX, Heard};
 use super::instance::Output;
 use super::{Failure, Notice, Outbox, Outcome, ProcessHost};
-use crate::state::{ProcessId, Step};
+use crate::state::{Keyspaces, ProcessId, Step};
 use litemap::LiteMap;
 use synod_protocols::log::Ticket;
-use synod_protocols::saga::{Event, Orchestrator, Request, SagaId};
+use synod_protocols::saga::{Config, Event, Orchestrator, Request, SagaId};
 use synod_protocols::{Input, Time};
+use synod_replica::model::ModelError;
+
+/// Number of records after which a part of the unfinished sagas ends, see [`Request::Load`].
+const LOADED_RECORDS: usize = 2_048;
 
 /// Clients that wait for the orchestrator.
 #[derive(Debug, Default)]
@@ -43,24 +47,16 @@ impl SagaClients {
     }
 }
 
-/// Returns the ticket of a request.
-pub(super) fn ticket_of(request: &Request) -> Ticket {
-    match request {
-        Request::Begin { ticket, .. } | Request::Cancel { ticket, .. } | Request::Resume { ticket, .. } => {
-            *ticket
-        }
-    }
-}
-
 impl ProcessHost {
     pub(super) fn on_saga(&mut self, now: Time, request: Request, out: &mut Outbox) {
-        let ticket = ticket_of(&request);
+        let Some(ticket) = request.ticket() else { return };
         if self.saga_clients.waiting.len() >= HELD_MAX {
             return out.fail(ticket, Failure::Busy);
         }
         let saga = match &request {
-            Request::Begin { .. } => SagaId::default(),
-            Request::Cancel { saga, .. } | Request::Resume { saga, .. } => *saga,
+            Request::Begin { .. } | Request::Load { .. } => SagaId::default(),
+            Request::Intervene { saga, .. } => *saga,
+            Request::Report { message, .. } => message.step().0,
         };
         self.saga_clients.waiting.insert(ticket, saga);
         if self.orchestrator.running().is_none() {
@@ -72,6 +68,37 @@ impl ProcessHost {
     pub(super) fn orchestrate(&mut self, now: Time, input: Input<Orchestrator>, out: &mut Outbox) {
         let output = self.orchestrator.step(now, input);
         self.take_orchestrator_output(output, out);
+    }
+
+    /// Passes the next unfinished sagas to a new incarnation, newest first.
+    pub(super) fn maybe_load_sagas(&mut self, now: Time, state: &Keyspaces, out: &mut Outbox) {
+        if !self.orchestrator().is_some_and(Orchestrator::is_loading) {
+            return;
+        }
+        match self.next_sagas(state) {
+            Ok(request) => self.orchestrate(now, Input::Request(request), out),
+            Err(error) => {
+                self.orchestrator.on_unreadable(now, &error.to_string(), state.registry(), out);
+                self.saga_clients.on_incarnation_end(out);
+            }
+        }
+    }
+
+    fn next_sagas(&mut self, state: &Keyspaces) -> Result<Request, ModelError> {
+        let mut records = Vec::new();
+        while let Some(saga) = state.saga_below(self.unloaded, true)? {
+            if records.len() >= LOADED_RECORDS {
+                return Ok(Request::Load { records, is_last: false });
+            }
+            records.extend(state.saga_history(saga)?.into_iter().map(|(_, record)| record));
+            self.unloaded = saga;
+        }
+        Ok(Request::Load { records, is_last: true })
+    }
+
+    /// True if the orchestrator runs, and knows this saga if it is unfinished.
+    pub fn has_loaded(&self, saga: SagaId) -> bool {
+        self.orchestrator().is_some_and(|orchestrator| !orchestrator.is_loading() || saga >= self.unloaded)
     }
 
     fn take_orchestrator_output(&mut self, output: Output<Orchestrator>, out: &mut Outbox) {
@@ -99,17 +126,26 @@ impl ProcessHost {
         }
     }
 
-    pub(super) fn on_orchestrator_heard(&mut self, now: Time, heard: Heard<Orchestrator>, out: &mut Outbox) {
+    pub(super) fn on_orchestrator_heard(
+        &mut self,
+        now: Time,
+        heard: Heard<Orchestrator>,
+        state: &Keyspaces,
+        out: &mut Outbox,
+    ) {
         match heard {
             Heard::Accepted => {
                 let output = self.orchestrator.accepted(now);
                 self.take_orchestrator_output(output, out);
             }
             Heard::Begins(incarnation, records) => {
-                let config = self.config.orchestrator;
+                let config = Config { is_kept: true, limits: self.config.orchestrator };
                 let (output, held) = self.orchestrator.begin(now, incarnation, config, records);
                 self.take_orchestrator_output(output, out);
                 self.saga_clients.held.clear();
+                self.unloaded =
+                    SagaId(self.orchestrator().map_or(0, |orchestrator| orchestrator.last().0) + 1);
+                self.maybe_load_sagas(now, state, out);
                 held.into_iter().for_each(|input| self.orchestrate(now, input, out));
             }
             Heard::Ended(_) => self.saga_clients.on_incarnation_end(out),

@@ -3,18 +3,21 @@
 use super::hosted::{Heard, Hosted};
 use super::instance::Output;
 use super::{Notice, Outbox, ProcessHost, ProcessMessage};
-use crate::state::{KeyspaceId, Keyspaces, ProcessId, Resolution, Step, Verdict};
+use crate::state::{KeyspaceId, Keyspaces, ProcessId, ReadCheck, Resolution, Step, Verdict, View};
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use synod_protocols::commit::{
-    Changes, KeyOp, Keyspace, Message, Participant, ParticipantConfig, ParticipantRecord,
+    Changes, KeyOp, Keyspace, Message, Participant, ParticipantConfig, ParticipantRecord, Values,
 };
 use synod_protocols::{Input, NodeId, Time, Wire};
 use synod_replica::model::ModelError;
 
-/// Size of the values that are loaded for a piece of work, in bytes, beyond its own size. It may return far
-/// less, but the participant checks that only afterwards.
-const LOADED_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of transactions that are prepared at a keyspace. It is far above the coordinator's limit
+/// for one participant, so that transactions which wait for a lost participant leave room for others.
+const TRANSACTIONS_MAX: usize = 16_384;
+/// Maximum number of finished transactions that a keyspace remembers. One that waits for votes holds back
+/// the floor for up to a minute.
+const ENDED_MAX: usize = 1 << 20;
 
 impl ProcessHost {
     pub(super) fn keyspace(&mut self, space: KeyspaceId) -> &mut Hosted<Participant<Keyspace>> {
@@ -30,13 +33,15 @@ impl ProcessHost {
         state: &Keyspaces,
         out: &mut Outbox,
     ) {
-        if let Some(work) = work_of(&input)
-            && let Err(error) = self.provide_values(now, space, work, state)
+        let check = match work_of(&input).map(|work| self.provide_values(now, space, work, state)).transpose()
         {
-            return self.keyspace(space).on_unreadable(now, &error.to_string(), state.registry(), out);
-        }
+            Ok(check) => check.flatten(),
+            Err(error) => {
+                return self.keyspace(space).on_unreadable(now, &error.to_string(), state.registry(), out);
+            }
+        };
         let output = self.keyspace(space).step(now, input);
-        self.take_keyspace_output(space, output, out);
+        self.take_keyspace_output(space, output, check, out);
     }
 
     /// Gives a running participant the values that this work reads.
@@ -46,22 +51,24 @@ impl ProcessHost {
         space: KeyspaceId,
         work: &Bytes,
         state: &Keyspaces,
-    ) -> Result<(), ModelError> {
-        let Some(hosted) = self.keyspaces.get_mut(&space) else { return Ok(()) };
+    ) -> Result<Option<ReadCheck>, ModelError> {
+        let Some(hosted) = self.keyspaces.get_mut(&space) else { return Ok(None) };
         // A replaced incarnation ends here. Its locks do not protect it from the commits of its successor.
         hosted.want(now, state.journal(ProcessId::Keyspace(space))?.incarnation);
-        if let Some(instance) = hosted.instance() {
-            let unapplied = self.unapplied.entry(space).or_default();
-            let values = values_for([work], unapplied, state, space, LOADED_BYTES_MAX + work.len())?;
-            instance.process_mut().resource_mut().set_values(values);
-        }
-        Ok(())
+        let Some(instance) = hosted.instance() else { return Ok(None) };
+        // The participant refuses work that is malformed.
+        let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
+        let values = state.load(View::Pending(self.unapplied.entry(space).or_default()), space, &ops)?;
+        let check = values.as_ref().ok().and_then(|values| ReadCheck::new(&ops, values));
+        instance.process_mut().resource_mut().set_values(values);
+        Ok(check)
     }
 
     fn take_keyspace_output(
         &mut self,
         space: KeyspaceId,
         output: Output<Participant<Keyspace>>,
+        mut check: Option<ReadCheck>,
         out: &mut Outbox,
     ) {
         let hosted = self.keyspace(space);
@@ -71,7 +78,7 @@ impl ProcessHost {
         if let Some(instance) = hosted.instance() {
             let participant = instance.process_mut();
             changes = participant.resource_mut().take_committed();
-            participant.resource_mut().set_values(Some(BTreeMap::new()));
+            participant.resource_mut().set_values(Ok(Values::new()));
             resolution = match participant.is_in_doubt() {
                 true => Resolution::InDoubt,
                 false if participant.heuristics().is_empty() => Resolution::Settled,
@@ -84,7 +91,8 @@ impl ProcessHost {
             // checkpoint that replaces the records.
             let changes = std::mem::take(&mut changes);
             self.unapplied.entry(space).or_default().push_back(changes.clone());
-            let step = Step { resolution, ..Step::new(ProcessId::Keyspace(space), entry) };
+            let step =
+                Step { resolution, check: check.take(), ..Step::new(ProcessId::Keyspace(space), entry) };
             self.propose(incarnation, step.with_writes(changes), out);
         }
         let sent = output.sends.into_iter().map(|(to, message)| ProcessMessage { from, to, message });
@@ -104,22 +112,25 @@ impl ProcessHost {
             Heard::Accepted => {
                 self.unapplied.entry(space).or_default().pop_front();
                 let output = self.keyspace(space).accepted(now);
-                self.take_keyspace_output(space, output, out);
+                self.take_keyspace_output(space, output, None, out);
             }
             Heard::Begins(incarnation, records) => {
                 self.unapplied.remove(&space);
-                let values =
-                    match values_for(work_in_doubt(&records), &VecDeque::new(), state, space, usize::MAX) {
-                        Ok(values) => values.expect("there is no limit"),
-                        Err(error) => {
-                            let why = error.to_string();
-                            return self.keyspace(space).on_unreadable(now, &why, state.registry(), out);
-                        }
-                    };
-                let mut config = ParticipantConfig::new(NodeId(space.0), Keyspace::kept(values));
-                config.is_kept = true;
+                let values = match values_in_doubt(&records, state, space) {
+                    Ok(values) => values,
+                    Err(error) => {
+                        let why = error.to_string();
+                        return self.keyspace(space).on_unreadable(now, &why, state.registry(), out);
+                    }
+                };
+                let config = ParticipantConfig {
+                    is_kept: true,
+                    transactions_max: TRANSACTIONS_MAX,
+                    ended_max: ENDED_MAX,
+                    ..ParticipantConfig::new(NodeId(space.0), Keyspace::kept(values))
+                };
                 let (output, held) = self.keyspace(space).begin(now, incarnation, config, records);
-                self.take_keyspace_output(space, output, out);
+                self.take_keyspace_output(space, output, None, out);
                 held.into_iter().for_each(|input| self.participate(now, space, input, state, out));
             }
             // Do not restart the process of a dropped keyspace.
@@ -144,47 +155,28 @@ fn work_of(input: &Input<Participant<Keyspace>>) -> Option<&Bytes> {
     }
 }
 
-/// Returns the work that a participant executes again when it recovers from these records.
-fn work_in_doubt(records: &[ParticipantRecord]) -> impl Iterator<Item = &Bytes> {
-    let mut prepared = BTreeMap::new();
+/// Returns the values for the work that a participant executes again when it recovers from these records.
+fn values_in_doubt(
+    records: &[ParticipantRecord],
+    state: &Keyspaces,
+    space: KeyspaceId,
+) -> Result<Values, ModelError> {
+    let (mut prepared, mut values) = (BTreeMap::new(), Values::new());
     for record in records {
         match record {
             ParticipantRecord::Prepared { txn, work, .. } => _ = prepared.insert(txn, work),
-            ParticipantRecord::Committed { txn } | ParticipantRecord::Aborted { txn } => {
-                _ = prepared.remove(txn)
-            }
+            ParticipantRecord::Committed { txn }
+            | ParticipantRecord::Aborted { txn }
+            | ParticipantRecord::HeuristicDecision { txn, .. } => _ = prepared.remove(txn),
             _ => {}
         }
     }
-    prepared.into_values().flatten()
-}
-
-/// Returns the values that these pieces of work read. Changes that are `unapplied` are newer than the state.
-/// Returns `None` if further values follow after `bytes_max`.
-fn values_for<'a>(
-    pieces: impl IntoIterator<Item = &'a Bytes>,
-    unapplied: &VecDeque<Changes>,
-    state: &Keyspaces,
-    space: KeyspaceId,
-    bytes_max: usize,
-) -> Result<Option<BTreeMap<String, Bytes>>, ModelError> {
-    // The participant refuses work that is malformed, or has a key that is too long.
-    let ops = pieces.into_iter().flat_map(|work| Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default());
-    let (mut values, mut bytes) = (BTreeMap::new(), 0);
-    for op in ops.filter(|op| op.reads() && !op.has_overlong_key()) {
-        let key = op.key();
-        if values.contains_key(key) {
-            continue;
-        }
-        if bytes > bytes_max {
-            return Ok(None);
-        }
-        let value = match unapplied.iter().rev().find_map(|changes| changes.get(key)) {
-            Some(changed) => changed.clone(),
-            None => state.value(space, key.as_bytes())?,
-        };
-        bytes += value.as_ref().map_or(0, Bytes::len);
-        values.extend(value.map(|value| (key.to_owned(), value)));
+    for work in prepared.into_values().flatten() {
+        let mut ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
+        // These held when the work was prepared. Their versions may have expired since.
+        ops.retain(|op| !matches!(op, KeyOp::Unchanged { .. }));
+        let corrupt = |_| ModelError::Corrupt { table: "journals", what: "prepared work cannot be repeated" };
+        values.append(&mut state.load(View::Stored, space, &ops)?.map_err(corrupt)?);
     }
-    Ok(Some(values))
+    Ok(values)
 }

@@ -7,13 +7,16 @@
 //!
 //! The new ids are higher than the lost ones, as fences and floors require. Unfinished work keeps its ids.
 
-use super::detach::{OfflineError, append};
-use crate::state::{Keyspaces, ProcessId};
+use super::detach::{OfflineError, append, last_saga};
+use crate::state::{Keyspaces, ProcessId, Version};
 use std::time::Duration;
 use synod_protocols::commit::CoordinatorRecord;
 use synod_protocols::log::Index;
 use synod_protocols::saga::{SagaId, SagaRecord};
 use synod_protocols::{NodeId, Wire};
+
+/// Number of versions that are skipped if the clock is behind them: those of one hour.
+const VERSIONS_SKIPPED: u64 = 3_600_000_000;
 
 /// Returns the value at which a counter continues. `last` is its last known value, and `clock` the time since
 /// 1970.
@@ -24,7 +27,8 @@ pub fn beyond_lost_history(last: u64, clock: Duration) -> u64 {
     if micros > last { micros } else { last.saturating_add(micros) }
 }
 
-/// Makes the coordinator and the orchestrator skip all ids that the lost history may have used.
+/// Makes the coordinator and the orchestrator skip all ids that the lost history may have used. Versions
+/// are skipped too.
 ///
 /// `member` is the only member, and `clock` the time since 1970. `applied` is the last log entry that the
 /// state covers, and advances. Returns the last skipped number.
@@ -45,17 +49,16 @@ pub fn renumber(
                 _ => None,
             },
         );
-    let sagas = records(ProcessId::Orchestrator)?.into_iter().filter_map(|record| {
-        match SagaRecord::from_bytes(record).ok()? {
-            SagaRecord::Began { saga, .. } | SagaRecord::Counted { saga } | SagaRecord::Skipped { saga } => {
-                Some(saga.0)
-            }
-            _ => None,
-        }
-    });
-    let skipped = beyond_lost_history(epochs.chain(sagas).max().unwrap_or(0), clock);
+    let last = epochs.chain(last_saga(state)?.map(|saga| saga.0)).max();
+    let skipped = beyond_lost_history(last.unwrap_or(0), clock);
+    // Versions also date the data that expires, so they must stay close to the time.
+    let version = state.version().0;
+    state.skip_versions(Version(match beyond_lost_history(0, clock) {
+        now if now > version => now,
+        _ => version.saturating_add(VERSIONS_SKIPPED),
+    }));
     let (epoch, saga) = (CoordinatorRecord::Epoch { epoch: skipped }, SagaId(skipped));
     append(state, applied, member, ProcessId::Coordinator, epoch.to_bytes())?;
-    append(state, applied, member, ProcessId::Orchestrator, SagaRecord::Skipped { saga }.to_bytes())?;
+    append(state, applied, member, ProcessId::Orchestrator, SagaRecord::Counted { saga }.to_bytes())?;
     Ok(skipped)
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::state::{Command, Journal, Model, Resolution, Response, Secret};
+use crate::state::{Command, Journal, Model, Resolution, Response, Secret, Version};
 use bytes::Bytes;
 use synod_protocols::commit::{self, Decision, KeyOp};
 use synod_protocols::log::Ticket;
@@ -32,7 +32,7 @@ fn host_of(cluster: ClusterId, member: u64) -> ProcessHost {
     ProcessHost::new(HostConfig {
         member: NodeId(member),
         coordinator,
-        orchestrator: saga::Config::default(),
+        orchestrator: saga::Limits::default(),
     })
 }
 
@@ -124,10 +124,15 @@ impl Log {
         out
     }
 
+    /// Returns the position of a read that sees all commits.
+    fn latest(&self) -> (NodeId, Version) {
+        (coordinator_of(CLUSTER), self.state.version())
+    }
+
     /// Lists a keyspace for a client. Returns `key=value` for each pair, and the transaction in doubt.
     fn list(&self, space: KeyspaceId, (prefix, after): (&str, &str), max: usize) -> (String, Option<TxnId>) {
         let range = (prefix.as_bytes(), after.as_bytes());
-        let page = self.state.visible_values(coordinator_of(CLUSTER), space, range, max).expect("readable");
+        let page = self.state.visible_values(self.latest(), space, range, max).expect("readable");
         let pair = |(key, value): &(Bytes, Bytes)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
         (page.found.iter().map(pair).collect::<Vec<_>>().join(" "), page.in_doubt)
     }
@@ -333,7 +338,10 @@ fn requests_about_sagas_beyond_the_limit_are_refused_at_once() {
     let (mut log, _) = Log::new();
     let mut leader = host(2);
     log.run(&mut leader, Input::Role { leads: true }, usize::MAX);
-    let ask = |ticket| Input::Saga(saga::Request::Cancel { ticket: Ticket(ticket), saga: saga::SagaId(1) });
+    let ask = |ticket| {
+        let (saga, by, what) = (saga::SagaId(1), String::new(), saga::Intervention::Cancel);
+        Input::Saga(saga::Request::Intervene { ticket: Ticket(ticket), saga, by, what })
+    };
     let limit = hosted::HELD_MAX as u64;
     for ticket in 0..limit {
         assert!(log.run(&mut leader, ask(ticket), 0).0.is_empty());
@@ -427,7 +435,7 @@ fn work_that_a_keyspace_refuses_at_once_is_not_sent_to_other_participants() {
 #[test]
 fn work_is_refused_before_it_has_loaded_too_many_values() {
     let (mut log, mut leader) = Log::new();
-    let (keys, large) = ((0..40).map(|key| format!("k{key}")), Bytes::from(vec![0; 1 << 19]));
+    let (keys, large) = ((0..80).map(|key| format!("k{key}")), Bytes::from(vec![0; 1 << 19]));
     let mut decide = |work| log.decision(&mut leader, 2, [work, transfer(0)[1].clone()]);
     for key in keys.clone() {
         assert_eq!(decide(vec![KeyOp::Put { key, value: Some(large.clone()) }]), Some(Decision::Commit));
@@ -468,8 +476,7 @@ fn reads_see_a_transaction_in_all_keyspaces_from_the_entry_with_its_decision() {
             assert_eq!(log.list(SPACES[0], ("", ""), 9), (all.into(), None), "after {entries} entries");
             assert_eq!(log.list(SPACES[0], ("", "account"), 2).0, page, "after {entries} entries");
             assert_eq!(log.list(SPACES[0], ("d", ""), 9).0, "d=1", "after {entries} entries");
-            let read =
-                log.state.visible_value(coordinator_of(CLUSTER), SPACES[1], b"account").expect("readable");
+            let read = log.state.visible_value(log.latest(), SPACES[1], b"account").expect("readable");
             assert_eq!((read.found, read.in_doubt), (Some(balance.into()), None), "after {entries} entries");
             log = log.reopen();
         }
@@ -495,8 +502,7 @@ fn reads_name_a_transaction_of_another_cluster_while_it_may_change_their_result(
         assert_eq!(log.decision(&mut leader, ticket, work), Some(Decision::Commit));
     }
     for _ in 0..2 {
-        let in_doubt =
-            |key| log.state.visible_value(coordinator_of(CLUSTER), SPACES[0], key).expect("a read").in_doubt;
+        let in_doubt = |key| log.state.visible_value(log.latest(), SPACES[0], key).expect("a read").in_doubt;
         assert_eq!([&b"new"[..], b"ne", b"account"].map(in_doubt), [Some(txn), None, None]);
         for (range, max) in [(("", ""), 2), (("n", ""), 1), (("", "account"), 1)] {
             assert_eq!(log.list(SPACES[0], range, max).1, Some(txn), "{range:?}");
@@ -516,7 +522,7 @@ fn reads_name_a_transaction_of_another_cluster_while_it_may_change_their_result(
 fn after_renumbering_new_work_has_new_ids_and_unfinished_sagas_keep_theirs() {
     let begin = || {
         let steps = vec![saga::Step::new("step", NodeId(99), "act".into(), "undo".into())];
-        Input::Saga(saga::Request::Begin { ticket: Ticket(1), plan: saga::Plan { steps } })
+        Input::Saga(saga::Request::Begin { ticket: Ticket(1), plan: saga::Plan::new(steps) })
     };
     let asked = |out: Outbox| -> Vec<u64> {
         let saga = |(_, message)| match message {

@@ -60,8 +60,8 @@ pub enum Verdict {
     Began,
     /// The records count.
     Accepted,
-    /// An earlier entry of the incarnation is missing. The records do not count, and the incarnation cannot
-    /// continue.
+    /// An earlier entry of the incarnation is missing, or another entry has made this one invalid. The
+    /// records do not count, and the incarnation cannot continue.
     Broken,
     /// The incarnation has been replaced. The records do not count.
     Stale,

@@ -5,13 +5,17 @@
 //! member keeps here until later ones replace them. A new leader recovers the process from them, see
 //! [`crate::processes`].
 
-use super::{Entry, Journal, KeyspaceId, Keyspaces, Verdict, value_key};
+use super::{
+    Entry, IdempotencyKey, Journal, KeyspaceId, Keyspaces, Label, Outcome, ReadCheck, Receipt, Route,
+    Verdict, Version, value_key,
+};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use synod_protocols::commit::{Changes, CoordinatorRecord};
 use synod_protocols::log::Index;
+use synod_protocols::saga::SagaRecord;
 use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 use synod_replica::model::ModelError;
 
@@ -83,14 +87,16 @@ pub struct Step {
     pub writes: Vec<(String, Option<Bytes>)>,
     /// State of the process after this entry.
     pub resolution: Resolution,
+    /// Values in the process's keyspace that must be unchanged, or the entry does not count.
+    pub check: Option<ReadCheck>,
 }
 
-wire_format!(struct Step { process, entry, writes, resolution });
+wire_format!(struct Step { process, entry, writes, resolution, check });
 
 impl Step {
     /// Creates an entry that changes no values.
     pub fn new(process: ProcessId, entry: Entry) -> Step {
-        Step { process, entry, writes: Vec::new(), resolution: Resolution::Settled }
+        Step { process, entry, writes: Vec::new(), resolution: Resolution::Settled, check: None }
     }
 
     /// Returns the entry with these changes of values.
@@ -152,6 +158,16 @@ fn checkpoint_key(process: ProcessId) -> Vec<u8> {
     [&b"k"[..], &process.number().to_be_bytes()].concat()
 }
 
+/// Returns the receipt in a record of the coordinator, with its key.
+fn receipt_in(record: &Bytes) -> Option<(IdempotencyKey, Receipt)> {
+    let CoordinatorRecord::Receipt { txn, label, answers } = Wire::from_bytes(record.clone()).ok()? else {
+        return None;
+    };
+    let outcome =
+        Outcome { txn: Some(txn), route: Route::TwoPhase, version: Version(0), result: Ok(answers) };
+    Some((IdempotencyKey::from_bytes(label).ok()?, Receipt::Transaction { outcome }))
+}
+
 impl Keyspaces {
     /// Returns the state of a process's journal: its current incarnation and number of entries.
     ///
@@ -192,7 +208,9 @@ impl Keyspaces {
                 {
                     open.insert(txn);
                 }
-                Ok(CoordinatorRecord::Ended { txn }) => _ = open.remove(&txn),
+                Ok(CoordinatorRecord::Committed { txn, .. } | CoordinatorRecord::Ended { txn }) => {
+                    _ = open.remove(&txn)
+                }
                 // The coordinator's host reports unreadable records.
                 Ok(_) | Err(_) => {}
             }
@@ -263,7 +281,7 @@ impl Keyspaces {
 
     /// Applies an entry of a hosted process. All members make the same decision on whether it counts.
     pub(crate) fn take_step(&mut self, index: Index, step: Step) -> Result<Verdict, ModelError> {
-        let Step { process, entry, writes, resolution } = step;
+        let Step { process, entry, writes, resolution, check } = step;
         if let ProcessId::Keyspace(space) = process
             && self.registry().keyspace_on_log(space).is_none()
         {
@@ -273,17 +291,27 @@ impl Keyspaces {
         let mut head = self.head(process)?;
         let verdict = head.journal.apply(index, &entry);
         if let (Verdict::Accepted, Entry::Records { replaces, records, .. }) = (verdict, entry) {
+            if !self.may_count(process, &records, check)? {
+                return Ok(Verdict::Broken);
+            }
+            let committed = self.follow_promises(process, &records);
+            let records = match process {
+                ProcessId::Keyspace(space) if !writes.is_empty() => {
+                    let version = committed.unwrap_or_else(|| self.tick());
+                    self.write(space, writes, version)?;
+                    records
+                }
+                ProcessId::Keyspace(_) => records,
+                ProcessId::Coordinator => self.store_receipts(records),
+                ProcessId::Orchestrator => self.store_saga_records(index, records)?,
+            };
             if replaces {
                 self.forget_records(process)?;
                 self.table.put(&checkpoint_key(process), index.0.to_bytes());
             }
-            self.table.put(&record_key(process, index), records.to_bytes());
-            if let ProcessId::Keyspace(space) = process {
-                for (key, value) in writes {
-                    self.put_value(space, key.as_bytes(), value);
-                }
+            if !records.is_empty() {
+                self.table.put(&record_key(process, index), records.to_bytes());
             }
-            self.prepared.apply(process, &records, resolution);
             head.resolution = resolution;
         }
         if matches!(verdict, Verdict::Began | Verdict::Accepted) {
@@ -296,7 +324,41 @@ impl Keyspaces {
         Ok(verdict)
     }
 
-    /// Removes a keyspace's values, including those of the host, and its journal.
+    /// True unless another entry has changed what the process has read, or has used an idempotency key first.
+    /// The leader avoids both, but it may not have known all earlier entries.
+    fn may_count(
+        &self,
+        process: ProcessId,
+        records: &[Bytes],
+        check: Option<ReadCheck>,
+    ) -> Result<bool, ModelError> {
+        if let ProcessId::Keyspace(space) = process {
+            return check.map_or(Ok(true), |check| self.holds(space, &check));
+        }
+        let key = |record: &Bytes| match process {
+            ProcessId::Coordinator => receipt_in(record).map(|(key, _)| key),
+            _ => match SagaRecord::from_bytes(record.clone()) {
+                Ok(SagaRecord::Began { plan, .. }) => Label::of(&plan).key,
+                _ => None,
+            },
+        };
+        for key in records.iter().filter_map(key) {
+            if self.receipt(&key)?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Stores the receipts among the coordinator's records, and returns the other records.
+    fn store_receipts(&mut self, mut records: Vec<Bytes>) -> Vec<Bytes> {
+        records.retain(|record| {
+            receipt_in(record).map(|(key, receipt)| self.keep_outcome(&key, receipt)).is_none()
+        });
+        records
+    }
+
+    /// Removes a keyspace's values and its journal. Its replaced values expire as usual.
     pub(super) fn forget_space(&mut self, space: KeyspaceId) -> Result<(), ModelError> {
         self.forget_journal(ProcessId::Keyspace(space))?;
         self.forget_contacts(space)?;
@@ -310,7 +372,9 @@ impl Keyspaces {
         self.table.remove(&head_key(process));
         self.table.remove(&checkpoint_key(process));
         self.must_run.remove(&process);
-        self.prepared.forget(process);
+        if let ProcessId::Keyspace(space) = process {
+            self.forget_promises(space);
+        }
         Ok(())
     }
 

@@ -10,20 +10,37 @@
 //! | `r`, id of a hosted process, index of an entry in eight bytes each | the records of that entry |
 //! | `k`, id of a hosted process in eight bytes | index of its last checkpoint |
 //! | `c`, id of a keyspace on the log, a coordinator in another cluster in eight bytes each | a [`Contact`] |
-//!
-//! Keys of a keyspace that begin with a zero byte belong to the host. An example is the idempotency marks of
-//! sagas.
+//! | `n` | the current [`Version`], and the progress of expiry |
+//! | `u`, id of a keyspace, the escaped key, a version | the value that this version replaced |
+//! | `x`, a version, id of a keyspace | the keys that this version changed |
+//! | `p`, id of a prepared transaction | its version |
+//! | `i`, digest of an idempotency key | digest of its request, and its [`Receipt`] |
+//! | `g`, inverted id of a saga, index of an entry | the saga's records in that entry, with its time |
+//! | `g`, inverted id of a saga, 255, name of a step | the result of that step at a keyspace |
+//! | `o`, inverted id of an unfinished saga | nothing |
+//! | `y`, a version | the receipt or the saga whose retention began then |
 
 mod contacts;
 mod incarnations;
 mod journals;
+mod outcomes;
 mod prepared;
 mod registry;
+mod sagas;
+mod values;
+mod versions;
+mod work;
 
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
-pub use prepared::Visible;
+pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
+pub(crate) use sagas::Mark;
+pub use sagas::{History, Label};
+pub(crate) use values::View;
+pub use values::{LIST_BYTES_MAX, Visible};
+pub use versions::Version;
+pub use work::{Branches, Executed, Once, ReadCheck};
 
 pub use registry::{
     DESCRIPTION_BYTES_MAX, EXTERNAL_PARTICIPANTS_MAX, ExternalParticipant, KEYSPACES_MAX, Keyspace,
@@ -34,11 +51,13 @@ use bytes::Bytes;
 use prepared::Prepared;
 use std::convert::Infallible;
 use std::ops::{ControlFlow, RangeInclusive};
-use synod_protocols::commit::Changes;
+use std::time::Duration;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Wire, wire_format};
-use synod_replica::DigestTask;
 use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, SharedMap, Table};
+use synod_replica::{DigestTask, WallTime};
+use values::value_key;
+use versions::Clock;
 
 /// First byte of every command of the keyspaces.
 pub const TAG: u8 = 0x40;
@@ -48,45 +67,10 @@ const PREFIX: u8 = b'K';
 /// Key of the registry.
 const REGISTRY_KEY: &[u8] = b"s";
 
-/// Length in bytes of the prefix of a value's key: the table's letter and the keyspace's id.
-const VALUE_PREFIX_BYTES: usize = 9;
-
-/// Maximum size of the keys and values in one page of a keyspace's list, in bytes.
-pub const LIST_BYTES_MAX: usize = 4 << 20;
-
-fn value_key(space: KeyspaceId, key: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(VALUE_PREFIX_BYTES + key.len());
-    out.push(b'v');
-    out.extend_from_slice(&space.0.to_be_bytes());
-    out.extend_from_slice(key);
-    out
-}
-
-/// A page of a keyspace's list.
-struct Page {
-    pairs: Vec<(Bytes, Bytes)>,
-    /// Size of the pairs.
-    bytes: usize,
-    /// Maximum number of pairs.
-    max: usize,
-}
-
-impl Page {
-    fn is_full(&self) -> bool {
-        self.pairs.len() == self.max || (self.bytes > LIST_BYTES_MAX && self.pairs.len() > 1)
-    }
-
-    /// Adds a key unless it is deleted. Breaks if the page is full.
-    fn push(&mut self, (key, value): (Bytes, Option<Bytes>)) -> ControlFlow<()> {
-        if self.is_full() {
-            return ControlFlow::Break(());
-        }
-        if let Some(value) = value {
-            self.bytes += key.len() + value.len();
-            self.pairs.push((key, value));
-        }
-        ControlFlow::Continue(())
-    }
+/// Decodes a value of the table.
+fn decode<T: Wire>(stored: Bytes) -> Result<T, ModelError> {
+    T::from_bytes(stored)
+        .map_err(|_| ModelError::Corrupt { table: "keyspaces", what: "a record cannot be read" })
 }
 
 /// A command in the log.
@@ -143,6 +127,25 @@ pub enum Command {
         /// Address of the coordinator.
         contact: Contact,
     },
+    /// Executes work on keyspaces atomically.
+    Execute {
+        /// The work.
+        branches: Branches,
+        /// The record that prevents a second execution.
+        once: Once,
+    },
+    /// Stores the outcome of an aborted transaction, unless its key has a receipt.
+    Abort {
+        /// The client's key.
+        key: IdempotencyKey,
+        /// The outcome.
+        outcome: Outcome,
+    },
+    /// Removes some of the versions and outcomes that are older than their retention.
+    Expire {
+        /// The leader's configuration.
+        retention: Retention,
+    },
 }
 
 wire_format!(enum Command {
@@ -153,6 +156,9 @@ wire_format!(enum Command {
     5 => Process { step },
     6 => Seal { secret },
     7 => Contact { space, coordinator, contact },
+    8 => Execute { branches, once },
+    9 => Abort { key, outcome },
+    10 => Expire { retention },
 });
 
 impl Command {
@@ -193,6 +199,10 @@ pub enum Response {
     Registry(Result<Done, Refusal>),
     /// Decision on whether a journal entry of a hosted process counts.
     Process(Verdict),
+    /// Result of work, or of storing an abort.
+    Executed(Executed),
+    /// Time until more data expires, if there is any left.
+    Expired(Option<Duration>),
 }
 
 /// The replicated state of the keyspaces: the registry, the values on the log, and the journals of processes.
@@ -205,6 +215,9 @@ pub struct Keyspaces {
     /// See [`Keyspaces::must_run`].
     must_run: MustRun,
     prepared: Prepared,
+    clock: Clock,
+    /// Time of the entry that is being applied.
+    time: WallTime,
 }
 
 impl Keyspaces {
@@ -218,79 +231,20 @@ impl Keyspaces {
         self.generation
     }
 
-    /// Returns the stored value of a key in a keyspace on the log. Clients read with
-    /// [`Keyspaces::visible_value`].
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn value(&self, space: KeyspaceId, key: &[u8]) -> Result<Option<Bytes>, ModelError> {
-        // The values of a dropped keyspace stay in the map for a while.
-        if self.registry.keyspace_on_log(space).is_none() {
-            return Ok(None);
-        }
-        self.table.get(&value_key(space, key))
-    }
-
-    /// Returns keys and values of a keyspace on the log, in order.
-    ///
-    /// Keys begin with `prefix` and come after `after`; at most `max` are returned. The host's own keys are
-    /// omitted unless `prefix` begins with a zero byte. Ends with the first pair that does not fit into a
-    /// page of [`LIST_BYTES_MAX`]. The very first one always fits.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn values(
-        &self,
-        space: KeyspaceId,
-        prefix: &[u8],
-        after: &[u8],
-        max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, ModelError> {
-        Ok(self.page(space, (prefix, after), max, Changes::new())?.pairs)
-    }
-
-    /// Same as [`Keyspaces::values`], as if `changes` were applied. Their keys must be in the range.
-    fn page(
-        &self,
-        space: KeyspaceId,
-        (prefix, after): (&[u8], &[u8]),
-        max: usize,
-        changes: Changes,
-    ) -> Result<Page, ModelError> {
-        let mut page = Page { pairs: Vec::new(), bytes: 0, max };
-        if self.registry.keyspace_on_log(space).is_none() {
-            return Ok(page);
-        }
-        let mut changes = changes.into_iter().map(|(key, value)| (Bytes::from(key), value)).peekable();
-        let mut visit = |stored: Bytes, value: &Bytes| {
-            let key = stored.slice(VALUE_PREFIX_BYTES..);
-            if !after.is_empty() && &key[..] <= after {
-                return ControlFlow::Continue(());
-            }
-            while let Some(new) = changes.next_if(|(changed, _)| *changed < key) {
-                page.push(new)?;
-            }
-            page.push(changes.next_if(|(changed, _)| *changed == key).unwrap_or((key, Some(value.clone()))))
-        };
-        // The host's own keys begin with a zero byte, so they come first.
-        let first = [u8::from(prefix.first() != Some(&0))];
-        let (prefix, from) = (value_key(space, prefix), value_key(space, after.max(&first[..])));
-        self.table.scan_from(&prefix, &from, &mut visit)?;
-        let _ = changes.try_for_each(|new| page.push(new));
-        Ok(page)
-    }
-
     /// Replaces the key for tokens, so that all earlier tokens are refused. Call it only without a log.
     pub fn replace_secret(&mut self, secret: Secret) {
         self.registry.replace_secret(secret);
         self.table.put(REGISTRY_KEY, self.registry.to_bytes());
     }
 
-    fn put_value(&mut self, space: KeyspaceId, key: &[u8], value: Option<Bytes>) {
-        match value {
-            Some(value) => self.table.put(&value_key(space, key), value),
-            None => self.table.remove(&value_key(space, key)),
-        }
+    /// Returns the first pair of the table with a prefix, from a key on.
+    fn first(&self, prefix: &[u8], from: &[u8]) -> Result<Option<(Bytes, Bytes)>, ModelError> {
+        let mut first = None;
+        self.table.scan_from(prefix, from, &mut |key, value| {
+            first = Some((key, value.clone()));
+            ControlFlow::Break(())
+        })?;
+        Ok(first)
     }
 
     /// Removes what connects the state to the members of its cluster and to other clusters: the journals of
@@ -309,7 +263,7 @@ impl Keyspaces {
         Ok(())
     }
 
-    fn load(&mut self) -> Result<(), ModelError> {
+    fn load_all(&mut self) -> Result<(), ModelError> {
         let stored = self.table.get(REGISTRY_KEY)?;
         self.registry = match stored {
             Some(bytes) => Registry::from_bytes(bytes).map_err(|_| ModelError::Corrupt {
@@ -319,6 +273,7 @@ impl Keyspaces {
             None => Registry::default(),
         };
         self.generation += 1;
+        self.load_clock()?;
         self.load_must_run()?;
         self.load_prepared()
     }
@@ -327,6 +282,15 @@ impl Keyspaces {
     pub(crate) fn execute(&mut self, index: Index, command: Command) -> Result<Response, ModelError> {
         match command {
             Command::Process { step } => self.take_step(index, step).map(Response::Process),
+            Command::Execute { branches, once } => self.execute_work(&branches, once).map(Response::Executed),
+            Command::Abort { key, .. } if self.receipt(&key)?.is_some() => {
+                Ok(Response::Executed(Executed::Skipped))
+            }
+            Command::Abort { key, outcome } => {
+                self.keep_outcome(&key, Receipt::Transaction { outcome: outcome.clone() });
+                Ok(Response::Executed(Executed::Ended(outcome)))
+            }
+            Command::Expire { retention } => self.expire(retention).map(Response::Expired),
             command => self.apply_to_registry(index, command).map(Response::Registry),
         }
     }
@@ -385,7 +349,7 @@ impl Keyspaces {
                 self.registry.seal(secret);
                 Done::Sealed
             }
-            Command::Process { .. } | Command::Contact { .. } => return Err(Refusal::Malformed),
+            _ => return Err(Refusal::Malformed),
         })
     }
 }
@@ -401,17 +365,19 @@ impl DataModel for Keyspaces {
     fn open(map: SharedMap) -> Result<Self, ModelError> {
         let (table, registry) = (Table::open(map, PREFIX)?, Registry::default());
         let (must_run, prepared) = (MustRun::new(), Prepared::default());
-        let mut keyspaces = Keyspaces { table, registry, generation: 0, must_run, prepared };
-        keyspaces.load()?;
+        let (clock, time) = Default::default();
+        let mut keyspaces = Keyspaces { table, registry, generation: 0, must_run, prepared, clock, time };
+        keyspaces.load_all()?;
         Ok(keyspaces)
     }
 
     fn reload(&mut self) -> Result<(), ModelError> {
         self.table.reload()?;
-        self.load()
+        self.load_all()
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {
+        self.time = context.time;
         match Command::from_log(&command) {
             Some(Ok(command)) => self.execute(context.index, command),
             _ => Ok(Response::Registry(Err(Refusal::Malformed))),
@@ -432,6 +398,13 @@ impl DataModel for Keyspaces {
 
     fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
         self.table.digest(view)
+    }
+
+    fn response_bytes(response: &Response) -> usize {
+        let Response::Executed(Executed::Ended(Outcome { result: Ok(answers), .. })) = response else {
+            return 0;
+        };
+        answers.iter().map(|(_, answer)| answer.len()).sum()
     }
 
     fn is_sweeping(&self) -> bool {

@@ -1,115 +1,98 @@
-//! Reads of keyspaces on the log that respect prepared writes.
+//! Transactions that are prepared at keyspaces on the log: their locks, writes and versions.
 //!
 //! A transaction takes effect when its coordinator decides. A keyspace changes its values later, so a read of
-//! the values alone could miss an acknowledged commit. Every member therefore keeps the writes of prepared
-//! transactions in memory. It derives them from the journals, so they survive restarts and changes of leader.
+//! the values alone could miss an acknowledged commit. Every member therefore keeps the prepared transactions
+//! in memory. It derives them from the journals, so they survive restarts and changes of leader.
 //!
-//! - The decisions of **this cluster's coordinator** are in the same log. A read includes the writes of the
-//!   transactions that are decided, and comes before the others. It never waits.
-//! - The decision of **another cluster's coordinator** is unknown until it arrives. A read names such a
-//!   transaction in [`Visible::in_doubt`], and its host waits.
+//! - The decisions of **this cluster's coordinator** are in the same log. The transaction gets the version of
+//!   its decision. A snapshot from that version on includes its writes, and never waits.
+//! - The decision of **another cluster's coordinator** is unknown until it arrives. The transaction gets the
+//!   version at which the last keyspace here has prepared it. It has all of its locks here from then on. A
+//!   snapshot from that version on names it as in doubt, and its host waits.
 //!
-//! The limits of a participant bound the number and the size of prepared transactions.
+//! Either way, a transaction has one version in all keyspaces of this log. The limits of a participant bound
+//! the number and the size of prepared transactions.
 
-use super::{KeyspaceId, Keyspaces, ProcessId, Resolution};
+use super::values::Range;
+use super::{KeyspaceId, Keyspaces, ProcessId, Version, decode};
 use bytes::Bytes;
-use litemap::LiteMap;
 use std::collections::BTreeMap;
 use synod_protocols::commit::{
-    Changes, CoordinatorRecord, KeyOp, Keyspace, ParticipantRecord, Resource, TxnId,
+    Changes, CoordinatorRecord, Decision, Footprint, KeyOp, ParticipantRecord, Refusal, TxnId, Values,
+    execute,
 };
 use synod_protocols::{NodeId, Wire};
 use synod_replica::model::ModelError;
 
-/// Result of a read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Visible<T> {
-    /// The data, with all commits that this member knows of.
-    pub found: T,
-    /// A prepared transaction of another cluster that would change the data. It may be acknowledged already.
-    pub in_doubt: Option<TxnId>,
-}
-
 /// The transactions that are prepared at keyspaces.
 #[derive(Debug, Default)]
-pub(super) struct Prepared(LiteMap<(KeyspaceId, TxnId), Promise>);
+pub(super) struct Prepared(BTreeMap<TxnId, Promise>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Promise {
-    /// The operations that write, ordered by key. Those on one key are in their original order.
-    writes: Vec<KeyOp>,
+    version: Version,
     /// True if this cluster's coordinator has recorded the commit.
     is_committed: bool,
+    /// The branches that have not ended.
+    branches: BTreeMap<KeyspaceId, Branch>,
 }
 
-/// The keys of a read: those from `first` on, for as long as `contains` is true.
-struct Keys<'a> {
-    first: &'a [u8],
-    contains: &'a dyn Fn(&[u8]) -> bool,
+#[derive(Debug)]
+struct Branch {
+    locks: Footprint,
+    /// The operations that write, ordered by key. Those on one key are in their original order.
+    writes: Vec<KeyOp>,
+}
+
+fn version_key(txn: TxnId) -> Vec<u8> {
+    [&b"p"[..], &txn.to_bytes()].concat()
 }
 
 impl Keyspaces {
-    /// Reads a key for a client. `own` is the id of this cluster's coordinator.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn visible_value(
-        &self,
-        own: NodeId,
-        space: KeyspaceId,
-        key: &[u8],
-    ) -> Result<Visible<Option<Bytes>>, ModelError> {
-        let keys = Keys { first: key, contains: &|other| other == key };
-        let found = match self.committed_changes(space, &keys)?.pop_first() {
-            Some((_, changed)) => changed,
-            None => self.value(space, key)?,
-        };
-        Ok(Visible { found, in_doubt: self.prepared.in_doubt(own, space, &keys) })
-    }
-
-    /// Reads a page of keys for a client, as [`Keyspaces::values`] does. `own` is the id of this
-    /// cluster's coordinator.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn visible_values(
-        &self,
-        own: NodeId,
-        space: KeyspaceId,
-        (prefix, after): (&[u8], &[u8]),
-        max: usize,
-    ) -> Result<Visible<Vec<(Bytes, Bytes)>>, ModelError> {
-        let next = [after, &[0]].concat();
-        let first = prefix.max(&next);
-        let changes =
-            self.committed_changes(space, &Keys { first, contains: &|key| key.starts_with(prefix) })?;
-        let page = self.page(space, (prefix, after), max, changes)?;
-        let last = page.pairs.last().filter(|_| page.is_full()).map(|(key, _)| &key[..]);
-        let contains = &|key: &[u8]| key.starts_with(prefix) && last.is_none_or(|last| key <= last);
-        let in_doubt = self.prepared.in_doubt(own, space, &Keys { first, contains });
-        Ok(Visible { found: page.pairs, in_doubt })
-    }
-
     /// True if a keyspace has prepared this transaction, and has not ended it.
     pub fn is_prepared(&self, space: KeyspaceId, txn: TxnId) -> bool {
-        self.prepared.0.contains_key(&(space, txn))
+        self.prepared.0.get(&txn).is_some_and(|promise| promise.branches.contains_key(&space))
     }
 
-    /// Returns the changes of these keys that are committed, but not in the values yet.
-    fn committed_changes(&self, space: KeyspaceId, keys: &Keys<'_>) -> Result<Changes, ModelError> {
+    /// Returns [`Refusal::Locked`] if a prepared transaction has a lock that conflicts with `footprint`.
+    pub(crate) fn lock_against(&self, space: KeyspaceId, footprint: &Footprint) -> Option<Refusal> {
+        self.prepared.at(space).find_map(|(holder, _, branch)| {
+            footprint.conflict(&branch.locks).map(|name| Refusal::Locked { name: name.into(), holder })
+        })
+    }
+
+    /// Returns [`Refusal::Locked`] if the snapshot of these reads depends on an unknown decision. `own` is
+    /// the id of this cluster's coordinator.
+    pub(crate) fn doubt_about(
+        &self,
+        (own, at): (NodeId, Version),
+        space: KeyspaceId,
+        reads: &Footprint,
+    ) -> Option<Refusal> {
+        self.prepared.foreign((own, at), space).find_map(|(holder, branch)| {
+            branch.locks.write_within(reads).map(|name| Refusal::Locked { name: name.into(), holder })
+        })
+    }
+
+    /// Returns the changes in a range that are committed up to a version, but not in the values yet.
+    pub(super) fn committed_changes(
+        &self,
+        space: KeyspaceId,
+        range: Range<'_>,
+        at: Version,
+    ) -> Result<Changes, ModelError> {
         let mut changes = Changes::new();
-        for (txn, promise) in self.prepared.at(space).filter(|(_, promise)| promise.is_committed) {
+        for (.., branch) in
+            self.prepared.at(space).filter(|(_, promise, _)| promise.is_committed && promise.version <= at)
+        {
             // The transaction's locks have kept these values unchanged since it was prepared.
-            let (work, mut values) = (promise.writes_to(keys).cloned().collect::<Vec<_>>(), BTreeMap::new());
-            for key in work.iter().filter(|op| op.reads()).map(KeyOp::key) {
+            let (work, mut values) = (branch.writes_to(range), Values::new());
+            for key in work.iter().filter(|op| matches!(op, KeyOp::Add { .. })).map(KeyOp::key) {
                 values.extend(self.value(space, key.as_bytes())?.map(|value| (key.to_owned(), value)));
             }
-            let mut keyspace = Keyspace::kept(values);
             let corrupt =
                 |_| ModelError::Corrupt { table: "journals", what: "prepared work cannot be repeated" };
-            keyspace.work(txn, &work).map_err(corrupt)?;
-            keyspace.commit(txn);
-            changes.append(&mut keyspace.take_committed());
+            execute(work, &values, &mut changes).map_err(corrupt)?;
         }
         Ok(changes)
     }
@@ -119,79 +102,123 @@ impl Keyspaces {
         let mut prepared = Prepared::default();
         // The coordinator follows the keyspaces, as its decisions follow their votes.
         for process in self.must_run.keys().filter(|process| **process != ProcessId::Orchestrator) {
-            prepared.apply(*process, &self.records(*process)?, Resolution::InDoubt);
+            self.records(*process)?.into_iter().for_each(|record| _ = prepared.follow(*process, record));
+        }
+        prepared.0.retain(|_, promise| !promise.branches.is_empty());
+        for (txn, promise) in &mut prepared.0 {
+            promise.version = decode(self.table.get(&version_key(*txn))?.unwrap_or_default())?;
         }
         self.prepared = prepared;
         Ok(())
     }
+
+    /// Follows the next records of a process. Returns the version of the prepared work that they commit.
+    ///
+    /// A checkpoint needs no special case: it repeats the transactions that are still prepared.
+    pub(super) fn follow_promises(&mut self, process: ProcessId, records: &[Bytes]) -> Option<Version> {
+        let mut committed = None;
+        for record in records {
+            match self.prepared.follow(process, record.clone()) {
+                Some((txn, None)) => {
+                    let version = self.tick();
+                    self.prepared.0.entry(txn).or_default().version = version;
+                    self.table.put(&version_key(txn), version.to_bytes());
+                }
+                Some((txn, Some(decision))) => {
+                    let version = self.prepared.0.get(&txn).map(|promise| promise.version);
+                    committed = version.filter(|_| decision == Decision::Commit).or(committed);
+                    self.maybe_forget_promise(txn);
+                }
+                None => {}
+            }
+        }
+        committed
+    }
+
+    /// Forgets the transactions that are prepared at a keyspace.
+    pub(super) fn forget_promises(&mut self, space: KeyspaceId) {
+        for txn in self.prepared.at(space).map(|(txn, ..)| txn).collect::<Vec<_>>() {
+            self.prepared.end(space, txn);
+            self.maybe_forget_promise(txn);
+        }
+    }
+
+    fn maybe_forget_promise(&mut self, txn: TxnId) {
+        if self.prepared.0.get(&txn).is_some_and(|promise| promise.branches.is_empty()) {
+            self.prepared.0.remove(&txn);
+            self.table.remove(&version_key(txn));
+        }
+    }
 }
 
 impl Prepared {
-    /// Follows the next records of a process. `resolution` is its state after them.
-    ///
-    /// A checkpoint needs no special case: it repeats the transactions that are still prepared. The process's
-    /// host reports unreadable records.
-    pub(super) fn apply(&mut self, process: ProcessId, records: &[Bytes], resolution: Resolution) {
-        let records = records.iter().cloned();
-        match process {
-            ProcessId::Keyspace(_) if resolution != Resolution::InDoubt => self.forget(process),
-            ProcessId::Keyspace(space) => {
-                records.flat_map(Wire::from_bytes).for_each(|record| self.on_participant(space, record));
-            }
-            ProcessId::Coordinator if !self.0.is_empty() => {
-                records.flat_map(Wire::from_bytes).for_each(|record| self.on_coordinator(record));
-            }
-            ProcessId::Coordinator | ProcessId::Orchestrator => {}
-        }
+    /// Returns a transaction of another coordinator than `own` that may have written to a range up to `at`.
+    pub(super) fn in_doubt(
+        &self,
+        own: (NodeId, Version),
+        space: KeyspaceId,
+        range: Range<'_>,
+    ) -> Option<TxnId> {
+        self.foreign(own, space).find(|(_, branch)| !branch.writes_to(range).is_empty()).map(|(txn, _)| txn)
     }
 
-    /// Forgets the transactions that are prepared at a process.
-    pub(super) fn forget(&mut self, process: ProcessId) {
-        self.0.retain(|(space, _), _| ProcessId::Keyspace(*space) != process);
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    fn on_participant(&mut self, space: KeyspaceId, record: ParticipantRecord) {
-        match record {
+    /// Follows one record. Returns its transaction if that needs a new version, or with the decision if a
+    /// branch has ended. The process's host reports unreadable records.
+    fn follow(&mut self, process: ProcessId, record: Bytes) -> Option<(TxnId, Option<Decision>)> {
+        let ProcessId::Keyspace(space) = process else {
+            let is_decisive = process == ProcessId::Coordinator && !self.0.is_empty();
+            let record = is_decisive.then(|| CoordinatorRecord::from_bytes(record).ok())??;
+            let CoordinatorRecord::Committed { txn, .. } = record else { return None };
+            let was_committed = std::mem::replace(&mut self.0.get_mut(&txn)?.is_committed, true);
+            return (!was_committed).then_some((txn, None));
+        };
+        let (txn, decision) = match ParticipantRecord::from_bytes(record).ok()? {
             ParticipantRecord::Prepared { txn, work, .. } => {
-                self.0.entry((space, txn)).or_insert_with(|| Promise::new(work));
+                let old = self.0.entry(txn).or_default().branches.insert(space, Branch::new(work));
+                return old.is_none().then_some((txn, None));
             }
-            ParticipantRecord::Committed { txn }
-            | ParticipantRecord::Aborted { txn }
-            | ParticipantRecord::HeuristicDecision { txn, .. } => drop(self.0.remove(&(space, txn))),
-            _ => {}
-        }
+            ParticipantRecord::Committed { txn } => (txn, Decision::Commit),
+            ParticipantRecord::Aborted { txn } => (txn, Decision::Abort),
+            ParticipantRecord::HeuristicDecision { txn, decision, .. } => (txn, decision),
+            _ => return None,
+        };
+        self.end(space, txn).map(|_| (txn, Some(decision)))
     }
 
-    fn on_coordinator(&mut self, record: CoordinatorRecord) {
-        let CoordinatorRecord::Committed { txn, participants } = record else { return };
-        for participant in participants {
-            if let Some(promise) = self.0.get_mut(&(KeyspaceId(participant.0), txn)) {
-                promise.is_committed = true;
-            }
-        }
+    fn end(&mut self, space: KeyspaceId, txn: TxnId) -> Option<Branch> {
+        self.0.get_mut(&txn)?.branches.remove(&space)
     }
 
-    fn at(&self, space: KeyspaceId) -> impl Iterator<Item = (TxnId, &Promise)> {
-        self.0.iter().filter(move |((at, _), _)| *at == space).map(|((_, txn), promise)| (*txn, promise))
+    fn at(&self, space: KeyspaceId) -> impl Iterator<Item = (TxnId, &Promise, &Branch)> {
+        self.0.iter().filter_map(move |(txn, promise)| Some((*txn, promise, promise.branches.get(&space)?)))
     }
 
-    /// Returns a transaction of another coordinator than `own` that writes one of these keys.
-    fn in_doubt(&self, own: NodeId, space: KeyspaceId, keys: &Keys<'_>) -> Option<TxnId> {
-        let mut foreign = self.at(space).filter(|(txn, _)| txn.coordinator != own);
-        foreign.find(|(_, promise)| promise.writes_to(keys).next().is_some()).map(|(txn, _)| txn)
+    fn foreign(
+        &self,
+        (own, at): (NodeId, Version),
+        space: KeyspaceId,
+    ) -> impl Iterator<Item = (TxnId, &Branch)> {
+        let foreign =
+            self.at(space).filter(move |(txn, promise, _)| txn.coordinator != own && promise.version <= at);
+        foreign.map(|(txn, _, branch)| (txn, branch))
     }
 }
 
-impl Promise {
-    fn new(work: Vec<Bytes>) -> Promise {
-        let ops = work.into_iter().flat_map(Vec::<KeyOp>::from_bytes).flatten();
-        let mut writes: Vec<KeyOp> = ops.filter(KeyOp::writes).collect();
-        writes.sort_by(|one, other| one.key().cmp(other.key()));
-        Promise { writes, is_committed: false }
+impl Branch {
+    fn new(work: Vec<Bytes>) -> Branch {
+        let mut ops: Vec<KeyOp> = work.into_iter().flat_map(Vec::<KeyOp>::from_bytes).flatten().collect();
+        let locks = Footprint::of(&ops);
+        ops.retain(KeyOp::writes);
+        ops.sort_by(|one, other| one.key().cmp(other.key()));
+        Branch { locks, writes: ops }
     }
 
-    fn writes_to(&self, keys: &Keys<'_>) -> impl Iterator<Item = &KeyOp> {
-        let first = self.writes.partition_point(|op| op.key().as_bytes() < keys.first);
-        self.writes[first..].iter().take_while(|op| (keys.contains)(op.key().as_bytes()))
+    fn writes_to(&self, range: Range<'_>) -> &[KeyOp] {
+        let rest = &self.writes[self.writes.partition_point(|op| range.is_after(op.key().as_bytes()))..];
+        &rest[..rest.partition_point(|op| range.contains(op.key().as_bytes()))]
     }
 }

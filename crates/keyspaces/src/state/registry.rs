@@ -14,7 +14,7 @@ pub const EXTERNAL_PARTICIPANTS_MAX: usize = 64;
 /// Maximum length of a name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of an external participant's description, in bytes.
-pub const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
+pub const DESCRIPTION_BYTES_MAX: usize = 32 << 10;
 
 /// Id of a keyspace or an external participant: the index of the log entry that created it. Ids are never
 /// reused.

@@ -1,3 +1,5 @@
+mod work;
+
 use super::*;
 use synod_replica::map::{AnyMap, MemoryState};
 
@@ -16,8 +18,12 @@ fn apply(machine: &mut Keyspaces, index: u64, command: &Command) -> Result<Done,
         .expect("a map in memory does not fail")
     {
         Response::Registry(done) => done,
-        Response::Process(_) => panic!("a command about keyspaces is answered in kind"),
+        other => panic!("{other:?}"),
     }
+}
+
+fn put_value(machine: &mut Keyspaces, space: KeyspaceId, key: &[u8], value: Bytes) {
+    machine.table.put(&value_key(space, key), value);
 }
 
 #[test]
@@ -82,7 +88,7 @@ fn a_keyspace_that_holds_keys_is_dropped_with_force_alone_and_leaves_nothing() {
     for (index, name) in [(1, "one"), (2, "two")] {
         apply(&mut machine, index, &create(name, Model::Linearizable)).expect("made");
         for key in ["a", "ab", "b"] {
-            machine.put_value(KeyspaceId(index), key.as_bytes(), Some(Bytes::from_static(b"x")));
+            put_value(&mut machine, KeyspaceId(index), key.as_bytes(), "x".into());
         }
     }
     let keys = |machine: &Keyspaces, space, prefix: &[u8], after: &[u8], max| {
@@ -167,7 +173,7 @@ fn values_are_written_with_the_records_that_count_and_with_no_others() {
     let put = |machine: &mut Keyspaces, index, incarnation, sequence, value: &'static str| {
         let writes = vec![("k".to_owned(), Some(Bytes::from(value)))];
         let entry = records(incarnation, sequence, false, &["r"]);
-        step(machine, index, Step { process, entry, writes, resolution: Resolution::InDoubt })
+        step(machine, index, Step { writes, resolution: Resolution::InDoubt, ..Step::new(process, entry) })
     };
     begin(&mut machine, 2, process);
     assert_eq!(put(&mut machine, 3, 2, 0, "one"), Verdict::Accepted);
@@ -177,7 +183,7 @@ fn values_are_written_with_the_records_that_count_and_with_no_others() {
     let drop = Command::Drop { name: "bank".into(), force: true };
     assert_eq!(apply(&mut machine, 6, &drop), Err(Refusal::InTransaction("bank".into())));
     let entry = records(4, 0, true, &["s"]);
-    step(&mut machine, 7, Step { process, entry, writes: Vec::new(), resolution: Resolution::Manual });
+    step(&mut machine, 7, Step { resolution: Resolution::Manual, ..Step::new(process, entry) });
     assert_eq!(machine.resolution(space), Ok(Resolution::Manual));
     assert!(apply(&mut machine, 8, &drop).is_ok(), "what a person has ended does not keep it");
     assert_eq!(machine.resolution(space), Ok(Resolution::Settled));
@@ -197,7 +203,7 @@ fn processes_that_must_run_are_known_as_soon_as_the_log_says_so_and_after_a_rest
     begin(&mut machine, 3, ProcessId::Coordinator);
     let stands = |machine: &mut Keyspaces, index, sequence, resolution| {
         let entry = records(2, sequence, true, &["r"]);
-        step(machine, index, Step { process: bank, entry, writes: Vec::new(), resolution })
+        step(machine, index, Step { resolution, ..Step::new(bank, entry) })
     };
     stands(&mut machine, 4, 0, Resolution::InDoubt);
     let both = MustRun::from_iter([(bank, Index(2)), (ProcessId::Coordinator, Index(3))]);
@@ -208,21 +214,6 @@ fn processes_that_must_run_are_known_as_soon_as_the_log_says_so_and_after_a_rest
     stands(&mut machine, 5, 1, Resolution::Settled);
     begin(&mut machine, 6, ProcessId::Coordinator);
     assert_eq!(machine.must_run(), &MustRun::from_iter([(ProcessId::Coordinator, Index(6))]));
-}
-
-#[test]
-fn keys_of_the_host_are_not_listed_and_do_not_keep_a_keyspace() {
-    let mut machine = empty();
-    apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
-    machine.put_value(KeyspaceId(1), b"\0mark", Some(Bytes::from_static(b"x")));
-    machine.put_value(KeyspaceId(1), b"k", Some(Bytes::from_static(b"x")));
-    let keys = |machine: &Keyspaces, prefix: &[u8]| {
-        machine.values(KeyspaceId(1), prefix, b"", 9).expect("a map in memory does not fail").len()
-    };
-    assert_eq!((keys(&machine, b""), keys(&machine, b"\0")), (1, 1));
-    machine.put_value(KeyspaceId(1), b"k", None);
-    assert!(apply(&mut machine, 2, &Command::Drop { name: "bank".into(), force: false }).is_ok());
-    assert_eq!(keys(&machine, b"\0"), 0);
 }
 
 #[test]
@@ -289,7 +280,7 @@ fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
     for (index, name) in [(1, "one"), (2, "two"), (3, "three")] {
         apply(&mut machine, index, &create(name, Model::Linearizable)).expect("made");
         (0..KEYS).for_each(|key| {
-            machine.put_value(KeyspaceId(index), key.to_string().as_bytes(), Some("x".into()))
+            put_value(&mut machine, KeyspaceId(index), key.to_string().as_bytes(), "x".into())
         });
     }
     machine.commit().expect("committed");
@@ -339,7 +330,7 @@ fn a_list_reads_one_value_more_than_fits_into_its_page() {
     apply(&mut machine, 1, &create("one", Model::Linearizable)).expect("made");
     for (bytes, count) in [(1, 9), (LIST_BYTES_MAX / 4, 4), (LIST_BYTES_MAX, 2)] {
         let value = Bytes::from(vec![0; bytes]);
-        (1..10).for_each(|key| machine.put_value(KeyspaceId(1), &[key], Some(value.clone())));
+        (1..10).for_each(|key| put_value(&mut machine, KeyspaceId(1), &[key], value.clone()));
         assert_eq!(machine.values(KeyspaceId(1), b"", b"", 99).expect("read").len(), count);
     }
 }

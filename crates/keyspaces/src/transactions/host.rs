@@ -1,29 +1,39 @@
 //! The host of transactions and sagas on one member.
+//!
+//! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
+//! sagas at keyspaces.
 
-use super::interface::{Ended, HostError, Input, Notice, Outbox, Reply, Request, Response, SagaRequest};
+mod expiry;
+mod jobs;
+
+use super::interface::{
+    HostError, Input, Notice, Outbox, Proposal, ProposalId, Proposer, Reply, Request, Response, SagaRequest,
+    ServiceCall, Stats,
+};
 use super::listing::{PartialListing, phase_name};
-use super::plan::{ExternalKind, Planned, Route, plan};
-use super::steps::{Cursors, KeyspaceStep, Next};
-use super::{PARTICIPANTS_MAX, StepCall, TIMEOUT_MAX, sagas};
+use super::plan::ExternalKind;
+use super::queue::Queue;
+use super::steps::KeyspaceStep;
+use super::{PARTICIPANTS_MAX, StepCall, TIMEOUT_MAX, participant_names};
 use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordinator_of};
-use crate::{KeyspaceId, Keyspaces, ProcessId, Registry};
-use litemap::LiteMap;
+use crate::{Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, ProcessId, Receipt, Registry, Retention};
+use bytes::Bytes;
+use expiry::Expiry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use synod_protocols::commit::{
-    self, AbortReason, Coordinator, Decision, ParticipantEvent, ParticipantRequest, Timing, TxnId,
+    self, Coordinator, Decision, ParticipantEvent, ParticipantRequest, Timing, TxnId,
 };
 use synod_protocols::log::{Index, Ticket};
-use synod_protocols::{Describe, NodeId, Time, Wire, saga};
-use synod_replica::ClusterId;
+use synod_protocols::saga::{self, SagaId};
+use synod_protocols::{NodeId, Rng, Time};
+use synod_replica::{ClientError, ClusterId};
 
 /// Interval at which unanswered messages are repeated. Messages are lost only if an incarnation ends.
 const RETRY: Duration = Duration::from_millis(300);
 /// Time that the coordinator waits for votes beyond the client's timeout.
 const VOTE_MARGIN: Duration = Duration::from_secs(5);
-/// Timeout of one transaction of a saga's step.
-const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of requests that wait for the start of processes. More get [`HostError::Busy`].
+/// Maximum number of deferred requests. More get [`HostError::Busy`].
 const DEFERRED_MAX: usize = 10_000;
 
 /// Configuration of a [`TransactionHost`].
@@ -35,6 +45,8 @@ pub struct TransactionConfig {
     pub member: NodeId,
     /// Maximum size of the work for one participant, in bytes. More gets [`HostError::TooLarge`].
     pub work_bytes_max: usize,
+    /// Retention of versions and outcomes while this member is the leader.
+    pub retention: Retention,
 }
 
 /// Serves the clients of transactions and sagas while this member is the leader.
@@ -44,31 +56,30 @@ pub struct TransactionHost {
     processes: ProcessHost,
     /// Inputs for the processes. Empty between two steps.
     inputs: VecDeque<processes::Input>,
-    /// Receivers of the processes' replies, which limit their number.
+    queue: Queue,
+    /// Receivers of the processes' other replies, which limit their number.
     waiters: BTreeMap<Ticket, Waiter>,
     last_ticket: Ticket,
-    /// Requests that wait until the processes that they ask about are running.
+    /// Requests that wait for the start of processes, or for an earlier request with their key.
     deferred: Vec<(Ticket, Request)>,
-    /// Calls to services in progress. The orchestrator's repetitions of them are not sent.
-    calls: BTreeSet<StepCall>,
-    cursors: Cursors,
+    /// Ids of the idempotency keys of the requests in progress.
+    keys: BTreeSet<Bytes>,
+    /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
+    steps: BTreeSet<StepCall>,
+    expiry: Expiry,
+    /// The coordinator's oldest transaction, and the time since which it is the oldest.
+    oldest: Option<(TxnId, Time)>,
+    /// Time of the latest step.
+    now: Time,
+    /// Random pauses between the attempts of a transaction.
+    rng: Rng,
 }
 
 /// Receiver of a reply of the processes. Tickets are those of clients.
 #[derive(Debug)]
 enum Waiter {
-    Transaction(Ticket, Pending),
-    Step(Box<KeyspaceStep>, Pending),
-    Saga(Ticket),
+    Saga(Ticket, Option<IdempotencyKey>),
     Resolution(Ticket),
-}
-
-/// The parts of a transaction's request that its result needs.
-#[derive(Debug)]
-struct Pending {
-    names: LiteMap<NodeId, String>,
-    route: Route,
-    timeout: Duration,
 }
 
 /// The arguments of one step.
@@ -83,11 +94,16 @@ impl Context<'_> {
     fn reply(&mut self, ticket: Ticket, result: Result<Response, HostError>) {
         self.out.replies.push(Reply { ticket, result });
     }
+
+    fn propose(&mut self, proposer: Proposer, command: Command) {
+        self.out.proposals.push(Proposal { id: ProposalId(proposer), command });
+    }
 }
 
 impl TransactionHost {
     /// Creates the host of a member that is not the leader.
-    pub fn new(TransactionConfig { cluster, member, work_bytes_max }: TransactionConfig) -> TransactionHost {
+    pub fn new(config: TransactionConfig) -> TransactionHost {
+        let TransactionConfig { cluster, member, work_bytes_max, retention } = config;
         let wait = TIMEOUT_MAX + VOTE_MARGIN;
         let timing = Timing { retry: RETRY, vote: wait, open: wait };
         let mut coordinator = commit::Config { timing, ..commit::Config::new(coordinator_of(cluster)) };
@@ -98,14 +114,19 @@ impl TransactionHost {
             processes: ProcessHost::new(HostConfig {
                 member,
                 coordinator,
-                orchestrator: saga::Config::default(),
+                orchestrator: saga::Limits::default(),
             }),
             inputs: VecDeque::new(),
+            queue: Queue::default(),
             waiters: BTreeMap::new(),
             last_ticket: Ticket(0),
             deferred: Vec::new(),
-            calls: BTreeSet::new(),
-            cursors: Cursors::new(),
+            keys: BTreeSet::new(),
+            steps: BTreeSet::new(),
+            expiry: Expiry::new(retention),
+            oldest: None,
+            now: Time::ZERO,
+            rng: Rng::new(cluster.0 ^ member.0),
         }
     }
 
@@ -114,24 +135,24 @@ impl TransactionHost {
         let context = &mut Context { now, applied, state, out };
         match input {
             Input::Role { leads } => self.on_role(leads, context),
-            Input::Proposed { proposal, outcome } => {
-                self.inputs.push_back(processes::Input::Proposed { proposal, outcome });
-            }
+            Input::Proposed { proposal, outcome } => self.on_proposed(proposal, outcome, context),
             Input::Client { ticket, request } => self.on_request(ticket, request, context),
-            Input::Message(message) => self.inputs.push_back(processes::Input::Message(message)),
-            Input::Served { call, answer } => self.on_served(&call, answer),
-            Input::Timeout => {
-                self.inputs.push_back(processes::Input::Timeout);
-                self.run_processes(context);
-                self.retry_deferred(context);
+            Input::Message(message) => {
+                self.inputs.extend(self.queue.admit(now, message).map(processes::Input::Message))
             }
+            Input::Served { from, message } => {
+                self.inputs.push_back(processes::Input::Served { from, message })
+            }
+            Input::Interrupt => self.on_interrupt(context),
+            Input::Timeout => self.on_timeout(context),
         }
         self.run_processes(context);
     }
 
     /// Time at which the host needs [`Input::Timeout`], if any.
     pub fn deadline(&self) -> Option<Time> {
-        self.processes.deadline().filter(|_| self.leads())
+        let deadlines = [self.processes.deadline(), self.queue.deadline(self.now), self.expiry.deadline()];
+        deadlines.into_iter().flatten().min().filter(|_| self.leads())
     }
 
     /// True if this member is the leader.
@@ -150,15 +171,76 @@ impl TransactionHost {
         if leads {
             return;
         }
-        // The processes have answered all others.
+        // The processes have answered all others. The replica still answers the proposals of jobs.
         for waiter in std::mem::take(&mut self.waiters).into_values() {
             if let Waiter::Resolution(ticket) = waiter {
                 context.reply(ticket, Err(HostError::UnknownOutcome));
             }
         }
-        self.calls.clear();
-        self.cursors.clear();
+        for job in self.queue.step_down().into_values() {
+            self.fail(job, HostError::NotLeader, context);
+        }
+        self.expiry.step_down();
         self.retry_deferred(context);
+    }
+
+    fn on_interrupt(&mut self, context: &mut Context<'_>) {
+        for job in std::mem::take(&mut self.queue.waiting).into_values() {
+            self.fail(job, HostError::NotLeader, context);
+        }
+        for (id, job) in &mut self.queue.running {
+            job.is_interrupted = true;
+            self.inputs.push_back(processes::Input::GiveUp { ticket: *id });
+        }
+        for (ticket, _) in std::mem::take(&mut self.deferred) {
+            context.reply(ticket, Err(HostError::NotLeader));
+        }
+    }
+
+    fn on_timeout(&mut self, context: &mut Context<'_>) {
+        self.now = context.now;
+        if !self.leads() {
+            return;
+        }
+        self.inputs.extend(self.queue.take_messages(context.now).into_iter().map(processes::Input::Message));
+        self.inputs.push_back(processes::Input::Timeout);
+        self.run_processes(context);
+        self.queue.release_acknowledged(self.processes.coordinator());
+        for id in self.queue.waiting.keys().copied().collect::<Vec<_>>() {
+            self.maybe_start(id, context);
+            // The job may end at once, and free its keys for the next one.
+            self.run_processes(context);
+        }
+        self.retry_deferred(context);
+        if let Some(retention) = self.expiry.poll(context.now, context.state.version()) {
+            context.propose(Proposer::Expiry, Command::Expire { retention });
+        }
+        let first = self.processes.coordinator().and_then(Coordinator::oldest);
+        self.oldest =
+            first.map(|txn| self.oldest.filter(|(old, _)| *old == txn).unwrap_or((txn, context.now)));
+    }
+
+    fn on_proposed(
+        &mut self,
+        ProposalId(proposer): ProposalId,
+        outcome: Result<(Index, crate::Response), ClientError>,
+        context: &mut Context<'_>,
+    ) {
+        use crate::Response::{Executed, Expired, Process};
+        let outcome = match (proposer, outcome) {
+            (Proposer::Process(_), Ok((index, Process(verdict)))) => Ok((index, verdict)),
+            (Proposer::Process(_), Err(error)) => Err(error),
+            (Proposer::Job(id), Ok((_, Executed(executed)))) => {
+                return self.on_executed(id, Ok(executed), context);
+            }
+            (Proposer::Job(id), Err(error)) => return self.on_executed(id, Err(error), context),
+            (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
+            (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
+            (_, Ok(other)) => unreachable!("a proposal is answered in kind: {other:?}"),
+        };
+        if let Proposer::Process(proposal) = proposer {
+            self.inputs.push_back(processes::Input::Proposed { proposal, outcome });
+        }
     }
 
     /// Passes all waiting inputs to the processes, including those that their effects cause.
@@ -166,7 +248,9 @@ impl TransactionHost {
         while let Some(input) = self.inputs.pop_front() {
             let mut effects = processes::Outbox::default();
             self.processes.step(context.now, input, context.state, &mut effects);
-            context.out.proposals.append(&mut effects.proposals);
+            for processes::Proposal { id, step } in effects.proposals {
+                context.propose(Proposer::Process(id), Command::Process { step });
+            }
             context.out.messages.append(&mut effects.messages);
             effects.services.into_iter().for_each(|(to, message)| self.call_service(to, message, context));
             effects.notices.into_iter().for_each(|notice| self.on_notice(notice, context));
@@ -174,11 +258,16 @@ impl TransactionHost {
         }
     }
 
+    fn next_ticket(&mut self) -> Ticket {
+        self.last_ticket.0 += 1;
+        self.last_ticket
+    }
+
     /// Registers the receiver of a reply. Returns the ticket for its request to the processes.
     fn register(&mut self, waiter: Waiter) -> Ticket {
-        self.last_ticket.0 += 1;
-        self.waiters.insert(self.last_ticket, waiter);
-        self.last_ticket
+        let ticket = self.next_ticket();
+        self.waiters.insert(ticket, waiter);
+        ticket
     }
 }
 
@@ -195,72 +284,80 @@ impl TransactionHost {
         &mut self,
         client: Ticket,
         request: Request,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
     ) -> Result<Option<Response>, HostError> {
         let (state, registry) = (context.state, context.state.registry());
-        match request {
+        let key = match &request {
+            Request::Run(transaction) => transaction.key.clone(),
+            Request::Saga(SagaRequest::Begin(plan)) => Label::of(plan).key,
+            _ => None,
+        };
+        let receipt = key.as_ref().map(|key| state.receipt(key)).transpose()?.flatten();
+        let is_duplicate = key.as_ref().is_some_and(|key| self.keys.contains(&key.id));
+        match (request, receipt) {
+            (Request::Run(asked), Some(Receipt::Transaction { outcome })) => {
+                return Ok(Some(Response::Ended(self.ended(outcome, asked.timeout, context))));
+            }
+            (Request::Saga(_), Some(Receipt::Saga { saga })) => return Ok(Some(Response::Saga(Ok(saga)))),
+            (_, Some(_)) => return Err(HostError::KeyReused),
             _ if !self.leads() => return Err(HostError::NotLeader),
-            _ if self.must_defer(&request, state) => match self.deferred.len() < DEFERRED_MAX {
-                true => self.deferred.push((client, request)),
-                false => return Err(HostError::Busy),
-            },
-            Request::Run { timeout, .. } if timeout.is_zero() || timeout > TIMEOUT_MAX => {
-                let why = format!(
-                    "the timeout {timeout:?} is out of range: use more than 0 and at most {TIMEOUT_MAX:?}"
-                );
-                return Err(HostError::refused("timeout", why));
+            (request, _) if is_duplicate || self.must_defer(&request, state) => {
+                match self.deferred.len() < DEFERRED_MAX {
+                    true => self.deferred.push((client, request)),
+                    false => return Err(HostError::Busy),
+                }
             }
-            Request::Run { branches, route, timeout } => {
-                let planned = plan(registry, branches, route, self.work_bytes_max)?;
-                self.run(planned, timeout, |pending| Waiter::Transaction(client, pending));
-            }
-            Request::Resolve { txn, participant, decision } => {
+            (Request::Run(transaction), _) => self.begin_transaction(client, transaction, context)?,
+            (Request::Resolve { txn, participant, decision }, _) => {
                 return self.resolve(client, txn, resolvable(registry, &participant)?, decision, registry);
             }
-            Request::Saga(request) => {
-                let ticket = self.register(Waiter::Saga(client));
+            (Request::Forget { txn, participant }, _) => self.forget(client, txn, &participant, registry)?,
+            (Request::Saga(request), _) => {
+                self.keys.extend(key.as_ref().map(|key| key.id.clone()));
+                let ticket = self.register(Waiter::Saga(client, key));
                 self.inputs.push_back(processes::Input::Saga(match request {
                     SagaRequest::Begin(plan) => saga::Request::Begin { ticket, plan },
-                    SagaRequest::Cancel(saga) => saga::Request::Cancel { ticket, saga },
-                    SagaRequest::Resume(saga, step) => saga::Request::Resume { ticket, saga, step },
+                    SagaRequest::Intervene { saga, by, what } => {
+                        saga::Request::Intervene { ticket, saga, by, what }
+                    }
+                    SagaRequest::Report { from, message } => saga::Request::Report { ticket, from, message },
                 }));
             }
-            Request::ListTransactions => {
-                let listing = PartialListing::new(context.now, &self.processes, state);
-                return Ok(Some(Response::Transactions(listing)));
+            (Request::ListTransactions, _) => {
+                return Ok(Some(Response::Transactions(PartialListing::new(
+                    context.now,
+                    &self.processes,
+                    state,
+                ))));
             }
-            Request::ListSagas => {
-                return Ok(Some(Response::Sagas(sagas::list(self.processes.orchestrator(), registry))));
+            (Request::Stats { .. }, _) => {
+                return Ok(Some(Response::Stats(self.stats(context.now, registry))));
             }
         }
         Ok(None)
     }
 
-    /// True if the answer would be incomplete, because a process that has run before is not running yet.
+    /// True if the answer would be incomplete, because a process that has run before is not ready yet.
     fn must_defer(&self, request: &Request, state: &Keyspaces) -> bool {
+        let lacks = |saga| {
+            state.must_run().contains_key(&ProcessId::Orchestrator) && !self.processes.has_loaded(saga)
+        };
         match request {
-            Request::ListTransactions | Request::Resolve { .. } => {
+            Request::ListTransactions | Request::Resolve { .. } | Request::Forget { .. } => {
                 !self.processes.is_complete(state.must_run())
             }
-            Request::ListSagas => {
-                let journal = state.journal(ProcessId::Orchestrator);
-                let has_run = journal.map_or(true, |journal| journal.incarnation > Index::ZERO);
-                has_run && self.processes.orchestrator().is_none()
-            }
-            Request::Run { .. } | Request::Saga(_) => false,
+            Request::Stats { must_be_complete } => *must_be_complete && lacks(SagaId(0)),
+            Request::Saga(SagaRequest::Intervene { saga, .. }) => lacks(*saga),
+            Request::Saga(SagaRequest::Report { message, .. }) => lacks(message.step().0),
+            Request::Run(_) | Request::Saga(SagaRequest::Begin(_)) => false,
         }
     }
 
     fn retry_deferred(&mut self, context: &mut Context<'_>) {
         for (ticket, request) in std::mem::take(&mut self.deferred) {
             self.on_request(ticket, request, context);
+            self.run_processes(context);
         }
-    }
-
-    fn run(&mut self, planned: Planned, timeout: Duration, waiter: impl FnOnce(Pending) -> Waiter) {
-        let Planned { branches, names, route } = planned;
-        let ticket = self.register(waiter(Pending { names, route, timeout }));
-        self.inputs.push_back(processes::Input::Run { ticket, branches, timeout });
     }
 
     fn resolve(
@@ -286,6 +383,43 @@ impl TransactionHost {
         self.inputs.push_back(processes::Input::Resolve { space, request });
         Ok(None)
     }
+
+    fn forget(
+        &mut self,
+        client: Ticket,
+        txn: TxnId,
+        name: &str,
+        registry: &Registry,
+    ) -> Result<(), HostError> {
+        let participant = resolvable(registry, name)?;
+        let is_awaited =
+            |coordinator: &Coordinator| coordinator.unacknowledged(txn).any(|id| id == participant);
+        if registry.keyspace(name).is_some() || !self.processes.coordinator().is_some_and(is_awaited) {
+            let why = format!(
+                "{txn} is not a commit of this cluster that waits for the external participant `{name}`"
+            );
+            return Err(HostError::refused("not-in-doubt", why));
+        }
+        let ticket = self.register(Waiter::Resolution(client));
+        self.inputs.push_back(processes::Input::Forget { ticket, txn, participant });
+        Ok(())
+    }
+
+    fn stats(&self, now: Time, registry: &Registry) -> Stats {
+        let orchestrator = self.processes.orchestrator();
+        let load = |(id, name): (NodeId, &str)| {
+            (name.to_owned(), orchestrator.map(|it| it.load(id)).unwrap_or_default())
+        };
+        let in_doubt: Vec<_> = self.processes.participants().flat_map(|(_, it)| it.in_doubt()).collect();
+        let since = in_doubt.iter().map(|doubt| doubt.since).chain(self.oldest.map(|(_, since)| since)).min();
+        Stats {
+            sagas: orchestrator.map_or(0, |orchestrator| orchestrator.sagas().len()),
+            services: participant_names(registry).map(load).collect(),
+            waiting: self.queue.waiting.len(),
+            transactions: in_doubt.len() + self.processes.coordinator().map_or(0, Coordinator::open),
+            oldest: now.since(since.unwrap_or(now)),
+        }
+    }
 }
 
 /// Effects of the processes.
@@ -295,27 +429,22 @@ impl TransactionHost {
         processes::Reply { ticket, outcome }: processes::Reply,
         context: &mut Context<'_>,
     ) {
-        match self.waiters.remove(&ticket) {
-            Some(Waiter::Transaction(client, pending)) => {
-                context.reply(client, pending.end(outcome, context.applied).map(Response::Ended));
+        let client = match self.waiters.remove(&ticket) {
+            Some(Waiter::Saga(client, key)) => {
+                key.into_iter().for_each(|key| _ = self.keys.remove(&key.id));
+                client
             }
-            Some(Waiter::Step(mut step, pending)) => {
-                let result = pending.end(outcome, context.applied);
-                let next = step.on_result(result, context.state, &mut self.cursors);
-                self.continue_step(step, next);
-            }
-            Some(Waiter::Saga(client)) => {
-                let result = match outcome {
-                    Outcome::Saga(saga) => Ok(Response::Saga(Ok(saga))),
-                    Outcome::SagaRefused(why) => Ok(Response::Saga(Err(why))),
-                    Outcome::Failed(failure) => Err(failure.into()),
-                    Outcome::Decided { .. } => unreachable!("a saga is answered in kind"),
-                };
-                context.reply(client, result);
-            }
-            Some(Waiter::Resolution(_)) => unreachable!("a resolution is answered by a notice"),
-            None => {}
-        }
+            Some(Waiter::Resolution(client)) => client,
+            None => return self.on_coordinated(ticket, outcome, context),
+        };
+        let result = match outcome {
+            Outcome::Saga(saga) => Ok(Response::Saga(Ok(saga))),
+            Outcome::SagaRefused(why) => Ok(Response::Saga(Err(why))),
+            Outcome::Forgotten => Ok(Response::Resolved),
+            Outcome::Failed(failure) => Err(failure.into()),
+            Outcome::Decided { .. } => unreachable!("only jobs are decided"),
+        };
+        context.reply(client, result);
     }
 
     fn on_notice(&mut self, notice: processes::Notice, context: &mut Context<'_>) {
@@ -343,80 +472,24 @@ impl TransactionHost {
     }
 
     /// Passes a request of the orchestrator to a keyspace or an HTTP service.
-    fn call_service(&mut self, service: NodeId, mut message: saga::Message, context: &mut Context<'_>) {
-        let Some(call) = StepCall::of(service, &message) else { return };
-        if !self.calls.insert(call.clone()) {
-            return;
-        }
-        sagas::strip_owner(&mut message);
-        let registry = context.state.registry();
+    fn call_service(&mut self, service: NodeId, message: saga::Message, context: &mut Context<'_>) {
+        let (call, registry) = (StepCall::of(service, &message), context.state.registry());
+        // The saga may have ended while the request waited for the log.
+        let saga =
+            self.processes.orchestrator().and_then(|orchestrator| orchestrator.sagas().get(&call.saga));
+        let Some((saga, step)) = saga.and_then(|saga| Some((saga, saga.place(&call.step)?))) else { return };
+        let timeout = saga.plan.steps[step].retry.timeout;
         let external = registry.external_participants().find(|external| external.id.0 == service.0);
         if registry.keyspace_on_log(KeyspaceId(service.0)).is_some() {
-            let mut step = Box::new(KeyspaceStep::new(call, message));
-            let next = step.attempt(context.state, &mut self.cursors);
-            self.continue_step(step, next);
-        } else if external.map(ExternalKind::of) == Some(ExternalKind::Http) {
-            context.out.calls.push((call, message));
+            if self.steps.insert(call.clone()) {
+                // A wait for locks ends first, so that the attempt shows its reason.
+                self.continue_step(Box::new(KeyspaceStep::new(call, message)), timeout / 2, context);
+            }
+        } else if matches!(external.map(ExternalKind::of), Some(ExternalKind::Http { .. })) {
+            let traceparent = Label::of(&saga.plan).traceparent;
+            context.out.calls.push(ServiceCall { call, message, timeout, traceparent });
         } else {
-            self.on_served(&call, Some(call.unregistered()));
-        }
-    }
-
-    fn continue_step(&mut self, step: Box<KeyspaceStep>, next: Next) {
-        match next {
-            Next::Run(ops) => {
-                // Not validated like a client's transaction, because marks are reserved keys.
-                let branches = [(step.call().service, ops.to_bytes())].into_iter().collect();
-                let planned = Planned { branches, names: LiteMap::new(), route: Route::OneEntry };
-                self.run(planned, STEP_TIMEOUT, |pending| Waiter::Step(step, pending));
-            }
-            Next::Answer(answer) => self.on_served(step.call(), answer),
-        }
-    }
-
-    fn on_served(&mut self, call: &StepCall, answer: Option<saga::Message>) {
-        self.calls.remove(call);
-        self.inputs.extend(answer.map(|message| processes::Input::Served { from: call.service, message }));
-    }
-}
-
-impl Pending {
-    /// Converts the outcome of the transaction. The state after `applied` includes its changes.
-    fn end(self, outcome: Outcome, applied: Index) -> Result<Ended, HostError> {
-        let (txn, decision, answers, why) = match outcome {
-            Outcome::Decided { txn, decision, answers, why } => (txn, decision, answers, why),
-            Outcome::Failed(failure) => return Err(failure.into()),
-            Outcome::Saga(_) | Outcome::SagaRefused(_) => unreachable!("a transaction is answered in kind"),
-        };
-        let answers = answers.into_iter().filter_map(|(id, read)| {
-            // A participant with another encoding has returned a single value.
-            let values = Vec::from_bytes(read.clone()).unwrap_or_else(|_| vec![Some(read)]);
-            Some((self.names.get(&id)?.clone(), values))
-        });
-        let refusal = match &why {
-            Some(AbortReason::No { why, .. }) => Some(why.clone()),
-            _ => None,
-        };
-        let why = why.map(|why| self.explain(&why));
-        Ok(Ended {
-            txn,
-            decision,
-            why,
-            refusal,
-            route: self.route,
-            answers: answers.collect(),
-            index: applied,
-        })
-    }
-
-    fn explain(&self, why: &AbortReason) -> String {
-        let name = |id: &NodeId| self.names.get(id).cloned().unwrap_or_else(|| id.to_string());
-        match why {
-            AbortReason::No { participant, why } => format!("{}: {}", name(participant), why.detail()),
-            AbortReason::Silent { participant } => format!("{} did not vote in time", name(participant)),
-            AbortReason::Asked | AbortReason::TooLong => {
-                format!("there was no decision within {:?}", self.timeout)
-            }
+            self.inputs.push_back(processes::Input::Served { from: service, message: call.unregistered() });
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Types that a [`TransactionHost`](super::TransactionHost) and its program exchange.
 
-use super::{Branch, PartialListing, Route, RouteChoice, SagaStatus};
-use crate::Verdict;
-use crate::processes::{ProcessMessage, Proposal, ProposalId};
-use bytes::Bytes;
+use super::{PartialListing, Transaction};
+use crate::processes::{self, ProcessMessage};
+use crate::{Command, Route, Version};
 use std::time::Duration;
-use synod_protocols::NodeId;
-use synod_protocols::commit::{Decision, Refusal, TxnId};
+use synod_protocols::commit::{AbortReason, Decision, Found, Refusal, TxnId};
 use synod_protocols::log::{Index, Ticket};
-use synod_protocols::saga::{self, Plan, SagaId};
+use synod_protocols::saga::{self, Failure, Intervention, Load, Message, Plan, SagaId};
+use synod_protocols::{Describe, NodeId};
 use synod_replica::ClientError;
+use synod_replica::model::ModelError;
 
 /// An event that the program passes to the host.
 #[derive(Debug)]
@@ -23,8 +23,8 @@ pub enum Input {
     Proposed {
         /// The proposal.
         proposal: ProposalId,
-        /// Index and verdict of the applied entry, or the reason why it may not be applied.
-        outcome: Result<(Index, Verdict), ClientError>,
+        /// Index and response of the applied entry, or the reason why it may not be applied.
+        outcome: Result<(Index, crate::Response), ClientError>,
     },
     /// A client's request. It is answered by a [`Reply`].
     Client {
@@ -33,33 +33,37 @@ pub enum Input {
         /// The request.
         request: Request,
     },
-    /// A message from a database or another cluster.
+    /// A message from an external participant.
     Message(ProcessMessage),
-    /// The end of a call to an HTTP service.
+    /// The answer of an HTTP service to a [`ServiceCall`].
     Served {
-        /// The call.
-        call: StepCall,
-        /// The service's answer, or `None` if the outcome is unknown.
-        answer: Option<saga::Message>,
+        /// The service.
+        from: NodeId,
+        /// The answer.
+        message: Message,
     },
+    /// The leader is about to stop. Requests that wait, and transactions that are not decided, end without an
+    /// effect and with [`HostError::NotLeader`].
+    Interrupt,
     /// The host's deadline has passed, or the state has changed. Pass it after each batch of other inputs.
     Timeout,
 }
 
 /// A client's request.
 ///
-/// A new leader may not have applied its whole log yet. So a listing or a resolution must follow a
-/// linearizable read of the replica.
+/// A leader may not have applied all acknowledged entries yet. So listings, resolutions and transactions that
+/// only read must follow a linearizable read of the replica.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Executes the work on all participants, or on none. Answered by [`Response::Ended`].
-    Run {
-        /// The work.
-        branches: Vec<Branch>,
-        /// The requested way to run it.
-        route: RouteChoice,
-        /// Time after which the transaction is aborted, up to [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
-        timeout: Duration,
+    Run(Transaction),
+    /// Stops waiting for an external participant's acknowledgement of a commit. Answered by
+    /// [`Response::Resolved`].
+    Forget {
+        /// The transaction.
+        txn: TxnId,
+        /// Name of the participant.
+        participant: String,
     },
     /// Resolves a transaction in doubt manually, at one participant. Answered by [`Response::Resolved`] or
     /// [`Response::ResolveAtDatabase`], unless the participant's incarnation ends meanwhile.
@@ -75,19 +79,67 @@ pub enum Request {
     ListTransactions,
     /// Begins or changes a saga. Answered by [`Response::Saga`].
     Saga(SagaRequest),
-    /// Lists all open sagas, and the latest finished ones. Answered by [`Response::Sagas`].
-    ListSagas,
+    /// Counts the unfinished work. Answered by [`Response::Stats`].
+    Stats {
+        /// True to wait until a new leader knows all of it.
+        must_be_complete: bool,
+    },
 }
 
 /// A client's request about a saga.
 #[derive(Clone, Debug)]
 pub enum SagaRequest {
-    /// Begins a saga. The work of its steps comes from [`saga_work`](super::saga_work).
+    /// Begins a saga. The plan's label is an encoded [`Label`](crate::Label).
     Begin(Plan),
-    /// Compensates a saga, unless its pivot has started.
-    Cancel(SagaId),
-    /// Resumes the paused step with this name.
-    Resume(SagaId, String),
+    /// Changes the course of a saga.
+    Intervene {
+        /// The saga.
+        saga: SagaId,
+        /// Name of the operator.
+        by: String,
+        /// The change.
+        what: Intervention,
+    },
+    /// Passes the late result of a service.
+    Report {
+        /// The service.
+        from: NodeId,
+        /// The result.
+        message: Message,
+    },
+}
+
+/// Identifies a proposal. The program returns it with the outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProposalId(pub(super) Proposer);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proposer {
+    Process(processes::ProposalId),
+    Job(Ticket),
+    Expiry,
+}
+
+/// A log entry to propose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proposal {
+    /// Returned with [`Input::Proposed`].
+    pub id: ProposalId,
+    /// The entry.
+    pub command: Command,
+}
+
+/// A request of a saga to an HTTP service.
+#[derive(Clone, Debug)]
+pub struct ServiceCall {
+    /// Identifies the request.
+    pub call: StepCall,
+    /// The action or the compensation.
+    pub message: Message,
+    /// Time after which the orchestrator no longer waits for the answer.
+    pub timeout: Duration,
+    /// Trace context of the saga's client, or empty.
+    pub traceparent: String,
 }
 
 /// Effects that the host requests. The program executes them in the order of the fields.
@@ -95,10 +147,10 @@ pub enum SagaRequest {
 pub struct Outbox {
     /// Log entries to propose, in order. Each is answered by [`Input::Proposed`].
     pub proposals: Vec<Proposal>,
-    /// Messages to databases and other clusters.
+    /// Messages of two-phase commit to external participants and other clusters.
     pub messages: Vec<ProcessMessage>,
-    /// Requests to HTTP services. Each is answered by [`Input::Served`].
-    pub calls: Vec<(StepCall, saga::Message)>,
+    /// Requests to HTTP services. An answer within the timeout is passed as [`Input::Served`].
+    pub calls: Vec<ServiceCall>,
     /// Events for the operator.
     pub notices: Vec<Notice>,
     /// Replies to clients.
@@ -116,6 +168,26 @@ pub struct StepCall {
     pub step: String,
     /// True for the step's compensation, false for its action.
     pub is_compensation: bool,
+}
+
+impl StepCall {
+    /// Returns the call that a message makes.
+    pub(super) fn of(service: NodeId, message: &Message) -> StepCall {
+        let ((saga, step), is_compensation) = (message.step(), matches!(message, Message::Compensate { .. }));
+        StepCall { service, saga, step: step.to_owned(), is_compensation }
+    }
+
+    /// Returns the answer for a service that was removed. An earlier request may have acted, so it is not a
+    /// refusal.
+    pub fn unregistered(&self) -> Message {
+        self.failed(Failure::error("the service is no longer registered"))
+    }
+
+    /// Returns the answer for a call that has failed.
+    pub fn failed(&self, failure: Failure) -> Message {
+        let StepCall { saga, step, is_compensation, .. } = self.clone();
+        Message::Failed { saga, step, is_compensation, failure }
+    }
 }
 
 /// An event for the operator.
@@ -169,27 +241,94 @@ pub enum Response {
     Transactions(PartialListing),
     /// The saga that has begun or has accepted the request, or the reason why nothing was changed.
     Saga(Result<SagaId, saga::Refusal>),
-    /// The sagas.
-    Sagas(Vec<SagaStatus>),
+    /// The unfinished work.
+    Stats(Stats),
+}
+
+/// The unfinished work that the leader knows of.
+#[derive(Clone, Debug, Default)]
+pub struct Stats {
+    /// Number of unfinished sagas.
+    pub sagas: usize,
+    /// Their load on each keyspace and external participant, by name.
+    pub services: Vec<(String, Load)>,
+    /// Number of transactions that wait for locks.
+    pub waiting: usize,
+    /// Number of unfinished transactions of the coordinator, and of branches in doubt at keyspaces.
+    pub transactions: usize,
+    /// Lower bound of the age of the oldest one.
+    pub oldest: Duration,
 }
 
 /// The result of a transaction.
 #[derive(Clone, Debug)]
 pub struct Ended {
-    /// The transaction.
+    /// The transaction. One without two-phase commit has the epoch 0, and its version as its number.
     pub txn: TxnId,
-    /// The decision.
-    pub decision: Decision,
-    /// Reason for the abort, as text.
-    pub why: Option<String>,
-    /// Refusal of the participant that caused the abort.
-    pub refusal: Option<Refusal>,
+    /// Reason for the abort; `None` after a commit.
+    pub abort: Option<Abort>,
     /// The way in which it was run.
     pub route: Route,
-    /// Values read, by participant, in the order of the `get` operations. Empty after an abort.
-    pub answers: Vec<(String, Vec<Option<Bytes>>)>,
+    /// Version that it has read or written; `None` with two-phase commit.
+    pub version: Option<Version>,
+    /// Data read, by participant, in the order of the `get` and `scan` operations. Empty after an abort.
+    pub answers: Vec<(String, Vec<Found>)>,
     /// Log index from which on the state includes the transaction's changes.
     pub index: Index,
+}
+
+impl Ended {
+    /// Returns the decision.
+    pub fn decision(&self) -> Decision {
+        if self.abort.is_some() { Decision::Abort } else { Decision::Commit }
+    }
+}
+
+/// The reason for an abort.
+#[derive(Clone, Debug)]
+pub struct Abort {
+    /// The reason.
+    pub reason: AbortReason,
+    /// The same as text.
+    pub why: String,
+}
+
+impl Abort {
+    /// All codes. Each has true if a new attempt can succeed although nobody corrects the request or the
+    /// data.
+    pub const CODES: [(&str, bool); 16] = [
+        ("busy", true),
+        ("changed", true),
+        ("conflict", true),
+        ("declined", false),
+        ("locked", true),
+        ("malformed", false),
+        ("no-number", false),
+        ("over", true),
+        ("overdraft", false),
+        ("overflow", false),
+        ("timeout", true),
+        ("too-much", false),
+        ("too-old", true),
+        ("unavailable", true),
+        ("unexpected", false),
+        ("unknown", false),
+    ];
+
+    /// Returns the refusal of the participant that caused the abort.
+    pub fn refusal(&self) -> Option<&Refusal> {
+        if let AbortReason::No { why, .. } = &self.reason { Some(why) } else { None }
+    }
+
+    /// Returns the code for programs.
+    pub fn code(&self) -> &'static str {
+        self.refusal().map_or("timeout", Refusal::name)
+    }
+
+    /// True if the client should begin again, including the reads on which it based the request.
+    pub fn should_retry(&self) -> bool {
+        Abort::CODES.contains(&(self.code(), true))
+    }
 }
 
 /// An invalid request.
@@ -226,10 +365,17 @@ pub enum HostError {
     /// Too many requests are in progress.
     #[error("too many transactions are in progress, so nothing was done: try again later")]
     Busy,
+    /// The idempotency key belongs to another request.
+    #[error("the Idempotency-Key was used for another request, so nothing was done: use a new key")]
+    KeyReused,
+    /// The state cannot be read.
+    #[error("this member cannot read its state ({0}): use another member")]
+    Storage(#[from] ModelError),
     /// There was no response in time, or the member has stopped.
     #[error(
-        "the outcome was not known in time: the transaction may have committed or aborted, or may still be \
-         open. Wait until it is no longer listed, and read before you repeat it"
+        "the outcome was not known in time: the request may have taken effect, or may still do so. If it had \
+         an Idempotency-Key, repeat it with the same key. Otherwise wait until it is no longer listed, and \
+         read before you repeat it"
     )]
     UnknownOutcome,
 }

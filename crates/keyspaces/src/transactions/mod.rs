@@ -6,9 +6,9 @@
 //!
 //! # Costs
 //!
-//! A transaction on one keyspace takes a single log entry. A transaction on several keyspaces takes one entry
-//! for each to prepare, one for the decision, and one for each to commit. The client is answered after all
-//! keyspaces of this cluster have applied the commit, so later reads see it.
+//! A transaction on keyspaces of this cluster takes a single log entry, and none if it only reads. With
+//! two-phase commit, each keyspace takes one entry to prepare and one to commit, and the coordinator takes
+//! two. The client is answered after all keyspaces of this cluster have applied the commit.
 //!
 //! # Other clusters
 //!
@@ -20,21 +20,23 @@ mod listing;
 pub mod ops;
 pub mod outputs;
 mod plan;
+mod queue;
 mod remote_cluster;
 mod sagas;
 mod steps;
 
 pub use host::{TransactionConfig, TransactionHost};
 pub use interface::{
-    BadRequest, Ended, HostError, Input, Notice, Outbox, Reply, Request, Response, SagaRequest, StepCall,
+    Abort, BadRequest, Ended, HostError, Input, Notice, Outbox, Proposal, ProposalId, Reply, Request,
+    Response, SagaRequest, ServiceCall, Stats, StepCall,
 };
 pub use listing::{
     BranchState, BranchStatus, DatabaseState, Listing, PartialListing, PreparedBranch, STATES,
     TransactionStatus,
 };
-pub use plan::{Branch, Route, RouteChoice, Work, check_key, takes_keys};
+pub use plan::{Branch, RouteChoice, Transaction, Work, check_op, takes_keys};
 pub use remote_cluster::admitted;
-pub use sagas::{SagaStatus, StepStatus, saga_work};
+pub use sagas::{SAGA_EVENTS, SAGA_FILTERS, SagaEvent, SagaFilter, SagaStatus, StepStatus};
 
 use crate::Registry;
 use std::time::Duration;

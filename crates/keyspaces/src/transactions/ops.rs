@@ -3,11 +3,14 @@
 use super::BadRequest;
 use crate::text;
 use bytes::Bytes;
-use serde_json::{Map, Value};
-use synod_protocols::commit::KeyOp;
+use serde_json::{Map, Value, json};
+use synod_protocols::commit::{Found, KeyOp};
 
 /// Syntax of all operations, for error messages.
-const FORMS: &str = r#"{"put":{"key":"k","value":"v"}}, {"delete":{"key":"k"}}, {"get":{"key":"k"}}, {"expect":{"key":"k","value":"v"}} (null if the key must not exist), {"add":{"key":"k","by":-100,"at-least":0}}"#;
+const FORMS: &str = r#"{"put":{"key":"k","value":"v"}}, {"delete":{"key":"k"}}, {"get":{"key":"k"}}, {"expect":{"key":"k","value":"v"}} (null if the key must not exist), {"add":{"key":"k","by":-100,"at-least":0}}, {"scan":{"prefix":"p","after":"k","limit":100}}, {"unchanged":{"key":"k","since":"VERSION"}} (or "prefix")"#;
+
+/// Default and maximum number of keys that a scan returns.
+pub const SCAN_KEYS: (u64, u64) = (1_000, 10_000);
 
 fn wrong(what: &str) -> BadRequest {
     BadRequest { code: "operation", why: format!("{what}: use one of {FORMS}") }
@@ -31,10 +34,17 @@ fn one(op: &Value) -> Result<KeyOp, BadRequest> {
         "put" | "expect" => &["key", "value"],
         "delete" | "get" => &["key"],
         "add" => &["key", "by", "at-least"],
+        "scan" => &["prefix", "after", "limit"],
+        "unchanged" => &["key", "prefix", "since"],
         _ => return Err(wrong(&format!("the operation `{kind}` does not exist"))),
     };
     if let Some(other) = fields.keys().find(|field| !known.contains(&field.as_str())) {
         return Err(wrong(&format!("`{kind}` does not support the field `{other}`")));
+    }
+    match kind.as_str() {
+        "scan" => return scan(fields),
+        "unchanged" => return unchanged(fields),
+        _ => {}
     }
     let key =
         fields.get("key").and_then(Value::as_str).ok_or_else(|| wrong(&format!("`{kind}` has no key")))?;
@@ -61,20 +71,55 @@ fn one(op: &Value) -> Result<KeyOp, BadRequest> {
     })
 }
 
+fn scan(fields: &Map<String, Value>) -> Result<KeyOp, BadRequest> {
+    let (default, max) = SCAN_KEYS;
+    let limit =
+        fields.get("limit").map_or(Some(default), Value::as_u64).filter(|limit| (1..=max).contains(limit));
+    Ok(KeyOp::Scan {
+        prefix: string(fields, "prefix")?.unwrap_or_default(),
+        after: string(fields, "after")?.unwrap_or_default(),
+        limit: limit.ok_or_else(|| wrong(&format!("`limit` is not a number from 1 to {max}")))?,
+    })
+}
+
+fn unchanged(fields: &Map<String, Value>) -> Result<KeyOp, BadRequest> {
+    let since = string(fields, "since")?.and_then(|since| since.parse().ok());
+    let since = since.ok_or_else(|| wrong("`since` is not the `version` of an earlier response"))?;
+    match (string(fields, "key")?, string(fields, "prefix")?) {
+        (Some(key), None) => Ok(KeyOp::Unchanged { key, is_prefix: false, since }),
+        (None, Some(key)) => Ok(KeyOp::Unchanged { key, is_prefix: true, since }),
+        _ => Err(wrong("`unchanged` needs either a key or a prefix")),
+    }
+}
+
+fn string(fields: &Map<String, Value>, name: &str) -> Result<Option<String>, BadRequest> {
+    let text = |value: &Value| {
+        value.as_str().map(str::to_owned).ok_or_else(|| wrong(&format!("`{name}` is not a string")))
+    };
+    fields.get(name).map(text).transpose()
+}
+
 fn value(kind: &str, fields: &Map<String, Value>) -> Result<Bytes, BadRequest> {
     let value = fields.get("value").ok_or_else(|| wrong(&format!("`{kind}` has no value")))?;
     text::bytes(value, "a value").map_err(|error| BadRequest { code: "malformed", why: error.to_string() })
 }
 
-/// Converts the values that were read to JSON, one for each `get`.
-pub fn shown(values: &[Option<Bytes>]) -> Value {
-    values.iter().map(|value| value.as_ref().map_or(Value::Null, |value| text::shown(value))).collect()
+/// Converts the data that was read to JSON: a value for each `get`, and a list of pairs for each `scan`.
+/// `bytes` converts a value.
+pub fn shown(found: &[Found], bytes: fn(&[u8]) -> Value) -> Value {
+    let one = |found: &Found| match found {
+        Found::Missing => Value::Null,
+        Found::Value { value } => bytes(value),
+        Found::Pairs { pairs } => {
+            pairs.iter().map(|(key, value)| json!({"key": key, "value": bytes(value)})).collect()
+        }
+    };
+    found.iter().map(one).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn operations_are_read_and_what_is_none_is_refused_in_words() {

@@ -88,6 +88,7 @@ enum Yield {
 impl Yield {
     fn of(action: &Value) -> Yield {
         match action["ops"].as_array() {
+            Some(ops) if ops.iter().any(|op| op.get("scan").is_some()) => Yield::Anything,
             Some(ops) => Yield::Values(ops.iter().filter(|op| op.get("get").is_some()).count()),
             None => Yield::Anything,
         }

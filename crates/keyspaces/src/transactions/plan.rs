@@ -1,16 +1,39 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
-use super::{BadRequest, HostError, OPS_MAX, PARTICIPANTS_MAX};
-use crate::{ExternalParticipant, KeyspaceId, Registry};
+use super::{BadRequest, HostError, OPS_MAX, PARTICIPANTS_MAX, TIMEOUT_MAX};
+use crate::{ExternalParticipant, IdempotencyKey, Registry, Route, Version};
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::Value;
-use std::fmt;
-use synod_protocols::commit::{ByParticipant, KeyOp};
+use std::time::Duration;
+use synod_protocols::commit::KeyOp;
 use synod_protocols::{NodeId, Wire};
 
 /// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 4 << 10;
+
+/// A client's transaction.
+#[derive(Clone, Debug)]
+pub struct Transaction {
+    /// The work.
+    pub branches: Vec<Branch>,
+    /// The requested way to run it.
+    pub route: RouteChoice,
+    /// Time after which it is aborted, up to [`TIMEOUT_MAX`]. It includes the waits for locks.
+    pub timeout: Duration,
+    /// Version to read, for a transaction that only reads keyspaces of this cluster. `None` for the current
+    /// one.
+    pub at: Option<Version>,
+    /// Key under which its outcome is stored.
+    pub key: Option<IdempotencyKey>,
+}
+
+impl Transaction {
+    /// Creates a transaction that takes the cheapest route, without a key.
+    pub fn new(branches: Vec<Branch>, timeout: Duration) -> Transaction {
+        Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None }
+    }
+}
 
 /// A transaction's work at one participant.
 #[derive(Clone, Debug)]
@@ -26,8 +49,8 @@ pub struct Branch {
 pub enum Work {
     /// Operations on a keyspace, in this or another cluster.
     Keys(Vec<KeyOp>),
-    /// Work for an external database, in its own format.
-    Sql(Bytes),
+    /// Work for a database or an HTTP service, in its own format.
+    Opaque(Bytes),
 }
 
 /// The requested way to run a transaction.
@@ -41,104 +64,101 @@ pub enum RouteChoice {
     TwoPhase,
 }
 
-/// The way in which a transaction was run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
-    /// As a single log entry, because it used only one keyspace.
-    OneEntry,
-    /// With two-phase commit.
-    TwoPhase,
-}
-
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Route::OneEntry => "one-entry",
-            Route::TwoPhase => "two-phase",
-        })
-    }
-}
-
 /// A validated transaction.
+#[derive(Debug)]
 pub(super) struct Planned {
-    pub(super) branches: ByParticipant,
-    pub(super) names: LiteMap<NodeId, String>,
+    /// Work on keyspaces, in this or another cluster.
+    pub(super) keys: Vec<(NodeId, Vec<KeyOp>)>,
+    pub(super) others: Vec<(NodeId, Bytes)>,
     pub(super) route: Route,
+    /// True if a participant cannot decide alone.
+    pub(super) needs_two_phases: bool,
 }
 
-/// Validates the branches and chooses the route. `bytes_max` limits the work of one participant.
-pub(super) fn plan(
-    registry: &Registry,
-    branches: Vec<Branch>,
-    asked: RouteChoice,
-    bytes_max: usize,
-) -> Result<Planned, HostError> {
-    let mut keys: LiteMap<(NodeId, String), Vec<KeyOp>> = LiteMap::new();
-    let mut others: LiteMap<(NodeId, String), Bytes> = LiteMap::new();
-    let mut leaves_cluster = false;
+/// Validates a transaction and chooses the route. `bytes_max` limits the work of one participant, and that of
+/// one log entry.
+pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) -> Result<Planned, HostError> {
+    let Transaction { branches, route: choice, timeout, at, .. } = asked;
+    if timeout.is_zero() || timeout > TIMEOUT_MAX {
+        let why =
+            format!("the timeout {timeout:?} is out of range: use more than 0 and at most {TIMEOUT_MAX:?}");
+        return Err(HostError::refused("timeout", why));
+    }
+    let (mut keys, mut others) = (LiteMap::<NodeId, Vec<KeyOp>>::new(), LiteMap::new());
+    let (mut external, mut needs_two_phases) = (None, false);
     for Branch { participant, work } in branches {
-        match (find(registry, &participant)?, work) {
-            (Found::Keyspace(space), Work::Keys(ops)) => {
-                ops.iter().try_for_each(|op| check_key(op.key()))?;
-                keys.entry((NodeId(space.0), participant)).or_default().extend(ops);
+        let (id, kind) = find(registry, &participant)?;
+        let wrong = |code, why: &str| Err(HostError::refused(code, format!("`{participant}` {why}")));
+        match (kind, work) {
+            (None | Some(ExternalKind::RemoteKeyspace), Work::Keys(ops)) => {
+                ops.iter().try_for_each(check_op)?;
+                keys.entry(id).or_default().extend(ops);
             }
-            (Found::RemoteKeyspace(id), Work::Keys(ops)) => {
-                ops.iter().try_for_each(|op| check_key(op.key()))?;
-                leaves_cluster = true;
-                keys.entry((id, participant)).or_default().extend(ops);
+            (None | Some(ExternalKind::RemoteKeyspace), Work::Opaque(_)) => {
+                return wrong(
+                    "wrong-work",
+                    "is a keyspace: use put, delete, get, scan, expect, unchanged and add",
+                );
             }
-            (Found::Database(id), Work::Sql(work)) => {
-                if others.insert((id, participant.clone()), work).is_some() {
-                    let why = format!("`{participant}` is named twice: put all of its work into one branch");
-                    return Err(HostError::refused("twice", why));
+            (Some(ExternalKind::Http { is_two_phase: false }), _) => {
+                let why = "is an HTTP service for sagas only: use a saga, or register it with `two-phase`";
+                return wrong("wrong-work", why);
+            }
+            (_, Work::Keys(_)) => {
+                return wrong("wrong-work", "is not a keyspace: send work in its own format");
+            }
+            (_, Work::Opaque(work)) => {
+                if others.insert(id, work).is_some() {
+                    return wrong("twice", "is named twice: put all of its work into one branch");
                 }
             }
-            (Found::Keyspace(_) | Found::RemoteKeyspace(_), Work::Sql(_)) => {
-                let why = format!(
-                    "`{participant}` is a keyspace and does not support SQL: use put, delete, get, expect \
-                     and add"
-                );
-                return Err(HostError::refused("wrong-work", why));
-            }
-            (Found::Database(_), Work::Keys(_)) => {
-                let why = format!("`{participant}` is a database: its work must be SQL statements");
-                return Err(HostError::refused("wrong-work", why));
-            }
         }
+        needs_two_phases |= matches!(kind, Some(ExternalKind::Http { .. }));
+        external = external.or(kind.map(|_| participant));
     }
     if keys.values().all(Vec::is_empty) && others.is_empty() {
         let why = "the transaction is empty: name at least one participant and its work".to_owned();
         return Err(HostError::refused("empty", why));
     }
-    check_size(bytes_max, &keys, &others)?;
-    let names: Vec<&(NodeId, String)> = keys.keys().chain(others.keys()).collect();
-    let route = match (names.as_slice(), asked) {
-        // A single keyspace decides by itself, even with two-phase commit.
-        ([_], _) if others.is_empty() && !leaves_cluster => Route::OneEntry,
-        ([one, rest @ ..], RouteChoice::OneEntry) => {
-            let apart = match rest {
-                [] => format!("`{}` is not on this cluster's log", one.1),
-                [other, ..] => format!("`{}` and `{}` cannot share a log entry", one.1, other.1),
-            };
-            let why = format!("{apart}: use a single keyspace, two-phase commit or a saga");
+    let fits = check_size(bytes_max, &keys, &others)? <= bytes_max;
+    let only_reads = keys.values().flatten().all(|op| !op.writes() && !matches!(op, KeyOp::Unchanged { .. }));
+    let route = match (external, choice) {
+        (Some(name), RouteChoice::OneEntry) => {
+            let why = format!("`{name}` is not on this cluster's log: use two-phase commit or a saga");
             return Err(HostError::refused("apart", why));
         }
-        _ => Route::TwoPhase,
+        (Some(_), _) => Route::TwoPhase,
+        (None, RouteChoice::TwoPhase) if keys.len() > 1 => Route::TwoPhase,
+        (None, _) if only_reads => Route::Snapshot,
+        (None, _) if fits => Route::OneEntry,
+        (None, RouteChoice::OneEntry) => {
+            return Err(HostError::TooLarge(format!("the work has more than {bytes_max} bytes: split it")));
+        }
+        (None, _) => Route::TwoPhase,
     };
-    let names = names.into_iter().cloned().collect();
-    let encoded = keys.into_iter().map(|((id, _), ops)| (id, ops.to_bytes()));
-    let branches = encoded.chain(others.into_iter().map(|((id, _), work)| (id, work))).collect();
-    Ok(Planned { branches, names, route })
+    if at.is_some() && route != Route::Snapshot {
+        let why =
+            "`at` needs a transaction that only reads keyspaces of this cluster: to write, use `unchanged`";
+        return Err(HostError::refused("at", why));
+    }
+    Ok(Planned {
+        keys: keys.into_iter().collect(),
+        others: others.into_iter().collect(),
+        route,
+        needs_two_phases,
+    })
 }
 
+/// Checks the limits, and returns the size of all work in bytes.
 fn check_size(
     bytes_max: usize,
-    keys: &LiteMap<(NodeId, String), Vec<KeyOp>>,
-    others: &LiteMap<(NodeId, String), Bytes>,
-) -> Result<(), HostError> {
+    keys: &LiteMap<NodeId, Vec<KeyOp>>,
+    others: &LiteMap<NodeId, Bytes>,
+) -> Result<usize, HostError> {
     let (participants, ops) = (keys.len() + others.len(), keys.values().map(Vec::len).sum::<usize>());
-    let bytes = keys.values().map(|ops| ops.to_bytes().len()).chain(others.values().map(Bytes::len)).max();
-    let why = match bytes.unwrap_or_default() {
+    let sizes: Vec<usize> =
+        keys.values().map(|ops| ops.to_bytes().len()).chain(others.values().map(Bytes::len)).collect();
+    let why = match sizes.iter().copied().max().unwrap_or_default() {
         _ if participants > PARTICIPANTS_MAX => {
             format!("{participants} participants are too many: use at most {PARTICIPANTS_MAX}")
         }
@@ -148,18 +168,18 @@ fn check_size(
         bytes if bytes > bytes_max => {
             format!("the work of one participant has {bytes} bytes: use at most {bytes_max}")
         }
-        _ => return Ok(()),
+        _ => return Ok(sizes.iter().sum()),
     };
     Err(HostError::TooLarge(why))
 }
 
-/// Checks a key of a client's operation.
+/// Checks the key or the prefix of a client's operation.
 ///
 /// # Errors
 /// The key is empty, reserved or too long.
-pub fn check_key(key: &str) -> Result<(), BadRequest> {
-    let why = match key.as_bytes() {
-        [] => "a key is empty: use at least one byte".to_owned(),
+pub fn check_op(op: &KeyOp) -> Result<(), BadRequest> {
+    let why = match op.key().as_bytes() {
+        [] if !op.is_prefix() => "a key is empty: use at least one byte".to_owned(),
         [0, ..] => "a key begins with a zero byte, and such keys are reserved: choose another one".to_owned(),
         bytes if bytes.len() > KEY_BYTES_MAX => {
             format!("a key has {} bytes: use at most {KEY_BYTES_MAX}", bytes.len())
@@ -171,17 +191,11 @@ pub fn check_key(key: &str) -> Result<(), BadRequest> {
 
 /// True if the participant's work consists of key operations.
 pub fn takes_keys(registry: &Registry, name: &str) -> bool {
-    matches!(find(registry, name), Ok(Found::Keyspace(_) | Found::RemoteKeyspace(_)))
+    matches!(find(registry, name), Ok((_, None | Some(ExternalKind::RemoteKeyspace))))
 }
 
-enum Found {
-    Keyspace(KeyspaceId),
-    /// A keyspace of another cluster.
-    RemoteKeyspace(NodeId),
-    Database(NodeId),
-}
-
-fn find(registry: &Registry, name: &str) -> Result<Found, HostError> {
+/// Returns the id of a participant, and its kind if it is external.
+fn find(registry: &Registry, name: &str) -> Result<(NodeId, Option<ExternalKind>), HostError> {
     if let Some(space) = registry.keyspace(name) {
         if !space.model.is_on_log() {
             let why = format!(
@@ -191,34 +205,28 @@ fn find(registry: &Registry, name: &str) -> Result<Found, HostError> {
             );
             return Err(HostError::refused("not-on-the-log", why));
         }
-        return Ok(Found::Keyspace(space.id));
+        return Ok((NodeId(space.id.0), None));
     }
     let external = registry.external_participants().find(|external| external.name == name);
     let external = external.ok_or_else(|| HostError::Unknown(name.to_owned()))?;
-    match ExternalKind::of(external) {
-        ExternalKind::Database => Ok(Found::Database(NodeId(external.id.0))),
-        ExternalKind::RemoteKeyspace => Ok(Found::RemoteKeyspace(NodeId(external.id.0))),
-        ExternalKind::Http => {
-            let why = format!("`{name}` is an HTTP service, which can take part in sagas only: use a saga");
-            Err(HostError::refused("wrong-work", why))
-        }
-    }
+    Ok((NodeId(external.id.0), Some(ExternalKind::of(external))))
 }
 
 /// Kind of an external participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExternalKind {
     Database,
-    Http,
+    Http { is_two_phase: bool },
     RemoteKeyspace,
 }
 
 impl ExternalKind {
-    /// Reads the field `kind` of the description, which is JSON. All other fields belong to the adapters.
+    /// Reads the fields `kind` and `two-phase` of the description, which is JSON. The others belong to
+    /// adapters.
     pub(super) fn of(participant: &ExternalParticipant) -> ExternalKind {
         let description: Value = serde_json::from_slice(&participant.description).unwrap_or_default();
         match description["kind"].as_str() {
-            Some("http") => ExternalKind::Http,
+            Some("http") => ExternalKind::Http { is_two_phase: description["two-phase"] == true },
             Some("cluster") => ExternalKind::RemoteKeyspace,
             _ => ExternalKind::Database,
         }

@@ -7,7 +7,7 @@ use synod_protocols::commit::{Message, Stamp, TxnId};
 /// for its direction.
 ///
 /// Removes the ids of other participants, because they have other meanings in this cluster. The coordinator
-/// becomes the only address for questions.
+/// becomes the only address for questions. Work in pieces is refused: its locks would not be in the log.
 pub fn admitted(coordinator: NodeId, is_for_coordinator: bool, message: Message) -> Option<Message> {
     use Message::{Ack, Ask, Decide, Fenced, Finished, OnePhase, Prepare, Tell, Vote, Work, Worked};
     let is_own = |stamp: &Stamp, txn: &TxnId| {
@@ -15,9 +15,6 @@ pub fn admitted(coordinator: NodeId, is_for_coordinator: bool, message: Message)
     };
     let (addresses, peers) = (vec![coordinator], Vec::new());
     Some(match message {
-        Work { stamp, txn, sequence, work, .. } if is_own(&stamp, &txn) => {
-            Work { stamp, txn, sequence, addresses, work }
-        }
         Prepare { stamp, txn, incarnation, work, .. } if is_own(&stamp, &txn) => {
             Prepare { stamp, txn, addresses, peers, incarnation, work }
         }

@@ -1,33 +1,39 @@
-//! Sagas for display, and the orchestrator's calls to services.
+//! Sagas for display. Every member can read them from its state.
 
-use super::{StepCall, participant_name};
-use crate::Registry;
+use super::participant_name;
+use crate::{History, Keyspaces, Label};
 use bytes::Bytes;
-use synod_protocols::saga::{Failure, Message, Orchestrator, PauseReason, SagaId, StepState};
-use synod_protocols::{NodeId, Wire};
+use synod_protocols::saga::{Failure, PauseReason, Progress, Saga, SagaId, SagaRecord, Step, StepState};
+use synod_replica::WallTime;
+use synod_replica::model::ModelError;
+
+/// States of sagas that have not ended.
+const OPEN_STATES: [&str; 3] = ["running", "compensating", "paused"];
+/// Values of [`SagaFilter::state`]: the states, and two groups of sagas.
+pub const SAGA_FILTERS: [&str; 7] =
+    ["running", "compensating", "paused", "done", "compensated", "open", "stuck"];
+/// Maximum number of sagas that one page examines. The page then ends, even if it is empty.
+const EXAMINED_MAX: usize = 2_000;
+/// Size of the plans and outputs after which a page ends, in bytes.
+const EXAMINED_BYTES_MAX: usize = 4 << 20;
 
 /// A saga's state, for display.
 #[derive(Clone, Debug)]
 pub struct SagaStatus {
     /// The saga.
     pub saga: SagaId,
-    /// Name that its client gave it.
-    pub name: String,
-    /// User who started it. Empty if there was none.
-    pub user: String,
+    /// Its name and its user.
+    pub label: Label,
     /// `running`, `compensating`, `paused`, `done` or `compensated`.
     pub state: &'static str,
-    /// Reason for the compensation or the pause.
+    /// True if a step has passed its deadline, or was refused and cannot be given up.
+    pub is_stuck: bool,
+    /// Reason for the compensation, the pause or the delay.
     pub why: Option<String>,
     /// The steps, in the order of the plan.
     pub steps: Vec<StepStatus>,
-}
-
-impl SagaStatus {
-    /// True if the saga has not ended.
-    pub fn is_open(&self) -> bool {
-        !matches!(self.state, "done" | "compensated")
-    }
+    /// All that has happened, in order. It begins with the event `began`.
+    pub history: Vec<SagaEvent>,
 }
 
 /// A step's state, for display.
@@ -43,75 +49,190 @@ pub struct StepStatus {
     pub after: Vec<String>,
     /// Output of the action.
     pub output: Option<Bytes>,
-    /// Number of attempts since the service's last response.
+    /// Number of the latest recorded failed attempt of the unfinished action or compensation.
     pub attempts: u32,
+    /// Result of that attempt, or the reason why the step has no output.
+    pub error: Option<String>,
 }
 
-/// Encodes the action or compensation of a step: the saga's name and user, and the work for the service.
-pub fn saga_work(saga: &str, user: &str, work: Bytes) -> Bytes {
-    ((saga.to_owned(), user.to_owned()), work).to_bytes()
+/// An event in a saga's history.
+#[derive(Clone, Debug)]
+pub struct SagaEvent {
+    /// Time of its log entry, by the leader's clock.
+    pub time: WallTime,
+    /// One of [`SAGA_EVENTS`].
+    pub event: &'static str,
+    /// Name of the step.
+    pub step: Option<String>,
+    /// Number of a failed attempt, and its status code if there was a response.
+    pub attempt: Option<(u64, Option<u64>)>,
+    /// Name of the operator.
+    pub user: Option<String>,
+    /// The error, the reason or the intervention.
+    pub why: Option<String>,
 }
 
-impl StepCall {
-    /// Returns the call that a message makes, if it is an action or a compensation.
-    pub(super) fn of(service: NodeId, message: &Message) -> Option<StepCall> {
-        let (Message::Act { saga, step, .. } | Message::Compensate { saga, step, .. }) = message else {
-            return None;
+/// All values of [`SagaEvent::event`].
+pub const SAGA_EVENTS: [&str; 14] = [
+    "began",
+    "started",
+    "done",
+    "refused",
+    "compensating",
+    "undoing",
+    "undone",
+    "failed",
+    "accepted",
+    "output-dropped",
+    "overdue",
+    "paused",
+    "intervened",
+    "ended",
+];
+
+/// Selects sagas. A missing field selects all.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SagaFilter<'a> {
+    /// One of [`SAGA_FILTERS`].
+    pub state: Option<&'a str>,
+    /// Name of the saga.
+    pub name: Option<&'a str>,
+    /// User who started it.
+    pub user: Option<&'a str>,
+    /// Service of one of its steps.
+    pub service: Option<&'a str>,
+}
+
+impl SagaFilter<'_> {
+    fn selects(&self, saga: &SagaStatus) -> bool {
+        let has_state = |state| match state {
+            "open" => saga.is_open(),
+            "stuck" => saga.is_stuck,
+            state => saga.state == state,
         };
-        let is_compensation = matches!(message, Message::Compensate { .. });
-        Some(StepCall { service, saga: *saga, step: step.clone(), is_compensation })
+        self.state.is_none_or(has_state)
+            && self.name.is_none_or(|name| saga.label.name == name)
+            && self.user.is_none_or(|user| saga.label.user == user)
+            && self.service.is_none_or(|service| saga.steps.iter().any(|step| step.service == service))
     }
 
-    /// Returns the answer for a service that was removed. Effects of earlier steps are gone or out of reach.
-    pub fn unregistered(&self) -> Message {
-        self.failed(Failure::Refused { why: "the service is no longer registered".into() })
-    }
-
-    pub(super) fn failed(&self, failure: Failure) -> Message {
-        let StepCall { saga, step, is_compensation, .. } = self.clone();
-        Message::Failed { saga, step, is_compensation, failure }
+    /// Returns up to `limit` sagas with ids below `below`, newest first. Also returns the value of `below`
+    /// for the next page, if more may follow.
+    ///
+    /// # Errors
+    /// Errors of the state.
+    pub fn page(
+        &self,
+        state: &Keyspaces,
+        mut below: SagaId,
+        limit: usize,
+    ) -> Result<(Vec<SagaStatus>, Option<SagaId>), ModelError> {
+        let only_open = self.state.is_some_and(|state| !matches!(state, "done" | "compensated"));
+        let (mut page, mut examined, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(id) = state.saga_below(below, only_open)? {
+            if page.len() >= limit || examined >= EXAMINED_MAX || bytes >= EXAMINED_BYTES_MAX {
+                return Ok((page, Some(below)));
+            }
+            let history = state.saga_history(id)?;
+            bytes += history.iter().map(|(_, record)| size_of_record(record)).sum::<usize>();
+            page.extend(SagaStatus::of(id, history, state).filter(|saga| self.selects(saga)));
+            (below, examined) = (id, examined + 1);
+        }
+        Ok((page, None))
     }
 }
 
-/// Removes the saga's name and user from the work, because services expect the work alone.
-pub(super) fn strip_owner(message: &mut Message) {
-    if let Message::Act { work, .. } | Message::Compensate { work, .. } = message {
-        *work = decode_work(work).1;
+fn size_of_record(record: &SagaRecord) -> usize {
+    match record {
+        SagaRecord::Began { plan, .. } => plan.work_bytes(),
+        SagaRecord::Done { output, .. } => output.len(),
+        _ => 0,
     }
 }
 
-/// Lists all open sagas, and the latest finished ones.
-pub(super) fn list(orchestrator: Option<&Orchestrator>, registry: &Registry) -> Vec<SagaStatus> {
-    let sagas = orchestrator.into_iter().flat_map(Orchestrator::shown).map(|shown| {
-        let steps = shown.plan.steps.iter().zip(&shown.steps);
-        let steps: Vec<StepStatus> = steps
-            .map(|(planned, (state, paused, attempts))| StepStatus {
-                name: planned.name.clone(),
-                service: participant_name(registry, planned.service),
-                state: if paused.is_some() { "paused" } else { step_state(state) },
-                after: planned.after.clone(),
-                output: state.output().cloned(),
-                attempts: *attempts,
-            })
-            .collect();
-        let pause = shown.steps.iter().find_map(|(_, paused, _)| paused.map(pause));
-        let (state, why) = match (shown.is_over, shown.backward, pause) {
+impl SagaStatus {
+    /// Reads a saga. Returns `None` if it is unknown or [has expired](Keyspaces::has_expired).
+    ///
+    /// # Errors
+    /// Errors of the state.
+    pub fn read(state: &Keyspaces, saga: SagaId) -> Result<Option<SagaStatus>, ModelError> {
+        Ok(SagaStatus::of(saga, state.saga_history(saga)?, state))
+    }
+
+    /// True if the saga has not ended.
+    pub fn is_open(&self) -> bool {
+        OPEN_STATES.contains(&self.state)
+    }
+
+    fn of(id: SagaId, history: History, state: &Keyspaces) -> Option<SagaStatus> {
+        let saga = Saga::replay(history.iter().map(|(_, record)| record.clone()))?;
+        let history: Vec<_> = history.into_iter().map(|(time, record)| event(time, record, &saga)).collect();
+        let steps = || saga.plan.steps.iter().zip(&saga.steps);
+        let pause = saga.steps.iter().find_map(|progress| progress.paused.as_ref().map(explain_pause));
+        let overdue = steps().find(|(_, progress)| progress.is_overdue).map(explain_overdue);
+        let (name, why) = match (saga.is_over, saga.backward.clone(), pause) {
             (true, None, _) => ("done", None),
-            (true, Some(why), _) => ("compensated", Some(why.to_owned())),
+            (true, why, _) => ("compensated", why),
             (false, _, Some(pause)) => ("paused", Some(pause)),
-            (false, None, None) => ("running", None),
-            (false, Some(why), None) => ("compensating", Some(why.to_owned())),
+            (false, None, None) => ("running", overdue),
+            (false, why, None) => ("compensating", overdue.or(why)),
         };
-        let called = shown.plan.steps.first().map(|step| decode_work(&step.action).0);
-        let (name, user) = called.unwrap_or_default();
-        SagaStatus { saga: shown.saga, name, user, state, why, steps }
-    });
-    sagas.collect()
+        let step = |(planned, progress): (&Step, &Progress)| {
+            let is_dropped =
+                |it: &&SagaEvent| it.event == "output-dropped" && it.step.as_ref() == Some(&planned.name);
+            let dropped = || history.iter().find(is_dropped)?.why.clone();
+            StepStatus {
+                name: planned.name.clone(),
+                service: participant_name(state.registry(), planned.service),
+                state: if progress.paused.is_some() { "paused" } else { step_state(&progress.state) },
+                after: planned.after.clone(),
+                output: progress.state.output().cloned(),
+                attempts: progress.attempts,
+                error: progress.failure.as_ref().map(|failure| failure.why().to_owned()).or_else(dropped),
+            }
+        };
+        let (steps, is_stuck) = (steps().map(step).collect(), saga.steps.iter().any(Progress::is_stuck));
+        Some(SagaStatus {
+            saga: id,
+            label: Label::of(&saga.plan),
+            state: name,
+            is_stuck,
+            why,
+            steps,
+            history,
+        })
+    }
 }
 
-/// Decodes the result of [`saga_work`].
-fn decode_work(work: &Bytes) -> ((String, String), Bytes) {
-    Wire::from_bytes(work.clone()).unwrap_or_default()
+fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> SagaEvent {
+    let step = record.subject().1.and_then(|step| saga.plan.steps.get(step)).map(|step| step.name.clone());
+    let (mut attempt, mut user) = (None, None);
+    let (event, why) = match record {
+        SagaRecord::Began { .. } | SagaRecord::Counted { .. } => ("began", None),
+        SagaRecord::Started { .. } => ("started", None),
+        SagaRecord::Done { .. } => ("done", None),
+        SagaRecord::Refused { .. } => ("refused", None),
+        SagaRecord::Backward { why, .. } => ("compensating", Some(why)),
+        SagaRecord::Undoing { .. } => ("undoing", None),
+        SagaRecord::Undone { .. } => ("undone", None),
+        SagaRecord::Attempted { attempt: number, failure, .. } => {
+            attempt = Some((number, Some(failure.status()).filter(|status| *status != 0)));
+            if failure == Failure::Pending {
+                ("accepted", None)
+            } else {
+                ("failed", Some(failure.why().to_owned()))
+            }
+        }
+        SagaRecord::OutputDropped { why, .. } => ("output-dropped", Some(why)),
+        SagaRecord::Overdue { .. } => ("overdue", None),
+        SagaRecord::Paused { .. } => ("paused", None),
+        SagaRecord::Intervened { by, what, .. } => {
+            user = Some(by).filter(|by| !by.is_empty());
+            ("intervened", Some(what.to_string()))
+        }
+        SagaRecord::Ended { .. } => ("ended", None),
+    };
+    SagaEvent { time, event, step, attempt, user, why }
 }
 
 fn step_state(state: &StepState) -> &'static str {
@@ -125,16 +246,22 @@ fn step_state(state: &StepState) -> &'static str {
     }
 }
 
-fn pause(why: &PauseReason) -> String {
+fn explain_overdue((planned, progress): (&Step, &Progress)) -> String {
+    let last = progress.failure.as_ref().map_or("no response", Failure::why);
+    format!(
+        "{} has passed its deadline and cannot be given up ({last}): repair its service, or resolve the step",
+        planned.name
+    )
+}
+
+fn explain_pause(why: &PauseReason) -> String {
     match why {
         PauseReason::Planned => "the saga's plan says that a person starts this step: resume it".to_owned(),
-        PauseReason::Forward(why) => {
-            format!(
-                "a step after the pivot was refused ({why}), and the saga can no longer be undone: fix the \
-                 cause, then resume the step"
-            )
-        }
-        PauseReason::Backward(why) => {
+        PauseReason::Forward { why } => format!(
+            "a step after the pivot was refused ({why}), and the saga can no longer be undone: fix the \
+             cause, then resume the step"
+        ),
+        PauseReason::Backward { why } => {
             format!("a step could not be compensated ({why}): fix the cause, then resume the step")
         }
     }

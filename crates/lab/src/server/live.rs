@@ -108,6 +108,8 @@ pub enum LiveVerb {
     FlipBit,
     /// Runs clients that write and read for a while, and records their history. Has no target member.
     Ask,
+    /// Starts a second cluster, and registers its keyspace `bank3` as a participant. Has no target member.
+    AddBank,
 }
 
 /// A request to act on a live cluster.
@@ -117,7 +119,7 @@ pub struct LiveAction {
     /// The action.
     #[serde(rename = "do")]
     pub verb: LiveVerb,
-    /// Target member. Optional only for `heal` and `ask`.
+    /// Target member. Optional only for `heal`, `ask` and `add-bank`.
     #[serde(default)]
     pub node: Option<String>,
     /// Other end of the link, for `cut` and `heal`.

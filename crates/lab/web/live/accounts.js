@@ -3,26 +3,30 @@
 
 import { h, keep, put, update } from '../shell/dom.js';
 import { addLine, finish } from './answers.js';
+import { act } from './live.js';
 import { askMember, demandOfMember, part, why } from './members.js';
 
-/** @typedef {{name:string, model:string}} Space @typedef {{space:string, key:string}} Account */
+/** @typedef {{name:string, kind?:string}} Space @typedef {{space:string, key:string}} Account */
 
 /** Accounts that the page creates first. */
 const BANKS = [
   { space: 'bank1', key: 'alice', value: '100' },
   { space: 'bank2', key: 'bob', value: '0' },
 ];
+/** The keyspace that the demo can add in a second cluster. */
+const SECOND = 'bank3';
 /** Maximum number of outcomes on the page. */
 const OUTCOMES_MAX = 12;
 const ROUTES = /** @type {Record<string, string>} */ ({
-  'one-entry': 'one log entry, because both accounts are in one keyspace',
-  'two-phase': 'two-phase commit',
+  'one-entry': 'one log entry, because both accounts are in one cluster',
+  'two-phase': 'two-phase commit, because the accounts are in two clusters',
 });
 
 export class Accounts {
   /**
    * @param {HTMLElement} box
-   * @param {{complain:(why:string) => void, say:(text:string) => void, changed:() => void}} does
+   * @param {{complain:(why:string) => void, say:(text:string) => void, changed:() => void,
+   * can:(verb:string) => boolean}} does
    */
   constructor(box, does) {
     this.does = does;
@@ -68,6 +72,14 @@ export class Accounts {
       onclick: () => this.open(),
     });
     this.first = h('div', { class: 'first-spaces', hidden: true }, this.firstSays, this.opens);
+    this.adds = h('button', {
+      type: 'button',
+      class: 'verb',
+      'data-do': 'add-bank',
+      text: 'Add a bank in a second cluster',
+      title: 'Starts another cluster. Transfers to its bank need two-phase commit.',
+      onclick: () => this.addBank(),
+    });
     const account = (/** @type {string} */ text, /** @type {{space:any, key:any}} */ one) =>
       h(
         'fieldset',
@@ -114,6 +126,7 @@ export class Accounts {
           this.person,
           ' the saga waits for your approval before the deposit',
         ),
+        this.adds,
       ),
       this.sums,
       this.outcomes,
@@ -121,10 +134,11 @@ export class Accounts {
     box.append(this.form, this.first);
   }
 
-  /** @param {Space[]} all */
-  show(all) {
-    const spaces = all.filter(({ model }) => model === 'linearizable' || model === 'sequential'),
-      fresh = spaces.some(({ name }) => !this.spaces.some((one) => one.name === name));
+  /** @param {Space[]} spaces */
+  show(spaces) {
+    const fresh = spaces.some(({ name }) => !this.spaces.some((one) => one.name === name)),
+      hasSecond = spaces.some(({ name }) => name === SECOND);
+    this.adds.hidden = hasSecond || !this.does.can('add-bank');
     this.spaces = spaces;
     this.drawFirst();
     this.form.hidden = spaces.length === 0;
@@ -143,7 +157,24 @@ export class Accounts {
               ?.name ?? '');
       if (space.value !== wanted) space.value = wanted;
     }
-    if (fresh || this.unread) this.look();
+    if (hasSecond && this.adds.disabled) {
+      this.adds.disabled = false;
+      this.touched = true;
+      this.to.space.value = SECOND;
+      this.look().then(() => this.open());
+    } else if (fresh || this.unread) this.look();
+  }
+
+  /** Starts the second cluster. Its bank is chosen as soon as it is listed. */
+  async addBank() {
+    this.adds.disabled = true;
+    try {
+      await act({ do: 'add-bank' });
+      this.does.say(`The cluster of ${SECOND} starts.`);
+    } catch (error) {
+      this.adds.disabled = false;
+      this.does.complain(/** @type {Error} */ (error).message);
+    }
   }
 
   /** Creates the missing keyspaces and accounts. */
@@ -182,8 +213,8 @@ export class Accounts {
     this.first.hidden = !fresh && !this.missing.length;
     put(this.firstSays, {
       text: fresh
-        ? 'An account is a key in a keyspace. If the accounts are in two keyspaces, a transfer has two ' +
-          'participants. Either both commit, or neither does.'
+        ? 'An account is a key in a keyspace. A transfer changes both accounts, or neither. Within a ' +
+          'cluster it is one log entry. Between two clusters it needs two-phase commit.'
         : 'This account does not exist. Transfers with it are refused.',
     });
     put(this.opens, { text: fresh ? 'Create two banks, with 100 at the first' : `Create ${named}` });
@@ -293,7 +324,7 @@ export class Accounts {
   }
 
   /**
-   * Runs requests one after the other, because their locks would conflict. @template T
+   * Runs requests one after the other, so that an old answer never replaces a new one. @template T
    * @param {() => Promise<T>} does @returns {Promise<T>}
    */
   inTurn(does) {

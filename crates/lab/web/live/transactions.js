@@ -74,6 +74,7 @@ export class Transactions {
     this.accounts = new Accounts(moves, {
       complain: does.complain,
       say: does.say,
+      can: (verb) => !!does.cluster()?.actions.includes(verb),
       changed: () => {
         this.load();
       },
@@ -114,8 +115,13 @@ export class Transactions {
   }
 
   async loadSpaces() {
-    const listed = await list('/v1/keyspaces', 'keyspaces');
-    if (!listed.why) this.accounts.show(listed.items);
+    const [own, others] = await Promise.all([
+      list('/v1/keyspaces', 'keyspaces'),
+      list('/v1/participants', 'participants'),
+    ]);
+    if (own.why || others.why) return;
+    const onLog = own.items.filter(({ model }) => model === 'linearizable' || model === 'sequential');
+    this.accounts.show([...onLog, ...others.items.filter(({ kind }) => kind === 'cluster')]);
   }
 
   async loadTransactions() {
@@ -251,17 +257,8 @@ export class Transactions {
   }
 
   async loadSagas() {
-    const listed = await list('/v1/sagas', 'sagas');
-    /** @type {Saga[]} */ const all = await Promise.all(
-      listed.items
-        .slice(-ROWS_MAX)
-        .reverse()
-        .map(async (/** @type {any} */ one) => {
-          if (one.steps) return one;
-          const said = await askMember({ path: `/v1/sagas/${part(one.saga ?? one)}` }).catch(() => null);
-          return said?.status === 200 ? said.body : { ...one, steps: [] };
-        }),
-    );
+    const listed = await list(`/v1/sagas?limit=${ROWS_MAX}`, 'sagas');
+    /** @type {Saga[]} */ const all = listed.items;
     this.sagaState.textContent =
       listed.why ??
       (all.length

@@ -26,7 +26,7 @@ planted! { saga {
     done_twice: script("duplicates"),
     floor_too_high: seeds(100),
     own_output_forgotten: script("own-output-to-its-compensation"),
-    started_not_logged: seeds(100),
+    started_not_logged: script("started-is-durable-first"),
     timeout_is_a_failure: script("given-up-step-is-undone-too"),
     undone_in_any_order: script("reverse-order"),
     undone_past_the_pivot: script("pivot"),

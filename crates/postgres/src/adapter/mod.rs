@@ -381,7 +381,7 @@ fn no(txn: TxnId, why: Refusal) -> Message {
 
 fn words(failure: Failure) -> String {
     match failure.refusal() {
-        Refusal::Declined { why } => why,
+        Refusal::Declined { why } | Refusal::Conflict { why } | Refusal::Unavailable { why } => why,
         _ => "too many transactions are in progress at this database: try again".into(),
     }
 }

@@ -98,10 +98,26 @@ impl Postgres {
         self
     }
 
-    /// Continues the work of an adapter for the same database, after a change of the password. Otherwise a
+    /// Continues the work of an adapter for the same database, after a change of its URL. Otherwise a
     /// late answer about a commit that `old` has acknowledged would count as heuristic damage.
     pub fn continue_from(&mut self, old: &Postgres) {
         (self.incarnation, self.memory) = (old.incarnation, Arc::clone(&old.memory));
+    }
+
+    /// Returns a text that identifies the database at any address, also on a standby that has taken over.
+    ///
+    /// # Errors
+    /// [`Cannot::Reach`].
+    pub fn identity(&self) -> Reply<'_, Result<String, Cannot>> {
+        Box::pin(async move {
+            let cannot = |failure| Cannot::Reach(words(failure));
+            let session = self.sessions.to_decide().await.map_err(cannot)?;
+            let sql = "SELECT system_identifier || '/' || oid FROM pg_control_system(), pg_database \
+                       WHERE datname = current_database()";
+            let row = session.within(session.client().query_one(sql, &[])).await.map_err(cannot)?;
+            self.sessions.give_back(session);
+            row.try_get(0).map_err(|error| cannot(Failure::of(&error)))
+        })
     }
 
     /// Checks if the database can take part, creates missing tables, and tests a prepared transaction. Can be

@@ -25,6 +25,10 @@ const DECIDING_MAX: usize = 8;
 /// Maximum number of prepared statements per session. When it is reached, all are dropped.
 const STATEMENTS_MAX: usize = 64;
 
+/// Errors that a concurrent transaction causes.
+pub(super) const CONFLICTS: [SqlState; 3] =
+    [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::LOCK_NOT_AVAILABLE];
+
 /// Undoes what a client's statements can do to a session. Prepared statements stay.
 const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SELECT pg_advisory_unlock_all()";
 
@@ -38,6 +42,8 @@ pub(super) enum Failure {
     Refused { code: SqlState, why: String },
     /// The work is invalid, or a condition was not met.
     Declined(String),
+    /// The work has met a concurrent transaction. It may succeed later.
+    Conflict(String),
     /// All sessions are in use.
     Busy,
     /// The connection could not be opened.
@@ -65,10 +71,12 @@ impl Failure {
     pub(super) fn refusal(&self) -> Refusal {
         match self {
             Failure::Busy => Refusal::Busy,
-            Failure::Refused { why, .. }
-            | Failure::Declined(why)
-            | Failure::Unreachable(why)
-            | Failure::Lost(why) => Refusal::Declined { why: why.clone() },
+            Failure::Refused { code, why } if CONFLICTS.contains(code) => {
+                Refusal::Conflict { why: why.clone() }
+            }
+            Failure::Conflict(why) => Refusal::Conflict { why: why.clone() },
+            Failure::Refused { why, .. } | Failure::Declined(why) => Refusal::Declined { why: why.clone() },
+            Failure::Unreachable(why) | Failure::Lost(why) => Refusal::Unavailable { why: why.clone() },
         }
     }
 }
@@ -302,10 +310,7 @@ impl Sessions {
         };
         match session.execute(&self.settings()).await {
             Ok(()) => Ok(session),
-            Err(failure) => Err(Failure::Unreachable(match failure.refusal() {
-                Refusal::Declined { why } => why,
-                _ => "cannot connect to PostgreSQL".into(),
-            })),
+            Err(failure) => Err(Failure::Unreachable(super::words(failure))),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Phase 1: work, votes and one-phase commit.
 
 use super::marks::{self, Mark, Name};
-use super::session::{Failure, Session};
+use super::session::{CONFLICTS, Failure, Session};
 use super::work::{self, Sql};
 use super::{Admission, Answer, BEGIN, OPEN_MAX, Open, Order, Postgres, Promise, REMEMBERED_MAX, no};
 use bytes::Bytes;
@@ -193,7 +193,7 @@ impl Postgres {
             (true, _) => Ok(Some(self.yes(txn))),
             (false, Some(_)) => Ok(Some(no(txn, Refusal::Over))),
             // The mark could be written before the work was refused, so no earlier attempt exists.
-            (false, None) if matches!(failure, Failure::Declined(_)) => {
+            (false, None) if matches!(failure, Failure::Declined(_) | Failure::Conflict(_)) => {
                 self.memory().promises.remove(&txn);
                 Ok(Some(no(txn, failure.refusal())))
             }
@@ -254,7 +254,7 @@ impl Postgres {
         match done {
             Ok(answer) => Ok(Some(finished(txn, Mark::Committed { answer }))),
             // This attempt was refused, but a concurrent session may have committed the transaction.
-            Err(failure @ (Failure::Refused { .. } | Failure::Declined(_))) => {
+            Err(failure @ (Failure::Refused { .. } | Failure::Declined(_) | Failure::Conflict(_))) => {
                 let mark = self.abort(txn, name, &failure.refusal()).await?;
                 Ok(mark.map(|mark| finished(txn, mark)))
             }
@@ -310,6 +310,7 @@ fn of_the_mark(failure: Failure) -> Failure {
 /// mark.
 fn of_the_work(failure: Failure) -> Failure {
     match failure {
+        Failure::Refused { code, why } if CONFLICTS.contains(&code) => Failure::Conflict(why),
         Failure::Refused { why, .. } => Failure::Declined(why),
         failure => failure,
     }

@@ -46,6 +46,21 @@ struct Txn {
     resend: Time,
     /// Number of attempts so far.
     attempts: u32,
+    /// Participants in the latest record of the commit. The next incarnation would repeat it to them.
+    recorded: Vec<NodeId>,
+    receipt: Option<Bytes>,
+}
+
+impl Txn {
+    fn new(phase: Phase, branches: LiteMap<NodeId, Branch>, (limit, resend): (Time, Time)) -> Txn {
+        Txn { phase, branches, limit, resend, attempts: 0, recorded: Vec::new(), receipt: None }
+    }
+
+    /// True if this participant's vote, outcome or acknowledgement is missing.
+    fn waits_for(&self, participant: NodeId) -> bool {
+        let branch = self.branches.get(&participant);
+        branch.is_some_and(|branch| self.phase != Phase::Preparing || branch.vote.is_none())
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -125,6 +140,7 @@ impl Process for Coordinator {
         (self.epoch, self.number, self.is_full, self.is_inert).hash(digest);
         for (id, txn) in &self.txns {
             (id, txn.phase, &txn.branches, txn.limit.since(now), txn.resend.since(now)).hash(digest);
+            (&txn.recorded, &txn.receipt).hash(digest);
         }
     }
 }
@@ -134,10 +150,8 @@ impl Checkpoint for Coordinator {
     /// acknowledged by all participants.
     fn checkpoint(&self) -> Vec<Record> {
         let committing = self.txns.iter().filter(|(_, state)| state.phase == Phase::Committing);
-        let committed = committing.map(|(txn, state)| Record::Committed {
-            txn: *txn,
-            participants: state.branches.keys().copied().collect(),
-        });
+        let committed = committing
+            .map(|(txn, state)| Record::Committed { txn: *txn, participants: state.recorded.clone() });
         [Record::Epoch { epoch: self.epoch }].into_iter().chain(committed).collect()
     }
 }
@@ -154,17 +168,17 @@ impl Coordinator {
         self.txns.len()
     }
 
+    /// The oldest unfinished transaction.
+    pub fn oldest(&self) -> Option<TxnId> {
+        self.txns.keys().next().copied()
+    }
+
     /// Unfinished transactions in ascending order.
     pub fn transactions(&self) -> impl Iterator<Item = OpenTxn> {
         self.txns.iter().map(|(txn, state)| OpenTxn {
             txn: *txn,
             phase: state.phase,
-            waits_for: state
-                .branches
-                .iter()
-                .filter(|(_, branch)| state.phase != Phase::Preparing || branch.vote.is_none())
-                .map(|(id, _)| *id)
-                .collect(),
+            waits_for: state.branches.keys().copied().filter(|id| state.waits_for(*id)).collect(),
             participants: state.branches.keys().copied().collect(),
         })
     }
@@ -176,10 +190,16 @@ impl Coordinator {
         committing.into_iter().flat_map(|state| state.branches.keys().copied())
     }
 
-    /// Returns the floor: all transactions of this coordinator with lower ids are finished.
-    pub fn floor(&self) -> TxnId {
+    /// Returns the floor of a participant: all transactions with lower ids are finished for it.
+    pub fn floor(&self, participant: NodeId) -> TxnId {
         let next = TxnId { coordinator: self.config.id, epoch: self.epoch, number: self.number + 1 };
-        self.txns.keys().next().copied().unwrap_or(next)
+        // An open transaction may still get work for any participant.
+        let concerns = |state: &Txn| {
+            state.phase == Phase::Open
+                || state.branches.contains_key(&participant)
+                || state.recorded.contains(&participant)
+        };
+        self.txns.iter().find(|(_, state)| concerns(state)).map_or(next, |(txn, _)| *txn)
     }
 
     /// Number of malformed, stale or foreign messages ignored in this incarnation.
@@ -194,12 +214,12 @@ impl Coordinator {
         match record {
             Record::Epoch { epoch } => self.epoch = epoch,
             Record::Committed { txn, participants } => {
-                let branches = participants.into_iter().map(|id| (id, Branch::default())).collect();
-                let txn_state =
-                    Txn { phase: Phase::Committing, branches, limit: now, resend: now, attempts: 0 };
-                self.txns.insert(txn, txn_state);
+                let branches = participants.iter().map(|id| (*id, Branch::default())).collect();
+                let state = Txn::new(Phase::Committing, branches, (now, now));
+                self.txns.insert(txn, Txn { recorded: participants, ..state });
             }
             Record::Ended { txn } => drop(self.txns.remove(&txn)),
+            Record::Receipt { .. } => {}
         }
     }
 }
@@ -224,17 +244,21 @@ impl Coordinator {
         }
         match request {
             Request::Run { ticket, branches } => {
-                let sizes = branches.values().map(Bytes::len);
-                if branches.is_empty()
-                    || branches.len() > self.config.limits.participants_max
-                    || sizes.max() > Some(self.config.limits.work_bytes_max)
-                {
-                    return Err(RefusalReason::Size);
-                }
-                let branch = |(id, work)| (id, Branch { work: Some(work), ..Branch::default() });
-                let txn = self.open_txn(now, branches.into_iter().map(branch).collect())?;
-                out.event(Event::Opened { ticket, txn });
+                let txn = self.open_with_work(now, ticket, branches, out)?;
                 self.prepare(now, txn, out);
+            }
+            Request::RunInTwoPhases { ticket, branches, receipt } => {
+                let txn = self.open_with_work(now, ticket, branches, out)?;
+                self.open_mut(txn)?.receipt = receipt;
+                self.begin_phase(now, txn, Phase::Preparing, out);
+            }
+            Request::Forget { ticket, txn, participant } => {
+                if !self.unacknowledged(txn).any(|id| id == participant) {
+                    return Err(RefusalReason::NotOpen);
+                }
+                self.on_ack(participant, txn, out);
+                self.maybe_record_acks(txn, out);
+                out.event(Event::Forgotten { ticket });
             }
             Request::Open { ticket } => {
                 let txn = self.open_txn(now, LiteMap::new())?;
@@ -266,31 +290,53 @@ impl Coordinator {
         Ok(())
     }
 
+    fn open_with_work(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        branches: ByParticipant,
+        out: &mut Effects<Self>,
+    ) -> Result<TxnId, RefusalReason> {
+        let Limits { participants_max, work_bytes_max, .. } = self.config.limits;
+        let largest = branches.values().map(Bytes::len).max();
+        if branches.is_empty() || branches.len() > participants_max || largest > Some(work_bytes_max) {
+            return Err(RefusalReason::Size);
+        }
+        let branch = |(id, work)| (id, Branch { work: Some(work), ..Branch::default() });
+        let txn = self.open_txn(now, branches.into_iter().map(branch).collect())?;
+        out.event(Event::Opened { ticket, txn });
+        Ok(txn)
+    }
+
     fn open_txn(&mut self, now: Time, branches: LiteMap<NodeId, Branch>) -> Result<TxnId, RefusalReason> {
         if self.is_full {
             return Err(RefusalReason::Storage);
         }
-        if self.is_busy() {
-            // A single participant may never answer. Its outcome stays unknown here, as after a restart.
-            self.txns.retain(|_, state| state.phase != Phase::Alone || now < state.limit);
-        }
-        if self.is_busy() {
+        let is_busy = match branches.is_empty() {
+            true => self.is_at_limit(now, |state| state.phase == Phase::Open),
+            false => branches.keys().any(|id| self.is_at_limit(now, |state| state.waits_for(*id))),
+        };
+        if is_busy {
             return Err(RefusalReason::Busy);
         }
         self.number += 1;
         let txn = TxnId { coordinator: self.config.id, epoch: self.epoch, number: self.number };
         let Timing { open, retry, .. } = self.config.timing;
-        let state = Txn { phase: Phase::Open, branches, limit: now + open, resend: now + retry, attempts: 0 };
-        self.txns.insert(txn, state);
+        self.txns.insert(txn, Txn::new(Phase::Open, branches, (now + open, now + retry)));
         Ok(txn)
     }
 
-    /// True if the limits allow no further transaction.
-    fn is_busy(&self) -> bool {
-        let floor = self.floor();
-        let oldest = if floor.epoch == self.epoch { floor.number } else { 0 };
-        let Limits { transactions_max, window_max, .. } = self.config.limits;
-        self.txns.len() >= transactions_max || self.number + 1 - oldest >= window_max
+    /// True if the limits allow no further transaction of those that `counts`.
+    fn is_at_limit(&mut self, now: Time, counts: impl Fn(&Txn) -> bool) -> bool {
+        let max = self.config.limits.transactions_max;
+        let is_at_limit = |txns: &LiteMap<TxnId, Txn>| {
+            txns.len() >= max && txns.values().filter(|state| counts(state)).count() >= max
+        };
+        if is_at_limit(&self.txns) {
+            // A single participant may never answer. Its outcome stays unknown here, as after a restart.
+            self.txns.retain(|_, state| state.phase != Phase::Alone || now < state.limit);
+        }
+        is_at_limit(&self.txns)
     }
 
     /// Returns a transaction if it still accepts work.
@@ -309,8 +355,11 @@ impl Coordinator {
         out: &mut Effects<Self>,
     ) -> Result<(), RefusalReason> {
         let Limits { participants_max, work_bytes_max, .. } = self.config.limits;
+        let is_new = !self.open_mut(txn)?.branches.contains_key(&participant);
+        if is_new && self.is_at_limit(now, |state| state.waits_for(participant)) {
+            return Err(RefusalReason::Busy);
+        }
         let state = self.open_mut(txn)?;
-        let is_new = !state.branches.contains_key(&participant);
         if work.len() > work_bytes_max || is_new && state.branches.len() >= participants_max {
             return Err(RefusalReason::Size);
         }
@@ -374,9 +423,14 @@ impl Coordinator {
 
     /// Starts phase 1, or one-phase commit if there is only one participant.
     fn prepare(&mut self, now: Time, txn: TxnId, out: &mut Effects<Self>) {
+        let phase = if self.txns[&txn].branches.len() == 1 { Phase::Alone } else { Phase::Preparing };
+        self.begin_phase(now, txn, phase, out);
+    }
+
+    fn begin_phase(&mut self, now: Time, txn: TxnId, phase: Phase, out: &mut Effects<Self>) {
         let vote = self.config.timing.vote;
         let state = self.txns.get_mut(&txn).expect("it was just found open");
-        state.phase = if state.branches.len() == 1 { Phase::Alone } else { Phase::Preparing };
+        state.phase = phase;
         state.limit = now + vote;
         state.attempts = 0;
         match state.branches.is_empty() {
@@ -421,6 +475,16 @@ impl Coordinator {
                 answers.insert(*id, core::mem::take(answer));
             }
         }
+        if let Some(label) = state.receipt.take() {
+            let largest = answers.iter().max_by_key(|(_, answer)| answer.len()).map(|(id, _)| *id);
+            let is_too_much =
+                answers.values().map(Bytes::len).sum::<usize>() > self.config.limits.work_bytes_max;
+            if let Some(participant) = largest.filter(|_| is_too_much) {
+                self.decide(participant, txn, Decision::Abort, out);
+                return self.abort(txn, AbortReason::No { participant, why: Refusal::TooMuch }, out);
+            }
+            out.record(Record::Receipt { txn, label, answers: answers.clone().into_iter().collect() });
+        }
         state.branches.retain(|_, branch| branch.vote != Some(Vote::ReadOnly));
         if state.branches.is_empty() {
             self.txns.remove(&txn);
@@ -428,7 +492,8 @@ impl Coordinator {
             state.phase = Phase::Committing;
             state.attempts = 0;
             // The decision is durable before anybody hears of it.
-            let participants = state.branches.keys().copied().collect();
+            state.recorded = state.branches.keys().copied().collect();
+            let participants = state.recorded.clone();
             out.record(Record::Committed { txn, participants });
             self.send_due(now, txn, out);
         }
@@ -481,6 +546,15 @@ impl Coordinator {
         }
     }
 
+    /// Records the acknowledgements of an unfinished commit, so that it no longer holds back their floors.
+    fn maybe_record_acks(&mut self, txn: TxnId, out: &mut Effects<Self>) {
+        let Some(state) = self.txns.get_mut(&txn) else { return };
+        if state.recorded.len() > state.branches.len() {
+            state.recorded = state.branches.keys().copied().collect();
+            out.record(Record::Committed { txn, participants: state.recorded.clone() });
+        }
+    }
+
     /// Answers a participant in doubt. There is no answer yet while votes are collected.
     fn on_ask(&mut self, from: NodeId, txn: TxnId, out: &mut Effects<Self>) {
         match self.txns.get(&txn).map(|state| state.phase) {
@@ -507,7 +581,10 @@ impl Coordinator {
                     let participant = *silent.expect("somebody has not voted").0;
                     self.abort(txn, AbortReason::Silent { participant }, out);
                 }
-                _ if now >= state.resend => self.send_due(now, txn, out),
+                _ if now >= state.resend => {
+                    self.send_due(now, txn, out);
+                    self.maybe_record_acks(txn, out);
+                }
                 _ => {}
             }
         }
@@ -515,11 +592,10 @@ impl Coordinator {
 
     /// Sends every participant the message that it has not answered, for the first time or again.
     fn send_due(&mut self, now: Time, txn: TxnId, out: &mut Effects<Self>) {
-        let stamp = Stamp { epoch: self.epoch, floor: self.floor() };
-        let addresses = &self.config.addresses;
         let Some(state) = self.txns.get_mut(&txn) else { return };
         state.resend = now + self.config.timing.retry * (1 << state.attempts.min(3));
         state.attempts = state.attempts.saturating_add(1);
+        let (state, addresses) = (&self.txns[&txn], &self.config.addresses);
         let all: Vec<Peer> = state
             .branches
             .iter()
@@ -527,7 +603,7 @@ impl Coordinator {
             .collect();
         for (id, branch) in &state.branches {
             let (incarnation, work) = (branch.incarnation, branch.work.clone());
-            let addresses = addresses.clone();
+            let (addresses, stamp) = (addresses.clone(), self.stamp(*id));
             match (state.phase, &branch.pending) {
                 (Phase::Open, Some((_, work))) => {
                     let (sequence, work) = (branch.pieces - 1, work.clone());
@@ -547,7 +623,10 @@ impl Coordinator {
     }
 
     fn decide(&self, to: NodeId, txn: TxnId, decision: Decision, out: &mut Effects<Self>) {
-        let stamp = Stamp { epoch: self.epoch, floor: self.floor() };
-        out.send(to, Message::Decide { stamp, txn, decision });
+        out.send(to, Message::Decide { stamp: self.stamp(to), txn, decision });
+    }
+
+    fn stamp(&self, participant: NodeId) -> Stamp {
+        Stamp { epoch: self.epoch, floor: self.floor(participant) }
     }
 }

@@ -1,12 +1,14 @@
 //! Keyspace resource: values by key, with conditions.
 
 use super::TxnId;
-use super::resource::{Locks, Refusal, Resource};
+use super::footprint::Footprint;
+use super::resource::{Refusal, Resource};
 use crate::wire::{DecodeError, Wire};
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Bound;
 use litemap::LiteMap;
 
 /// Maximum bytes that one piece of work may read. What it reads is recorded with it.
@@ -46,11 +48,24 @@ pub enum KeyOp {
         /// Minimum result. If the result would be lower, the work is refused as an overdraft.
         at_least: Option<u64>,
     },
-    /// Sets a key to the data that this piece of work has read so far, encoded like its answer. A piece has
-    /// at most one.
-    Keep {
-        /// The key.
+    /// Reads the first keys with a prefix, in order. Keys with that prefix cannot be added meanwhile.
+    Scan {
+        /// Beginning of the keys.
+        prefix: String,
+        /// Key after which the scan begins, or empty.
+        after: String,
+        /// Maximum number of keys.
+        limit: u64,
+    },
+    /// Refuses the work if a key has changed since a version. The host checks this, because it has the
+    /// versions. The keyspace only takes the lock.
+    Unchanged {
+        /// The key, or the beginning of the keys.
         key: String,
+        /// True if `key` is a prefix.
+        is_prefix: bool,
+        /// The version.
+        since: u64,
     },
 }
 
@@ -59,35 +74,112 @@ crate::wire_format!(enum KeyOp {
     2 => Expect { key, value },
     3 => Get { key },
     4 => Add { key, by, at_least },
-    5 => Keep { key },
+    5 => Scan { prefix, after, limit },
+    6 => Unchanged { key, is_prefix, since },
 });
 
 impl KeyOp {
-    /// Key of the operation.
+    /// Key or prefix of the operation.
     pub fn key(&self) -> &str {
         match self {
             KeyOp::Put { key, .. }
             | KeyOp::Expect { key, .. }
             | KeyOp::Get { key }
             | KeyOp::Add { key, .. }
-            | KeyOp::Keep { key } => key,
+            | KeyOp::Scan { prefix: key, .. }
+            | KeyOp::Unchanged { key, .. } => key,
         }
     }
 
-    /// True if the operation depends on the value of its key.
-    pub fn reads(&self) -> bool {
-        matches!(self, KeyOp::Expect { .. } | KeyOp::Get { .. } | KeyOp::Add { .. })
+    /// True if the operation covers all keys that begin with [`KeyOp::key`].
+    pub fn is_prefix(&self) -> bool {
+        matches!(self, KeyOp::Scan { .. } | KeyOp::Unchanged { is_prefix: true, .. })
     }
 
-    /// True if the key has more than 16 KiB. Work with such an operation is refused.
+    /// True if a key has more than 16 KiB. Work with such an operation is refused.
     pub fn has_overlong_key(&self) -> bool {
         self.key().len() > KEY_BYTES_MAX
+            || matches!(self, KeyOp::Scan { after, .. } if after.len() > KEY_BYTES_MAX)
     }
 
     /// True if the operation changes its key.
     pub fn writes(&self) -> bool {
-        matches!(self, KeyOp::Put { .. } | KeyOp::Add { .. } | KeyOp::Keep { .. })
+        matches!(self, KeyOp::Put { .. } | KeyOp::Add { .. })
     }
+}
+
+/// Result of a [`KeyOp::Get`] or a [`KeyOp::Scan`]. The answer of a piece of work is a list of these. The
+/// first two variants are encoded like an `Option<Bytes>`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Found {
+    /// The key does not exist.
+    Missing,
+    /// The key exists.
+    Value {
+        /// Its value.
+        value: Bytes,
+    },
+    /// The result of a scan.
+    Pairs {
+        /// Keys with their values, in order.
+        pairs: Vec<(String, Bytes)>,
+    },
+}
+
+crate::wire_format!(enum Found { 0 => Missing, 1 => Value { value }, 2 => Pairs { pairs } });
+
+/// Executes operations without locks. `values` must include all that they read. Adds their writes to
+/// `changes`, which is newer than `values`, and returns the encoded answer.
+///
+/// # Errors
+/// The first operation that is refused. `changes` must then be dropped.
+pub fn execute(ops: &[KeyOp], values: &Values, changes: &mut Changes) -> Result<Bytes, Refusal> {
+    let (mut read, mut room) = (Vec::new(), READ_BYTES_MAX);
+    let mut charge = |bytes: usize| room.checked_sub(bytes).map(|rest| room = rest).ok_or(Refusal::TooMuch);
+    for op in ops {
+        let key = op.key();
+        let value = || changes.get(key).cloned().unwrap_or_else(|| values.get(key).cloned());
+        match op {
+            _ if op.has_overlong_key() => return Err(Refusal::TooMuch),
+            KeyOp::Put { value, .. } => drop(changes.insert(key.into(), value.clone())),
+            KeyOp::Add { by, at_least, .. } => {
+                let sum = add(key, value(), *by, *at_least)?;
+                changes.insert(key.into(), Some(sum));
+            }
+            KeyOp::Expect { value: wanted, .. } if *wanted != value() => {
+                return Err(Refusal::Unexpected { name: key.into() });
+            }
+            KeyOp::Expect { .. } | KeyOp::Unchanged { .. } => {}
+            KeyOp::Get { .. } => {
+                let value = value();
+                charge(value.as_ref().map_or(0, Bytes::len))?;
+                read.push(value.map_or(Found::Missing, |value| Found::Value { value }));
+            }
+            KeyOp::Scan { prefix, after, limit } => {
+                let pairs =
+                    scan(values, changes, (prefix, after), usize::try_from(*limit).unwrap_or(usize::MAX));
+                charge(pairs.iter().map(|(key, value)| key.len() + value.len()).sum())?;
+                read.push(Found::Pairs { pairs });
+            }
+        }
+    }
+    Ok(read.to_bytes())
+}
+
+/// Returns the entries of a map whose keys begin with `prefix` and come after `after`.
+pub fn in_range<'a, V>(
+    map: &'a BTreeMap<String, V>,
+    (prefix, after): (&'a str, &'a str),
+) -> impl Iterator<Item = (&'a String, &'a V)> {
+    let first = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+    map.range::<str, _>((first, Bound::Unbounded)).take_while(move |(key, _)| key.starts_with(prefix))
+}
+
+fn scan(values: &Values, changes: &Changes, range: (&str, &str), limit: usize) -> Vec<(String, Bytes)> {
+    let old = in_range(values, range).filter(|(key, _)| !changes.contains_key(*key));
+    let new = in_range(changes, range).filter_map(|(key, value)| Some((key, value.as_ref()?)));
+    let merged: BTreeMap<&String, &Bytes> = old.take(limit).chain(new.take(limit)).collect();
+    merged.into_iter().take(limit).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Adds to a decimal value and returns the result.
@@ -107,14 +199,17 @@ fn add(key: &str, value: Option<Bytes>, by: i64, at_least: Option<u64>) -> Resul
 /// Keys with their committed values, and the uncommitted changes of open transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Keyspace {
-    values: BTreeMap<String, Bytes>,
-    /// True if the host has not provided the values, see [`Keyspace::set_values`].
-    lacks_values: bool,
+    values: Values,
+    /// The host's reason to refuse the next work, see [`Keyspace::set_values`].
+    refusal: Option<Refusal>,
     changes: LiteMap<TxnId, Changes>,
-    locks: Locks,
+    locks: LiteMap<TxnId, Footprint>,
     /// Changes committed since the host last took them; `None` if it does not.
     committed: Option<Changes>,
 }
+
+/// Values by key.
+pub type Values = BTreeMap<String, Bytes>;
 
 /// New values by key; `None` deletes a key.
 pub type Changes = BTreeMap<String, Option<Bytes>>;
@@ -122,14 +217,14 @@ pub type Changes = BTreeMap<String, Option<Bytes>>;
 impl Keyspace {
     /// Creates a keyspace whose values a host stores. `values` are the current ones. The host stores later
     /// changes from [`Keyspace::take_committed`].
-    pub fn kept(values: BTreeMap<String, Bytes>) -> Keyspace {
+    pub fn kept(values: Values) -> Keyspace {
         Keyspace { values, committed: Some(Changes::new()), ..Keyspace::default() }
     }
 
     /// Replaces the committed values. A host that stores them needs to provide only those that the next work
-    /// [reads](KeyOp::reads). If they are too large, it passes `None`, and the work is refused.
-    pub fn set_values(&mut self, values: Option<BTreeMap<String, Bytes>>) {
-        self.lacks_values = values.is_none();
+    /// reads. It can pass a refusal of that work instead.
+    pub fn set_values(&mut self, values: Result<Values, Refusal>) {
+        self.refusal = values.as_ref().err().cloned();
         self.values = values.unwrap_or_default();
     }
 
@@ -139,7 +234,7 @@ impl Keyspace {
     }
 
     /// Committed values by key.
-    pub fn values(&self) -> &BTreeMap<String, Bytes> {
+    pub fn values(&self) -> &Values {
         &self.values
     }
 }
@@ -148,43 +243,22 @@ impl Resource for Keyspace {
     type Work = Vec<KeyOp>;
 
     fn work(&mut self, txn: TxnId, work: &Vec<KeyOp>) -> Result<Bytes, Refusal> {
-        let mut changed = self.changes.get(&txn).cloned().unwrap_or_default();
-        let (mut read, mut bytes): (Vec<Option<Bytes>>, usize) = (Vec::new(), 0);
-        let keeps = work.iter().filter(|op| matches!(op, KeyOp::Keep { .. })).count();
-        if self.lacks_values || keeps > 1 || work.iter().any(KeyOp::has_overlong_key) {
-            return Err(Refusal::TooMuch);
-        }
-        for op in work {
-            let key = op.key();
-            self.locks.check(txn, key, op.writes())?;
-            let value = changed.get(key).cloned().unwrap_or_else(|| self.values.get(key).cloned());
-            match op {
-                KeyOp::Put { value, .. } => drop(changed.insert(key.into(), value.clone())),
-                KeyOp::Add { by, at_least, .. } => {
-                    let sum = add(key, value, *by, *at_least)?;
-                    changed.insert(key.into(), Some(sum));
-                }
-                KeyOp::Expect { value: wanted, .. } if *wanted != value => {
-                    return Err(Refusal::Unexpected { name: key.into() });
-                }
-                KeyOp::Expect { .. } => {}
-                KeyOp::Get { .. } => {
-                    bytes += value.as_ref().map_or(0, Bytes::len);
-                    if bytes > READ_BYTES_MAX {
-                        return Err(Refusal::TooMuch);
-                    }
-                    read.push(value);
-                }
-                KeyOp::Keep { .. } => drop(changed.insert(key.into(), Some(read.to_bytes()))),
+        let footprint = Footprint::of(work);
+        for (holder, held) in self.locks.iter().filter(|(holder, _)| **holder != txn) {
+            if let Some(name) = footprint.conflict(held) {
+                return Err(Refusal::Locked { name: name.into(), holder: *holder });
             }
         }
-        for op in work {
-            self.locks.take(txn, op.key(), op.writes());
+        if let Some(refusal) = &self.refusal {
+            return Err(refusal.clone());
         }
+        let mut changed = self.changes.get(&txn).cloned().unwrap_or_default();
+        let answer = execute(work, &self.values, &mut changed)?;
+        self.locks.entry(txn).or_default().add(footprint);
         if !changed.is_empty() {
             self.changes.insert(txn, changed);
         }
-        Ok(read.to_bytes())
+        Ok(answer)
     }
 
     fn is_read_only(&self, txn: TxnId) -> bool {
@@ -201,16 +275,19 @@ impl Resource for Keyspace {
                 None => drop(self.values.remove(&key)),
             }
         }
-        self.locks.release(txn);
+        self.locks.remove(&txn);
     }
 
     fn abort(&mut self, txn: TxnId) {
         self.changes.remove(&txn);
-        self.locks.release(txn);
+        self.locks.remove(&txn);
     }
 
     fn locks(&self) -> Vec<(String, TxnId)> {
-        self.locks.held()
+        let held = self.locks.iter().flat_map(|(txn, locks)| locks.names().map(|name| (name, *txn)));
+        let mut held: Vec<_> = held.collect();
+        held.sort_unstable();
+        held
     }
 
     fn committed(&self) -> Bytes {

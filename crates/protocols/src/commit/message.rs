@@ -15,8 +15,8 @@ use bytes::Bytes;
 pub struct Stamp {
     /// Epoch of the coordinator. A participant that knows a later one does not obey it.
     pub epoch: u64,
-    /// All transactions of this coordinator with lower ids are finished: aborted, or committed on all
-    /// participants.
+    /// All transactions of this coordinator with lower ids are finished for the receiver: they have aborted,
+    /// or need nothing more from it.
     pub floor: TxnId,
 }
 
@@ -269,7 +269,8 @@ pub enum CoordinatorRecord {
         /// Number of the epoch, above all earlier ones.
         epoch: u64,
     },
-    /// The transaction commits. Aborts are not recorded.
+    /// The transaction commits. Aborts are not recorded. If some participants are late, the record is
+    /// repeated with only those.
     Committed {
         /// The transaction.
         txn: TxnId,
@@ -281,12 +282,22 @@ pub enum CoordinatorRecord {
         /// The transaction.
         txn: TxnId,
     },
+    /// Data for the host, which is durable if and only if the transaction commits. Checkpoints omit it.
+    Receipt {
+        /// The transaction.
+        txn: TxnId,
+        /// The data from [`Request::RunInTwoPhases`](super::Request::RunInTwoPhases).
+        label: Bytes,
+        /// Data that the transaction has read, by participant.
+        answers: Vec<(NodeId, Bytes)>,
+    },
 }
 
 crate::wire_format!(enum CoordinatorRecord {
     1 => Epoch { epoch },
     2 => Committed { txn, participants },
     3 => Ended { txn },
+    4 => Receipt { txn, label, answers },
 });
 
 impl Describe for CoordinatorRecord {
@@ -295,6 +306,7 @@ impl Describe for CoordinatorRecord {
             CoordinatorRecord::Epoch { .. } => "Epoch",
             CoordinatorRecord::Committed { .. } => "Committed",
             CoordinatorRecord::Ended { .. } => "Ended",
+            CoordinatorRecord::Receipt { .. } => "Receipt",
         }
     }
 
@@ -302,7 +314,7 @@ impl Describe for CoordinatorRecord {
         match self {
             CoordinatorRecord::Epoch { epoch } => format!("{epoch}"),
             CoordinatorRecord::Committed { txn, participants } => format!("{txn}, {participants:?}"),
-            CoordinatorRecord::Ended { txn } => format!("{txn}"),
+            CoordinatorRecord::Ended { txn } | CoordinatorRecord::Receipt { txn, .. } => format!("{txn}"),
         }
     }
 }

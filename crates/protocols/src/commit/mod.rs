@@ -18,8 +18,8 @@
 //!    so after a restart it is in doubt again, with its locks.
 //! 3. *Nothing happens twice.* A participant remembers every finished transaction until the coordinator's
 //!    *floor* passes it, and no transaction below the floor can begin. So a late or repeated `Prepare`, piece
-//!    of work or decision finds the transaction finished. The coordinator raises the floor only past
-//!    transactions that have aborted, or have committed and are acknowledged by all.
+//!    of work or decision finds the transaction finished. Each participant has its own floor. It rises only
+//!    past transactions that have aborted, or whose commit this participant has acknowledged.
 //! 4. *One coordinator.* Participants durably remember the highest epoch of each coordinator, and refuse
 //!    lower ones. For a coordinator on a replicated log, this fences a leader that does not know yet that it
 //!    was replaced.
@@ -62,12 +62,13 @@
 //!
 //! # Limitations
 //!
-//! - There is no waiting for locks. A conflict is a no vote, and the client retries.
+//! - There is no waiting for locks. A conflict is a no vote, and the host or the client retries.
 //! - There is no partial rollback.
 //! - A process with a damaged disk abstains and sends nothing, because its promises are unknown.
 //! - If a coordinator crashes before it has reported an outcome, its client gets no answer.
 
 mod coordinator;
+mod footprint;
 mod keyspace;
 mod message;
 mod participant;
@@ -79,7 +80,8 @@ pub use coordinator::{
     AbortReason, ByParticipant, Config, Coordinator, Event, Limits, OpenTxn, Phase, RefusalReason, Request,
     Timing,
 };
-pub use keyspace::{Changes, KeyOp, Keyspace, READ_BYTES_MAX};
+pub use footprint::Footprint;
+pub use keyspace::{Changes, Found, KeyOp, Keyspace, READ_BYTES_MAX, Values, execute, in_range};
 pub use message::{CoordinatorRecord, Message, Outcome, ParticipantRecord, Peer, Stamp, Vote};
 pub use participant::{
     CannotResolve, HeuristicDecision, InDoubt, Participant, ParticipantConfig, ParticipantEvent,

@@ -370,8 +370,10 @@ impl<R: Resource> Participant<R> {
         let known = self.coordinators.entry(coordinator).or_insert(stamp);
         known.epoch = known.epoch.max(stamp.epoch);
         known.floor = known.floor.max(stamp.floor);
-        let floor = known.floor;
-        self.ended.retain(|txn, _| txn.coordinator != coordinator || *txn >= floor);
+        let below = TxnId { coordinator, epoch: 0, number: 0 }..known.floor;
+        while let Some(txn) = self.ended.range(below.clone()).next().map(|(txn, _)| *txn) {
+            self.ended.remove(&txn);
+        }
     }
 
     fn is_below_floor(&self, txn: TxnId) -> bool {

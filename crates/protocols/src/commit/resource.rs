@@ -79,8 +79,7 @@ pub enum Refusal {
         /// The account.
         account: String,
     },
-    /// Another transaction holds the lock. There is no waiting for locks, so a deadlock cannot occur: both
-    /// transactions are refused.
+    /// Another transaction holds the lock. A participant never waits for locks, so a deadlock cannot occur.
     Locked {
         /// Locked name.
         name: String,
@@ -110,6 +109,23 @@ pub enum Refusal {
         /// The reason, on one line for people.
         why: String,
     },
+    /// The value, or a value with this prefix, has changed since the version that the work names.
+    Changed {
+        /// The key or the prefix.
+        name: String,
+    },
+    /// The work names a version that is no longer stored, or does not exist yet.
+    TooOld,
+    /// An external system refused the work because of a concurrent transaction.
+    Conflict {
+        /// The reason, on one line for people.
+        why: String,
+    },
+    /// An external system could not be reached, or had a temporary error.
+    Unavailable {
+        /// The reason, on one line for people.
+        why: String,
+    },
 }
 
 crate::wire_format!(enum Refusal {
@@ -124,6 +140,10 @@ crate::wire_format!(enum Refusal {
     9 => NoNumber { name },
     10 => Declined { why },
     11 => TooMuch,
+    12 => Changed { name },
+    13 => TooOld,
+    14 => Conflict { why },
+    15 => Unavailable { why },
 });
 
 impl Describe for Refusal {
@@ -140,6 +160,10 @@ impl Describe for Refusal {
             Refusal::NoNumber { .. } => "no-number",
             Refusal::TooMuch => "too-much",
             Refusal::Declined { .. } => "declined",
+            Refusal::Changed { .. } => "changed",
+            Refusal::TooOld => "too-old",
+            Refusal::Conflict { .. } => "conflict",
+            Refusal::Unavailable { .. } => "unavailable",
         }
     }
 
@@ -155,7 +179,11 @@ impl Describe for Refusal {
             Refusal::Over => "the transaction has already ended here".into(),
             Refusal::TooMuch => "the transaction reads too many bytes, or has too much work".into(),
             Refusal::NoNumber { name } => alloc::format!("the value of {name} is not a whole number"),
-            Refusal::Declined { why } => why.clone(),
+            Refusal::Changed { name } => alloc::format!("{name} has changed since it was read"),
+            Refusal::TooOld => "the version is no longer stored, or is not one of this cluster".into(),
+            Refusal::Declined { why } | Refusal::Conflict { why } | Refusal::Unavailable { why } => {
+                why.clone()
+            }
         }
     }
 }

@@ -1,62 +1,41 @@
 //! Configuration, requests and events of an orchestrator.
 
 use super::SagaId;
+use super::message::{Message, SagaRecord};
 use super::plan::{Plan, PlanError};
 use crate::log::Ticket;
+use crate::types::NodeId;
 use alloc::string::String;
-use core::time::Duration;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::fmt;
 
 /// Configuration of an orchestrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Config {
-    /// Timeouts.
-    pub timing: Timing,
+    /// True if the host stores the records of each saga separately. It then passes the unfinished sagas with
+    /// [`Request::Load`] after each start, and checkpoints contain only the latest id. Default false.
+    pub is_kept: bool,
     /// Limits.
     pub limits: Limits,
 }
 
-/// Timeouts of an orchestrator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Time after which an unanswered request to a service is repeated. It doubles with each attempt, up to
-    /// 64 times this value. Default 100 ms.
-    pub retry: Duration,
-    /// Number of attempts after which an unanswered step is given up and the saga is compensated. It does not
-    /// apply to the pivot and later steps. Default 8.
-    pub attempts_max: u32,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Timing { retry: Duration::from_millis(100), attempts_max: 8 }
-    }
-}
-
-/// Limits of an orchestrator. Further sagas are refused.
+/// Limits of an orchestrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Concurrent sagas. Default 1,024.
+    /// Unfinished sagas with a step at one service. Further ones are refused. Default 200,000.
     pub sagas_max: usize,
-    /// Distance between the newest saga and the oldest unfinished one. It bounds what services must remember.
-    /// Default 65,536.
-    pub window_max: u64,
+    /// Bytes of the work and the outputs of those sagas. Further ones are refused. Default 256 MiB.
+    pub bytes_max: usize,
+    /// Concurrent requests to one service. Further ones wait, in order. Default 256.
+    pub calls_max: usize,
     /// Bytes of all actions and compensations of one saga. Default 1 MiB.
     pub plan_bytes_max: usize,
-    /// Finished sagas that are kept for display. Default 128.
-    pub shown_max: usize,
-    /// Bytes of actions, compensations and outputs of the sagas that are shown. Default 256 KiB.
-    pub shown_bytes_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits {
-            sagas_max: 1_024,
-            window_max: 65_536,
-            plan_bytes_max: 1 << 20,
-            shown_max: 128,
-            shown_bytes_max: 256 << 10,
-        }
+        Limits { sagas_max: 200_000, bytes_max: 256 << 20, calls_max: 256, plan_bytes_max: 1 << 20 }
     }
 }
 
@@ -70,22 +49,77 @@ pub enum Request {
         /// Plan of the saga.
         plan: Plan,
     },
-    /// Cancels a saga and compensates its steps, unless the pivot was started.
-    Cancel {
+    /// Changes the course of a saga.
+    Intervene {
         /// Returned with the answer.
         ticket: Ticket,
         /// The saga.
         saga: SagaId,
+        /// Name of the operator, for the saga's history.
+        by: String,
+        /// The change.
+        what: Intervention,
     },
-    /// Resumes a paused step: a person has approved it, or wants it to be retried.
-    Resume {
+    /// Passes the late result of a request that was answered by [`Failure::Pending`](super::Failure). It is
+    /// confirmed when it is durable, or if it no longer matters.
+    Report {
         /// Returned with the answer.
         ticket: Ticket,
-        /// The saga.
-        saga: SagaId,
-        /// The step.
+        /// The service.
+        from: NodeId,
+        /// The result.
+        message: Message,
+    },
+    /// Continues unfinished sagas, see [`Config::is_kept`]. It has no answer.
+    Load {
+        /// All records of some sagas, in their order.
+        records: Vec<SagaRecord>,
+        /// True if no further sagas follow.
+        is_last: bool,
+    },
+}
+
+/// An operator's change to a saga.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Intervention {
+    /// Compensates the saga, unless the pivot was started.
+    Cancel,
+    /// Approves a step, or repeats its unfinished action or compensation at once.
+    Resume {
+        /// Name of the step.
         step: String,
     },
+    /// States that an unfinished action has taken effect. The saga continues.
+    Done {
+        /// Name of the step.
+        step: String,
+        /// Its output.
+        output: Bytes,
+    },
+    /// States that a step with an unfinished action or compensation has no effect, and never will. The other
+    /// steps are compensated. Refused after the pivot.
+    Undone {
+        /// Name of the step.
+        step: String,
+    },
+}
+
+crate::wire_format!(enum Intervention {
+    1 => Cancel,
+    2 => Resume { step },
+    3 => Done { step, output },
+    4 => Undone { step },
+});
+
+impl fmt::Display for Intervention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Intervention::Cancel => f.write_str("cancelled the saga"),
+            Intervention::Resume { step } => write!(f, "resumed {step}"),
+            Intervention::Done { step, .. } => write!(f, "resolved {step} as done"),
+            Intervention::Undone { step } => write!(f, "resolved {step} as undone"),
+        }
+    }
 }
 
 /// Events of an orchestrator for its host.
@@ -105,7 +139,7 @@ pub enum Event {
         /// Reason.
         why: Refusal,
     },
-    /// A cancellation or a resumption was accepted.
+    /// An intervention or a report was accepted.
     Agreed {
         /// Ticket of the request.
         ticket: Ticket,
@@ -133,15 +167,17 @@ pub enum Event {
 pub enum Refusal {
     /// The plan is invalid.
     Plan(PlanError),
-    /// Too many sagas are in progress, or the disk is full. Retry later.
+    /// The disk is full. Retry later.
     Busy,
+    /// This service has too many unfinished sagas. Retry later.
+    Overloaded(NodeId),
     /// The plan is larger than the limit.
     Size,
     /// The saga or the step does not exist, or the saga has ended.
     Unknown,
     /// The pivot was started, or the saga is already being compensated.
     TooLate,
-    /// The step is not paused.
+    /// The step is not in a state that the intervention applies to.
     NotPaused,
     /// The disk is damaged, so the state of the sagas is unknown.
     Damaged,
@@ -153,10 +189,18 @@ pub enum PauseReason {
     /// The plan requires approval.
     Planned,
     /// The service refused the step after the pivot, when the saga cannot be compensated any more.
-    Forward(String),
+    Forward {
+        /// The service's reason.
+        why: String,
+    },
     /// The service refused the compensation.
-    Backward(String),
+    Backward {
+        /// The service's reason.
+        why: String,
+    },
 }
+
+crate::wire_format!(enum PauseReason { 1 => Planned, 2 => Forward { why }, 3 => Backward { why } });
 
 /// Outcome of a saga.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -171,11 +215,13 @@ pub enum Outcome {
 }
 
 impl Request {
-    pub(super) fn ticket(&self) -> Ticket {
+    /// Returns the ticket, if the request has an answer.
+    pub fn ticket(&self) -> Option<Ticket> {
         match self {
             Request::Begin { ticket, .. }
-            | Request::Cancel { ticket, .. }
-            | Request::Resume { ticket, .. } => *ticket,
+            | Request::Intervene { ticket, .. }
+            | Request::Report { ticket, .. } => Some(*ticket),
+            Request::Load { .. } => None,
         }
     }
 }

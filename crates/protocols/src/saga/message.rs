@@ -1,6 +1,7 @@
 //! Messages between orchestrator and services, and durable records of the orchestrator.
 
 use super::SagaId;
+use super::interface::{Intervention, PauseReason};
 use super::plan::Plan;
 use crate::contract::Describe;
 use alloc::format;
@@ -25,14 +26,52 @@ pub enum Failure {
     /// The service refuses. If the refusal is final it is durable, and a repeated request gets the same
     /// answer.
     Refused {
+        /// Status code of the response, or 0 if the service has none.
+        status: u64,
         /// Reason, for people.
         why: String,
     },
-    /// The service is temporarily unable to do it.
-    Busy,
+    /// A temporary error. The request may have been carried out.
+    Error {
+        /// Status code of the response, or 0 if there was none.
+        status: u64,
+        /// Reason, for people.
+        why: String,
+    },
+    /// The service has accepted the request, and reports the result later. The request is also repeated
+    /// after each timeout, because a report can be lost.
+    Pending,
 }
 
-crate::wire_format!(enum Failure { 1 => Refused { why }, 2 => Busy });
+crate::wire_format!(enum Failure { 1 => Refused { status, why }, 2 => Error { status, why }, 3 => Pending });
+
+impl Failure {
+    /// Creates a refusal without a status code.
+    pub fn refused(why: impl Into<String>) -> Failure {
+        Failure::Refused { status: 0, why: why.into() }
+    }
+
+    /// Creates a temporary error without a status code.
+    pub fn error(why: impl Into<String>) -> Failure {
+        Failure::Error { status: 0, why: why.into() }
+    }
+
+    /// Returns the status code, or 0 if there is none.
+    pub fn status(&self) -> u64 {
+        match self {
+            Failure::Refused { status, .. } | Failure::Error { status, .. } => *status,
+            Failure::Pending => 202,
+        }
+    }
+
+    /// Returns the reason, for people.
+    pub fn why(&self) -> &str {
+        match self {
+            Failure::Refused { why, .. } | Failure::Error { why, .. } => why,
+            Failure::Pending => "the service has accepted the request, and has not reported its result",
+        }
+    }
+}
 
 /// A message between orchestrator and services.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -75,6 +114,17 @@ pub enum Message {
         /// Its output.
         output: Bytes,
     },
+    /// Service to orchestrator: the step has acted, but its output cannot be used.
+    ActedWithoutOutput {
+        /// The saga.
+        saga: SagaId,
+        /// The step.
+        step: String,
+        /// Reason, for people.
+        why: String,
+        /// Value that later steps receive instead.
+        substitute: Bytes,
+    },
     /// Service to orchestrator: the step is compensated, or has not acted and never will.
     Compensated {
         /// The saga.
@@ -101,29 +151,39 @@ crate::wire_format!(enum Message {
     3 => Acted { saga, step, output },
     4 => Compensated { saga, step },
     5 => Failed { saga, step, is_compensation, failure },
+    6 => ActedWithoutOutput { saga, step, why, substitute },
 });
+
+impl Message {
+    /// Returns the saga and the name of the step.
+    pub fn step(&self) -> (SagaId, &str) {
+        match self {
+            Message::Act { saga, step, .. }
+            | Message::Compensate { saga, step, .. }
+            | Message::Acted { saga, step, .. }
+            | Message::ActedWithoutOutput { saga, step, .. }
+            | Message::Compensated { saga, step }
+            | Message::Failed { saga, step, .. } => (*saga, step),
+        }
+    }
+}
 
 impl Describe for Message {
     fn name(&self) -> &'static str {
         match self {
             Message::Act { .. } => "Act",
             Message::Compensate { .. } => "Compensate",
-            Message::Acted { .. } => "Acted",
+            Message::Acted { .. } | Message::ActedWithoutOutput { .. } => "Acted",
             Message::Compensated { .. } => "Compensated",
             Message::Failed { .. } => "Failed",
         }
     }
 
     fn detail(&self) -> String {
+        let (saga, step) = self.step();
         match self {
-            Message::Act { saga, step, .. }
-            | Message::Compensate { saga, step, .. }
-            | Message::Acted { saga, step, .. }
-            | Message::Compensated { saga, step } => format!("{saga} {step}"),
-            Message::Failed { saga, step, failure: Failure::Busy, .. } => format!("{saga} {step}: busy"),
-            Message::Failed { saga, step, failure: Failure::Refused { why }, .. } => {
-                format!("{saga} {step}: {why}")
-            }
+            Message::Failed { failure, .. } => format!("{saga} {step}: {}", failure.why()),
+            _ => format!("{saga} {step}"),
         }
     }
 }
@@ -175,26 +235,67 @@ pub enum SagaRecord {
         /// Index of the step in the plan.
         step: u64,
     },
-    /// A person has approved a step.
-    Agreed {
+    /// The compensation of a step is started.
+    Undoing {
         /// The saga.
         saga: SagaId,
         /// Index of the step in the plan.
         step: u64,
+    },
+    /// An attempt has failed. Only some of a long series are recorded.
+    Attempted {
+        /// The saga.
+        saga: SagaId,
+        /// Index of the step in the plan.
+        step: u64,
+        /// Number of the attempt, from 1.
+        attempt: u64,
+        /// The result.
+        failure: Failure,
+    },
+    /// The output of a step was replaced, because it cannot be used.
+    OutputDropped {
+        /// The saga.
+        saga: SagaId,
+        /// Index of the step in the plan.
+        step: u64,
+        /// Reason, for people.
+        why: String,
+    },
+    /// A step that cannot be given up has passed its deadline.
+    Overdue {
+        /// The saga.
+        saga: SagaId,
+        /// Index of the step in the plan.
+        step: u64,
+    },
+    /// A step waits for a person.
+    Paused {
+        /// The saga.
+        saga: SagaId,
+        /// Index of the step in the plan.
+        step: u64,
+        /// Reason.
+        why: PauseReason,
+    },
+    /// An operator has intervened. Further records describe the consequences.
+    Intervened {
+        /// The saga.
+        saga: SagaId,
+        /// Name of the operator.
+        by: String,
+        /// The change.
+        what: Intervention,
     },
     /// The saga has ended: all steps have acted, or all are compensated.
     Ended {
         /// The saga.
         saga: SagaId,
     },
-    /// Latest saga id, for checkpoints. That saga may be finished and forgotten.
+    /// Latest id that was used or skipped. Checkpoints contain it. A host writes it to skip the ids that lost
+    /// records may have used.
     Counted {
-        /// The latest saga.
-        saga: SagaId,
-    },
-    /// Ids are skipped, because lost records may have used them. The host writes this record.
-    Skipped {
-        /// The last skipped id.
+        /// The latest id.
         saga: SagaId,
     },
 }
@@ -206,11 +307,37 @@ crate::wire_format!(enum SagaRecord {
     4 => Refused { saga, step },
     5 => Backward { saga, why },
     6 => Undone { saga, step },
-    7 => Agreed { saga, step },
+    7 => Intervened { saga, by, what },
     8 => Ended { saga },
     9 => Counted { saga },
-    10 => Skipped { saga },
+    10 => Undoing { saga, step },
+    11 => Attempted { saga, step, attempt, failure },
+    12 => OutputDropped { saga, step, why },
+    13 => Overdue { saga, step },
+    14 => Paused { saga, step, why },
 });
+
+impl SagaRecord {
+    /// Returns the saga, and the index of the step if the record has one.
+    pub fn subject(&self) -> (SagaId, Option<usize>) {
+        match self {
+            SagaRecord::Began { saga, .. }
+            | SagaRecord::Backward { saga, .. }
+            | SagaRecord::Intervened { saga, .. }
+            | SagaRecord::Ended { saga }
+            | SagaRecord::Counted { saga } => (*saga, None),
+            SagaRecord::Started { saga, step }
+            | SagaRecord::Done { saga, step, .. }
+            | SagaRecord::Refused { saga, step }
+            | SagaRecord::Undoing { saga, step }
+            | SagaRecord::Undone { saga, step }
+            | SagaRecord::Attempted { saga, step, .. }
+            | SagaRecord::OutputDropped { saga, step, .. }
+            | SagaRecord::Overdue { saga, step }
+            | SagaRecord::Paused { saga, step, .. } => (*saga, usize::try_from(*step).ok()),
+        }
+    }
+}
 
 impl Describe for SagaRecord {
     fn name(&self) -> &'static str {
@@ -220,26 +347,25 @@ impl Describe for SagaRecord {
             SagaRecord::Done { .. } => "Done",
             SagaRecord::Refused { .. } => "Refused",
             SagaRecord::Backward { .. } => "Backward",
+            SagaRecord::Undoing { .. } => "Undoing",
             SagaRecord::Undone { .. } => "Undone",
-            SagaRecord::Agreed { .. } => "Agreed",
+            SagaRecord::Attempted { .. } => "Attempted",
+            SagaRecord::OutputDropped { .. } => "OutputDropped",
+            SagaRecord::Overdue { .. } => "Overdue",
+            SagaRecord::Paused { .. } => "Paused",
+            SagaRecord::Intervened { .. } => "Intervened",
             SagaRecord::Ended { .. } => "Ended",
             SagaRecord::Counted { .. } => "Counted",
-            SagaRecord::Skipped { .. } => "Skipped",
         }
     }
 
     fn detail(&self) -> String {
-        match self {
-            SagaRecord::Began { saga, plan } => format!("{saga}, {} steps", plan.steps.len()),
-            SagaRecord::Started { saga, step }
-            | SagaRecord::Done { saga, step, .. }
-            | SagaRecord::Refused { saga, step }
-            | SagaRecord::Undone { saga, step }
-            | SagaRecord::Agreed { saga, step } => format!("{saga} step {step}"),
-            SagaRecord::Backward { saga, why } => format!("{saga}: {why}"),
-            SagaRecord::Ended { saga } | SagaRecord::Counted { saga } | SagaRecord::Skipped { saga } => {
-                format!("{saga}")
-            }
+        match (self, self.subject()) {
+            (SagaRecord::Began { plan, .. }, (saga, _)) => format!("{saga}, {} steps", plan.steps.len()),
+            (SagaRecord::Backward { why, .. }, (saga, _)) => format!("{saga}: {why}"),
+            (SagaRecord::Intervened { what, .. }, (saga, _)) => format!("{saga}: {what}"),
+            (_, (saga, Some(step))) => format!("{saga} step {step}"),
+            (_, (saga, None)) => format!("{saga}"),
         }
     }
 }

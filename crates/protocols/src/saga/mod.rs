@@ -26,6 +26,12 @@
 //!    and every step comes before or after the pivot. A failure after the pivot, and a refused compensation,
 //!    do not end the saga: it waits for a person.
 //!
+//! # Failing services
+//!
+//! Each step has its own timeout, backoff and deadline ([`Retry`]). Each service has its own [`Limits`], so a
+//! service that is down delays only the sagas that use it. An operator can end every wait with an
+//! [`Intervention`], which is recorded with the saga.
+//!
 //! # No isolation
 //!
 //! Others see intermediate states, such as money that has left one bank and not arrived at the other, or
@@ -47,12 +53,14 @@ mod message;
 mod orchestrator;
 mod plan;
 mod progress;
+mod schedule;
 
-pub use interface::{Config, Event, Limits, Outcome, PauseReason, Refusal, Request, Timing};
+pub use interface::{Config, Event, Intervention, Limits, Outcome, PauseReason, Refusal, Request};
 pub use message::{Failure, Given, Message, SagaRecord};
 pub use orchestrator::Orchestrator;
-pub use plan::{Plan, PlanError, STEPS_MAX, Step};
-pub use progress::{Shown, StepState};
+pub use plan::{Plan, PlanError, Retry, STEPS_MAX, Step};
+pub use progress::{Progress, Saga, StepState};
+pub use schedule::Load;
 
 use core::fmt;
 

@@ -1,20 +1,32 @@
 //! Orchestrator of sagas.
+//!
+//! [`Orchestrator`] keeps the sagas and chooses the next request. [`Change`] has the rules for one saga.
 
 use super::SagaId;
-use super::interface::{Config, Event, Limits, Outcome, PauseReason, Refusal, Request, Timing};
+use super::interface::{Config, Event, Intervention, Limits, Outcome, PauseReason, Refusal, Request};
 use super::message::{Failure, Message, SagaRecord as Record};
 use super::plan::Plan;
-use super::progress::{Progress, Saga, Shown, StepState};
+use super::progress::{Call, Progress, Saga, StepState};
+use super::schedule::{Load, Schedule};
 use crate::contract::{Checkpoint, Effects, Input, Process, Recovery, StorageFault};
 use crate::fingerprint::Fingerprint;
 use crate::log::Ticket;
 use crate::types::{NodeId, Time};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use core::hash::Hash;
-use litemap::LiteMap;
+use core::time::Duration;
+
+/// Maximum time for which a failed request still counts as a call to its service.
+const COOLING: Duration = Duration::from_millis(500);
+/// Number of timers that one timeout handles. The deadline then stays due.
+const TIMERS_MAX: usize = 1_024;
+/// Number of failed attempts up to which all are recorded. Later ones are recorded at powers of two.
+const RECORDED_ALL: u32 = 4;
+/// Number of failed attempts up to which each change of the status is recorded too.
+const RECORDED_CHANGES: u32 = 128;
 
 /// The orchestrator of sagas. See [the module](super).
 #[derive(Clone, Debug)]
@@ -22,12 +34,11 @@ pub struct Orchestrator {
     config: Config,
     /// Id of the latest saga.
     last: SagaId,
-    /// Last id that was skipped, or zero. Skipped ids do not count for [`Limits::window_max`].
-    skipped: SagaId,
     /// Unfinished sagas.
-    sagas: LiteMap<SagaId, Saga>,
-    /// Latest finished sagas, kept for display only.
-    over: LiteMap<SagaId, Saga>,
+    sagas: BTreeMap<SagaId, Saga>,
+    schedule: Schedule,
+    /// True until the host has passed all unfinished sagas, see [`Config::is_kept`].
+    is_loading: bool,
     is_full: bool,
     abstains: bool,
     ignored: u64,
@@ -50,24 +61,19 @@ impl Process for Orchestrator {
         now: Time,
         out: &mut Effects<Self>,
     ) -> Self {
-        assert!(!config.timing.retry.is_zero(), "the retry must be above zero");
         let mut orchestrator = Orchestrator {
             config,
             last: SagaId(0),
-            skipped: SagaId(0),
-            sagas: LiteMap::new(),
-            over: LiteMap::new(),
+            sagas: BTreeMap::new(),
+            schedule: Schedule::default(),
+            is_loading: config.is_kept,
             is_full: false,
             abstains: matches!(from, Recovery::Damaged { .. }),
             ignored: 0,
         };
         if let Recovery::Resume { records } = from {
-            records.for_each(|record| orchestrator.restore(record, now));
-        }
-        let open: Vec<SagaId> = orchestrator.sagas.keys().copied().collect();
-        for saga in open {
-            orchestrator.advance(now, saga, out);
-            orchestrator.send_due(now, saga, out);
+            orchestrator.restore(now, records, out);
+            orchestrator.send_due(now, out);
         }
         orchestrator
     }
@@ -76,68 +82,47 @@ impl Process for Orchestrator {
         match input {
             Input::Request(request) => self.on_request(now, request, out),
             _ if self.abstains => {}
-            Input::Message { from, message } => self.on_message(now, from, message, out),
-            Input::Timeout => {
-                let open: Vec<SagaId> = self.sagas.keys().copied().collect();
-                open.into_iter().for_each(|saga| self.send_due(now, saga, out));
-            }
+            Input::Message { from, message } => drop(self.on_message(now, from, message, out)),
+            Input::Timeout => self.on_timeout(now, out),
             Input::StorageFault(fault) => self.is_full = fault == StorageFault::Full,
             Input::LinkUp { .. } | Input::LinkDown { .. } | Input::Answer(()) => {}
         }
+        self.send_due(now, out);
     }
 
     fn deadline(&self) -> Option<Time> {
-        let steps = self.sagas.values().flat_map(|saga| &saga.steps);
-        steps.filter(|step| step.is_waiting()).map(|step| step.resend).min()
+        self.schedule.first_timer().map(|(time, _)| time)
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
-        (self.last, self.skipped, self.is_full, self.abstains).hash(digest);
+        (self.last, self.is_loading, self.is_full, self.abstains).hash(digest);
         for (id, saga) in &self.sagas {
             (id, &saga.plan, &saga.backward).hash(digest);
-            for Progress { state, is_agreed, paused, attempts, resend } in &saga.steps {
-                (state, is_agreed, paused, attempts, resend.since(now)).hash(digest);
+            for (step, Progress { state, is_agreed, paused, attempts, call, .. }) in
+                saga.steps.iter().enumerate()
+            {
+                let times = match *call {
+                    Call::Idle | Call::Queued { .. } => [now, now],
+                    Call::Backoff { until } => [now, until],
+                    Call::Sent { until, next } | Call::Cooling { until, next } => [until, next],
+                };
+                let deadline = saga.deadline(step).map(|deadline| deadline.since(now));
+                (state, is_agreed, paused, attempts, deadline, times.map(|time| time.since(now)))
+                    .hash(digest);
+                core::mem::discriminant(call).hash(digest);
             }
         }
     }
 }
 
 impl Checkpoint for Orchestrator {
-    /// The checkpoint contains the unfinished sagas, the finished ones that are still displayed, and the
-    /// latest saga id.
+    /// The checkpoint contains the latest saga id, and the unfinished sagas unless the host keeps them.
     fn checkpoint(&self) -> Vec<Record> {
-        let mut records = Vec::new();
-        let all =
-            self.over.iter().map(|saga| (saga, true)).chain(self.sagas.iter().map(|saga| (saga, false)));
-        for ((id, saga), is_over) in all {
-            records.push(Record::Began { saga: *id, plan: saga.plan.clone() });
-            for (step, progress) in (0..).zip(&saga.steps) {
-                if progress.is_agreed {
-                    records.push(Record::Agreed { saga: *id, step });
-                }
-                match progress.state.clone() {
-                    StepState::Pending => {}
-                    // A compensation in progress follows from the `Backward` record.
-                    StepState::Started | StepState::Undoing { output: None } => {
-                        records.push(Record::Started { saga: *id, step });
-                    }
-                    StepState::Done { output } | StepState::Undoing { output: Some(output) } => {
-                        records.push(Record::Done { saga: *id, step, output });
-                    }
-                    StepState::Refused => records.push(Record::Refused { saga: *id, step }),
-                    StepState::Undone => records.push(Record::Undone { saga: *id, step }),
-                }
-            }
-            if let Some(why) = &saga.backward {
-                records.push(Record::Backward { saga: *id, why: why.clone() });
-            }
-            if is_over {
-                records.push(Record::Ended { saga: *id });
-            }
-        }
-        records.extend((self.skipped > SagaId(0)).then_some(Record::Skipped { saga: self.skipped }));
-        records.push(Record::Counted { saga: self.last });
-        records
+        let sagas = self.sagas.iter().take_while(|_| !self.config.is_kept);
+        sagas
+            .flat_map(|(id, saga)| saga.checkpoint(*id))
+            .chain([Record::Counted { saga: self.last }])
+            .collect()
     }
 }
 
@@ -145,28 +130,30 @@ impl Checkpoint for Orchestrator {
 impl Orchestrator {
     /// Returns the floor: all sagas below it are finished.
     pub fn floor(&self) -> SagaId {
+        if self.is_loading {
+            return SagaId(0);
+        }
         self.sagas.keys().next().copied().unwrap_or(SagaId(self.last.0 + 1))
     }
 
-    /// Unfinished sagas and the latest finished ones, in the order in which they began.
-    pub fn shown(&self) -> impl Iterator<Item = Shown<'_>> {
-        let over = self.over.iter().map(|(id, saga)| (id, saga, true));
-        let mut all: Vec<_> = over.chain(self.sagas.iter().map(|(id, saga)| (id, saga, false))).collect();
-        all.sort_unstable_by_key(|(id, ..)| **id);
-        all.into_iter().map(|(id, saga, is_over)| Shown {
-            saga: *id,
-            plan: &saga.plan,
-            backward: saga.backward.as_deref(),
-            is_over,
-            steps: saga.steps.iter().map(|step| (&step.state, step.paused.as_ref(), step.attempts)).collect(),
-        })
+    /// Id of the latest saga, or zero.
+    pub fn last(&self) -> SagaId {
+        self.last
     }
 
-    /// States of the steps of an unfinished saga, by name.
-    pub fn steps(&self, saga: SagaId) -> Vec<(String, StepState)> {
-        let saga = self.sagas.get(&saga);
-        let steps = saga.iter().flat_map(|saga| saga.plan.steps.iter().zip(&saga.steps));
-        steps.map(|(step, progress)| (step.name.clone(), progress.state.clone())).collect()
+    /// Unfinished sagas.
+    pub fn sagas(&self) -> &BTreeMap<SagaId, Saga> {
+        &self.sagas
+    }
+
+    /// Returns the unfinished work of a service.
+    pub fn load(&self, service: NodeId) -> Load {
+        self.schedule.load(service)
+    }
+
+    /// True until the last [`Request::Load`].
+    pub fn is_loading(&self) -> bool {
+        self.is_loading
     }
 
     /// Number of malformed, late or foreign messages ignored in this incarnation.
@@ -175,75 +162,49 @@ impl Orchestrator {
     }
 }
 
-/// Recovery.
+/// Inputs.
 impl Orchestrator {
-    fn restore(&mut self, record: Record, now: Time) {
-        match record {
-            Record::Began { saga, plan } => {
-                self.last = saga;
-                if let Ok(after) = plan.check() {
-                    self.sagas.insert(saga, Saga::new(plan, after));
+    fn restore(&mut self, now: Time, records: impl Iterator<Item = Record>, out: &mut Effects<Self>) {
+        let mut restored = BTreeMap::new();
+        for record in records {
+            let (id, _) = record.subject();
+            self.last = self.last.max(id);
+            match record {
+                Record::Began { plan, .. } => restored.extend(Saga::new(plan).map(|saga| (id, saga))),
+                Record::Ended { .. } => drop(restored.remove(&id)),
+                record => {
+                    restored.get_mut(&id).into_iter().for_each(|saga| saga.restore(record.clone(), now))
                 }
             }
-            Record::Started { saga, step } => self.restore_step(saga, step, StepState::Started, now),
-            Record::Done { saga, step, output } => {
-                self.restore_step(saga, step, StepState::Done { output }, now);
+        }
+        for (id, saga) in restored {
+            for (planned, progress) in saga.plan.steps.iter().zip(&saga.steps) {
+                let paused = |why| Event::Paused { saga: id, step: planned.name.clone(), why };
+                progress.paused.clone().map(paused).into_iter().for_each(|event| out.event(event));
             }
-            Record::Refused { saga, step } => self.restore_step(saga, step, StepState::Refused, now),
-            Record::Undone { saga, step } => self.restore_step(saga, step, StepState::Undone, now),
-            Record::Agreed { saga, step } => {
-                let saga = self.sagas.get_mut(&saga);
-                if let Some(progress) = saga.and_then(|saga| saga.steps.get_mut(step as usize)) {
-                    progress.is_agreed = true;
-                }
-            }
-            Record::Backward { saga, why } => {
-                if let Some(saga) = self.sagas.get_mut(&saga) {
-                    saga.backward = Some(why);
-                }
-            }
-            Record::Ended { saga } => self.end(saga),
-            Record::Counted { saga } => self.last = saga,
-            Record::Skipped { saga } => (self.last, self.skipped) = (saga, saga),
+            self.insert(now, id, saga, out);
         }
     }
 
-    /// Moves a finished saga to the ones that are kept for display.
-    fn end(&mut self, id: SagaId) {
-        let Limits { shown_max, shown_bytes_max, .. } = self.config.limits;
-        if let Some(saga) = self.sagas.remove(&id) {
-            self.over.insert(id, saga);
-        }
-        while let Some(oldest) = self.over.keys().next().copied()
-            && (self.over.len() > shown_max
-                || self.over.values().map(Saga::bytes).sum::<usize>() > shown_bytes_max)
-        {
-            self.over.remove(&oldest);
-        }
-    }
-
-    fn restore_step(&mut self, saga: SagaId, step: u64, state: StepState, now: Time) {
-        let saga = self.sagas.get_mut(&saga);
-        if let Some(progress) = saga.and_then(|saga| saga.steps.get_mut(step as usize)) {
-            progress.change(state, now);
-        }
-    }
-}
-
-/// Requests.
-impl Orchestrator {
     fn on_request(&mut self, now: Time, request: Request, out: &mut Effects<Self>) {
-        let (ticket, done) = match request {
-            _ if self.abstains => (request.ticket(), Err(Refusal::Damaged)),
-            Request::Begin { ticket, plan } => (ticket, self.begin(now, ticket, plan, out)),
-            Request::Cancel { ticket, saga } => {
-                (ticket, self.cancel(now, saga, out).map(|()| out.event(Event::Agreed { ticket })))
+        let ticket = request.ticket();
+        let done = match request {
+            _ if self.abstains => Err(Refusal::Damaged),
+            Request::Begin { ticket, plan } => self.begin(now, ticket, plan, out),
+            Request::Intervene { ticket, saga, by, what } => {
+                let done = self.change(now, saga, out, |change| change.on_intervention(by, what));
+                done.unwrap_or(Err(Refusal::Unknown)).map(|()| out.event(Event::Agreed { ticket }))
             }
-            Request::Resume { ticket, saga, step } => {
-                (ticket, self.resume(now, saga, &step, out).map(|()| out.event(Event::Agreed { ticket })))
+            Request::Report { ticket, from, message } => {
+                self.on_message(now, from, message, out).map(|()| out.event(Event::Agreed { ticket }))
+            }
+            Request::Load { records, is_last } => {
+                self.is_loading = !is_last;
+                self.restore(now, records.into_iter(), out);
+                Ok(())
             }
         };
-        if let Err(why) = done {
+        if let (Err(why), Some(ticket)) = (done, ticket) {
             out.event(Event::Refused { ticket, why });
         }
     }
@@ -255,225 +216,325 @@ impl Orchestrator {
         plan: Plan,
         out: &mut Effects<Self>,
     ) -> Result<(), Refusal> {
-        let after = plan.check().map_err(Refusal::Plan)?;
-        let bytes = |step: &super::Step| step.action.len() + step.compensation.as_ref().map_or(0, Bytes::len);
-        if plan.steps.iter().map(bytes).sum::<usize>() > self.config.limits.plan_bytes_max {
+        let Limits { sagas_max, bytes_max, plan_bytes_max, .. } = self.config.limits;
+        let saga = Saga::new(plan).map_err(Refusal::Plan)?;
+        if saga.plan.work_bytes() > plan_bytes_max {
             return Err(Refusal::Size);
         }
-        let Limits { sagas_max, window_max, .. } = self.config.limits;
-        let oldest = self.floor().max(self.skipped);
-        if self.is_full || self.sagas.len() >= sagas_max || self.last.0 + 1 - oldest.0 >= window_max {
+        if self.is_full {
             return Err(Refusal::Busy);
         }
+        let is_overloaded = |load: Load| load.sagas >= sagas_max || load.bytes >= bytes_max;
+        if let Some(step) = saga.plan.steps.iter().find(|step| is_overloaded(self.load(step.service))) {
+            return Err(Refusal::Overloaded(step.service));
+        }
         self.last = SagaId(self.last.0 + 1);
-        let saga = self.last;
-        out.record(Record::Began { saga, plan: plan.clone() });
-        out.event(Event::Began { ticket, saga });
-        self.sagas.insert(saga, Saga::new(plan, after));
-        self.advance(now, saga, out);
-        self.send_due(now, saga, out);
+        out.record(Record::Began { saga: self.last, plan: saga.plan.clone() });
+        out.event(Event::Began { ticket, saga: self.last });
+        self.insert(now, self.last, saga, out);
         Ok(())
     }
 
-    fn cancel(&mut self, now: Time, id: SagaId, out: &mut Effects<Self>) -> Result<(), Refusal> {
-        let saga = self.sagas.get(&id).ok_or(Refusal::Unknown)?;
-        if saga.backward.is_some() || saga.is_pivot_started() {
-            return Err(Refusal::TooLate);
-        }
-        self.turn_back(now, id, "it was cancelled".into(), out);
+    /// Handles an answer. Fails if it names no step of its sender. A saga that has ended needs no answers.
+    fn on_message(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        message: Message,
+        out: &mut Effects<Self>,
+    ) -> Result<(), Refusal> {
+        let (id, name) = message.step();
+        let Some(saga) = self.sagas.get(&id) else {
+            return if id <= self.last { Ok(()) } else { Err(Refusal::Unknown) };
+        };
+        let Some(step) = saga.place(name).filter(|step| saga.plan.steps[*step].service == from) else {
+            self.ignored += 1;
+            return Err(Refusal::Unknown);
+        };
+        let is_used = self.change(now, id, out, |change| change.on_answer(step, message));
+        self.ignored += u64::from(is_used != Some(true));
         Ok(())
     }
 
-    fn resume(&mut self, now: Time, id: SagaId, name: &str, out: &mut Effects<Self>) -> Result<(), Refusal> {
-        let saga = self.sagas.get_mut(&id).ok_or(Refusal::Unknown)?;
-        let step = saga.place(name).ok_or(Refusal::Unknown)?;
-        let progress = &mut saga.steps[step];
-        if progress.paused.take().is_none() {
-            return Err(Refusal::NotPaused);
+    fn on_timeout(&mut self, now: Time, out: &mut Effects<Self>) {
+        for _ in 0..TIMERS_MAX {
+            let Some((_, id)) = self.schedule.first_timer().filter(|(time, _)| *time <= now) else { return };
+            self.change(now, id, out, |change| change.on_timeout());
         }
-        (progress.attempts, progress.resend) = (0, now);
-        if progress.state == StepState::Pending {
-            progress.is_agreed = true;
-            out.record(Record::Agreed { saga: id, step: step as u64 });
+    }
+
+    /// Sends the requests that are due, as far as their services have room for them.
+    fn send_due(&mut self, now: Time, out: &mut Effects<Self>) {
+        while let Some((id, step)) = self.schedule.next_call(self.config.limits.calls_max) {
+            let floor = self.floor();
+            self.change(now, id, out, |change| change.send(step, floor));
         }
-        self.advance(now, id, out);
-        self.send_due(now, id, out);
-        Ok(())
+    }
+
+    /// Changes an unfinished saga, and lets it continue. Returns `None` if there is none with this id.
+    fn change<T>(
+        &mut self,
+        now: Time,
+        id: SagaId,
+        out: &mut Effects<Self>,
+        change: impl FnOnce(&mut Change<'_>) -> T,
+    ) -> Option<T> {
+        let mut saga = self.sagas.remove(&id)?;
+        self.schedule.remove(id, &saga);
+        let result = change(&mut Change { now, id, saga: &mut saga, out });
+        self.insert(now, id, saga, out);
+        Some(result)
+    }
+
+    /// Lets a saga continue, and keeps it unless it ends.
+    fn insert(&mut self, now: Time, id: SagaId, mut saga: Saga, out: &mut Effects<Self>) {
+        Change { now, id, saga: &mut saga, out }.advance();
+        if !saga.is_over {
+            self.schedule.insert(id, &saga);
+            self.sagas.insert(id, saga);
+        }
     }
 }
 
-/// Messages and steps.
-impl Orchestrator {
-    fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Effects<Self>) {
-        let (id, name) = match &message {
-            Message::Acted { saga, step, .. }
-            | Message::Compensated { saga, step }
-            | Message::Failed { saga, step, .. } => (*saga, step),
-            Message::Act { .. } | Message::Compensate { .. } => {
-                self.ignored += 1;
-                return;
-            }
-        };
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
-        let Some(step) = saga.place(name).filter(|step| saga.plan.steps[*step].service == from) else {
-            self.ignored += 1;
-            return;
-        };
-        let progress = &mut saga.steps[step];
-        match (message, &progress.state) {
-            (Message::Acted { output, .. }, StepState::Started) => {
-                out.record(Record::Done { saga: id, step: step as u64, output: output.clone() });
-                progress.change(StepState::Done { output }, now);
-            }
-            (Message::Compensated { .. }, StepState::Undoing { .. }) => {
-                out.record(Record::Undone { saga: id, step: step as u64 });
-                progress.change(StepState::Undone, now);
-            }
-            (Message::Failed { is_compensation, failure: Failure::Refused { why }, .. }, state) => {
-                match (is_compensation, state) {
-                    (false, StepState::Started) => return self.on_refused(now, id, step, why, out),
-                    (true, StepState::Undoing { .. }) => {
-                        return self.pause(id, step, PauseReason::Backward(why), out);
-                    }
-                    _ => self.ignored += 1,
-                }
-            }
-            // The request is repeated when its timer fires.
-            (Message::Failed { failure: Failure::Busy, .. }, _) => {}
-            // Duplicate answers, and answers to an action that is being compensated.
-            _ => self.ignored += 1,
-        }
-        self.advance(now, id, out);
-        self.send_due(now, id, out);
-    }
+/// A saga while it changes.
+struct Change<'a> {
+    now: Time,
+    id: SagaId,
+    saga: &'a mut Saga,
+    out: &'a mut Effects<Orchestrator>,
+}
 
-    /// Handles the refusal of an action: the step has not acted and never will.
-    fn on_refused(&mut self, now: Time, id: SagaId, step: usize, why: String, out: &mut Effects<Self>) {
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
-        if saga.is_past_pivot() {
-            return self.pause(id, step, PauseReason::Forward(why), out);
-        }
-        out.record(Record::Refused { saga: id, step: step as u64 });
-        saga.steps[step].change(StepState::Refused, now);
-        let why = format!("{}: {why}", saga.plan.steps[step].name);
-        self.turn_back(now, id, why, out);
-    }
-
-    fn pause(&mut self, id: SagaId, step: usize, why: PauseReason, out: &mut Effects<Self>) {
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
-        if saga.steps[step].paused.replace(why.clone()).is_none() {
-            out.event(Event::Paused { saga: id, step: saga.plan.steps[step].name.clone(), why });
-        }
-    }
-
-    fn turn_back(&mut self, now: Time, id: SagaId, why: String, out: &mut Effects<Self>) {
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
-        if saga.backward.is_none() {
-            assert!(!saga.is_past_pivot(), "a saga that is past its pivot is never undone");
-            out.record(Record::Backward { saga: id, why: why.clone() });
-            saga.backward = Some(why);
-        }
-        self.advance(now, id, out);
-        self.send_due(now, id, out);
-    }
-
+/// The order of steps.
+impl Change<'_> {
     /// Starts all steps or compensations that are ready, and ends the saga if it is finished.
-    fn advance(&mut self, now: Time, id: SagaId, out: &mut Effects<Self>) {
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
-        let outcome = match saga.backward.clone() {
+    fn advance(&mut self) {
+        let mut steps = 0..self.saga.steps.len();
+        let outcome = match self.saga.backward.clone() {
             None => {
-                Self::go_forward(now, id, saga, out);
-                (0..saga.steps.len()).all(|step| saga.is_done(step)).then_some(Outcome::Done)
+                self.go_forward();
+                steps.all(|step| self.saga.is_done(step)).then_some(Outcome::Done)
             }
             Some(why) => {
-                Self::go_backward(now, saga);
-                let is_over = (0..saga.steps.len()).all(|step| !saga.is_in_question(step));
-                is_over.then_some(Outcome::Compensated { why })
+                self.go_backward();
+                steps.all(|step| !self.saga.is_in_question(step)).then_some(Outcome::Compensated { why })
             }
         };
         if let Some(outcome) = outcome {
-            self.end(id);
-            out.record(Record::Ended { saga: id });
-            out.event(Event::Ended { saga: id, outcome });
+            self.commit(Record::Ended { saga: self.id });
+            self.out.event(Event::Ended { saga: self.id, outcome });
         }
     }
 
-    fn go_forward(now: Time, id: SagaId, saga: &mut Saga, out: &mut Effects<Self>) {
-        for step in 0..saga.steps.len() {
+    fn go_forward(&mut self) {
+        for step in 0..self.saga.steps.len() {
+            let (saga, progress) = (&*self.saga, &self.saga.steps[step]);
             let is_ready = saga.after[step].iter().all(|before| saga.is_done(*before));
-            if saga.steps[step].state != StepState::Pending || !is_ready {
+            if progress.state != StepState::Pending || progress.paused.is_some() || !is_ready {
                 continue;
             }
-            if saga.plan.steps[step].waits_for_person && !saga.steps[step].is_agreed {
-                if saga.steps[step].paused.replace(PauseReason::Planned).is_none() {
-                    let (step, why) = (saga.plan.steps[step].name.clone(), PauseReason::Planned);
-                    out.event(Event::Paused { saga: id, step, why });
-                }
+            if saga.plan.steps[step].waits_for_person && !progress.is_agreed {
+                self.pause(step, PauseReason::Planned);
                 continue;
             }
             // Durable before the service hears of it: from now on the step may have acted.
-            out.record(Record::Started { saga: id, step: step as u64 });
-            saga.steps[step].change(StepState::Started, now);
+            self.commit(Record::Started { saga: self.id, step: step as u64 });
         }
     }
 
     /// Starts compensations in reverse order. A step is compensated when no step after it may still have
     /// acted.
-    fn go_backward(now: Time, saga: &mut Saga) {
-        for step in (0..saga.steps.len()).rev() {
+    fn go_backward(&mut self) {
+        for step in (0..self.saga.steps.len()).rev() {
+            let saga = &*self.saga;
             let follows = |later: &usize| saga.after[*later].contains(&step);
             let is_last = !(0..saga.steps.len()).filter(follows).any(|later| saga.is_in_question(later));
-            let state = &saga.steps[step].state;
-            let may_have_acted = matches!(state, StepState::Started | StepState::Done { .. });
+            let may_have_acted =
+                matches!(saga.steps[step].state, StepState::Started | StepState::Done { .. });
             if may_have_acted && is_last {
-                let output = state.output().cloned();
-                saga.steps[step].change(StepState::Undoing { output }, now);
+                self.commit(Record::Undoing { saga: self.id, step: step as u64 });
             }
         }
     }
 
-    /// Sends requests that are due, for the first time or again.
-    ///
-    /// A step without an answer after too many attempts is given up. It may have acted, so it is compensated.
-    fn send_due(&mut self, now: Time, id: SagaId, out: &mut Effects<Self>) {
-        let floor = self.floor();
-        let Timing { retry, attempts_max } = self.config.timing;
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
-        let mut given_up = None;
-        for step in 0..saga.steps.len() {
-            if !saga.steps[step].is_waiting() || now < saga.steps[step].resend {
-                continue;
+    fn turn_back(&mut self, why: String) {
+        if self.saga.backward.is_none() {
+            assert!(!self.saga.is_past_pivot(), "a saga that is past its pivot is never undone");
+            self.commit(Record::Backward { saga: self.id, why });
+        }
+    }
+
+    fn pause(&mut self, step: usize, why: PauseReason) {
+        self.commit(Record::Paused { saga: self.id, step: step as u64, why: why.clone() });
+        self.out.event(Event::Paused { saga: self.id, step: self.saga.plan.steps[step].name.clone(), why });
+    }
+
+    /// Records a change and makes it. Recovery makes it in the same way.
+    fn commit(&mut self, record: Record) {
+        self.saga.restore(record.clone(), self.now);
+        self.out.record(record);
+    }
+}
+
+/// Requests to services, and their answers.
+impl Change<'_> {
+    fn send(&mut self, step: usize, floor: SagaId) {
+        let (saga, planned) = (self.id, &self.saga.plan.steps[step]);
+        let (name, given) = (planned.name.clone(), self.saga.given(step));
+        let message = match (&self.saga.steps[step].state, planned.compensation.clone()) {
+            (StepState::Started, _) => {
+                let (work, is_final) = (planned.action.clone(), !self.saga.is_past_pivot());
+                Message::Act { floor, saga, step: name, work, given, is_final }
             }
-            let planned = &saga.plan.steps[step];
-            let is_acting = saga.steps[step].state == StepState::Started;
-            let is_final = !saga.is_past_pivot();
-            let can_be_undone = !planned.is_pivot && !saga.is_past_pivot();
-            if is_acting && can_be_undone && saga.steps[step].attempts >= attempts_max {
-                given_up = Some(format!("{} did not answer", planned.name));
-                continue;
+            (_, work) => {
+                let work = work.expect("only steps before the pivot are compensated");
+                Message::Compensate { floor, saga, step: name, work, given }
             }
-            let (name, given) = (planned.name.clone(), saga.given(step));
-            let message = match (is_acting, &planned.compensation) {
-                (true, _) => Message::Act {
-                    floor,
-                    saga: id,
-                    step: name,
-                    work: planned.action.clone(),
-                    given,
-                    is_final,
-                },
-                (false, Some(work)) => {
-                    Message::Compensate { floor, saga: id, step: name, work: work.clone(), given }
+        };
+        self.out.send(planned.service, message);
+        let progress = &mut self.saga.steps[step];
+        let next = self.now + planned.retry.pause(progress.attempts.saturating_add(1));
+        progress.call = Call::Sent { until: self.now + planned.retry.timeout, next };
+    }
+
+    /// Returns false for a duplicate answer, and for an answer to an action that is being compensated.
+    fn on_answer(&mut self, step: usize, message: Message) -> bool {
+        let (saga, index, progress) = (self.id, step as u64, &self.saga.steps[step]);
+        let is_undoing = matches!(progress.state, StepState::Undoing { .. });
+        let (is_acting, is_asked) = (progress.state == StepState::Started, progress.call != Call::Idle);
+        match message {
+            Message::Acted { output, .. } if is_acting => {
+                self.commit(Record::Done { saga, step: index, output })
+            }
+            Message::ActedWithoutOutput { why, substitute, .. } if is_acting => {
+                self.commit(Record::Done { saga, step: index, output: substitute });
+                self.commit(Record::OutputDropped { saga, step: index, why });
+            }
+            Message::Compensated { .. } if is_undoing => self.commit(Record::Undone { saga, step: index }),
+            Message::Failed { is_compensation, failure, .. } if is_asked && is_compensation == is_undoing => {
+                match failure {
+                    Failure::Refused { .. } => self.on_refused(step, failure),
+                    Failure::Error { .. } | Failure::Pending => self.on_unfinished(step, failure),
                 }
-                (false, None) => continue,
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn on_refused(&mut self, step: usize, failure: Failure) {
+        let why = String::from(failure.why());
+        self.note_attempt(step, failure);
+        if self.saga.steps[step].state != StepState::Started {
+            return self.pause(step, PauseReason::Backward { why });
+        }
+        if self.saga.is_past_pivot() {
+            return self.pause(step, PauseReason::Forward { why });
+        }
+        // The step has not acted, and never will.
+        self.commit(Record::Refused { saga: self.id, step: step as u64 });
+        self.turn_back(format!("{}: {why}", self.saga.plan.steps[step].name));
+    }
+
+    /// Schedules the next attempt after a temporary error, or after the service has accepted the request.
+    fn on_unfinished(&mut self, step: usize, failure: Failure) {
+        if !matches!(self.saga.steps[step].call, Call::Sent { .. }) {
+            return;
+        }
+        let (retry, is_pending) = (self.saga.plan.steps[step].retry, failure == Failure::Pending);
+        self.note_attempt(step, failure);
+        let pause = retry.pause(self.saga.steps[step].attempts);
+        self.saga.steps[step].call = match is_pending {
+            true => Call::Backoff { until: self.now + pause.max(retry.timeout) },
+            false => Call::Cooling { until: self.now + pause.min(COOLING), next: self.now + pause },
+        };
+    }
+
+    fn note_attempt(&mut self, step: usize, failure: Failure) {
+        let progress = &mut self.saga.steps[step];
+        let attempt = progress.attempts.saturating_add(1);
+        let is_change = progress.failure.as_ref().is_none_or(|last| last.status() != failure.status());
+        let is_final = matches!(failure, Failure::Refused { .. });
+        (progress.attempts, progress.failure) = (attempt, Some(failure.clone()));
+        if is_final
+            || attempt <= RECORDED_ALL
+            || attempt.is_power_of_two()
+            || is_change && attempt <= RECORDED_CHANGES
+        {
+            let (step, attempt) = (step as u64, u64::from(attempt));
+            self.out.record(Record::Attempted { saga: self.id, step, attempt, failure });
+        }
+    }
+
+    fn on_timeout(&mut self) {
+        for step in 0..self.saga.steps.len() {
+            let (now, call) = (self.now, self.saga.steps[step].call);
+            if matches!(call, Call::Sent { until, .. } if until <= now) {
+                let timeout = self.saga.plan.steps[step].retry.timeout;
+                self.note_attempt(step, Failure::error(format!("no response within {timeout:?}")));
+            }
+            self.saga.steps[step].call = match call {
+                Call::Sent { until, next } | Call::Cooling { until, next } if until <= now => {
+                    Call::Backoff { until: next }
+                }
+                Call::Backoff { until } if until <= now => Call::Queued { since: now },
+                call => call,
             };
-            out.send(planned.service, message);
-            let progress = &mut saga.steps[step];
-            progress.resend = now + retry * (1 << progress.attempts.min(6));
-            progress.attempts = progress.attempts.saturating_add(1);
+            if self.saga.deadline(step).is_some_and(|deadline| deadline <= now) {
+                self.on_deadline(step);
+            }
         }
-        if let Some(why) = given_up {
-            self.turn_back(now, id, why, out);
+    }
+
+    /// Gives up an action if it can be compensated. It may have acted.
+    fn on_deadline(&mut self, step: usize) {
+        let (planned, progress) = (&self.saga.plan.steps[step], &self.saga.steps[step]);
+        if progress.state != StepState::Started || planned.is_pivot || self.saga.is_past_pivot() {
+            return self.commit(Record::Overdue { saga: self.id, step: step as u64 });
         }
+        let last = progress.failure.as_ref().map_or("no response", Failure::why);
+        let why = format!("{} was given up after {:?}: {last}", planned.name, planned.retry.deadline);
+        self.turn_back(why);
+    }
+}
+
+/// Interventions.
+impl Change<'_> {
+    fn on_intervention(&mut self, by: String, what: Intervention) -> Result<(), Refusal> {
+        let step = self.check(&what)?;
+        let (saga, index) = (self.id, step as u64);
+        self.commit(Record::Intervened { saga, by, what: what.clone() });
+        match what {
+            Intervention::Cancel => self.turn_back("it was cancelled".into()),
+            Intervention::Resume { .. } => {}
+            Intervention::Done { output, .. } => self.commit(Record::Done { saga, step: index, output }),
+            Intervention::Undone { step: name } => {
+                self.commit(Record::Undone { saga, step: index });
+                self.turn_back(format!("{name} was resolved as undone"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that an intervention applies. Returns the index of its step, or 0 for a cancellation.
+    fn check(&self, what: &Intervention) -> Result<usize, Refusal> {
+        let saga = &*self.saga;
+        let step = match what {
+            Intervention::Cancel if saga.backward.is_some() || saga.is_pivot_started() => {
+                return Err(Refusal::TooLate);
+            }
+            Intervention::Cancel => return Ok(0),
+            Intervention::Resume { step }
+            | Intervention::Done { step, .. }
+            | Intervention::Undone { step } => step,
+        };
+        let step = saga.place(step).ok_or(Refusal::Unknown)?;
+        let progress = &saga.steps[step];
+        let applies = match what {
+            Intervention::Undone { .. } if saga.is_past_pivot() => return Err(Refusal::TooLate),
+            Intervention::Done { .. } => progress.state == StepState::Started,
+            Intervention::Resume { .. } => progress.is_unfinished() || progress.paused.is_some(),
+            Intervention::Undone { .. } | Intervention::Cancel => progress.is_unfinished(),
+        };
+        if applies { Ok(step) } else { Err(Refusal::NotPaused) }
     }
 }

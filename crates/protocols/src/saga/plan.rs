@@ -1,11 +1,13 @@
 //! Plans of sagas, and their validation.
 
 use crate::types::NodeId;
+use crate::wire::{DecodeError, Output, Reader, Wire};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
+use core::time::Duration;
 use litemap::LiteMap;
 
 /// Maximum number of steps of one saga.
@@ -17,9 +19,11 @@ pub const STEPS_MAX: usize = 64;
 pub struct Plan {
     /// The steps.
     pub steps: Vec<Step>,
+    /// Data that the host stores with the saga, such as its name and its user.
+    pub label: Bytes,
 }
 
-crate::wire_format!(struct Plan { steps });
+crate::wire_format!(struct Plan { steps, label });
 
 /// A step of a saga.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -38,9 +42,68 @@ pub struct Step {
     pub is_pivot: bool,
     /// True if a person must approve the step before it starts.
     pub waits_for_person: bool,
+    /// Timeouts of the action and of the compensation.
+    pub retry: Retry,
 }
 
-crate::wire_format!(struct Step { name, service, action, compensation, after, is_pivot, waits_for_person });
+crate::wire_format!(struct Step {
+    name, service, action, compensation, after, is_pivot, waits_for_person, retry
+});
+
+/// Timeouts of a step. They are stored in whole milliseconds, and range from 1 ms to their maximum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Retry {
+    /// Time after which an attempt without an answer has failed. Default 30 s, at most 10 min.
+    pub timeout: Duration,
+    /// Pause after the first failed attempt. It doubles with each further one. Default 100 ms.
+    pub backoff: Duration,
+    /// Longest pause. Default 10 s.
+    pub backoff_max: Duration,
+    /// Time after which an unfinished action is given up and compensated. The pivot, later steps and
+    /// compensations are never given up: they count as overdue, and continue. The time begins again when the
+    /// orchestrator restarts. Default 10 min, at most 365 days.
+    pub deadline: Duration,
+}
+
+impl Default for Retry {
+    fn default() -> Retry {
+        Retry {
+            timeout: Duration::from_secs(30),
+            backoff: Duration::from_millis(100),
+            backoff_max: Duration::from_secs(10),
+            deadline: Duration::from_secs(600),
+        }
+    }
+}
+
+impl Retry {
+    /// Returns the pause after this number of failed attempts, from 1.
+    pub(super) fn pause(&self, attempts: u32) -> Duration {
+        let factor = 1 << attempts.saturating_sub(1).min(31);
+        self.backoff.saturating_mul(factor).min(self.backoff_max.max(self.backoff))
+    }
+
+    fn is_in_range(&self) -> bool {
+        let (least, year) = (Duration::from_millis(1), Duration::from_secs(365 * 86_400));
+        (least..=Duration::from_secs(600)).contains(&self.timeout)
+            && [self.backoff, self.backoff_max, self.deadline]
+                .iter()
+                .all(|span| (least..=year).contains(span))
+    }
+}
+
+impl Wire for Retry {
+    fn encode(&self, out: &mut Output) {
+        for span in [self.timeout, self.backoff, self.backoff_max, self.deadline] {
+            u64::try_from(span.as_millis()).unwrap_or(u64::MAX).encode(out);
+        }
+    }
+
+    fn decode(input: &mut Reader) -> Result<Retry, DecodeError> {
+        let mut span = || input.varint("milliseconds").map(Duration::from_millis);
+        Ok(Retry { timeout: span()?, backoff: span()?, backoff_max: span()?, deadline: span()? })
+    }
+}
 
 impl Step {
     /// Creates a step with a compensation that can start at once.
@@ -53,6 +116,7 @@ impl Step {
             after: Vec::new(),
             is_pivot: false,
             waits_for_person: false,
+            retry: Retry::default(),
         }
     }
 
@@ -85,6 +149,8 @@ pub enum PlanError {
     BesidePivot(String),
     /// The step comes before the pivot and has no compensation.
     NoCompensation(String),
+    /// A timeout of this step is out of range.
+    Retry(String),
 }
 
 impl fmt::Display for PlanError {
@@ -101,6 +167,11 @@ impl fmt::Display for PlanError {
             PlanError::NoCompensation(name) => {
                 write!(f, "{name} has no compensation and is before the pivot")
             }
+            PlanError::Retry(name) => write!(
+                f,
+                "{name} needs a timeout from 1 ms to 10 min, and a backoff and a deadline from 1 ms to \
+                 365 days"
+            ),
         }
     }
 }
@@ -108,6 +179,11 @@ impl fmt::Display for PlanError {
 impl core::error::Error for PlanError {}
 
 impl Plan {
+    /// Creates a plan without a label.
+    pub fn new(steps: Vec<Step>) -> Plan {
+        Plan { steps, label: Bytes::new() }
+    }
+
     /// Validates the plan. Returns, for each step, the indexes of the steps that it follows.
     ///
     /// # Errors
@@ -116,12 +192,23 @@ impl Plan {
         if self.steps.is_empty() || self.steps.len() > STEPS_MAX {
             return Err(PlanError::Size);
         }
+        if let Some(step) = self.steps.iter().find(|step| !step.retry.is_in_range()) {
+            return Err(PlanError::Retry(step.name.clone()));
+        }
         let after = self.resolve()?;
         let order = topological(&after).map_err(|cycle| {
             PlanError::Cycle(cycle.into_iter().map(|step| self.steps[step].name.clone()).collect())
         })?;
         self.check_pivot(&after, &order)?;
         Ok(after)
+    }
+
+    /// Size of all actions and compensations, in bytes.
+    pub fn work_bytes(&self) -> usize {
+        self.steps
+            .iter()
+            .map(|step| step.action.len() + step.compensation.as_ref().map_or(0, Bytes::len))
+            .sum()
     }
 
     fn resolve(&self) -> Result<Vec<Vec<usize>>, PlanError> {

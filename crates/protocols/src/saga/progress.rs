@@ -1,9 +1,9 @@
 //! State of a saga: its plan and the progress of each step.
 
 use super::SagaId;
-use super::interface::PauseReason;
-use super::message::Given;
-use super::plan::Plan;
+use super::interface::{Intervention, PauseReason};
+use super::message::{Failure, Given, SagaRecord as Record};
+use super::plan::{Plan, PlanError};
 use crate::types::Time;
 use alloc::string::String;
 use alloc::vec;
@@ -33,40 +33,55 @@ pub enum StepState {
     Undone,
 }
 
-/// A saga, for display.
+/// A saga with the progress of its steps.
 #[derive(Clone, Debug)]
-pub struct Shown<'a> {
-    /// Id of the saga.
-    pub saga: SagaId,
-    /// Its plan.
-    pub plan: &'a Plan,
-    /// Reason for the compensation, if the saga is being compensated.
-    pub backward: Option<&'a str>,
+pub struct Saga {
+    /// The plan.
+    pub plan: Plan,
+    /// Progress of the steps, in the order of the plan.
+    pub steps: Vec<Progress>,
+    /// Reason for the compensation, if the saga is or was compensated.
+    pub backward: Option<String>,
     /// True if the saga has ended.
     pub is_over: bool,
-    /// For each step: its state, the reason if it is paused, and the number of attempts.
-    pub steps: Vec<(&'a StepState, Option<&'a PauseReason>, u32)>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Saga {
-    pub(super) plan: Plan,
     /// Indexes of the steps that each step follows.
     pub(super) after: Vec<Vec<usize>>,
-    pub(super) steps: Vec<Progress>,
-    /// Reason for the compensation, if the saga is being compensated.
-    pub(super) backward: Option<String>,
 }
 
+/// Progress of a step. All fields but `state` refer to its current action or compensation.
 #[derive(Clone, Debug)]
-pub(super) struct Progress {
-    pub(super) state: StepState,
+pub struct Progress {
+    /// State of the step.
+    pub state: StepState,
+    /// Reason, if the step waits for a person.
+    pub paused: Option<PauseReason>,
+    /// True if the step has passed its deadline, and cannot be given up.
+    pub is_overdue: bool,
+    /// Number of failed attempts.
+    pub attempts: u32,
+    /// Result of the latest one.
+    pub failure: Option<Failure>,
     /// True if a person has approved the step.
     pub(super) is_agreed: bool,
-    /// Reason, if the step waits for a person.
-    pub(super) paused: Option<PauseReason>,
-    pub(super) attempts: u32,
-    pub(super) resend: Time,
+    /// Time at which the step's deadline began to count.
+    pub(super) since: Time,
+    pub(super) call: Call,
+}
+
+/// State of the request to a step's service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Call {
+    /// The step needs no request.
+    Idle,
+    /// The next attempt is not due yet.
+    Backoff { until: Time },
+    /// The request waits until its service has fewer calls.
+    Queued { since: Time },
+    /// The request has no answer yet. After its timeout at `until`, it is repeated at `next`.
+    Sent { until: Time, next: Time },
+    /// The request has failed, and still counts as a call. This limits the rate of calls to a failing
+    /// service.
+    Cooling { until: Time, next: Time },
 }
 
 impl StepState {
@@ -81,35 +96,130 @@ impl StepState {
 }
 
 impl Progress {
-    /// True if the service has not answered yet.
-    pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.state, StepState::Started | StepState::Undoing { .. }) && self.paused.is_none()
+    /// True if only an operator or a repair of the service can let the step continue.
+    pub fn is_stuck(&self) -> bool {
+        self.is_overdue || self.paused.as_ref().is_some_and(|why| *why != PauseReason::Planned)
+    }
+
+    /// True if the action or the compensation is started and not finished.
+    pub(super) fn is_unfinished(&self) -> bool {
+        matches!(self.state, StepState::Started | StepState::Undoing { .. })
     }
 
     pub(super) fn change(&mut self, state: StepState, now: Time) {
-        (self.state, self.paused, self.attempts, self.resend) = (state, None, 0, now);
+        self.state = state;
+        self.restart(now);
+    }
+
+    /// Forgets all attempts. The next one is due at once.
+    pub(super) fn restart(&mut self, now: Time) {
+        (self.paused, self.is_overdue, self.attempts, self.failure) = (None, false, 0, None);
+        self.since = now;
+        self.call = if self.is_unfinished() { Call::Queued { since: now } } else { Call::Idle };
+    }
+
+    pub(super) fn pause(&mut self, why: PauseReason) {
+        (self.paused, self.call) = (Some(why), Call::Idle);
     }
 }
 
 impl Saga {
-    pub(super) fn new(plan: Plan, after: Vec<Vec<usize>>) -> Saga {
+    /// Rebuilds a saga from all of its records. Returns `None` unless they begin with a valid plan.
+    pub fn replay(records: impl IntoIterator<Item = Record>) -> Option<Saga> {
+        let mut records = records.into_iter();
+        let Some(Record::Began { plan, .. }) = records.next() else { return None };
+        let mut saga = Saga::new(plan).ok()?;
+        records.for_each(|record| saga.restore(record, Time::ZERO));
+        Some(saga)
+    }
+
+    pub(super) fn new(plan: Plan) -> Result<Saga, PlanError> {
+        let after = plan.check()?;
         let progress = Progress {
             state: StepState::Pending,
-            is_agreed: false,
             paused: None,
+            is_overdue: false,
             attempts: 0,
-            resend: Time::ZERO,
+            failure: None,
+            is_agreed: false,
+            since: Time::ZERO,
+            call: Call::Idle,
         };
-        Saga { steps: vec![progress; plan.steps.len()], plan, after, backward: None }
+        Ok(Saga { steps: vec![progress; plan.steps.len()], plan, after, backward: None, is_over: false })
+    }
+
+    pub(super) fn restore(&mut self, record: Record, now: Time) {
+        let progress = record.subject().1.and_then(|step| self.steps.get_mut(step));
+        match (record, progress) {
+            (Record::Backward { why, .. }, _) => {
+                self.backward = Some(why);
+                // A step that has not started needs no approval any more.
+                let pending = self.steps.iter_mut().filter(|progress| progress.state == StepState::Pending);
+                pending.for_each(|progress| progress.paused = None);
+            }
+            (Record::Ended { .. }, _) => self.is_over = true,
+            (Record::Intervened { what: Intervention::Resume { step }, .. }, _) => {
+                self.place(&step).into_iter().for_each(|step| self.resume(step, now));
+            }
+            (Record::Started { .. }, Some(progress)) => progress.change(StepState::Started, now),
+            (Record::Done { output, .. }, Some(progress)) => progress.change(StepState::Done { output }, now),
+            (Record::Refused { .. }, Some(progress)) => progress.change(StepState::Refused, now),
+            (Record::Undoing { .. }, Some(progress)) => {
+                progress.change(StepState::Undoing { output: progress.state.output().cloned() }, now);
+            }
+            (Record::Undone { .. }, Some(progress)) => progress.change(StepState::Undone, now),
+            (Record::Attempted { attempt, failure, .. }, Some(progress)) => {
+                (progress.attempts, progress.failure) = (attempt as u32, Some(failure));
+            }
+            (Record::Overdue { .. }, Some(progress)) => progress.is_overdue = true,
+            (Record::Paused { why, .. }, Some(progress)) => progress.pause(why),
+            _ => {}
+        }
+    }
+
+    /// Returns records that restore this saga, without its history.
+    pub(super) fn checkpoint(&self, saga: SagaId) -> Vec<Record> {
+        let mut records = vec![Record::Began { saga, plan: self.plan.clone() }];
+        for ((step, progress), planned) in (0..).zip(&self.steps).zip(&self.plan.steps) {
+            if progress.is_agreed {
+                let what = Intervention::Resume { step: planned.name.clone() };
+                records.push(Record::Intervened { saga, by: String::new(), what });
+            }
+            records.extend(progress.state.output().map(|output| Record::Done {
+                saga,
+                step,
+                output: output.clone(),
+            }));
+            records.extend(match progress.state {
+                StepState::Pending | StepState::Done { .. } => None,
+                StepState::Started => Some(Record::Started { saga, step }),
+                StepState::Refused => Some(Record::Refused { saga, step }),
+                StepState::Undoing { .. } => Some(Record::Undoing { saga, step }),
+                StepState::Undone => Some(Record::Undone { saga, step }),
+            });
+            records.extend(progress.is_overdue.then_some(Record::Overdue { saga, step }));
+            records.extend(progress.paused.clone().map(|why| Record::Paused { saga, step, why }));
+        }
+        records.extend(self.backward.clone().map(|why| Record::Backward { saga, why }));
+        records
+    }
+
+    pub(super) fn resume(&mut self, step: usize, now: Time) {
+        self.steps[step].is_agreed = true;
+        self.steps[step].restart(now);
+    }
+
+    /// Returns the time at which a step passes its deadline, if that is still ahead.
+    pub(super) fn deadline(&self, step: usize) -> Option<Time> {
+        let progress = &self.steps[step];
+        let counts = progress.call != Call::Idle && !progress.is_overdue;
+        counts.then(|| progress.since + self.plan.steps[step].retry.deadline)
     }
 
     /// Size of the actions, compensations and outputs, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let planned = self.plan.steps.iter();
-        let planned =
-            planned.map(|step| step.action.len() + step.compensation.as_ref().map_or(0, Bytes::len));
         let outputs = self.steps.iter().filter_map(|progress| progress.state.output()).map(Bytes::len);
-        planned.chain(outputs).sum()
+        self.plan.work_bytes() + outputs.sum::<usize>()
     }
 
     pub(super) fn is_done(&self, step: usize) -> bool {
@@ -144,7 +254,8 @@ impl Saga {
         self.after[step].iter().chain([&step]).filter_map(of).collect()
     }
 
-    pub(super) fn place(&self, name: &str) -> Option<usize> {
+    /// Returns the index of the step with this name.
+    pub fn place(&self, name: &str) -> Option<usize> {
         self.plan.steps.iter().position(|step| step.name == name)
     }
 }

@@ -38,6 +38,11 @@ pub trait Party: Process<Ask = (), Answer = (), Base = ()> {
     fn resolve(_: Ticket, _: TxnId, _: Decision) -> Option<Self::Request> {
         None
     }
+    /// Returns the request to stop waiting for a lost participant. `None` if the protocol does not support
+    /// it.
+    fn forget(_: Ticket, _: TxnId, _: NodeId) -> Option<Self::Request> {
+        None
+    }
     /// Manual resolutions that the coordinator has not confirmed.
     fn heuristics(&self) -> Vec<HeuristicDecision> {
         Vec::new()
@@ -86,7 +91,7 @@ fn told_by_coordinator(event: Event) -> Told {
             let why = why.map(|why| format!("{why:?}")).unwrap_or_default();
             Told::Decided { txn, decision, answers, why }
         }
-        Event::Deposed { .. } => Told::Other,
+        Event::Forgotten { .. } | Event::Deposed { .. } => Told::Other,
     }
 }
 
@@ -121,6 +126,10 @@ impl Party for TwoPhase {
 
     fn resolve(ticket: Ticket, txn: TxnId, decision: Decision) -> Option<Self::Request> {
         Some(Either::Right(ParticipantRequest::Resolve { ticket, txn, decision }))
+    }
+
+    fn forget(ticket: Ticket, txn: TxnId, participant: NodeId) -> Option<Self::Request> {
+        Some(Either::Left(Request::Forget { ticket, txn, participant }))
     }
 
     fn heuristics(&self) -> Vec<HeuristicDecision> {

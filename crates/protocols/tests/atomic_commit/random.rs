@@ -36,7 +36,7 @@ pub fn drive<P: Party>(seed: u64, total: &mut Totals) {
     let banks = 1 + rng.below(3);
     let mut limits = Limits::default();
     if rng.chance(1, 4) {
-        (limits.transactions_max, limits.window_max) = (3, 6);
+        limits.transactions_max = 3;
     }
     let script = faults(seed, banks + 1, None);
     let mut run = Run::new(&script, World::<P>::new(banks, limits));

@@ -110,20 +110,30 @@ fn a_keyspace_adds_to_numbers_and_refuses_what_a_bank_would() {
 }
 
 #[test]
-fn a_keyspace_keeps_what_work_has_read_and_bounds_it() {
+fn a_keyspace_bounds_what_work_reads() {
     let get = || KeyOp::Get { key: "a".into() };
     let mut keys = Keyspace::kept([("a".to_owned(), Bytes::from("1"))].into());
-    let answer = keys.work(txn(1), &vec![get(), KeyOp::Keep { key: "kept".into() }]).expect("no conflict");
-    keys.commit(txn(1));
-    assert_eq!(keys.values()["kept"], answer);
-    assert_eq!(keys.take_committed(), [("kept".to_owned(), Some(answer))].into());
-    assert!(keys.take_committed().is_empty(), "it was taken");
-    let keep = |key: String| KeyOp::Keep { key };
-    assert_eq!(keys.work(txn(2), &vec![keep("1".into()), keep("2".into())]), Err(Refusal::TooMuch));
-    assert_eq!(keys.work(txn(2), &vec![keep("k".repeat(70_000))]), Err(Refusal::TooMuch));
+    let overlong = KeyOp::Get { key: "k".repeat(70_000) };
+    assert_eq!(keys.work(txn(2), &vec![overlong]), Err(Refusal::TooMuch));
     let large = Bytes::from(vec![b'x'; READ_BYTES_MAX / 2 + 1]);
     keys.work(txn(2), &vec![KeyOp::Put { key: "a".into(), value: Some(large) }]).expect("no conflict");
     keys.commit(txn(2));
+    assert_eq!(keys.take_committed().len(), 1);
+    assert!(keys.take_committed().is_empty(), "it was taken");
     assert!(keys.work(txn(3), &vec![get()]).is_ok());
     assert_eq!(keys.work(txn(4), &vec![get(), get()]), Err(Refusal::TooMuch));
+}
+
+#[test]
+fn a_scan_keeps_others_from_adding_keys_with_its_prefix() {
+    let put = |key: &str| vec![KeyOp::Put { key: key.into(), value: Some("1".into()) }];
+    let scan = vec![KeyOp::Scan { prefix: "a/".into(), after: String::new(), limit: 9 }];
+    let mut keys = Keyspace::kept([].into());
+    keys.work(txn(1), &scan).expect("nothing is locked");
+    keys.work(txn(2), &scan).expect("both only read");
+    assert!(matches!(keys.work(txn(3), &put("a/new")), Err(Refusal::Locked { .. })));
+    keys.work(txn(4), &put("b/new")).expect("it has another prefix");
+    [1, 2].into_iter().for_each(|number| keys.commit(txn(number)));
+    keys.work(txn(5), &put("a/new")).expect("the scans have ended");
+    assert!(matches!(keys.work(txn(6), &scan), Err(Refusal::Locked { .. })));
 }

@@ -5,13 +5,14 @@
 //! | command | effect |
 //! |---|---|
 //! | `start 2` | starts a coordinator and two banks |
-//! | `limit transactions 1`, `limit window 4` | before `start`: sets a limit |
+//! | `limit transactions 1` | before `start`: sets the limit for each bank |
 //! | `transfer t a b 30` | asks c to transfer 30 from a to b in a transaction called t; `transfer at d t a b 30` asks d |
 //! | `audit t 2` | asks c to read the accounts of the first two banks in a transaction called t |
 //! | `open t`, `work t debit a 30`, `work t credit b 30`, `work t read a`, `commit t`, `abort t` | an interactive transaction |
 //! | `checkpoint p1` | p1 replaces its records by a checkpoint |
 //! | `takeover c d` | d starts as the coordinator, from a copy of c's disk; c continues if it is up |
 //! | `resolve r p1 t commit` | request r resolves t manually at p1; needs `allow split` if that is wrong |
+//! | `forget f t p1` | request f tells c that p1 is lost, and will not acknowledge t |
 //! | `allow split` | records different decisions of a transaction instead of ending the run |
 //! | `expect …` | see [`Runner::expect`] |
 
@@ -60,7 +61,6 @@ impl<P: Party> Verbs for Runner<P> {
                 self.world = Some(world);
             }
             ["limit", "transactions", value] => self.limits.transactions_max = number(value)? as usize,
-            ["limit", "window", value] => self.limits.window_max = number(value)?,
             ["transfer", "at", at, t, from, to, amount] => {
                 let branches = transfer(from, to, number(amount)?);
                 self.ask(t, node(at)?, |ticket| Some(P::run(ticket, &branches)))?;
@@ -83,6 +83,10 @@ impl<P: Party> Verbs for Runner<P> {
                 };
                 let txn = self.txn(t)?;
                 self.ask(name, node(id)?, |ticket| P::resolve(ticket, txn, decision))?;
+            }
+            ["forget", name, t, bank] => {
+                let (txn, bank) = (self.txn(t)?, node(bank)?);
+                self.ask(name, NodeId(10), |ticket| P::forget(ticket, txn, bank))?;
             }
             ["allow", "split"] => self.started()?.oracle.is_split_allowed = true,
             ["checkpoint", id] => self.started()?.checkpoint(node(id)?),

@@ -1,8 +1,11 @@
 //! Refusals of invalid plans, and encodings.
 
-use super::subject::{Failure, Given, Message, Plan, PlanError, STEPS_MAX, SagaId, SagaRecord, Step};
+use super::subject::{
+    Failure, Given, Intervention, Message, Plan, PlanError, STEPS_MAX, SagaId, SagaRecord, Step,
+};
 use bytes::Bytes;
 use std::fmt::Debug;
+use std::time::Duration;
 use synod_protocols::Wire;
 use synod_protocols::types::NodeId;
 
@@ -19,7 +22,7 @@ fn forever(name: &str, after: &[&str]) -> Step {
 }
 
 fn refused(steps: Vec<Step>) -> PlanError {
-    Plan { steps }.check().expect_err("it cannot be carried out")
+    Plan::new(steps).check().expect_err("it cannot be carried out")
 }
 
 #[test]
@@ -37,12 +40,15 @@ fn a_plan_that_cannot_be_carried_out_is_refused_with_the_reason() {
     let two = PlanError::TwoPivots("p".into(), "q".into());
     assert_eq!(refused(vec![pivot("p", &[]), pivot("q", &["p"])]), two);
     assert_eq!(refused(vec![pivot("p", &[]), step("a", &[])]), PlanError::BesidePivot("a".into()));
+    let mut hasty = step("a", &[]);
+    hasty.retry.timeout = Duration::ZERO;
+    assert_eq!(refused(vec![hasty]), PlanError::Retry("a".into()));
 }
 
 #[test]
 fn steps_after_the_pivot_need_no_compensation() {
     let steps = vec![step("a", &[]), step("b", &[]), pivot("p", &["a", "b"]), forever("c", &["p"])];
-    assert_eq!(Plan { steps }.check(), Ok(vec![vec![], vec![], vec![0, 1], vec![2]]));
+    assert_eq!(Plan::new(steps).check(), Ok(vec![vec![], vec![], vec![0, 1], vec![2]]));
 }
 
 fn round_trips<T: Wire + PartialEq + Debug>(values: impl IntoIterator<Item = T>) {
@@ -58,7 +64,7 @@ fn messages_and_records_round_trip() {
     let (saga, floor, name) = (SagaId(300), SagaId(2), String::from("out"));
     let work = Bytes::from_static(b"w");
     let given = vec![Given { step: "x".into(), output: work.clone() }];
-    let failure = Failure::Refused { why: "no".into() };
+    let failure = Failure::Refused { status: 409, why: "no".into() };
     round_trips([
         Message::Act {
             floor,
@@ -71,13 +77,15 @@ fn messages_and_records_round_trip() {
         Message::Compensate { floor, saga, step: name.clone(), work: work.clone(), given },
         Message::Acted { saga, step: name.clone(), output: work.clone() },
         Message::Compensated { saga, step: name.clone() },
-        Message::Failed { saga, step: name, is_compensation: false, failure },
+        Message::Failed { saga, step: name, is_compensation: false, failure: failure.clone() },
     ]);
     round_trips([
-        SagaRecord::Began { saga, plan: Plan { steps: vec![step("a", &["b"]), pivot("p", &[])] } },
+        SagaRecord::Began { saga, plan: Plan::new(vec![step("a", &["b"]), pivot("p", &[])]) },
         SagaRecord::Started { saga, step: 1 },
         SagaRecord::Done { saga, step: 1, output: work },
         SagaRecord::Backward { saga, why: "no".into() },
+        SagaRecord::Attempted { saga, step: 1, attempt: 3, failure },
+        SagaRecord::Intervened { saga, by: "ann".into(), what: Intervention::Undone { step: "a".into() } },
         SagaRecord::Ended { saga },
     ]);
 }

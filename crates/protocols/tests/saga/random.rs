@@ -1,8 +1,10 @@
 //! Random plans on the simulator's engine. Every saga must end with all steps done or all compensated, and no
 //! money may be lost.
 
-use super::subject::{Amount, Movement, Outcome, Plan, Request, SagaId, SagaRecord, Step};
-use super::world::{ORCHESTRATOR, World, account};
+use super::subject::{
+    Amount, Intervention, Limits, Movement, Outcome, Plan, Request, SagaId, SagaRecord, Step,
+};
+use super::world::{ORCHESTRATOR, RETRY, World, account, intervention};
 use crate::driver::simulated::{Run, faults};
 use std::time::Duration;
 use synod_protocols::log::Ticket;
@@ -22,7 +24,8 @@ pub struct Totals {
 pub fn drive(seed: u64, total: &mut Totals) {
     let banks = 2 + seed % 2;
     let script = faults(seed, banks + 1, None);
-    let mut run = Run::new(&script, World::new(banks));
+    let calls_max = if seed.is_multiple_of(3) { 4 } else { 256 };
+    let mut run = Run::new(&script, World::new(banks, Limits { calls_max, ..Limits::default() }));
     while run.tick(Duration::from_millis(80)) {
         run.at(ORCHESTRATOR, |world, rng| act(world, rng, banks));
     }
@@ -50,7 +53,7 @@ fn act(world: &mut World, rng: &mut Rng, banks: u64) {
         0..6 => _ = world.ask(|ticket| Request::Begin { ticket, plan: plan(rng, banks) }),
         6..9 if !sagas.is_empty() => {
             let saga = sagas[rng.below(sagas.len() as u64) as usize];
-            world.ask(|ticket| Request::Cancel { ticket, saga });
+            world.ask(|ticket| intervention(ticket, saga, Intervention::Cancel));
         }
         _ => world.checkpoint(),
     }
@@ -96,7 +99,8 @@ fn plan(rng: &mut Rng, banks: u64) -> Plan {
         }
         steps.push(pivot);
     }
-    Plan { steps }
+    steps.iter_mut().for_each(|step| step.retry = RETRY);
+    Plan::new(steps)
 }
 
 /// Makes a request after the faults, and waits until it has had its effect.
@@ -117,7 +121,7 @@ fn intervene(run: &mut Run<'_, World>) {
         };
         for (saga, step) in paused {
             bring_money(run, saga, &step);
-            ask(run, |ticket| Request::Resume { ticket, saga, step });
+            ask(run, |ticket| intervention(ticket, saga, Intervention::Resume { step }));
         }
     }
 }
@@ -138,6 +142,6 @@ fn bring_money(run: &mut Run<'_, World>, saga: SagaId, step: &str) {
     let loan = Movement::Credit { account: account(to), amount: amount.clone() }.to_bytes();
     let back = Movement::Debit { account: account(to), amount }.to_bytes();
     let steps = vec![Step::new("loan", to, loan, back)];
-    ask(run, |ticket| Request::Begin { ticket, plan: Plan { steps } });
+    ask(run, |ticket| Request::Begin { ticket, plan: Plan::new(steps) });
     run.world().lent += LOAN;
 }

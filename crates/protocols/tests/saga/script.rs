@@ -5,31 +5,43 @@
 //! | command | effect |
 //! |---|---|
 //! | `start 2` | starts an orchestrator and two banks |
+//! | `limit sagas 1`, `limit calls 1` | before `start`: sets a limit for each bank |
 //! | `step out debit a 30`, `step in credit b =out after out` | adds a step to the next plan: its name, the action and the amount (`=out`: as much as step out moved), and the steps before it; its compensation is the opposite |
 //! | `step all sweep a` | takes all money |
 //! | … `pivot`, `person`, `forever` | at the end of a step: it is the pivot, it waits for manual intervention, it has no compensation |
+//! | … `timeout 30s`, `deadline 1s` | at the end of a step: replaces one of the timeouts in [`RETRY`] |
 //! | `begin s` | begins a saga of these steps, called s |
 //! | `cancel s`, `resume s out` | cancels the saga; resumes a step after manual intervention |
+//! | `resolve s out done 30`, `resolve s out undone` | an operator states the result of a step |
+//! | `answer b1 s out 500`, `answer b1 s out 202` | the bank answers the action with this HTTP status |
+//! | `answer b1 s out oversized` | the bank answers that it has acted, with an output that is too large |
+//! | `report b1 s out 30` | the bank reports the output of an action that it had accepted |
 //! | `checkpoint o` | o replaces its records by a checkpoint |
 //! | `expect …` | see [`Runner::expect`] |
 
 use super::subject::{
-    Amount, Message, Movement, Outcome as SagaOutcome, Plan, Request, SagaId, Step, StepState,
+    Amount, Failure, Intervention, Limits, Message, Movement, Outcome as SagaOutcome, Plan, Request, SagaId,
+    Step, StepState,
 };
-use super::world::{ORCHESTRATOR, World};
-use crate::driver::golden::{self, Outcome, Verbs, check, list, number, numbered, same};
+use super::world::{ORCHESTRATOR, RETRY, World, intervention};
+use crate::driver::Driver;
+use crate::driver::golden::{self, Outcome, Verbs, check, duration, list, number, numbered, same};
 use litemap::LiteMap;
 use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
-use synod_protocols::{Describe, Wire};
+use synod_protocols::{Describe, Input, Wire};
 
 /// Runs a script. An error names the line, and says what was found.
 pub fn run(text: &str) -> Outcome {
-    golden::run(Runner { world: None, names: LiteMap::new(), steps: Vec::new() }, text)
+    golden::run(
+        Runner { world: None, limits: Limits::default(), names: LiteMap::new(), steps: Vec::new() },
+        text,
+    )
 }
 
 struct Runner {
     world: Option<World>,
+    limits: Limits,
     names: LiteMap<String, Ticket>,
     steps: Vec<Step>,
 }
@@ -51,22 +63,38 @@ impl Verbs for Runner {
     fn command(&mut self, words: &[&str]) -> Outcome {
         match words {
             ["start", banks] => {
-                let mut world = World::new(number(banks)?);
+                let mut world = World::new(number(banks)?, self.limits);
                 world.network.trace = Some(String::new());
                 self.world = Some(world);
             }
             ["step", rest @ ..] => self.steps.push(step(rest)?),
             ["begin", name] => {
-                let plan = Plan { steps: std::mem::take(&mut self.steps) };
+                let plan = Plan::new(std::mem::take(&mut self.steps));
                 self.ask(name, |ticket| Request::Begin { ticket, plan })?;
             }
-            ["cancel", name] => {
+            ["limit", "sagas", value] => self.limits.sagas_max = number(value)? as usize,
+            ["limit", "calls", value] => self.limits.calls_max = number(value)? as usize,
+            ["cancel" | "resume" | "resolve", name, rest @ ..] => {
+                let what = match (words[0], rest) {
+                    ("cancel", []) => Intervention::Cancel,
+                    ("resume", [step]) => Intervention::Resume { step: (*step).into() },
+                    ("resolve", [step, "undone"]) => Intervention::Undone { step: (*step).into() },
+                    ("resolve", [step, "done", moved]) => {
+                        Intervention::Done { step: (*step).into(), output: number(moved)?.to_bytes() }
+                    }
+                    _ => return golden::unknown(),
+                };
                 let saga = self.saga(name)?;
-                self.ask("cancel", |ticket| Request::Cancel { ticket, saga })?;
+                self.ask(words[0], |ticket| intervention(ticket, saga, what))?;
             }
-            ["resume", name, step] => {
-                let (saga, step) = (self.saga(name)?, (*step).to_owned());
-                self.ask("resume", |ticket| Request::Resume { ticket, saga, step })?;
+            ["answer", bank, name, step, status] => {
+                let (from, message) = (Self::node(bank)?, answer(self.saga(name)?, step, status)?);
+                self.started()?.step(ORCHESTRATOR, Input::Message { from, message });
+            }
+            ["report", bank, name, step, moved] => {
+                let (from, saga, output) = (Self::node(bank)?, self.saga(name)?, number(moved)?.to_bytes());
+                let message = Message::Acted { saga, step: (*step).into(), output };
+                self.ask("report", |ticket| Request::Report { ticket, from, message })?;
             }
             ["checkpoint", "o"] => self.started()?.checkpoint(),
             ["expect", rest @ ..] => return self.expect(rest),
@@ -98,6 +126,7 @@ impl Runner {
     /// | `expect s done`, `expect s compensated [why]`, `expect s open`, `expect s refused Cycle` | what the client knows |
     /// | `expect s paused out` | the client was told that step out waits for manual intervention |
     /// | `expect s step out started` | the state of a step: pending, started, done, refused, undoing or undone |
+    /// | `expect s step out stuck`, `expect s step out attempts 2` | the step needs an operator; it has failed twice |
     /// | `expect a 70` | the balance that everybody sees |
     /// | `expect given b1 Compensate out=30` | the outputs in the latest such message in flight to the bank |
     fn expect(&mut self, words: &[&str]) -> Outcome {
@@ -119,11 +148,18 @@ impl Runner {
             [account, wanted] if wanted.parse::<u64>().is_ok() => {
                 same(world.balance(bank_of(account)).to_string(), wanted)
             }
-            [name, "step", step, wanted] => {
+            [name, "step", step, wanted @ ..] => {
                 let saga = self.saga(name)?;
-                let steps = self.started()?.orchestrator().ok_or("the orchestrator is down")?.steps(saga);
-                let state = steps.iter().find(|(name, _)| name == step).map(|(_, state)| state);
-                let found = match state.ok_or("the saga has ended, or has no such step")? {
+                let sagas = self.started()?.orchestrator().ok_or("the orchestrator is down")?.sagas();
+                let saga = sagas.get(&saga).ok_or("the saga has ended")?;
+                let place = saga.plan.steps.iter().position(|planned| planned.name == *step);
+                let progress = &saga.steps[place.ok_or("the saga has no such step")?];
+                match wanted {
+                    ["stuck"] => return check(progress.is_stuck(), || format!("found `{progress:?}`")),
+                    ["attempts", wanted] => return same(progress.attempts.to_string(), wanted),
+                    _ => {}
+                }
+                let found = match progress.state {
                     StepState::Pending => "pending",
                     StepState::Started => "started",
                     StepState::Done { .. } => "done",
@@ -131,7 +167,7 @@ impl Runner {
                     StepState::Undoing { .. } => "undoing",
                     StepState::Undone => "undone",
                 };
-                same(found, wanted)
+                same(found, wanted.join(" "))
             }
             [name, wanted @ ..] => self.expect_of_saga(name, wanted),
             [] => Err("expect what?".into()),
@@ -159,6 +195,18 @@ impl Runner {
     }
 }
 
+fn answer(saga: SagaId, step: &str, status: &str) -> Result<Message, String> {
+    let (step, why) = (step.to_owned(), format!("status {status}"));
+    let failure = match status {
+        "oversized" => {
+            return Ok(Message::ActedWithoutOutput { saga, step, why, substitute: 0_u64.to_bytes() });
+        }
+        "202" => Failure::Pending,
+        status => Failure::Error { status: number(status)?, why },
+    };
+    Ok(Message::Failed { saga, step, is_compensation: false, failure })
+}
+
 fn step(words: &[&str]) -> Result<Step, String> {
     let [name, what, account, rest @ ..] = words else { return Err("a step is NAME WHAT ACCOUNT".into()) };
     let (amount, rest) = match (*what, rest) {
@@ -182,7 +230,7 @@ fn step(words: &[&str]) -> Result<Step, String> {
         "sweep" => (Movement::Sweep { account: account.clone() }, Movement::Credit { account, amount: own }),
         _ => return Err(format!("a bank cannot {what}")),
     };
-    let mut step = Step::new(name, bank, action.to_bytes(), undo.to_bytes());
+    let mut step = Step { retry: RETRY, ..Step::new(name, bank, action.to_bytes(), undo.to_bytes()) };
     let mut words = rest.iter();
     while let Some(word) = words.next() {
         match *word {
@@ -191,6 +239,8 @@ fn step(words: &[&str]) -> Result<Step, String> {
                 step.after = names.split(',').map(String::from).collect();
             }
             "pivot" => (step.is_pivot, step.compensation) = (true, None),
+            "timeout" => step.retry.timeout = duration(words.next().ok_or("which timeout?")?)?,
+            "deadline" => step.retry.deadline = duration(words.next().ok_or("which deadline?")?)?,
             "person" => step.waits_for_person = true,
             "forever" => step.compensation = None,
             _ => return Err(format!("what is `{word}`?")),

@@ -4,13 +4,14 @@
 //! done after it was undone.
 
 use super::subject::{
-    BankService, Config, Event, Orchestrator, Outcome, Plan, Request, SagaId, SagaRecord, ServiceConfig,
-    ServiceRecord,
+    BankService, Config, Event, Intervention, Limits, Orchestrator, Outcome, Plan, Request, Retry, SagaId,
+    SagaRecord, ServiceConfig, ServiceRecord,
 };
 use crate::driver::either::Either;
 use crate::driver::{Driver, Network};
 use litemap::LiteMap;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use synod_protocols::log::Ticket;
 use synod_protocols::{Checkpoint, Input, NodeId};
 
@@ -19,11 +20,20 @@ pub const BALANCE: u64 = 100;
 
 pub const ORCHESTRATOR: NodeId = NodeId(10);
 
+/// Timeouts of all steps. They are short, so that faults of a few seconds outlast them.
+pub const RETRY: Retry = Retry {
+    timeout: Duration::from_millis(100),
+    backoff: Duration::from_millis(100),
+    backoff_max: Duration::from_millis(6_400),
+    deadline: Duration::from_secs(19),
+};
+
 /// An orchestrator or a bank.
 pub type Machine = Either<Orchestrator, BankService>;
 
 pub struct World {
     pub network: Network<Machine>,
+    limits: Limits,
     /// All records that were ever durable at the orchestrator. Checkpoints repeat some.
     pub history: Vec<SagaRecord>,
     pub asked: LiteMap<Ticket, RequestRecord>,
@@ -46,6 +56,11 @@ pub struct RequestRecord {
     pub refused: Option<String>,
 }
 
+/// Returns the request of an operator.
+pub fn intervention(ticket: Ticket, saga: SagaId, what: Intervention) -> Request {
+    Request::Intervene { ticket, saga, by: "ann".into(), what }
+}
+
 /// The account at a bank: a at bank 1, b at bank 2.
 pub fn account(bank: NodeId) -> String {
     char::from(b'a' + bank.0 as u8 - 1).to_string()
@@ -64,7 +79,7 @@ impl Driver for World {
 
     fn config(&self, id: NodeId, _: u64) -> Either<Config, ServiceConfig> {
         match id {
-            ORCHESTRATOR => Either::Left(Config::default()),
+            ORCHESTRATOR => Either::Left(Config { limits: self.limits, ..Config::default() }),
             _ => Either::Right(ServiceConfig::new([(account(id), BALANCE)])),
         }
     }
@@ -113,9 +128,10 @@ impl Driver for World {
 }
 
 impl World {
-    pub fn new(banks: u64) -> World {
+    pub fn new(banks: u64, limits: Limits) -> World {
         let mut world = World {
             network: Network::default(),
+            limits,
             history: Vec::new(),
             asked: LiteMap::new(),
             paused: BTreeSet::new(),

@@ -18,14 +18,15 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use synod_protocols::Incarnation;
-use synod_protocols::log::{Lease, LogLimits, Timing};
+use synod_protocols::log::{Lease, LogLimits, Role, Timing};
 use synod_replica::identity::LogState;
+use synod_replica::{Change, Request};
 use synod_replica::{LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError, StateMachine};
 use synod_storage::{Directory, DirectoryError, DiskThread, FileDisk, Recorder};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{Notify, mpsc as mpsc_async};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
@@ -37,6 +38,14 @@ const PROCESS_BYTES_MAX: usize = 4 << 20;
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a stopping member continues to send completed responses.
 const FAREWELL: Duration = Duration::from_millis(50);
+/// Maximum time for which a leader finishes its requests before a planned stop.
+const DRAIN_MAX: Duration = Duration::from_secs(6);
+/// Interval at which it checks for their end.
+const DRAIN_POLL: Duration = Duration::from_millis(2);
+/// Maximum time for the leadership transfer before a planned stop.
+const TRANSFER_MAX: Duration = Duration::from_secs(3);
+/// Time for which the old leader still redirects the clients that other members have sent to it.
+const LINGER: Duration = Duration::from_millis(500);
 
 /// A running member. Dropping it stops the member.
 #[derive(Debug)]
@@ -58,12 +67,24 @@ pub struct Addresses {
 
 /// Handle to stop a member, usable from any thread.
 #[derive(Clone, Debug)]
-pub struct Stop(Arc<Notify>);
+pub struct Stop(Arc<Requests>);
+
+#[derive(Debug, Default)]
+struct Requests {
+    at_once: Notify,
+    planned: Notify,
+}
 
 impl Stop {
     /// Requests the stop. The member ends within a fraction of a second.
     pub fn stop(&self) {
-        self.0.notify_one();
+        self.0.at_once.notify_one();
+    }
+
+    /// Requests a planned stop. A leader first finishes its requests and transfers the leadership, which
+    /// takes up to ten seconds. The clients of other members then see no errors.
+    pub fn stop_after_transfer(&self) {
+        self.0.planned.notify_one();
     }
 }
 
@@ -79,7 +100,7 @@ impl Running {
         if !problems.is_empty() {
             return Err(Error::Config(problems));
         }
-        let stop = Stop(Arc::new(Notify::new()));
+        let stop = Stop(Arc::default());
         let asked = Arc::clone(&stop.0);
         let (ready, started) = mpsc::channel();
         // Without a subscriber, the thread follows the global one, which the program may install later.
@@ -140,7 +161,7 @@ fn run<S: Service, D: Listener<S>>(
     config: Config,
     service_config: S::Config,
     (mut service, listener): (S, D),
-    stop: &Notify,
+    stop: &Arc<Requests>,
     ready: &mpsc::Sender<Addresses>,
 ) -> Result<(), Error> {
     let system = |what| move |error| Error::System { what, error };
@@ -168,7 +189,8 @@ fn run<S: Service, D: Listener<S>>(
                         sought?
                     }
                     () = D::reject(&listener, &waits) => unreachable!("clients are turned away for ever"),
-                    () = stop.notified() => return Ok(Rc::new(RefCell::new(directory))),
+                    () = stop.at_once.notified() => return Ok(Rc::new(RefCell::new(directory))),
+                    () = stop.planned.notified() => return Ok(Rc::new(RefCell::new(directory))),
                 }
             }
             let identity = directory.identity().expect("it belongs to a member now").clone();
@@ -206,14 +228,16 @@ fn run<S: Service, D: Listener<S>>(
                 }
             });
             spawn_local(Rc::clone(&member).measure_lag());
+            spawn_local(stop_as_planned(Rc::clone(&member), Arc::clone(stop)));
             D::serve(&member, listener);
             let _ = ready.send(addresses);
-            let result = member.run(replies, done, weak_replies, stop).await.map_err(|error| match error {
-                Error::Fatal(why) if member.state().damage().is_some() => {
-                    Error::of_state(&directory.borrow(), why)
-                }
-                other => other,
-            });
+            let result =
+                member.run(replies, done, weak_replies, &stop.at_once).await.map_err(|error| match error {
+                    Error::Fatal(why) if member.state().damage().is_some() => {
+                        Error::of_state(&directory.borrow(), why)
+                    }
+                    other => other,
+                });
             member.wind_up();
             sleep(FAREWELL).await;
             // Unlock the directory last, after the disk thread has ended with the member.
@@ -224,6 +248,27 @@ fn run<S: Service, D: Listener<S>>(
             drop(runtime);
             drop(directory);
         })
+}
+
+/// Waits for the request of a planned stop, and then lets the member stop as soon as nobody depends on it.
+async fn stop_as_planned<S: Service>(member: Rc<Runtime<S>>, stop: Arc<Requests>) {
+    stop.planned.notified().await;
+    let has_peer = member.links().values().any(|link| link.connection.is_some());
+    if member.log_status().role == Role::Leader && has_peer {
+        member.service_mut().begin_to_drain();
+        let drained = async {
+            while !member.service().is_drained() {
+                sleep(DRAIN_POLL).await;
+            }
+        };
+        // Requests that are still open then get an unknown outcome.
+        let _ = timeout(DRAIN_MAX, drained).await;
+        match timeout(TRANSFER_MAX, member.request(Request::Change(Change::TransferLeadership(None)))).await {
+            Ok(Ok(_)) => sleep(LINGER).await,
+            _ => tracing::warn!("no other member has taken the leadership: stopping nevertheless"),
+        }
+    }
+    stop.at_once.notify_one();
 }
 
 /// Listens on an address. Also returns the actual address, which differs if the port is 0.

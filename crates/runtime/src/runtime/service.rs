@@ -72,6 +72,15 @@ pub trait Service: Sized + 'static {
     /// Handles a change of this member's role or of the known leader.
     fn on_role(&mut self, role: Role, epoch: Epoch, leader: Option<NodeId>);
 
+    /// Begins no further work that a change of the leader would interrupt, because this leader is about to
+    /// stop.
+    fn begin_to_drain(&mut self) {}
+
+    /// True if no such work is in progress.
+    fn is_drained(&self) -> bool {
+        true
+    }
+
     /// Tells all waiting clients that the member stops.
     fn stop(&mut self);
 

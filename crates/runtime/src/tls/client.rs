@@ -5,9 +5,12 @@ use super::files::{authorities, certificates, key};
 use super::port::unusable;
 use super::stream::Stream;
 use super::{provider, server_name};
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, InvalidMessage, RootCertStore,
     SignatureScheme,
@@ -29,6 +32,28 @@ pub struct ClientFiles {
     /// Accepts any certificate of a server. This protects from listeners, but not from impostors. Default
     /// off.
     pub skip_verification: bool,
+}
+
+/// A client's certificate with its private key. `Debug` does not show the key.
+#[derive(Clone, Debug)]
+pub struct Identity(Arc<SingleCertAndKey>);
+
+impl Identity {
+    /// Parses a certificate with its intermediate certificates, and its key, both in PEM format.
+    ///
+    /// # Errors
+    /// The reason why they cannot be used. It contains no part of them.
+    pub fn from_pem(certificate: &str, key: &str) -> Result<Identity, TlsError> {
+        let invalid =
+            |what: &str| TlsError(format!("the {what} is invalid: use the PEM format, without a password"));
+        let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
+        let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| invalid("certificate"))?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| invalid("private key"))?;
+        let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
+            TlsError(format!("the private key cannot be used with the certificate: {error}"))
+        })?;
+        Ok(Identity(Arc::new(certified.into())))
+    }
 }
 
 /// Protocol on top of TLS.
@@ -85,6 +110,15 @@ impl Client {
             None => builder.with_no_client_auth(),
         };
         Ok(Client(Arc::new(config)))
+    }
+
+    /// Returns a client that trusts the same servers, and shows them this certificate.
+    pub fn with_identity(&self, identity: &Identity) -> Client {
+        let mut config = ClientConfig::clone(&self.0);
+        config.client_auth_cert_resolver = Arc::clone(&identity.0) as _;
+        // A resumed session would keep the certificate of the client that began it.
+        config.resumption = Resumption::disabled();
+        Client(Arc::new(config))
     }
 
     /// Returns the configuration for another implementation of connections.

@@ -27,7 +27,7 @@ mod secret;
 mod stream;
 
 #[cfg(feature = "tls-client")]
-pub use client::{Client, ClientFiles, Protocol, dial};
+pub use client::{Client, ClientFiles, Identity, Protocol, dial};
 pub use options::Security;
 pub(crate) use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};

@@ -21,8 +21,8 @@ use synod_etcd::proto::etcdserverpb::{
 };
 use synod_etcd::service::{self, Call, ServiceConfig, ServiceState};
 use synod_etcd::{Code, Limits, Refusal, Revision};
-use synod_keyspaces::processes::ProposalId;
-use synod_keyspaces::{MustRun, Verdict};
+use synod_keyspaces::MustRun;
+use synod_keyspaces::transactions::ProposalId;
 use synod_protocols::log::{Index, Member as LogMember, Ticket};
 use synod_protocols::{NodeId, Time};
 use synod_replica::{ClientError, ClusterId, Outcome, ReplicaStatus, Reply};
@@ -41,9 +41,11 @@ pub(crate) enum ProcessEvent {
     /// The applied log has changed the registry or the processes that must run. A new leader may still be
     /// applying its log after [`ProcessEvent::Leads`].
     Applied,
-    /// The outcome of a proposal: index and verdict of the applied entry, or the reason why it may not be
+    /// The outcome of a proposal: index and response of the applied entry, or the reason why it may not be
     /// applied.
-    Proposed(ProposalId, Result<(Index, Verdict), ClientError>),
+    Proposed(ProposalId, Result<(Index, synod_keyspaces::Response), ClientError>),
+    /// The leader begins a planned stop.
+    Drains,
     /// The member is stopping.
     Stop,
 }
@@ -70,6 +72,10 @@ pub(crate) struct EtcdService {
     tell_host: Box<dyn Fn(ProcessEvent)>,
     /// State last reported to the host: generation of the registry, and the processes that must run.
     told: (u64, MustRun),
+    /// Has one more reference for each change that the host is running.
+    changes: Rc<()>,
+    /// True if this leader is about to stop.
+    pub(crate) is_draining: bool,
 }
 
 /// Number of finished calls since the member started, by result.
@@ -125,6 +131,8 @@ impl EtcdService {
             state: service_state(config, ClusterId(0), NodeId(0)),
             tell_host: Box::new(drop),
             told: Default::default(),
+            changes: Rc::new(()),
+            is_draining: false,
             schemes: Schemes::of(config),
             request_timeout: config.request_timeout,
             waiting: HashMap::new(),
@@ -170,6 +178,23 @@ impl EtcdService {
     /// Registers a proposal of a process on the log until its answer arrives.
     pub(crate) fn wait_for_process(&mut self, ticket: Ticket, proposal: ProposalId) {
         self.waiting.insert(ticket, Waiter::Process(proposal));
+    }
+
+    /// Returns a value that must be kept while the host runs a change. `None` if this leader is about to
+    /// stop.
+    pub(crate) fn begin_change(&self) -> Option<Rc<()>> {
+        (!self.is_draining).then(|| Rc::clone(&self.changes))
+    }
+
+    /// Refuses further changes, and tells the host.
+    pub(crate) fn drain(&mut self) {
+        self.is_draining = true;
+        (self.tell_host)(ProcessEvent::Drains);
+    }
+
+    /// True while the host runs a change.
+    pub(crate) fn has_changes(&self) -> bool {
+        Rc::strong_count(&self.changes) > 1
     }
 
     /// Sets the receiver of [`ProcessEvent`]s.
@@ -266,10 +291,9 @@ impl EtcdService {
             },
             Waiter::Process(proposal) => {
                 let outcome = match reply.outcome {
-                    Outcome::Applied {
-                        index,
-                        response: Response::Keyspaces(synod_keyspaces::Response::Process(verdict)),
-                    } => Ok((index, verdict)),
+                    Outcome::Applied { index, response: Response::Keyspaces(response) } => {
+                        Ok((index, response))
+                    }
                     Outcome::Failed(error) => Err(error),
                     _ => unreachable!("what a process wants recorded is answered in kind"),
                 };

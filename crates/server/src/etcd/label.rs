@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use synod_etcd::Command;
-use synod_keyspaces::{Entry, ProcessId, Step};
+use synod_keyspaces::{Branches, Entry, Once, ProcessId, Step};
 use synod_protocols::commit::{CoordinatorRecord, ParticipantRecord};
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{Describe, Wire};
@@ -24,6 +24,9 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
                 format!("keyspace {} learns of coordinator {coordinator}", space.0)
             }
             synod_keyspaces::Command::Process { step } => of_step(&step),
+            synod_keyspaces::Command::Execute { branches, once } => of_work(&branches, &once),
+            synod_keyspaces::Command::Abort { .. } => "store an abort".to_owned(),
+            synod_keyspaces::Command::Expire { .. } => "expire versions and outcomes".to_owned(),
         });
     }
     if let Some(command) = alarms::Command::from_log(&command) {
@@ -54,6 +57,17 @@ fn shorten(key: &[u8]) -> String {
         short.push('\u{2026}');
     }
     short
+}
+
+/// Describes work on keyspaces in a few words.
+fn of_work(branches: &Branches, once: &Once) -> String {
+    let written: Vec<_> = branches.iter().flat_map(|(_, ops)| ops).filter(|op| op.writes()).collect();
+    match (once, &written[..]) {
+        (Once::Action { saga, step, .. }, _) => format!("{saga} {}", shorten(step.as_bytes())),
+        (Once::Compensation { saga, step, .. }, _) => format!("{saga} undo {}", shorten(step.as_bytes())),
+        (_, [op]) => format!("write {}", shorten(op.key().as_bytes())),
+        (_, ops) => format!("transaction, {} writes", ops.len()),
+    }
 }
 
 /// Describes a process's log entry in a few words.

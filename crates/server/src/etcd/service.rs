@@ -78,6 +78,14 @@ impl Service for EtcdService {
         self.leads(role == Role::Leader);
     }
 
+    fn begin_to_drain(&mut self) {
+        self.drain();
+    }
+
+    fn is_drained(&self) -> bool {
+        !self.has_changes()
+    }
+
     fn stop(&mut self) {
         EtcdService::stop(self);
     }

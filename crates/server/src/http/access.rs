@@ -87,7 +87,8 @@ pub(super) async fn catch_up(call: &Call) -> Result<(), ApiError> {
 /// Checks the permissions for operations on a keyspace of this cluster.
 pub(super) async fn permit_ops(call: &Call, keyspace: &str, ops: &[KeyOp]) -> Result<(), ApiError> {
     for op in ops {
-        permit_keys(call, keyspace, Keys::One(op.key().as_bytes()), access_of(op)).await?;
+        let keys = if op.is_prefix() { Keys::Prefix } else { Keys::One };
+        permit_keys(call, keyspace, keys(op.key().as_bytes()), access_of(op)).await?;
     }
     Ok(())
 }
@@ -95,8 +96,8 @@ pub(super) async fn permit_ops(call: &Call, keyspace: &str, ops: &[KeyOp]) -> Re
 /// Returns the access that an operation needs. The result of an addition reveals the old value.
 pub(super) fn access_of(op: &KeyOp) -> Type {
     match op {
-        KeyOp::Get { .. } | KeyOp::Expect { .. } => Type::Read,
-        KeyOp::Put { .. } | KeyOp::Keep { .. } => Type::Write,
+        KeyOp::Get { .. } | KeyOp::Expect { .. } | KeyOp::Scan { .. } | KeyOp::Unchanged { .. } => Type::Read,
+        KeyOp::Put { .. } => Type::Write,
         KeyOp::Add { .. } => Type::Readwrite,
     }
 }

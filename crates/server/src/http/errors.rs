@@ -19,6 +19,8 @@ impl From<HostError> for ApiError {
             HostError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
             HostError::Unknown(_) => (StatusCode::NOT_FOUND, "participant-unknown"),
             HostError::Busy => (StatusCode::TOO_MANY_REQUESTS, "busy"),
+            HostError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
+            HostError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
             HostError::UnknownOutcome => (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome"),
         };
         ApiError::new(status, code, error.to_string())

@@ -14,7 +14,7 @@ use http::StatusCode;
 #[cfg(test)]
 use serde_json::{Value, json};
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_keyspaces::transactions::{admitted, check_key};
+use synod_keyspaces::transactions::{admitted, check_op};
 use synod_keyspaces::{Command, Contact, KeyspaceId};
 use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
 use synod_protocols::{NodeId, Wire};
@@ -101,10 +101,7 @@ fn checked_work(message: &Message) -> Result<Vec<KeyOp>, ApiError> {
         return Ok(Vec::new());
     };
     let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
-    if ops.iter().any(|op| matches!(op, KeyOp::Keep { .. })) {
-        return Err(ApiError::malformed("only the sagas of this cluster may keep what they have read"));
-    }
-    ops.iter().try_for_each(|op| check_key(op.key())).map_err(|error| bad_request(error.code, error.why))?;
+    ops.iter().try_for_each(check_op).map_err(|error| bad_request(error.code, error.why))?;
     Ok(ops)
 }
 

@@ -12,6 +12,7 @@ mod errors;
 mod fault;
 mod gateway;
 mod health;
+mod idempotency;
 mod integrity;
 mod keys;
 mod keyspaces;
@@ -29,6 +30,7 @@ mod transactions;
 
 use crate::config::Config;
 use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, session as session_text};
+use crate::participants::check_numbers;
 use crate::transactions::Transactions;
 use crate::transport::http1::{self, ApiError, Content, body};
 use crate::transport::{Caller, ClientConnection, policy};
@@ -111,12 +113,16 @@ async fn handle(
         Ok(call) => call,
         Err(error) => return error.response(),
     };
-    // Cancelling and resuming a saga are an operator's decisions too.
-    let is_admin = call.route.access == Access::Admin || call.route.name.starts_with("POST /v1/sagas/");
+    // Interventions in a saga and reported results decide about money too.
+    let is_admin = call.route.access == Access::Admin
+        || call.route.name.starts_with("POST /v1/sagas/")
+        || call.route.name == "POST /v1/saga-results";
     // The query may contain anything, also a secret that was sent by mistake.
     let path = call.target.split('?').next().unwrap_or_default();
     let audited = Audited::begin(&call.client, call.route.name, is_admin, path.to_owned());
-    let answer = integrity::guard(&call, permitted(&call, handler)).await;
+    let answer =
+        integrity::guard(&call, leader::await_election(&call, async || permitted(&call, &handler).await))
+            .await;
     match &answer {
         Ok(response) if response.status().is_success() => audited.end(None),
         Ok(response) => audited.end(Some(&response.status().to_string())),
@@ -128,7 +134,7 @@ async fn handle(
 }
 
 /// Executes a request if its user may make it.
-async fn permitted(call: &Call, handler: impl AsyncFn(&Call) -> Answer) -> Answer {
+async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
     access::admit(call).await?;
     let answer = handler(call).await;
     if call.method == Method::GET {
@@ -184,8 +190,28 @@ impl Call {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// Returns the header `traceparent` of W3C Trace Context, or nothing if it is missing or invalid.
+    fn traceparent(&self) -> &str {
+        let is_hex = |part: &str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let is_valid =
+            |value: &&str| value.split('-').map(str::len).eq([2, 32, 16, 2]) && value.split('-').all(is_hex);
+        self.header("traceparent").filter(is_valid).unwrap_or_default()
+    }
+
+    /// Returns the query parameter `limit`: the length of a page, from 1 to `max`.
+    fn limit(&self, default: usize, max: usize) -> Result<usize, ApiError> {
+        let Some(text) = self.query("limit") else { return Ok(default) };
+        text.parse().ok().filter(|limit| (1..=max).contains(limit)).ok_or_else(|| {
+            level::bad_request(
+                "limit",
+                format!("the limit `{text}` is invalid: use a number from 1 to {max}"),
+            )
+        })
+    }
+
     /// Parses the body as JSON. An error message shows the expected `form`.
     fn json<T: DeserializeOwned>(&self, form: &str) -> Result<T, ApiError> {
+        check_numbers(&String::from_utf8_lossy(&self.body)).map_err(ApiError::malformed)?;
         serde_json::from_slice(&self.body)
             .map_err(|error| ApiError::malformed(format!("the body is invalid ({error}): send {form}")))
     }

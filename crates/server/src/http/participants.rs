@@ -66,6 +66,13 @@ async fn register(
     description.check().map_err(|why| bad_request("address", why))?;
     let before = known(member, name);
     look(member, name, &mut description).await?;
+    let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
+    let mut adapter = None;
+    if let Description::Postgres { url, member_certificate, identity } = &mut description {
+        let found =
+            adapter.insert(database(url, id, *member_certificate).map_err(|why| cannot(why.to_string()))?);
+        *identity = found.identity().await.map_err(|why| cannot(why.to_string()))?;
+    }
     let same = before.as_ref().and_then(|before| Description::parse(&before.description).ok());
     let same = same.filter(|old| old.is_same_place(&description));
     if let Description::Cluster { reply_token, .. } = &mut description {
@@ -74,15 +81,13 @@ async fn register(
         *reply_token = earlier.map_or_else(new_reply_token, Ok)?;
     }
     let written = description.written();
-    // Open transactions may need a new password or endpoint to end.
+    // Open transactions and sagas may need new credentials or a new address to end.
     if let Some(before) = &before
         && same.is_none()
     {
         check_is_free(transactions, before, false).await?;
     }
-    if let Description::Postgres { url, member_certificate } = &description {
-        let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
-        let adapter = database(url, id, *member_certificate).map_err(|why| cannot(why.to_string()))?;
+    if let Some(adapter) = adapter {
         adapter.register().await.map_err(|why| cannot(why.to_string()))?;
     }
     let command = Command::Register { name: name.to_owned(), description: written.into() };
@@ -141,7 +146,7 @@ fn is_one(left: &RemoteKeyspace, right: &RemoteKeyspace) -> bool {
 }
 
 /// Checks that a participant has no open transactions or sagas. Otherwise it must not be removed, because it
-/// would never learn their outcome. With `force`, a database that cannot be asked counts as free.
+/// would never learn their outcome. With `force`, a participant that cannot be asked counts as free.
 async fn check_is_free(
     transactions: &Transactions,
     outside: &ExternalParticipant,
@@ -156,22 +161,33 @@ async fn check_is_free(
             outside.name, open.txn
         ));
     }
-    let mut sagas = transactions.list_sagas().await?.into_iter().filter(|saga| saga.is_open());
-    if let Some(open) = sagas.find(|saga| saga.steps.iter().any(|step| step.service == outside.name)) {
+    let stats = transactions.stats(true).await?;
+    if let Some((name, load)) =
+        stats.services.iter().find(|(name, load)| *name == outside.name && load.sagas > 0)
+    {
         return conflict(format!(
-            "{} takes part in the saga {}: wait until it has ended, or cancel it",
-            outside.name, open.saga
+            "{name} takes part in {} unfinished sagas: wait until they have ended, or cancel them. \
+             `synod saga list --state open --service {name}` shows them",
+            load.sagas
         ));
     }
-    let Ok(Description::Postgres { url, member_certificate }) = Description::parse(&outside.description)
-    else {
-        return Ok(());
+    let (id, own) = (NodeId(outside.id.0), coordinator_of(transactions.member.config.cluster_id()));
+    let prepared = match Description::parse(&outside.description) {
+        Ok(Description::Postgres { url, member_certificate, .. }) => {
+            let Ok(adapter) = database(&url, id, member_certificate) else { return Ok(()) };
+            let in_doubt = adapter.in_doubt().await.map_err(|why| why.to_string());
+            in_doubt.map(|all| all.into_iter().map(|one| one.txn).collect())
+        }
+        Ok(description @ Description::Http { two_phase: true, .. }) => {
+            let Ok(service) = description.service("") else { return Ok(()) };
+            service.prepared(own, id).await
+        }
+        _ => return Ok(()),
     };
-    let Ok(adapter) = database(&url, NodeId(outside.id.0), member_certificate) else { return Ok(()) };
-    match adapter.in_doubt().await {
+    match prepared {
         Ok(in_doubt) if in_doubt.is_empty() => Ok(()),
         Ok(in_doubt) => {
-            let txn = in_doubt[0].txn;
+            let txn = in_doubt[0];
             conflict(format!(
                 "{txn} is prepared at {}: wait until its coordinator has ended it",
                 outside.name
@@ -179,8 +195,8 @@ async fn check_is_free(
         }
         Err(_) if force => Ok(()),
         Err(why) => conflict(format!(
-            "it is unknown if {} has prepared transactions: {why}. If its password has changed, register it \
-             again with the new one. If the database is lost for good, remove it with force",
+            "it is unknown if {} has prepared transactions: {why}. If its address or its credentials have \
+             changed, register it again. If it is lost for good, remove it with force",
             outside.name
         )),
     }
@@ -236,6 +252,14 @@ fn member_certificate() -> Value {
 }
 
 #[cfg(test)]
+fn two_phase() -> Value {
+    json!({
+        "type": "boolean", "default": false,
+        "description": "For a service: true if it has POST /prepare, /commit and /abort, and GET /prepared."
+    })
+}
+
+#[cfg(test)]
 fn found() -> Value {
     json!({
         "type": "object", "required": ["cluster", "id"], "additionalProperties": false,
@@ -270,7 +294,8 @@ pub(super) fn paths() -> Value {
             "put": body(operation(
                 "Register a participant",
                 "Participants of transactions are PostgreSQL databases, and linearizable or sequential \
-                 keyspaces of other Synod clusters. HTTP services can take part in sagas only. Registration \
+                 keyspaces of other Synod clusters. HTTP services take part in sagas, and with `two-phase` \
+                 in transactions. Addresses and credentials can change at any time. Registration \
                  tests if a database supports prepared transactions, and creates the tables \
                  `synod_transactions`, `synod_coordinators` and `synod_by_hand` in it. Only the leader \
                  accepts this request; other members redirect to it.",
@@ -290,7 +315,16 @@ pub(super) fn paths() -> Value {
                     },
                     "endpoints": endpoints(), "keyspace": keyspace(), "found": found(), "user": user(),
                     "password": {"type": "string", "description": "Password of `user`. Responses omit it."},
-                    "member-certificate": member_certificate()
+                    "member-certificate": member_certificate(), "two-phase": two_phase(),
+                    "headers": {
+                        "type": "object", "additionalProperties": {"type": "string"},
+                        "description": "For a service: headers of every request. Responses omit their values."
+                    },
+                    "certificate": {
+                        "type": "string",
+                        "description": "For a service: a client certificate in PEM format. Responses omit it."
+                    },
+                    "private-key": {"type": "string", "description": "Its key. Responses omit it."}
                 }
             }), json!({"kind": "http", "url": "http://127.0.0.1:8080"})),
             "get": operation(
@@ -332,7 +366,9 @@ pub(super) fn schemas() -> Value {
                     "description": "Address of a database or service, without the password."
                 },
                 "endpoints": endpoints(), "keyspace": keyspace(), "found": found(), "user": user(),
-                "member-certificate": member_certificate()
+                "member-certificate": member_certificate(), "two-phase": two_phase(),
+                "header-names": {"type": "array", "items": {"type": "string"}},
+                "has-certificate": {"type": "boolean"}
             }
         }
     })

@@ -4,8 +4,8 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, fault, gateway, handle, health, integrity, keys, keyspaces, messages, metrics,
-    observe, openapi, participants, sagas, transactions,
+    Answer, Call, Connection, fault, gateway, handle, health, idempotency, integrity, keys, keyspaces,
+    messages, metrics, observe, openapi, participants, sagas, transactions,
 };
 use crate::etcd::AskError;
 use crate::etcd::api::VERSION;
@@ -64,7 +64,9 @@ fn router() -> Router {
         .add("GET /v1/sagas", sagas::list)
         .add("GET /v1/sagas/{id}", sagas::show)
         .add("POST /v1/sagas/{id}/cancel", sagas::cancel)
-        .add("POST /v1/sagas/{id}/steps/{step}/resume", sagas::resume);
+        .add("POST /v1/sagas/{id}/steps/{step}/resume", sagas::resume)
+        .add("POST /v1/sagas/{id}/steps/{step}/resolve", sagas::resolve)
+        .add("POST /v1/saga-results", sagas::report);
     let etcd = any(|Extension(connection): Extension<Connection>, request: Request<Body>| {
         SendWrapper::new(async move {
             let (transactions, caller) = &**connection;
@@ -111,10 +113,27 @@ impl Routes {
 fn needs_space(
     handler: impl AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static,
 ) -> impl AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static {
-    async move |call| match is_out_of_space(call.member()) {
+    async move |call| match is_out_of_space(call.member()) && !adds_nothing(call) {
         true => Err(AskError::Replica(ClientError::DiskFull).into()),
         false => handler(call).await,
     }
+}
+
+/// True for the repetition of a request that has an outcome, and for the change of a participant.
+fn adds_nothing(call: &Call) -> bool {
+    let state = call.member().state();
+    if call.route.name == "PUT /v1/participants/{participant}" {
+        return state
+            .registry()
+            .external_participants()
+            .any(|known| known.name == call.parameter("participant"));
+    }
+    let key = idempotency::key_of(call)
+        .ok()
+        .flatten()
+        .filter(|_| call.route.name != "PUT /v1/keyspaces/{keyspace}");
+    // Causal and eventual keyspaces refuse a key.
+    key.is_some_and(|key| state.keyspaces().receipt(&key).is_ok_and(|receipt| receipt.is_some()))
 }
 
 async fn version(_: &Call) -> Answer {
@@ -123,7 +142,9 @@ async fn version(_: &Call) -> Answer {
 }
 
 async fn metrics(call: &Call) -> Answer {
-    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member())))
+    // Only the leader has any.
+    let work = call.transactions.stats(false).await.unwrap_or_default();
+    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member(), &work)))
 }
 
 async fn document(_: &Call) -> Answer {

@@ -1,11 +1,13 @@
 //! Transactions: atomic operations on one or several participants.
 
 use super::keyspaces::{acquainted, known};
+use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{
     answer as answered, body, elsewhere, finds_nothing, operation, path_parameter, query_parameter,
 };
-use super::{Answer, Call, access, leader};
+use super::{Answer, Call, access, idempotency, leader};
+use crate::participants::{Description, HttpService};
 use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content, json_response};
 use bytes::Bytes;
@@ -14,11 +16,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_etcd::proto::authpb::Scope;
-use synod_keyspaces::transactions::{
-    Branch, BranchState, BranchStatus, Ended, Listing, RouteChoice, TransactionStatus, Work, ops, takes_keys,
-};
 #[cfg(test)]
-use synod_keyspaces::transactions::{STATES, TIMEOUT_MAX};
+use synod_keyspaces::transactions::{Abort, STATES, TIMEOUT_MAX};
+use synod_keyspaces::transactions::{
+    Branch, BranchState, BranchStatus, Ended, Listing, RouteChoice, Transaction, TransactionStatus, Work,
+    ops, takes_keys,
+};
+use synod_keyspaces::{Registry, Version, text};
 use synod_protocols::commit::{Decision, TxnId};
 
 /// Default timeout of a transaction.
@@ -34,6 +38,10 @@ const WARNING: &str = "if the coordinator decides otherwise, the transaction is 
     cannot repair it. It is then listed with the state `damaged`, reported in the leader's log, and counted \
     by the metric synod_heuristic_damage_total. Compare the data of all participants in that case";
 
+/// Warning in the response to the decision `forget`.
+const FORGET_WARNING: &str = "the commit is no longer sent to this participant. Make sure that it has the \
+    transaction's changes. If it returns with the transaction still prepared, it is told to abort";
+
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 struct Run {
@@ -41,6 +49,7 @@ struct Run {
     #[serde(default)]
     route: RouteForm,
     timeout_ms: Option<u64>,
+    at: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -64,6 +73,7 @@ struct Resolve {
 enum DecisionForm {
     Commit,
     Abort,
+    Forget,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -142,11 +152,7 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
     acquainted(member, form.branches.iter().map(|branch| branch.participant.as_str())).await?;
     let mut branches = Vec::new();
     for BranchForm { participant, work } in form.branches {
-        let work = match takes_keys(member.state().registry(), &participant) {
-            true => Work::Keys(ops::read(&work)?),
-            // The participant's adapter validates this work.
-            false => Work::Sql(Bytes::from(Value::from(work).to_string())),
-        };
+        let work = work_of(member.state().registry(), &participant, work, call.traceparent())?;
         match &work {
             Work::Keys(ops) if known(member, &participant).is_ok() => {
                 access::permit_ops(call, &participant, ops).await?;
@@ -164,7 +170,27 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
         RouteForm::TwoPhase => RouteChoice::TwoPhase,
     };
     let timeout = form.timeout_ms.map_or(TIMEOUT, Duration::from_millis);
-    Ok(transactions.run(branches, route, timeout).await?)
+    let (at, key) = (form.at.as_deref().map(version).transpose()?, idempotency::key_of(call)?);
+    Ok(transactions.run(Transaction { branches, route, timeout, at, key }).await?)
+}
+
+/// Parses operations on keys. Other work is validated by its participant.
+fn work_of(registry: &Registry, name: &str, work: Vec<Value>, traceparent: &str) -> Result<Work, ApiError> {
+    if takes_keys(registry, name) {
+        return Ok(Work::Keys(ops::read(&work)?));
+    }
+    let external = registry.external_participants().find(|external| external.name == name);
+    Ok(Work::Opaque(match external.map(|external| Description::parse(&external.description)) {
+        Some(Ok(Description::Http { .. })) => HttpService::branch(&work, traceparent),
+        _ => Bytes::from(Value::from(work).to_string()),
+    }))
+}
+
+/// Parses a version.
+pub(super) fn version(text: &str) -> Result<Version, ApiError> {
+    let invalid =
+        |_| bad_request("at", "`at` is invalid: send the field `version` of an earlier response".into());
+    text.parse().map(Version).map_err(invalid)
 }
 
 async fn resolve(
@@ -179,13 +205,23 @@ async fn resolve(
         )));
     }
     let decision = match decision {
-        DecisionForm::Commit => Decision::Commit,
-        DecisionForm::Abort => Decision::Abort,
+        DecisionForm::Commit => Some(Decision::Commit),
+        DecisionForm::Abort => Some(Decision::Abort),
+        DecisionForm::Forget => None,
     };
-    transactions.resolve(txn, &participant, decision).await?;
+    match decision {
+        Some(decision) => transactions.resolve(txn, &participant, decision).await?,
+        None => {
+            transactions.forget(txn, &participant).await?;
+            tracing::warn!(
+                "the commit of {txn} no longer waits for `{participant}`, on an operator's request"
+            );
+        }
+    }
+    let (decision, warning) =
+        decision.map_or(("forget".into(), FORGET_WARNING), |it| (it.to_string(), WARNING));
     let shown = json!({
-        "transaction": txn.to_string(), "participant": participant,
-        "decision": decision.to_string(), "warning": WARNING,
+        "transaction": txn.to_string(), "participant": participant, "decision": decision, "warning": warning,
     });
     Ok(json_response(StatusCode::OK, &shown))
 }
@@ -193,15 +229,18 @@ async fn resolve(
 /// Converts the result of a transaction to JSON.
 fn shown(ended: &Ended) -> Value {
     let answers: serde_json::Map<String, Value> =
-        ended.answers.iter().map(|(name, values)| (name.clone(), ops::shown(values))).collect();
+        ended.answers.iter().map(|(name, values)| (name.clone(), ops::shown(values, text::shown))).collect();
     let mut shown = json!({
         "transaction": ended.txn.to_string(),
-        "decision": ended.decision.to_string(),
+        "decision": ended.decision().to_string(),
         "route": ended.route.to_string(),
         "answers": answers,
     });
-    if let (Decision::Abort, Some(why)) = (ended.decision, &ended.why) {
-        shown["why"] = why.as_str().into();
+    if let Some(abort) = &ended.abort {
+        (shown["why"], shown["code"]) = (abort.why.as_str().into(), abort.code().into());
+        shown["retry"] = abort.should_retry().into();
+    } else if let Some(version) = ended.version {
+        shown["version"] = version.to_string().into();
     }
     shown
 }
@@ -268,7 +307,7 @@ pub(super) fn paths() -> Value {
                 "type": "string",
                 "description": "A linearizable or sequential keyspace, or a registered participant."
             },
-            "work": {"type": "array", "items": {"anyOf": [operation_schema, {"type": "object"}]}}
+            "work": {"type": "array", "items": {"anyOf": [{"type": "object"}, operation_schema]}}
         }
     });
     let run = json!({
@@ -279,9 +318,14 @@ pub(super) fn paths() -> Value {
             "timeout-ms": {
                 "type": "integer", "minimum": 1, "maximum": TIMEOUT_MAX.as_millis() as u64,
                 "default": TIMEOUT.as_millis() as u64
+            },
+            "at": {
+                "type": "string",
+                "description": "Version to read, for a transaction that only reads keyspaces of this cluster."
             }
         }
     });
+    let text = || json!({"$ref": "#/components/schemas/Text"});
     let ended = json!({
         "type": "object", "additionalProperties": false,
         "required": ["transaction", "decision", "route", "answers"],
@@ -289,12 +333,28 @@ pub(super) fn paths() -> Value {
             "transaction": {"type": "string"},
             "decision": {"type": "string", "enum": ["commit", "abort"]},
             "why": {"type": "string", "description": "Reason for the abort."},
-            "route": {"type": "string", "enum": ["one-entry", "two-phase"]},
+            "code": {
+                "type": "string", "enum": Abort::CODES.map(|(code, _)| code),
+                "description": "Reason for the abort, for programs."
+            },
+            "retry": {
+                "type": "boolean",
+                "description": "True if a new attempt can succeed after this abort. Repeat the reads on \
+                    which the request was based, and use a new Idempotency-Key."
+            },
+            "version": {
+                "type": "string",
+                "description": "Version that was read or written. Absent with two-phase commit."
+            },
+            "route": {"type": "string", "enum": ["one-entry", "two-phase", "snapshot"]},
             "answers": {
                 "description": "Values read at each participant, in the order of the operations.",
                 "type": "object", "additionalProperties": {
                     "type": "array",
-                    "items": {"oneOf": [{"type": "null"}, {"$ref": "#/components/schemas/Text"}]}
+                    "items": {"oneOf": [{"type": "null"}, text(), {"type": "array", "items": {
+                        "type": "object", "required": ["key", "value"], "additionalProperties": false,
+                        "properties": {"key": {"type": "string"}, "value": text()}
+                    }}]}
                 }
             }
         }
@@ -319,7 +379,10 @@ pub(super) fn paths() -> Value {
         "required": ["participant", "decision", "i-know-that-this-can-break-atomicity"],
         "properties": {
             "participant": {"type": "string"},
-            "decision": {"type": "string", "enum": ["commit", "abort"]},
+            "decision": {
+                "type": "string", "enum": ["commit", "abort", "forget"],
+                "description": "`forget` ends the wait for a lost participant's acknowledgement of a commit."
+            },
             "i-know-that-this-can-break-atomicity": {"type": "boolean", "enum": [true]}
         }
     });
@@ -328,7 +391,8 @@ pub(super) fn paths() -> Value {
         "required": ["transaction", "participant", "decision", "warning"],
         "properties": {
             "transaction": {"type": "string"}, "participant": {"type": "string"},
-            "decision": {"type": "string", "enum": ["commit", "abort"]}, "warning": {"type": "string"}
+            "decision": {"type": "string", "enum": ["commit", "abort", "forget"]},
+            "warning": {"type": "string"}
         }
     });
     let id = path_parameter("id", "Id of the transaction.", "n5.1.7");
@@ -337,9 +401,10 @@ pub(super) fn paths() -> Value {
             "post": finds_nothing(body(
                 operation(
                     "Run a transaction",
-                    "All operations take effect, or none. A transaction on a single keyspace is one log \
-                     entry. Otherwise it uses two-phase commit. An aborted transaction also returns 200.",
-                    [],
+                    "All operations take effect, or none. A transaction on keyspaces of this cluster is one \
+                     log entry, or reads a snapshot. Otherwise it uses two-phase commit. It waits for locks \
+                     until its timeout. An aborted transaction also returns 200.",
+                    [idempotency::parameter()],
                     [answered(200, "The transaction has committed or aborted.", ended), elsewhere()],
                 ),
                 run,
@@ -381,40 +446,37 @@ pub(super) fn paths() -> Value {
 /// Schema of an operation on a keyspace.
 #[cfg(test)]
 fn operation_schema() -> Value {
-    let key = || json!({"type": "string", "minLength": 1});
-    let of = |kind: &str, fields: Value, required: &[&str]| {
+    let (key, string) = (json!({"type": "string", "minLength": 1}), json!({"type": "string"}));
+    let of = |fields: Value, required: &[&str]| {
         json!({
-            "type": "object", "required": [kind], "additionalProperties": false,
-            "properties": {kind: {
-                "type": "object", "required": required, "additionalProperties": false, "properties": fields
-            }}
+            "type": "object", "required": required, "additionalProperties": false, "properties": fields
         })
     };
-    let text = || json!({"$ref": "#/components/schemas/Text"});
-    let text_or_null = json!({"oneOf": [{"type": "null"}, text()]});
+    let text = json!({"$ref": "#/components/schemas/Text"});
+    let text_or_null = json!({"oneOf": [{"type": "null"}, text]});
+    let (default, max) = ops::SCAN_KEYS;
+    let limit = json!({"type": "integer", "minimum": 1, "maximum": max, "default": default});
+    let add = json!({
+        "key": key,
+        "by": {"type": "integer", "description": "Added to the value, which must be a decimal integer."},
+        "at-least": {
+            "type": "integer", "minimum": 0,
+            "description": "Minimum result. If it would be less, the transaction aborts."
+        }
+    });
+    // Some generators of clients cannot read a `oneOf` of objects.
     json!({
-        "description": "An operation on one key.",
-        "oneOf": [
-            of("put", json!({"key": key(), "value": text()}), &["key", "value"]),
-            of("delete", json!({"key": key()}), &["key"]),
-            of("get", json!({"key": key()}), &["key"]),
-            of("expect", json!({"key": key(), "value": text_or_null}), &["key", "value"]),
-            of(
-                "add",
-                json!({
-                    "key": key(),
-                    "by": {
-                        "type": "integer",
-                        "description": "Added to the value, which must be a decimal integer."
-                    },
-                    "at-least": {
-                        "type": "integer", "minimum": 0,
-                        "description": "Minimum result. If it would be less, the transaction aborts."
-                    }
-                }),
-                &["key", "by"],
-            ),
-        ]
+        "description": "An operation on one key, or on the keys with a prefix. It has exactly one field.",
+        "type": "object", "minProperties": 1, "maxProperties": 1, "additionalProperties": false,
+        "properties": {
+            "put": of(json!({"key": key, "value": text}), &["key", "value"]),
+            "delete": of(json!({"key": key}), &["key"]),
+            "get": of(json!({"key": key}), &["key"]),
+            "scan": of(json!({"prefix": string, "after": string, "limit": limit}), &[]),
+            "unchanged": of(json!({"key": key, "prefix": string, "since": string}), &["since"]),
+            "expect": of(json!({"key": key, "value": text_or_null}), &["key", "value"]),
+            "add": of(add, &["key", "by"]),
+        }
     })
 }
 

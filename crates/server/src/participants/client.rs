@@ -9,10 +9,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use synod_http::client::{Answer, Connection, Request};
 use synod_protocols::commit::one_line;
-use synod_runtime::tls::{Protocol, dial, outgoing};
+use synod_runtime::tls::{Identity, Protocol, dial, outgoing};
 
 /// Maximum number of idle connections kept per address.
-const IDLE_MAX: usize = 8;
+const IDLE_MAX: usize = 64;
 /// Maximum length of a URL, in bytes.
 const URL_BYTES_MAX: usize = 512;
 
@@ -91,6 +91,9 @@ impl Base {
         if uri.query().is_some() {
             return Err(bad("the URL must not contain a query"));
         }
+        if authority.port_u16().is_none() && authority.as_str() != authority.host() {
+            return Err(bad("the port is not a number up to 65535"));
+        }
         let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         Ok(Base {
             is_secure,
@@ -123,13 +126,15 @@ impl fmt::Display for Base {
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     credentials: Credentials,
+    /// The participant's own client certificate, instead of the member's.
+    pub(super) identity: Option<Identity>,
     /// By authority. The flag is true for TLS.
     idle: Mutex<LiteMap<(bool, String), Vec<Connection>>>,
 }
 
 impl Client {
     pub(crate) fn new(credentials: Credentials) -> Client {
-        Client { credentials, idle: Mutex::default() }
+        Client { credentials, ..Client::default() }
     }
 
     /// Sends a POST request with a JSON body. `bounds` are the timeout for the whole response, and the
@@ -146,7 +151,6 @@ impl Client {
         body: &Bytes,
         bounds: (Duration, usize),
     ) -> Result<Answer, String> {
-        let path = &format!("{}{path}", base.prefix);
         self.ask(base, &Request { method: &Method::POST, path, headers, body }, bounds).await
     }
 
@@ -157,7 +161,6 @@ impl Client {
         path: &str,
         bounds: (Duration, usize),
     ) -> Result<Answer, String> {
-        let path = &format!("{}{path}", base.prefix);
         self.ask(base, &Request { method: &Method::GET, path, headers: &[], body: &Bytes::new() }, bounds)
             .await
     }
@@ -168,27 +171,50 @@ impl Client {
         request: &Request<'_>,
         (timeout, bytes_max): (Duration, usize),
     ) -> Result<Answer, String> {
+        let answer = tokio::time::timeout(timeout, self.exchange(base, request, bytes_max)).await;
+        match answer.map_err(|_| format!("{base} did not answer within {timeout:?}"))?? {
+            (answer, true) => Ok(answer),
+            (_, false) => Err(format!("{base}: the answer is larger than {bytes_max} bytes")),
+        }
+    }
+
+    /// Sends a request to a path below the base, without a timeout. Also returns false if the answer lacks
+    /// its body, because that has more than `bytes_max` bytes.
+    pub(super) async fn exchange(
+        &self,
+        base: &Base,
+        request: &Request<'_>,
+        bytes_max: usize,
+    ) -> Result<(Answer, bool), String> {
         let authorization = self.credentials.authorization.as_deref().map(|value| ("authorization", value));
         let headers = &[request.headers, authorization.as_slice()].concat();
-        let request = &Request { headers, ..*request };
-        let exchange = async {
-            if let Some(kept) = self.kept(base)
-                && let Ok((answer, kept)) = kept.ask(request, bytes_max).await
-            {
-                return Ok((answer, kept));
-            }
-            let fresh = connect(base, self.credentials.shows_certificate).await?;
-            fresh.ask(request, bytes_max).await.map_err(|why| one_line(&format!("{base}: {why}")))
+        let request = &Request { headers, path: &format!("{}{}", base.prefix, request.path), ..*request };
+        let reused = match self.kept(base) {
+            Some(kept) => kept.ask_for_any_size(request, bytes_max).await.ok(),
+            None => None,
         };
-        let (answer, connection) = tokio::time::timeout(timeout, exchange)
-            .await
-            .map_err(|_| format!("{base} did not answer within {timeout:?}"))??;
+        let (answer, connection) = match reused {
+            Some(answered) => answered,
+            None => {
+                let answered = self.connect(base).await?.ask_for_any_size(request, bytes_max).await;
+                answered.map_err(|why| one_line(&format!("{base}: {why}")))?
+            }
+        };
+        let is_whole = connection.is_some();
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = idle.entry((base.is_secure, base.authority.clone())).or_default();
-        if kept.len() < IDLE_MAX {
-            kept.push(connection);
-        }
-        Ok(answer)
+        kept.extend(connection.filter(|_| kept.len() < IDLE_MAX));
+        Ok((answer, is_whole))
+    }
+
+    async fn connect(&self, base: &Base) -> Result<Connection, String> {
+        let unreachable = |error: &dyn fmt::Display| one_line(&format!("cannot connect to {base}: {error}"));
+        let client = base.is_secure.then(|| outgoing::client(self.credentials.shows_certificate));
+        let client = client.transpose().map_err(|why| unreachable(&why))?;
+        let own = client.as_ref().zip(self.identity.as_ref()).map(|(client, own)| client.with_identity(own));
+        let stream = dial(&base.address, own.as_ref().or(client.as_deref()), Protocol::Http1).await;
+        let stream = stream.map_err(|error| unreachable(&error))?;
+        Connection::new(stream, &base.authority).await.map_err(|error| unreachable(&error))
     }
 
     fn kept(&self, base: &Base) -> Option<Connection> {
@@ -197,16 +223,4 @@ impl Client {
         kept.retain(|connection| !connection.is_closed());
         kept.pop_if(|connection| connection.is_ready())
     }
-}
-
-async fn connect(base: &Base, shows_certificate: bool) -> Result<Connection, String> {
-    let unreachable = |error: &dyn fmt::Display| one_line(&format!("cannot connect to {base}: {error}"));
-    let client = base
-        .is_secure
-        .then(|| outgoing::client(shows_certificate))
-        .transpose()
-        .map_err(|why| unreachable(&why))?;
-    let stream = dial(&base.address, client.as_deref(), Protocol::Http1).await;
-    let stream = stream.map_err(|error| unreachable(&error))?;
-    Connection::new(stream, &base.authority).await.map_err(|error| unreachable(&error))
 }

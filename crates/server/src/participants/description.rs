@@ -1,13 +1,29 @@
 //! Descriptions of external participants, as stored in the registry.
 
 use super::client::{Base, Credentials};
-use super::database;
 use super::remote_cluster::{ENDPOINTS_MAX, RemoteKeyspace};
+use super::{HttpService, database};
 use crate::etcd::basic_authorization;
+use http::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use synod_keyspaces::NAME_BYTES_MAX;
 use synod_protocols::NodeId;
+use synod_runtime::tls::Identity;
+
+/// Headers that the adapter or its client sets.
+const OWN_HEADERS: [&str; 9] = [
+    "connection",
+    "content-length",
+    "content-type",
+    "host",
+    "idempotency-key",
+    "synod-floor",
+    "synod-refusal",
+    "traceparent",
+    "transfer-encoding",
+];
 
 /// Description of an external participant. Contains passwords: use [`Description::shown`] for output.
 #[derive(Clone, Deserialize, Serialize)]
@@ -20,11 +36,25 @@ pub(crate) enum Description {
         /// True if the participant gets the member's certificate when it asks for one.
         #[serde(default)]
         member_certificate: bool,
+        /// Identifies the database at any address. It is determined at registration.
+        #[serde(default)]
+        identity: String,
     },
-    /// An HTTP service, for sagas.
+    /// An HTTP service.
     Http {
         /// Base URL.
         url: String,
+        /// True if it takes part in transactions too, and not only in sagas.
+        #[serde(default)]
+        two_phase: bool,
+        /// Headers of every request.
+        #[serde(default)]
+        headers: BTreeMap<String, String>,
+        /// Client certificate in PEM format, with `private_key`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        certificate: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        private_key: Option<String>,
         #[serde(default)]
         member_certificate: bool,
     },
@@ -80,14 +110,16 @@ impl Description {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// True if both descriptions are of the same system. Its credentials may differ, and so may the endpoints
-    /// of a cluster.
+    /// True if `other` can continue the unfinished work of this participant. Addresses and credentials may
+    /// differ. A service has no identity that could be checked.
     pub(crate) fn is_same_place(&self, other: &Description) -> bool {
         match (self, other) {
-            (Description::Postgres { url, .. }, Description::Postgres { url: other, .. }) => {
-                around_password(url) == around_password(other)
+            (Description::Postgres { identity, .. }, Description::Postgres { identity: other, .. }) => {
+                identity == other
             }
-            (Description::Http { url, .. }, Description::Http { url: other, .. }) => url == other,
+            (Description::Http { two_phase, .. }, Description::Http { two_phase: other, .. }) => {
+                two_phase <= other
+            }
             (Description::Cluster { found, .. }, Description::Cluster { found: other, .. }) => found == other,
             _ => false,
         }
@@ -118,7 +150,7 @@ impl Description {
             Description::Postgres { url, .. } => {
                 database(url, NodeId(0), false).map(drop).map_err(|why| why.to_string())
             }
-            Description::Http { url, .. } => Base::parse(url).map(drop).map_err(|why| why.to_string()),
+            Description::Http { .. } => self.service("").map(drop),
             Description::Cluster { endpoints, keyspace, user, password, .. } => {
                 if user.is_some() != password.is_some()
                     || user.as_ref().is_some_and(|user| user.contains(':'))
@@ -145,6 +177,37 @@ impl Description {
         }
     }
 
+    /// Creates the adapter of an HTTP service. Errors contain no secrets.
+    pub(crate) fn service(&self, cluster: &str) -> Result<HttpService, String> {
+        let Description::Http { url, headers, certificate, private_key, member_certificate, .. } = self
+        else {
+            return Err("the participant is not an HTTP service".into());
+        };
+        let service = HttpService::new(url, cluster).map_err(|why| why.to_string())?;
+        for (name, value) in headers {
+            let name =
+                HeaderName::try_from(name).map_err(|_| "the name of a header is invalid".to_owned())?;
+            if OWN_HEADERS.contains(&name.as_str()) {
+                return Err(format!("Synod sets the header `{name}` itself: remove it"));
+            }
+            HeaderValue::try_from(value)
+                .map_err(|_| format!("the value of `{name}` is not one line of text"))?;
+        }
+        let identity = match (certificate, private_key) {
+            (None, None) => None,
+            _ if *member_certificate || !url.starts_with("https://") => {
+                return Err(
+                    "a client certificate needs an https:// URL, and excludes `member-certificate`".into()
+                );
+            }
+            (Some(certificate), Some(key)) => {
+                Some(Identity::from_pem(certificate, key).map_err(|why| why.to_string())?)
+            }
+            _ => return Err("`certificate` and `private-key` belong together: send both".into()),
+        };
+        Ok(service.with_credentials(self.credentials(), headers.clone(), identity))
+    }
+
     /// Returns the keyspace and the endpoints, if this describes a keyspace of another cluster.
     pub(crate) fn remote_keyspace(&self) -> Option<(RemoteKeyspace, &[String])> {
         let Description::Cluster { endpoints, keyspace, found: Some(found), .. } = self else { return None };
@@ -161,7 +224,19 @@ impl Description {
                 json!({"kind": "postgres", "url": url})
             }
             // HTTP URLs cannot contain a password.
-            Description::Http { url, .. } => json!({"kind": "http", "url": url}),
+            Description::Http { url, two_phase, headers, certificate, .. } => {
+                let mut shown = json!({"kind": "http", "url": url});
+                if !headers.is_empty() {
+                    shown["header-names"] = headers.keys().map(String::as_str).collect();
+                }
+                for (flag, is_set) in [("two-phase", *two_phase), ("has-certificate", certificate.is_some())]
+                {
+                    if is_set {
+                        shown[flag] = true.into();
+                    }
+                }
+                shown
+            }
             Description::Cluster { endpoints, keyspace, found, user, .. } => {
                 let mut shown = json!({"kind": "cluster", "endpoints": endpoints, "keyspace": keyspace});
                 if let Some(Found { cluster, id }) = found {
@@ -177,27 +252,5 @@ impl Description {
             shown["member-certificate"] = true.into();
         }
         shown
-    }
-}
-
-/// Returns the parts of a database's URL without its password. It splits as `tokio-postgres` does.
-fn around_password(url: &str) -> Vec<&str> {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let (credentials, rest) = rest.split_once('@').unwrap_or(("", rest));
-    let (user, _) = credentials.split_once(':').unwrap_or((credentials, ""));
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let options = query.split_terminator('&').filter(|option| !option.starts_with("password="));
-    [user, place].into_iter().chain(options).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_password_does_not_belong_to_a_place() {
-        let is_same = |url| around_password(url) == around_password("postgres://ann:old@host/bank");
-        assert!(is_same("postgres://ann:new@host/bank") && is_same("postgres://ann@host/bank?password=new"));
-        assert!(!is_same("postgres://bob:old@host/bank") && !is_same("postgres://ann:old@host/bank?port=1"));
     }
 }

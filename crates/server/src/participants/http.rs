@@ -1,4 +1,4 @@
-//! An HTTP service that takes part in sagas.
+//! An HTTP service that takes part in sagas. [`two_phase`] adds transactions.
 //!
 //! Each step is a POST request with an `Idempotency-Key`: `CLUSTER/SAGA/STEP/act` for the action, and
 //! `CLUSTER/SAGA/STEP/compensate` for its compensation. The service must remember these keys and handle three
@@ -14,42 +14,53 @@
 //!
 //! | response | meaning |
 //! |---|---|
-//! | 2xx | done; the body is the step's output |
-//! | 400, 404, 405, 409, 410, 413, 415, 422 and similar | refused: it has not acted, and will not |
-//! | 401, 403, 407, 408, 421, 425, 429, 3xx, 5xx | try again later |
+//! | 202 | accepted: the service reports the result later, and is asked again after each timeout |
+//! | other 2xx | done; the body is the step's output |
+//! | 400, 409, 410, 413, 415, 422 and similar | refused: it has not acted, and will not |
+//! | 401, 403, 404, 405, 407, 408, 421, 425, 429, 3xx, 5xx | try again later |
 //! | none | **a timeout is not a failure**: the outcome is unknown, and the request is repeated |
 //!
-//! A gateway in front of the service may respond with 401 or 403 even if the service has acted. Therefore
-//! these do not count as a refusal. If such a step is given up, it is compensated.
+//! A gateway in front of the service may respond with 401 or 404 even if the service has acted, and so may a
+//! wrong address. Therefore these do not count as a refusal. If such a step is given up, it is compensated.
+
+mod two_phase;
 
 use super::client::{BadUrl, Base, Client, Credentials};
+use super::json::{DEPTH_MAX, is_too_deep};
 use bytes::Bytes;
-use http::StatusCode;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+use http::{Method, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
+use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_http::client::Answer;
+use synod_http::client::Request;
 use synod_keyspaces::transactions::outputs::readable;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
+use synod_runtime::tls::Identity;
 
-/// Maximum size of a step's output, in bytes. A larger response counts as no response.
+/// Maximum size of a step's output, in bytes. A larger one is replaced by `null`.
 pub const OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of a path, in bytes.
 const PATH_BYTES_MAX: usize = 1_024;
+/// Length from which on a word in a participant's headers is removed from its error messages, in bytes.
+const SECRET_BYTES_MIN: usize = 7;
 
-/// The adapter for an HTTP service.
-#[derive(Debug)]
+/// The adapter for an HTTP service. Requests need a tokio runtime with I/O and time, and are safe to cancel.
 pub struct HttpService {
     base: Base,
     cluster: String,
-    timeout: Duration,
     client: Client,
-    /// Idempotency keys of requests in progress. Repetitions of them are not sent.
-    busy: Mutex<HashSet<String>>,
+    /// Headers of every request. They may contain secrets.
+    headers: BTreeMap<String, String>,
+}
+
+/// Without the headers.
+impl std::fmt::Debug for HttpService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HttpService").field("base", &self.base).finish_non_exhaustive()
+    }
 }
 
 /// JSON form of a step's action or compensation.
@@ -67,34 +78,32 @@ struct Post {
     body: Map<String, Value>,
 }
 
-/// Parameters of a request.
-struct Step<'a> {
-    floor: SagaId,
-    saga: SagaId,
-    step: &'a str,
-    is_compensation: bool,
-    is_final: bool,
-}
-
 /// Invalid work for a service, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadWork(String);
 
 impl HttpService {
-    /// Creates an adapter for the service at `url`. `cluster` is the first part of all idempotency keys. A
-    /// request that exceeds `timeout` has an unknown outcome, and is repeated.
+    /// Creates an adapter for the service at `url`. `cluster` is the first part of all idempotency keys.
     ///
     /// # Errors
-    /// Fails if the URL is not a valid `http` URL.
-    pub fn new(url: &str, cluster: &str, timeout: Duration) -> Result<HttpService, BadUrl> {
+    /// The URL is invalid.
+    pub fn new(url: &str, cluster: &str) -> Result<HttpService, BadUrl> {
         let (base, cluster) = (Base::parse(url)?, escape(cluster));
-        Ok(HttpService { base, cluster, timeout, client: Client::default(), busy: Mutex::default() })
+        Ok(HttpService { base, cluster, client: Client::default(), headers: BTreeMap::new() })
     }
 
-    /// Sets the credentials for the service.
-    pub fn with_credentials(self, credentials: Credentials) -> HttpService {
-        HttpService { client: Client::new(credentials), ..self }
+    /// Sets the credentials for the service: the member's, headers of every request, and a client
+    /// certificate.
+    pub fn with_credentials(
+        self,
+        credentials: Credentials,
+        headers: BTreeMap<String, String>,
+        identity: Option<Identity>,
+    ) -> HttpService {
+        let mut client = Client::new(credentials);
+        client.identity = identity;
+        HttpService { client, headers, ..self }
     }
 
     /// Validates the work of a step.
@@ -105,73 +114,120 @@ impl HttpService {
         parse(work).map(drop).map_err(BadWork)
     }
 
-    /// Handles a message and returns the answer. Returns `None` if the outcome is unknown.
+    /// Validates the work of a step for a service that takes part in two-phase commit too.
     ///
-    /// Requires a tokio runtime with I/O and time. Safe to cancel at any time.
-    pub async fn handle(&self, message: Message) -> Option<Message> {
-        match message {
-            Message::Act { floor, saga, step, work, given, is_final } => {
-                let asked = Step { floor, saga, step: &step, is_compensation: false, is_final };
-                let answer = self.ask(asked, &work, &given).await?;
-                Some(match answer {
-                    Ok(output) => Message::Acted { saga, step, output },
-                    Err(failure) => Message::Failed { saga, step, is_compensation: false, failure },
-                })
-            }
-            Message::Compensate { floor, saga, step, work, given } => {
-                let asked = Step { floor, saga, step: &step, is_compensation: true, is_final: false };
-                let answer = self.ask(asked, &work, &given).await?;
-                Some(match answer {
-                    Ok(_) => Message::Compensated { saga, step },
-                    Err(failure) => Message::Failed { saga, step, is_compensation: true, failure },
-                })
-            }
-            _ => None,
+    /// # Errors
+    /// Those of [`HttpService::check`], or the step could end a transaction of somebody else.
+    pub fn check_beside_transactions(work: &[u8]) -> Result<(), BadWork> {
+        let path = decoded(&parse(work).map_err(BadWork)?.path).to_ascii_lowercase();
+        let first = path
+            .split(|byte| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte))
+            .find(|word| !word.is_empty());
+        match first {
+            Some(b"prepare" | b"commit" | b"abort") => Err(BadWork(
+                "/prepare, /commit and /abort are reserved for two-phase commit: use another path".into(),
+            )),
+            _ => Ok(()),
         }
     }
 
-    async fn ask(&self, step: Step<'_>, work: &[u8], given: &[Given]) -> Option<Result<Bytes, Failure>> {
-        let Post { path, mut body } = match parse(work) {
-            Ok(post) => post,
-            Err(why) => return Some(Err(Failure::Refused { why })),
+    /// Sends an action or a compensation, and returns the answer. Returns `None` after the timeout.
+    /// `traceparent` may be empty.
+    pub async fn handle(&self, message: Message, timeout: Duration, traceparent: &str) -> Option<Message> {
+        let (floor, saga, step, work, given, is_final) = match message {
+            Message::Act { floor, saga, step, work, given, is_final } => {
+                (floor, saga, step, work, given, Some(is_final))
+            }
+            Message::Compensate { floor, saga, step, work, given } => (floor, saga, step, work, given, None),
+            _ => return None,
         };
-        let outputs = given.iter().map(|given| (given.step.clone(), readable(&given.output)));
-        body.insert("given".into(), Value::Object(outputs.collect()));
-        let kind = if step.is_compensation { "compensate" } else { "act" };
-        let key = format!("{}/{}/{}/{kind}", self.cluster, step.saga, escape(step.step));
-        let _asking = Asking::begin(self, &key)?;
-        let floor = step.floor.0.to_string();
+        let is_compensation = is_final.is_none();
+        let kind = if is_compensation { "compensate" } else { "act" };
+        let (key, floor) = (format!("{}/{saga}/{}/{kind}", self.cluster, escape(&step)), floor.0.to_string());
         let headers = [
             ("idempotency-key", key.as_str()),
             ("synod-floor", floor.as_str()),
-            ("synod-refusal", if step.is_final { "final" } else { "open" }),
+            ("synod-refusal", if is_final == Some(true) { "final" } else { "open" }),
+            ("traceparent", traceparent),
         ];
-        let body = Bytes::from(Value::Object(body).to_string());
-        let bounds = (self.timeout, OUTPUT_BYTES_MAX);
-        let answer = self.client.post(&self.base, &path, &headers, &body, bounds).await;
-        answer.ok().map(judge)
+        Some(match tokio::time::timeout(timeout, self.post_step(&work, &given, &headers)).await.ok()? {
+            Ok(_) if is_compensation => Message::Compensated { saga, step },
+            Ok(output) => acted(saga, step, output),
+            Err(failure) => Message::Failed { saga, step, is_compensation, failure },
+        })
+    }
+
+    async fn post_step(
+        &self,
+        work: &[u8],
+        given: &[Given],
+        headers: &[(&str, &str)],
+    ) -> Result<Option<Bytes>, Failure> {
+        let Post { path, body } = parse(work).map_err(Failure::refused)?;
+        let body = &body_of(&body, given);
+        self.send(Request { method: &Method::POST, path: &path, headers, body }, OUTPUT_BYTES_MAX).await
+    }
+
+    /// Sends a request, without its empty headers. Returns the body of a success, unless it is too large.
+    async fn send(&self, request: Request<'_>, bytes_max: usize) -> Result<Option<Bytes>, Failure> {
+        // Status codes that a proxy or gateway can return instead of the service.
+        const NOT_ITS_OWN: [u16; 9] = [401, 403, 404, 405, 407, 408, 421, 425, 429];
+        let own = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let headers: Vec<_> =
+            request.headers.iter().copied().filter(|(_, value)| !value.is_empty()).chain(own).collect();
+        let answer =
+            self.client.exchange(&self.base, &Request { headers: &headers, ..request }, bytes_max).await;
+        let (answer, is_whole) = answer.map_err(Failure::error)?;
+        let (code, status) = (answer.status, u64::from(answer.status.as_u16()));
+        let why = || one_line(&self.without_secrets(reason(code, &answer.body)));
+        match code {
+            StatusCode::ACCEPTED => Err(Failure::Pending),
+            _ if code.is_success() => Ok(is_whole.then_some(answer.body)),
+            _ if code.is_client_error() && !NOT_ITS_OWN.contains(&code.as_u16()) => {
+                Err(Failure::Refused { status, why: why() })
+            }
+            _ => Err(Failure::Error { status, why: why() }),
+        }
+    }
+
+    /// Removes credentials that the service repeats in an error message.
+    fn without_secrets(&self, text: String) -> String {
+        let words = self.headers.values().flat_map(|value| value.split_whitespace());
+        words.filter(|word| word.len() >= SECRET_BYTES_MIN).fold(text, |text, word| text.replace(word, "***"))
     }
 }
 
-fn judge(answer: Answer) -> Result<Bytes, Failure> {
-    // Status codes that a proxy or gateway can return instead of the service.
-    const NOT_ITS_OWN: [StatusCode; 7] = [
-        StatusCode::UNAUTHORIZED,
-        StatusCode::FORBIDDEN,
-        StatusCode::PROXY_AUTHENTICATION_REQUIRED,
-        StatusCode::REQUEST_TIMEOUT,
-        StatusCode::MISDIRECTED_REQUEST,
-        StatusCode::TOO_EARLY,
-        StatusCode::TOO_MANY_REQUESTS,
-    ];
-    let status = answer.status;
-    if status.is_success() {
-        Ok(answer.body)
-    } else if status.is_client_error() && !NOT_ITS_OWN.contains(&status) {
-        Err(Failure::Refused { why: reason(status, &answer.body) })
-    } else {
-        Err(Failure::Busy)
-    }
+/// Returns the answer for an action that is done. `output` is `None` if it is too large.
+pub(crate) fn acted(saga: SagaId, step: String, output: Option<Bytes>) -> Message {
+    let Some(output) = output.filter(|output| !is_too_deep(output)) else {
+        let why = format!(
+            "the step is done, but its output was dropped: it has more than {OUTPUT_BYTES_MAX} bytes or \
+             {DEPTH_MAX} levels"
+        );
+        return Message::ActedWithoutOutput { saga, step, why, substitute: Bytes::from("null") };
+    };
+    Message::Acted { saga, step, output }
+}
+
+/// Returns the body of a step's request. Outputs that are JSON are copied, so their numbers stay exact.
+fn body_of(fields: &Map<String, Value>, given: &[Given]) -> Bytes {
+    let field = |name: &str, json: &str| format!("{}:{json}", Value::from(name));
+    let output = |Given { step, output }: &Given| match serde_json::from_slice::<Value>(output) {
+        Ok(_) => field(step, &String::from_utf8_lossy(output)),
+        Err(_) => field(step, &readable(output).to_string()),
+    };
+    let given = format!("{{{}}}", given.iter().map(output).collect::<Vec<_>>().join(","));
+    let fields = fields.iter().map(|(name, value)| field(name, &value.to_string()));
+    format!("{{{}}}", fields.chain([field("given", &given)]).collect::<Vec<_>>().join(",")).into()
+}
+
+/// Parses an idempotency key of this cluster. Returns its saga, its step, and true for a compensation.
+pub(crate) fn parse_key(key: &str, cluster: &str) -> Option<(SagaId, String, bool)> {
+    let [from, saga, step, kind @ ("act" | "compensate")] = key.split('/').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let (saga, step) = (saga.strip_prefix('s')?.parse().ok()?, percent_decode_str(step).decode_utf8().ok()?);
+    (from == escape(cluster)).then(|| (SagaId(saga), step.into_owned(), kind == "compensate"))
 }
 
 /// Extracts the reason for a refusal from the common error formats.
@@ -182,10 +238,9 @@ fn reason(status: StatusCode, body: &[u8]) -> String {
         places.into_iter().find_map(|place| said.pointer(place).and_then(Value::as_str))
     });
     let said = said.map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned);
-    match one_line(&said) {
-        said if said.is_empty() => format!("it responded with {status}"),
-        said => said,
-    }
+    // Terminals show the reason.
+    let said = said.replace(char::is_control, " ");
+    if matches!(said.trim(), "" | "{}") { format!("it responded with {status}") } else { said }
 }
 
 fn parse(work: &[u8]) -> Result<Post, String> {
@@ -218,14 +273,7 @@ fn parse(work: &[u8]) -> Result<Post, String> {
 /// True if a server may resolve a path to something outside the URL to which it is appended. Servers differ:
 /// some decode a path more than once, take `\` for `/`, or ignore the rest of a segment after `;`.
 fn may_leave_prefix(target: &str) -> bool {
-    let mut path = target.split('?').next().unwrap_or_default().as_bytes().to_vec();
-    loop {
-        let decoded: Vec<u8> = percent_decode(&path).collect();
-        if decoded == path {
-            break;
-        }
-        path = decoded;
-    }
+    let path = decoded(target);
     let segments: Vec<&[u8]> = path.split(|byte| b"/\\".contains(byte)).collect();
     let names_host = matches!(segments[..], [_, [], _, ..]);
     let is_parent = |segment: &&[u8]| {
@@ -234,24 +282,20 @@ fn may_leave_prefix(target: &str) -> bool {
     names_host || segments.iter().any(is_parent)
 }
 
+/// Returns the path of a target, percent-decoded until nothing changes.
+fn decoded(target: &str) -> Vec<u8> {
+    let mut path = target.split('?').next().unwrap_or_default().as_bytes().to_vec();
+    loop {
+        let decoded: Vec<u8> = percent_decode(&path).collect();
+        if decoded == path {
+            return path;
+        }
+        path = decoded;
+    }
+}
+
 /// Percent-encodes a name for use in an idempotency key.
 fn escape(name: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(name, ESCAPED).to_string()
-}
-
-/// Ensures that each request is in progress only once.
-struct Asking<'a>(&'a HttpService, &'a str);
-
-impl<'a> Asking<'a> {
-    fn begin(service: &'a HttpService, key: &'a str) -> Option<Asking<'a>> {
-        let mut busy = service.busy.lock().unwrap_or_else(PoisonError::into_inner);
-        busy.insert(key.to_owned()).then(|| Asking(service, key))
-    }
-}
-
-impl Drop for Asking<'_> {
-    fn drop(&mut self) {
-        self.0.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(self.1);
-    }
 }

@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | a PostgreSQL database | [`Postgres`] | two-phase commit | `PREPARE TRANSACTION`, and a mark written inside the transaction |
 //! | another Synod cluster | [`ClusterPeer`] | two-phase commit | the same code as a local participant |
-//! | an HTTP service | [`HttpService`] | sagas | an idempotency key that the service remembers |
+//! | an HTTP service | [`HttpService`] | sagas, two-phase commit | an idempotency key that the service remembers |
 //!
 //! **Unknown outcomes are not reported.** If an adapter does not know an outcome, it sends no answer. The
 //! coordinator or orchestrator asks again. An adapter never guesses, and never treats "not found" as "done".
@@ -16,17 +16,21 @@
 mod client;
 mod description;
 mod http;
+mod json;
 mod remote_cluster;
 #[cfg(not(feature = "postgres"))]
 mod without_postgres;
 
+pub(crate) use self::http::{acted, parse_key};
 pub(crate) use description::{Description, Found};
+pub(crate) use json::{DEPTH_MAX, is_too_deep};
 pub(crate) use remote_cluster::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
 pub use self::http::{BadWork, HttpService, OUTPUT_BYTES_MAX};
 pub use client::{BadUrl, Credentials};
+pub use json::check_numbers;
 pub use remote_cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH,
     PeerError, RemoteKeyspace, To,

@@ -28,6 +28,10 @@ impl Postgres {
 
     pub(crate) fn continue_from(&mut self, _old: &Postgres) {}
 
+    pub(crate) async fn identity(&self) -> Result<String, &'static str> {
+        Err(MISSING)
+    }
+
     pub(crate) async fn register(&self) -> Result<(), &'static str> {
         Err(MISSING)
     }

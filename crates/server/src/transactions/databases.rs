@@ -15,8 +15,8 @@ use synod_protocols::{NodeId, Time};
 use synod_runtime::task::spawn_local;
 use tokio::task::JoinSet;
 
-/// Interval at which databases are checked for transactions in doubt. The first check is when this member
-/// becomes the leader.
+/// Interval at which databases and services are checked for transactions in doubt. The first check is when
+/// this member becomes the leader.
 const SWEEP_EVERY: Duration = Duration::from_secs(2);
 
 /// Timeout of a database when a user asks for transactions in doubt.
@@ -68,16 +68,7 @@ impl Databases {
 
     /// Asks the coordinator for the decision on every transaction that is prepared, or heuristically decided,
     /// in a database.
-    pub(super) fn maybe_sweep(
-        &mut self,
-        now: Time,
-        registry: &Registry,
-        mailbox: &Mailbox,
-        coordinator: NodeId,
-    ) {
-        if self.deadline(registry).is_none_or(|due| due > now) {
-            return;
-        }
+    pub(super) fn sweep(&mut self, now: Time, registry: &Registry, mailbox: &Mailbox, coordinator: NodeId) {
         self.swept = Some(now);
         for (id, adapter) in self.all(registry) {
             let mailbox = mailbox.clone();
@@ -126,7 +117,7 @@ impl Databases {
             return Some(Arc::clone(&known.adapter));
         }
         let new = Description::parse(&external.description).ok()?;
-        let Description::Postgres { url, member_certificate } = &new else { return None };
+        let Description::Postgres { url, member_certificate, .. } = &new else { return None };
         let mut adapter = database(url, id, *member_certificate).ok()?;
         if let Some(known) = self.databases.get(&id)
             && Description::parse(&known.description).is_ok_and(|old| old.is_same_place(&new))

@@ -11,10 +11,10 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::Command;
-use synod_keyspaces::processes::{ProcessMessage, Proposal};
+use synod_keyspaces::Retention;
+use synod_keyspaces::processes::ProcessMessage;
 use synod_keyspaces::transactions::{
-    HostError, Input, Notice, Outbox, Reply, Request, Response, StepCall, TransactionConfig, TransactionHost,
+    HostError, Input, Notice, Outbox, Proposal, Reply, Request, Response, TransactionConfig, TransactionHost,
     participant_name,
 };
 use synod_protocols::commit::Message;
@@ -31,6 +31,9 @@ use tokio::time::sleep;
 /// Time that the task sleeps if it has no deadline.
 const IDLE: Duration = Duration::from_secs(3600);
 
+/// Time that transactions get to end before a planned stop. Slower ones are repeated at the next leader.
+const GRACE: Duration = Duration::from_secs(1);
+
 /// Receiver of the response to a request.
 type Client = oneshot::Sender<Result<Response, HostError>>;
 
@@ -38,17 +41,19 @@ type Client = oneshot::Sender<Result<Response, HostError>>;
 pub(super) enum Event {
     Member(ProcessEvent),
     Request(Request, Client),
+    /// The grace period of a planned stop is over.
+    Interrupt,
     /// A database has ended a transaction differently than its coordinator decided.
     HeuristicDamage {
         participant: NodeId,
         damage: Damage,
     },
-    /// The end of a call to an HTTP service. `answer` is `None` if the outcome is unknown.
+    /// The answer of an HTTP service to the request of a saga.
     Served {
-        call: StepCall,
-        answer: Option<saga::Message>,
+        from: NodeId,
+        message: saga::Message,
     },
-    /// A message from a database or another cluster.
+    /// A message from an external participant or another cluster.
     Message(ProcessMessage),
     /// Messages from another cluster, whose HTTP request waits for the answers.
     Exchange {
@@ -80,6 +85,10 @@ pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> 
         cluster: member.config.cluster_id(),
         member: member.id,
         work_bytes_max: usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX),
+        retention: Retention {
+            versions: member.config.version_retention,
+            outcomes: member.config.outcome_retention,
+        },
     };
     let task = Task {
         member: Rc::clone(member),
@@ -136,6 +145,10 @@ impl Task {
                 return;
             }
             self.end_batch();
+            if wait.is_zero() {
+                // The host works in parts, for example while it loads sagas. The log must continue meanwhile.
+                tokio::task::yield_now().await;
+            }
         }
     }
 
@@ -157,6 +170,14 @@ impl Task {
             Event::Member(ProcessEvent::Proposed(proposal, outcome)) => {
                 self.step(Input::Proposed { proposal, outcome });
             }
+            Event::Member(ProcessEvent::Drains) => {
+                let mailbox = self.mailbox.clone();
+                spawn_local(async move {
+                    sleep(GRACE).await;
+                    mailbox.send(Event::Interrupt);
+                });
+            }
+            Event::Interrupt => self.step(Input::Interrupt),
             // The end of the batch reads the new state.
             Event::Member(ProcessEvent::Applied) => {}
             Event::Request(request, client) => {
@@ -165,7 +186,7 @@ impl Task {
                 self.step(Input::Client { ticket: self.last_ticket, request });
             }
             Event::HeuristicDamage { participant, damage } => self.report_damage(participant, damage),
-            Event::Served { call, answer } => self.step(Input::Served { call, answer }),
+            Event::Served { from, message } => self.step(Input::Served { from, message }),
             Event::Message(message) => self.step(Input::Message(message)),
             Event::Exchange { from, to, messages, answers } if self.host.leads() => {
                 self.connections.wait((from, to), &messages, answers);
@@ -188,15 +209,14 @@ impl Task {
     }
 
     fn end_batch(&mut self) {
-        if self.host.leads() {
-            self.step(Input::Timeout);
-            let (state, coordinator) = (self.member.state(), self.host.coordinator_id());
-            self.databases.borrow_mut().maybe_sweep(
-                clock::now(),
-                state.registry(),
-                &self.mailbox,
-                coordinator,
-            );
+        if !self.host.leads() {
+            return;
+        }
+        self.step(Input::Timeout);
+        let (now, state, mut databases) = (clock::now(), self.member.state(), self.databases.borrow_mut());
+        if databases.deadline(state.registry()).is_some_and(|due| due <= now) {
+            databases.sweep(now, state.registry(), &self.mailbox, self.host.coordinator_id());
+            self.services.sweep(&self.member, &self.mailbox);
         }
     }
 
@@ -204,15 +224,12 @@ impl Task {
     fn step(&mut self, input: Input) {
         let (mut out, applied) = (Outbox::default(), self.member.applied_index());
         self.host.step(clock::now(), input, applied, self.member.state().keyspaces(), &mut out);
-        for Proposal { id, step } in out.proposals {
-            let command = Command::Process { step }.to_log();
-            let ticket = self.member.submit(synod_replica::Request::Command(command));
+        for Proposal { id, command } in out.proposals {
+            let ticket = self.member.submit(synod_replica::Request::Command(command.to_log()));
             self.member.service_mut().wait_for_process(ticket, id);
         }
         out.messages.into_iter().for_each(|message| self.send(message));
-        for (call, message) in out.calls {
-            self.services.call(&self.member, &self.mailbox, call, message);
-        }
+        out.calls.into_iter().for_each(|call| self.services.call(&self.member, &self.mailbox, call));
         out.notices.into_iter().for_each(|notice| self.report(notice));
         for Reply { ticket, result } in out.replies {
             // Ignore send errors: the client has timed out, and was told that the outcome is unknown.
@@ -222,8 +239,13 @@ impl Task {
         }
     }
 
-    /// Sends a message to another cluster or a database.
-    fn send(&mut self, ProcessMessage { from, to, message }: ProcessMessage) {
+    /// Sends a message to a service, another cluster or a database.
+    fn send(&mut self, sent: ProcessMessage) {
+        let Some(ProcessMessage { from, to, message }) =
+            self.services.send(&self.member, &self.mailbox, sent)
+        else {
+            return;
+        };
         if self.connections.give(from, to, &message) {
             return;
         }
@@ -248,6 +270,7 @@ impl Task {
             Notice::HeuristicDamage { participant, txn, here, decided } => {
                 self.report_damage(participant, Damage { txn, here: Some(here), decided });
             }
+            Notice::Saga(saga::Event::Paused { why: saga::PauseReason::Planned, .. }) => {}
             Notice::Saga(saga::Event::Paused { saga, step, .. }) => {
                 tracing::warn!("the step {step} of the saga {saga} waits for a person");
             }

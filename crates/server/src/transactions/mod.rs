@@ -14,18 +14,20 @@ mod remote_cluster;
 mod services;
 
 pub(crate) use remote_cluster::endpoints;
+pub(crate) use services::cluster_in_keys;
 
 use crate::etcd::{AskError, Member};
+use crate::participants::Description;
 use databases::Databases;
 use host::{Event, Mailbox};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::transactions::{
-    Branch, Ended, HostError, Listing, Request, Response, RouteChoice, SagaRequest, SagaStatus,
+    Ended, HostError, Listing, Request, Response, SagaRequest, Stats, Transaction,
 };
 use synod_protocols::NodeId;
-use synod_protocols::commit::{Decision, TxnId};
+use synod_protocols::commit::{Decision, Message, Stamp, TxnId};
 use synod_protocols::saga::{self, SagaId};
 use synod_replica::ClientError;
 use synod_runtime::os::clock;
@@ -53,13 +55,8 @@ impl Transactions {
     }
 
     /// Runs a transaction: executes the work on all participants, or on none.
-    pub(crate) async fn run(
-        &self,
-        branches: Vec<Branch>,
-        route: RouteChoice,
-        timeout: Duration,
-    ) -> Result<Ended, HostError> {
-        match self.request(Request::Run { branches, route, timeout }).await? {
+    pub(crate) async fn run(&self, transaction: Transaction) -> Result<Ended, HostError> {
+        match self.change(Request::Run(transaction)).await? {
             Response::Ended(ended) => Ok(ended),
             _ => unreachable!("a transaction is answered in kind"),
         }
@@ -83,6 +80,13 @@ impl Transactions {
         timeout(TIMEOUT, resolve).await.unwrap_or(Err(HostError::UnknownOutcome))
     }
 
+    /// Stops waiting for an external participant's acknowledgement of a commit.
+    pub(crate) async fn forget(&self, txn: TxnId, participant: &str) -> Result<(), HostError> {
+        let forgotten =
+            timeout(TIMEOUT, self.change(Request::Forget { txn, participant: participant.into() })).await;
+        forgotten.unwrap_or(Err(HostError::UnknownOutcome)).map(drop)
+    }
+
     /// Lists transactions that are open or were resolved manually, as this member knows them. This includes
     /// those that it coordinates, and those prepared by local keyspaces and databases.
     pub(crate) async fn list(&self) -> Result<Listing, HostError> {
@@ -100,24 +104,32 @@ impl Transactions {
         Ok(listing.finish())
     }
 
-    /// Begins or cancels a saga, or resumes a paused step. The inner error is the orchestrator's refusal.
+    /// Begins or changes a saga. The inner error is the orchestrator's refusal.
     pub(crate) async fn change_saga(
         &self,
         request: SagaRequest,
     ) -> Result<Result<SagaId, saga::Refusal>, HostError> {
-        let response = timeout(TIMEOUT, self.request(Request::Saga(request))).await;
+        let response = timeout(TIMEOUT, self.change(Request::Saga(request))).await;
         match response.unwrap_or(Err(HostError::UnknownOutcome))? {
             Response::Saga(result) => Ok(result),
             _ => unreachable!("a saga is answered in kind"),
         }
     }
 
-    /// Lists all open sagas, and the latest finished ones.
-    pub(crate) async fn list_sagas(&self) -> Result<Vec<SagaStatus>, HostError> {
-        match self.query(Request::ListSagas).await? {
-            Response::Sagas(sagas) => Ok(sagas),
-            _ => unreachable!("a listing is answered in kind"),
+    /// Counts the unfinished work. Unless `must_be_complete`, this needs no quorum and does not wait.
+    pub(crate) async fn stats(&self, must_be_complete: bool) -> Result<Stats, HostError> {
+        let request = Request::Stats { must_be_complete };
+        match if must_be_complete { self.query(request).await? } else { self.request(request).await? } {
+            Response::Stats(stats) => Ok(stats),
+            _ => unreachable!("a count is answered in kind"),
         }
+    }
+
+    /// Makes a request whose outcome would be unknown after a change of the leader. A leader that is about to
+    /// stop finishes these, and begins no new ones.
+    async fn change(&self, request: Request) -> Result<Response, HostError> {
+        let _in_progress = self.member.service().begin_change().ok_or(HostError::NotLeader)?;
+        self.request(request).await
     }
 
     async fn request(&self, request: Request) -> Result<Response, HostError> {
@@ -151,7 +163,7 @@ impl Transactions {
     async fn resolve_at_database(&self, id: NodeId, txn: TxnId, decision: Decision) -> Result<(), HostError> {
         let refused = |why: String| HostError::refused("not-in-doubt", why);
         let database = self.databases.borrow_mut().adapter(self.member.state().registry(), id);
-        let database = database.ok_or_else(|| refused("this participant takes part in sagas only".into()))?;
+        let Some(database) = database else { return self.resolve_at_service(id, txn, decision).await };
         let (client, result) = oneshot::channel();
         spawn_local(async move {
             let outcome = match database.resolve(txn, decision).await {
@@ -166,5 +178,23 @@ impl Transactions {
             let _ = client.send(outcome);
         });
         result.await.unwrap_or(Err(HostError::UnknownOutcome))
+    }
+
+    async fn resolve_at_service(&self, id: NodeId, txn: TxnId, decision: Decision) -> Result<(), HostError> {
+        let service = {
+            let state = self.member.state();
+            let external = state.registry().external_participants().find(|external| external.id.0 == id.0);
+            let description = external.and_then(|external| Description::parse(&external.description).ok());
+            description.filter(|it| matches!(it, Description::Http { two_phase: true, .. }))
+        };
+        let why = "this participant is neither a database nor a service with two-phase commit";
+        let service = service.and_then(|description| description.service("").ok());
+        let service = service.ok_or_else(|| HostError::refused("not-in-doubt", why))?;
+        let message = Message::Decide { stamp: Stamp { epoch: txn.epoch, floor: txn }, txn, decision };
+        service
+            .take_part(id, message)
+            .await
+            .map(drop)
+            .map_err(|why| HostError::refused("cannot-take-part", why))
     }
 }

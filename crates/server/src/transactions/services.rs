@@ -1,55 +1,145 @@
-//! Adapters for the HTTP services of sagas. They exist while this member is the leader.
+//! Adapters for HTTP services. They exist while this member is the leader.
 
 use super::host::{Event, Mailbox};
 use crate::etcd::Member;
-use crate::participants::{Credentials, Description, HttpService};
+use crate::participants::{Description, HttpService};
 use bytes::Bytes;
 use litemap::LiteMap;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
-use synod_keyspaces::transactions::StepCall;
-use synod_protocols::NodeId;
-use synod_protocols::saga::Message;
+use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
+use synod_keyspaces::transactions::{ServiceCall, participant_name};
+use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
+use synod_protocols::{Describe, NodeId};
 use synod_runtime::task::spawn_local;
 
-/// Timeout of a request to a service.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of a service's reservations that one sweep asks about.
+const SWEPT_MAX: usize = 1_024;
 
-/// The adapters, each with the description that it was created from.
+/// Number of messages in progress at one service from which on prepares are refused, and aborts are left to
+/// the sweep.
+const UNDER_WAY_MAX: usize = 2_048;
+
+/// The adapters.
 #[derive(Default)]
-pub(super) struct Services(LiteMap<NodeId, (Bytes, Rc<HttpService>)>);
+pub(super) struct Services(LiteMap<NodeId, Rc<Service>>);
+
+struct Service {
+    /// Description that the adapter was created from. The registry may have a newer one.
+    description: Bytes,
+    adapter: HttpService,
+    name: String,
+    is_two_phase: bool,
+    /// Messages of two-phase commit in progress. Repetitions of them are not sent.
+    under_way: RefCell<BTreeSet<(Option<TxnId>, &'static str)>>,
+    /// The latest error of two-phase commit that was logged.
+    error: RefCell<String>,
+}
+
+/// Returns the name of the cluster in idempotency keys.
+///
+/// It includes the cluster's id. A new cluster may have the name of an old one, and also numbers its sagas
+/// from 1. A service would mistake its requests for repetitions.
+pub(crate) fn cluster_in_keys(member: &Member) -> String {
+    format!("{}-{:x}", member.config.cluster, member.config.cluster_id().0)
+}
 
 impl Services {
-    /// Sends a request to a service, in a task of its own. The answer arrives at the mailbox.
-    pub(super) fn call(&mut self, member: &Member, mailbox: &Mailbox, call: StepCall, message: Message) {
-        let (adapter, mailbox) = (self.adapter(member, call.service), mailbox.clone());
+    /// Sends the request of a saga, in a task of its own. The answer arrives at the mailbox.
+    pub(super) fn call(&mut self, member: &Member, mailbox: &Mailbox, request: ServiceCall) {
+        let ServiceCall { call, message, timeout, traceparent } = request;
+        let (service, mailbox) = (self.service(member, call.service), mailbox.clone());
         spawn_local(async move {
-            let answer = match adapter {
-                Some(adapter) => adapter.handle(message).await,
+            let answer = match service {
+                Some(service) => service.adapter.handle(message, timeout, &traceparent).await,
                 None => Some(call.unregistered()),
             };
-            mailbox.send(Event::Served { call, answer });
+            answer
+                .into_iter()
+                .for_each(|message| mailbox.send(Event::Served { from: call.service, message }));
         });
     }
 
-    fn adapter(&mut self, member: &Member, id: NodeId) -> Option<Rc<HttpService>> {
-        let state = member.state();
-        let service = state.registry().external_participants().find(|service| service.id.0 == id.0)?;
-        if let Some((description, adapter)) = self.0.get(&id)
-            && *description == service.description
-        {
-            return Some(Rc::clone(adapter));
-        }
-        let Ok(Description::Http { url, member_certificate }) = Description::parse(&service.description)
-        else {
-            return None;
+    /// Sends a message of two-phase commit. Returns it if its receiver is no service that takes part.
+    pub(super) fn send(
+        &mut self,
+        member: &Member,
+        mailbox: &Mailbox,
+        sent: ProcessMessage,
+    ) -> Option<ProcessMessage> {
+        let Some(service) = self.service(member, sent.to).filter(|service| service.is_two_phase) else {
+            return Some(sent);
         };
-        // Include the cluster's id. A new cluster may have the name of an old one, and also numbers its sagas
-        // from 1. The service would mistake its requests for repetitions.
-        let cluster = format!("{}-{:x}", member.config.cluster, member.config.cluster_id().0);
-        let adapter = HttpService::new(&url, &cluster, TIMEOUT).ok()?;
-        let adapter = Rc::new(adapter.with_credentials(Credentials::certificate(member_certificate)));
-        self.0.insert(id, (service.description.clone(), Rc::clone(&adapter)));
-        Some(adapter)
+        let (ProcessMessage { from, to, message }, mailbox) = (sent, mailbox.clone());
+        let what = (message.txn(), message.name());
+        let is_full = service.under_way.borrow().len() >= UNDER_WAY_MAX;
+        if is_full && !matches!(message, Message::Decide { decision: Decision::Commit, .. }) {
+            if let Message::Prepare { txn, .. } = message {
+                let message = Message::Vote { txn, vote: Vote::No { why: Refusal::Busy } };
+                mailbox.send(Event::Message(ProcessMessage { from: to, to: from, message }));
+            }
+        } else if service.under_way.borrow_mut().insert(what) {
+            spawn_local(async move {
+                match service.adapter.take_part(to, message).await {
+                    Ok(Some(message)) => {
+                        mailbox.send(Event::Message(ProcessMessage { from: to, to: from, message }))
+                    }
+                    Ok(None) => {}
+                    Err(why) => service.report(format!("{}: {why}", what.1.to_lowercase())),
+                }
+                service.under_way.borrow_mut().remove(&what);
+            });
+        }
+        None
+    }
+
+    /// Asks the coordinator for the decision on every transaction that a service has prepared.
+    pub(super) fn sweep(&mut self, member: &Member, mailbox: &Mailbox) {
+        let ids: Vec<_> =
+            member.state().registry().external_participants().map(|it| NodeId(it.id.0)).collect();
+        self.0.retain(|id, _| ids.contains(id));
+        let coordinator = coordinator_of(member.config.cluster_id());
+        for id in ids {
+            let Some(service) = self.service(member, id).filter(|service| service.is_two_phase) else {
+                continue;
+            };
+            let mailbox = mailbox.clone();
+            spawn_local(async move {
+                let prepared =
+                    service.adapter.prepared(coordinator, id).await.map_err(|why| service.report(why));
+                for txn in prepared.unwrap_or_default().into_iter().take(SWEPT_MAX) {
+                    let message = Message::Ask { txn, incarnation: 0 };
+                    mailbox.send(Event::Message(ProcessMessage { from: id, to: coordinator, message }));
+                }
+            });
+        }
+    }
+
+    fn service(&mut self, member: &Member, id: NodeId) -> Option<Rc<Service>> {
+        let state = member.state();
+        let external = state.registry().external_participants().find(|external| external.id.0 == id.0)?;
+        if self.0.get(&id).is_none_or(|known| known.description != external.description) {
+            let description = Description::parse(&external.description).ok()?;
+            let service = Service {
+                adapter: description.service(&cluster_in_keys(member)).ok()?,
+                description: external.description.clone(),
+                name: participant_name(state.registry(), id),
+                is_two_phase: matches!(description, Description::Http { two_phase: true, .. }),
+                under_way: RefCell::default(),
+                error: RefCell::default(),
+            };
+            self.0.insert(id, Rc::new(service));
+        }
+        self.0.get(&id).cloned()
+    }
+}
+
+impl Service {
+    /// Logs the first of a series of equal errors.
+    fn report(&self, why: String) {
+        if self.error.replace(why.clone()) != why {
+            tracing::warn!("the service `{}` has failed, and is asked again: {why}", self.name);
+        }
     }
 }

@@ -164,12 +164,12 @@ fn exchange_with_leader(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Option<Answer> {
-    let answer = exchange(endpoint, method, target, headers, body)?;
-    match (answer.status, answer.header("location")) {
-        (307, Some(location)) => {
-            let (endpoint, target) = location.strip_prefix("http://")?.split_once('/')?;
-            exchange(endpoint, method, &format!("/{target}"), headers, body)
-        }
-        _ => Some(answer),
+    let mut answer = exchange(endpoint, method, target, headers, body)?;
+    // A leader that is about to stop redirects once more.
+    for _ in 0..2 {
+        let (307, Some(location)) = (answer.status, answer.header("location")) else { break };
+        let (endpoint, target) = location.strip_prefix("http://")?.split_once('/')?;
+        answer = exchange(endpoint, method, &format!("/{target}"), headers, body)?;
     }
+    Some(answer)
 }

@@ -520,7 +520,7 @@ fn the_outcome_is_queried_after_a_lost_connection() {
         // After a failure during the work, nothing is prepared.
         proxy.cut(Cut::Before, "update accounts");
         let fresh = adapter(&Server::url_at(proxy.port(), "bank1"), ONE);
-        assert!(matches!(no(say(&fresh, SAYS.prepare(5, &work)).await), Refusal::Declined { .. }));
+        assert!(matches!(no(say(&fresh, SAYS.prepare(5, &work)).await), Refusal::Unavailable { .. }));
         assert_eq!((banks.in_doubt().await, banks.balance(ONE, "a").await), (0, 600));
     });
 }

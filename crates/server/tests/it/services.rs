@@ -10,13 +10,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_protocols::NodeId;
-use synod_protocols::saga::{Failure, Given, Message, Outcome, PauseReason, Plan, SagaId, Step};
+use synod_protocols::saga::{
+    Failure, Given, Intervention, Message, Outcome, PauseReason, Plan, Retry, SagaId, Step,
+};
 use synod_server::participants::{HttpService, OUTPUT_BYTES_MAX};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
-/// Maximum number of attempts in tests where no step must be given up.
-const PATIENT: u32 = 100;
 /// Timeout of a request. Short, because some requests are left without an answer. The others are repeated if
 /// a busy machine needs longer.
 const TIMEOUT: Duration = Duration::from_millis(150);
@@ -39,7 +39,7 @@ impl Banks {
             let bank = Arc::clone(bank);
             Web::start(move |asked| Arc::clone(&bank).serve(asked))
         });
-        let adapter = |web: &Web| Arc::new(HttpService::new(&web.url(), "c1", TIMEOUT).expect("an address"));
+        let adapter = |web: &Web| Arc::new(HttpService::new(&web.url(), "c1").expect("an address"));
         let services = BTreeMap::from([(ONE, adapter(&webs[0])), (TWO, adapter(&webs[1]))]);
         Banks { one, two, services, _webs: webs, _folder: folder }
     }
@@ -61,7 +61,12 @@ fn transfer() -> Plan {
     let body = json!({"account": "b"});
     let credit =
         Step::new("credit", TWO, post("/credit", body.clone()), post("/debit", body)).after(&["debit"]);
-    Plan { steps: vec![debit, credit] }
+    let retry = Retry { timeout: TIMEOUT, backoff: Duration::from_millis(30), ..Retry::default() };
+    Plan::new([debit, credit].map(|step| Step { retry, ..step }).into())
+}
+
+async fn handle(service: &HttpService, message: Message) -> Message {
+    service.handle(message, Duration::from_secs(30), "").await.expect("the service answers")
 }
 
 fn run(test: impl Future<Output = ()>) {
@@ -76,7 +81,7 @@ fn run(test: impl Future<Output = ()>) {
 fn each_step_is_one_request_with_the_earlier_outputs() {
     run(async {
         let banks = Banks::open();
-        let mut host = Host::start(Vec::new(), &banks.services, PATIENT);
+        let mut host = Host::start(Vec::new(), &banks.services);
         host.begin(transfer());
         assert_eq!(host.until_over().await, Outcome::Done);
         assert_eq!(banks.balances(), (900, 100));
@@ -93,7 +98,7 @@ fn a_service_that_crashes_after_acting_acts_only_once() {
         let banks = Banks::open();
         banks.one.will([Mishap::DiesAfterActing, Mishap::Down]);
         banks.two.will([Mishap::Down, Mishap::DiesAfterActing]);
-        let mut host = Host::start(Vec::new(), &banks.services, PATIENT);
+        let mut host = Host::start(Vec::new(), &banks.services);
         host.begin(transfer());
         assert_eq!(host.until_over().await, Outcome::Done);
         assert_eq!(banks.balances(), (900, 100));
@@ -106,9 +111,9 @@ fn late_and_repeated_responses_are_harmless() {
     run(async {
         let banks = Banks::open();
         banks.one.will([Mishap::Late(3 * TIMEOUT), Mishap::Late(2 * TIMEOUT)]);
-        // Temporary refusals of every kind, including that of a gateway.
-        banks.two.will([Mishap::Says(503), Mishap::Says(429), Mishap::Says(401)]);
-        let mut host = Host::start(Vec::new(), &banks.services, PATIENT);
+        // Temporary refusals of every kind, including those of a gateway and of a wrong address.
+        banks.two.will([503, 429, 401, 404].map(Mishap::Says));
+        let mut host = Host::start(Vec::new(), &banks.services);
         host.begin(transfer());
         assert_eq!(host.until_over().await, Outcome::Done);
         assert_eq!(banks.balances(), (900, 100));
@@ -123,7 +128,7 @@ fn a_refusal_compensates_the_saga_once_with_the_services_reason() {
         let mut plan = transfer();
         plan.steps[1].action = post("/credit", json!({"account": "nobody"}));
         banks.one.will([Mishap::Late(Duration::ZERO), Mishap::DiesAfterActing]);
-        let mut host = Host::start(Vec::new(), &banks.services, PATIENT);
+        let mut host = Host::start(Vec::new(), &banks.services);
         host.begin(plan);
         let Outcome::Compensated { why } = host.until_over().await else { panic!("it cannot be done") };
         assert!(why.contains("there is no account nobody"), "{why}");
@@ -135,12 +140,17 @@ fn a_refusal_compensates_the_saga_once_with_the_services_reason() {
 fn an_action_after_its_compensation_has_no_effect() {
     run(async {
         let banks = Banks::open();
-        // All four requests are delayed. The step is given up and compensated, although it never acted.
-        banks.two.will([Mishap::HeldBack; 4]);
-        let mut host = Host::start(Vec::new(), &banks.services, 4);
-        host.begin(transfer());
+        // The request is delayed. The step is given up and compensated, although it never acted.
+        banks.two.will([Mishap::HeldBack]);
+        let (mut host, mut plan) = (Host::start(Vec::new(), &banks.services), transfer());
+        plan.steps[1].retry = Retry::default();
+        host.begin(plan);
+        while banks.two.requests.lock().expect("no panic").is_empty() {
+            host.pass(Duration::from_millis(10)).await;
+        }
+        host.intervene(Intervention::Cancel);
         assert!(matches!(host.until_over().await, Outcome::Compensated { .. }));
-        assert_eq!(banks.two.release(), [409; 4]);
+        assert_eq!(banks.two.release(), [409]);
         assert_eq!(banks.balances(), (1_000, 0));
     });
 }
@@ -151,10 +161,10 @@ fn the_next_orchestrator_completes_sagas_after_a_crash() {
         for records in 1..=4 {
             let banks = Banks::open();
             banks.one.will([Mishap::Late(Duration::from_millis(20))]);
-            let mut host = Host::start(Vec::new(), &banks.services, PATIENT);
+            let mut host = Host::start(Vec::new(), &banks.services);
             host.begin(transfer());
             let disk = host.until_dead_after(records).await;
-            let mut host = Host::start(disk, &banks.services, PATIENT);
+            let mut host = Host::start(disk, &banks.services);
             assert_eq!(host.until_over().await, Outcome::Done, "after {records} records");
             assert_eq!(banks.balances(), (900, 100), "after {records} records");
         }
@@ -168,10 +178,10 @@ fn after_the_pivot_a_refused_step_can_be_resumed() {
         let mut plan = transfer();
         plan.steps[0].is_pivot = true;
         plan.steps[1].action = post("/debit", json!({"account": "b", "amount": 5}));
-        let mut host = Host::start(Vec::new(), &banks.services, PATIENT);
+        let mut host = Host::start(Vec::new(), &banks.services);
         host.begin(plan);
         let (step, why) = host.until_paused().await;
-        assert_eq!((step.as_str(), why), ("credit", PauseReason::Forward("b has only 0".into())));
+        assert_eq!((step.as_str(), why), ("credit", PauseReason::Forward { why: "b has only 0".into() }));
         // A deposit that does not belong to the saga.
         let deposit = Message::Act {
             floor: SagaId(1),
@@ -181,14 +191,9 @@ fn after_the_pivot_a_refused_step_can_be_resumed() {
             given: Vec::new(),
             is_final: true,
         };
-        // Without an answer in time, the outcome is unknown.
-        let acted = loop {
-            if let Some(answer) = banks.services[&TWO].handle(deposit.clone()).await {
-                break answer;
-            }
-        };
+        let acted = handle(&banks.services[&TWO], deposit).await;
         assert!(matches!(acted, Message::Acted { .. }), "{acted:?}");
-        host.resume("credit");
+        host.intervene(Intervention::Resume { step });
         assert_eq!(host.until_over().await, Outcome::Done);
         assert_eq!(banks.balances(), (900, 0));
     });
@@ -206,7 +211,7 @@ fn any_outputs_and_names_are_sent_within_the_size_limits() {
                 _ => Some((200, None, format!("{key} {head} {}", String::from_utf8_lossy(&given)))),
             }
         });
-        let service = HttpService::new(&web.url(), "c/1", Duration::from_secs(30)).expect("an address");
+        let service = HttpService::new(&web.url(), "c/1").expect("an address");
         let act = |path: &str, given: Vec<Given>| Message::Act {
             floor: SagaId(3),
             saga: SagaId(4),
@@ -215,29 +220,32 @@ fn any_outputs_and_names_are_sent_within_the_size_limits() {
             given,
             is_final: true,
         };
-        let given = [("text", &b"plain"[..]), ("json", b"[1]"), ("bytes", b"\xFF\xFE")];
+        let given = [("text", &b"plain"[..]), ("json", b"[123456789012345678901]"), ("bytes", b"\xFF\xFE")];
         let given =
             given.map(|(step, output)| Given { step: step.into(), output: Bytes::from_static(output) });
-        let Some(Message::Acted { output, .. }) = service.handle(act("/echo", given.into())).await else {
+        let Message::Acted { output, .. } = handle(&service, act("/echo", given.into())).await else {
             panic!("not acted")
         };
-        let expected =
-            r#"c%2F1/s4/a%2Fb%20c/act 3 {"given":{"bytes":{"base64":"//4="},"json":[1],"text":"plain"}}"#;
-        assert_eq!(output, expected);
+        let given = r#"{"text":"plain","json":[123456789012345678901],"bytes":{"base64":"//4="}}"#;
+        assert_eq!(output, format!(r#"c%2F1/s4/a%2Fb%20c/act 3 {{"given":{given}}}"#));
 
-        // An answer that is too large may come from a request that was carried out, so its outcome stays
-        // unknown.
-        assert_eq!(service.handle(act("/large", Vec::new())).await, None);
-        let busy = service.handle(act("/elsewhere", Vec::new())).await;
-        assert!(matches!(busy, Some(Message::Failed { failure: Failure::Busy, .. })), "{busy:?}");
+        let large = handle(&service, act("/large", Vec::new())).await;
+        assert!(matches!(large, Message::ActedWithoutOutput { .. }), "{large:?}");
+        let moved = handle(&service, act("/elsewhere", Vec::new())).await;
+        assert!(
+            matches!(moved, Message::Failed { failure: Failure::Error { status: 307, .. }, .. }),
+            "{moved:?}"
+        );
     });
 }
 
 #[test]
 fn invalid_work_and_urls_are_refused_with_advice() {
-    assert!(HttpService::new("https://bank.example", "c1", TIMEOUT).is_ok());
-    for url in ["bank:80", "ftp://bank", "http://", "http://u:hunter2@bank", "http://bank/?a=b"] {
-        let error = HttpService::new(url, "c1", TIMEOUT).expect_err(url).to_string();
+    assert!(HttpService::new("https://bank.example", "c1").is_ok());
+    for url in
+        ["bank:80", "http://bank:99999", "ftp://bank", "http://", "http://u:hunter2@bank", "http://bank/?a=b"]
+    {
+        let error = HttpService::new(url, "c1").expect_err(url).to_string();
         assert!(error.contains("http://HOST:PORT") && !error.contains("hunter2"), "{error}");
     }
     for (work, reason) in [
@@ -270,6 +278,17 @@ fn a_path_cannot_leave_the_registered_url() {
         assert!(check(path).is_err_and(|why| why.contains("leave the registered URL")), "{path}");
     }
     for path in ["/", "/a/", "/a..b", "/..a", "/a?next=../b", "/100%"] {
+        assert_eq!(check(path), Ok(()), "{path}");
+    }
+}
+
+#[test]
+fn a_step_cannot_send_a_phase_of_two_phase_commit() {
+    let check = |path: &str| HttpService::check_beside_transactions(&post(path, json!({})));
+    for path in ["/abort", "/Commit/", "/./prepare?a=b", "/%61bort", "/abort;x", "/abort.json"] {
+        assert!(check(path).is_err(), "{path}");
+    }
+    for path in ["/", "/abort-order", "/orders/commit"] {
         assert_eq!(check(path), Ok(()), "{path}");
     }
 }

@@ -1,18 +1,20 @@
 //! `synod saga`: long transactions whose steps can be compensated.
 
+mod parameters;
 mod plan;
 
-use crate::ops;
+use crate::{ops, txn};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_client::api::{self, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
+use synod_keyspaces::transactions::SAGA_FILTERS;
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -23,12 +25,20 @@ Examples:
   synod keyspace create bank2 --model linearizable
   synod txn run --at bank1 'put ann 500' --at bank2 'put bob 0'
   synod saga run examples/transfer.toml --wait
-  synod saga list
+  # With another value for one of the file's parameters
+  synod saga run examples/transfer.toml --set amount=30 --wait
+  synod saga list --name transfer
   synod saga show s1
   # Compensate the steps that are done
   synod saga cancel s1
   # Continue with a step that waits for a person
-  synod saga resume s1 --step ship";
+  synod saga resume s1 --step ship
+  # Find sagas that need an operator, and end a step whose service is lost
+  synod saga list --state stuck
+  synod saga resolve s1 --step ship --done --yes";
+
+/// Maximum number of sagas that one request lists.
+const PAGE_MAX: usize = 1_000;
 
 /// Polling interval of a saga.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -43,14 +53,16 @@ pub enum SagaCommand {
     Run(SagaRun),
     /// Check the saga in a file without a cluster
     Check(SagaCheck),
-    /// List the sagas
-    List(Cluster),
-    /// Show the steps of a saga and their states
+    /// List sagas, newest first
+    List(SagaList),
+    /// Show the steps of a saga, their failed attempts, and interventions
     Show(SagaName),
     /// Compensate the completed steps of a saga; refused once its pivot, the point of no return, has started
     Cancel(SagaName),
-    /// Continue with a step that waits for a person
+    /// Continue with a step that waits for a person, or retry an unfinished step at once
     Resume(SagaResume),
+    /// End an unfinished action or compensation without its service; this can lose money
+    Resolve(SagaResolve),
 }
 
 /// Options of `synod saga run`.
@@ -61,6 +73,12 @@ pub struct SagaRun {
     /// Wait until the saga ends or waits for a person
     #[arg(long)]
     pub wait: bool,
+    /// Value of one of the file's parameters; may be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub set: Vec<String>,
+    /// Key of the saga; a repetition gets the first saga [default: a random one]
+    #[arg(long, value_name = "KEY", value_parser = txn::idempotency_key)]
+    pub idempotency_key: Option<String>,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -73,6 +91,59 @@ pub struct SagaCheck {
     /// Print the saga as the API's JSON
     #[arg(long)]
     pub json: bool,
+    /// Value of one of the file's parameters; may be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub set: Vec<String>,
+}
+
+/// Options of `synod saga list`.
+#[derive(Args, Debug)]
+pub struct SagaList {
+    /// Only sagas in this state; `stuck` ones need an operator
+    #[arg(long, value_parser = SAGA_FILTERS)]
+    pub state: Option<String>,
+    /// Only sagas with this name
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Only sagas with a step at this keyspace or service
+    #[arg(long, value_name = "NAME")]
+    pub service: Option<String>,
+    /// Only sagas that this user has started
+    #[arg(long, value_name = "USER")]
+    pub started_by: Option<String>,
+    /// Only sagas older than this one
+    #[arg(long, value_name = "SAGA")]
+    pub after: Option<String>,
+    /// Maximum number of sagas
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    pub limit: u32,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// Options of `synod saga resolve`.
+#[derive(Args, Debug)]
+#[command(group(clap::ArgGroup::new("result").required(true)))]
+pub struct SagaResolve {
+    /// Name of the saga, as in s1
+    pub id: String,
+    /// Step to resolve
+    #[arg(long)]
+    pub step: String,
+    /// The action has taken effect: continue the saga
+    #[arg(long, group = "result")]
+    pub done: bool,
+    /// The step has no effect, and never will: compensate the other steps
+    #[arg(long, group = "result")]
+    pub undone: bool,
+    /// Output of the step for later steps
+    #[arg(long, value_name = "JSON", conflicts_with = "undone", value_parser = str::parse::<Value>)]
+    pub output: Option<Value>,
+    /// Resolve without asking for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub cluster: Cluster,
 }
 
 /// Name of a saga.
@@ -100,15 +171,16 @@ pub fn run(command: &SagaCommand) -> Done {
     match command {
         SagaCommand::Run(options) => begin(options),
         SagaCommand::Check(options) => check(options),
-        SagaCommand::List(cluster) => list(cluster),
+        SagaCommand::List(options) => list(options),
         SagaCommand::Show(options) => show(options),
         SagaCommand::Cancel(options) => cancel(options),
         SagaCommand::Resume(options) => resume(options),
+        SagaCommand::Resolve(options) => resolve(options),
     }
 }
 
 /// Reads a saga from a file. Errors name the file, the line and the problem.
-fn read(path: &Path) -> Result<Value, Failure> {
+fn read(path: &Path, given: &[String]) -> Result<Value, Failure> {
     let shown = path.display();
     let mut text = String::new();
     let opened = std::fs::File::open(path);
@@ -118,11 +190,12 @@ fn read(path: &Path) -> Result<Value, Failure> {
     if text.len() as u64 > plan::FILE_BYTES_MAX {
         return Err(Failure::Usage(format!("{shown} is larger than {} bytes.", plan::FILE_BYTES_MAX)));
     }
-    plan::read(&text).map_err(|problem| Failure::Usage(format!("{shown}:{}: {}", problem.line, problem.text)))
+    plan::read(&text, given)
+        .map_err(|problem| Failure::Usage(format!("{shown}:{}: {}", problem.line, problem.text)))
 }
 
 fn check(options: &SagaCheck) -> Done {
-    let request = read(&options.file)?;
+    let request = read(&options.file, &options.set)?;
     if options.json {
         println!("{request}");
         return Ok(());
@@ -160,9 +233,9 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
 }
 
 fn begin(options: &SagaRun) -> Done {
-    let request = read(&options.file)?;
+    let request = read(&options.file, &options.set)?;
     let cluster = &options.cluster;
-    let answer = api::call(cluster, Method::POST, "/v1/sagas", Some(&request))?;
+    let answer = api::post_once(cluster, "/v1/sagas", &request, options.idempotency_key.as_deref())?;
     let id = answer["saga"].as_str().unwrap_or("?");
     if !options.wait {
         match cluster.json {
@@ -181,17 +254,23 @@ fn begin(options: &SagaRun) -> Done {
         Some("paused") => {
             Err(Failure::No(format!("{id} waits for a person. Continue with `synod saga resume {id}`.")))
         }
+        Some("running" | "compensating") => {
+            Err(Failure::No(format!("{id} is stuck, and is still retried. See `synod saga resolve --help`.")))
+        }
         _ => Err(Failure::No(format!("{id} failed. Its completed steps were compensated."))),
     }
 }
 
-/// Waits until a saga ends or pauses for a person. The saga continues without its client, so failed reads,
+/// Waits until a saga ends, or needs a person. The saga continues without its client, so failed reads,
 /// for example during an election, are repeated.
 fn wait_for(cluster: &Cluster, id: &str) -> Result<Value, Failure> {
     let mut seen = Instant::now();
     loop {
         match fetch(cluster, id) {
-            Ok(saga) if saga["state"] == "running" || saga["state"] == "compensating" => {
+            Ok(saga)
+                if saga["stuck"] != true
+                    && (saga["state"] == "running" || saga["state"] == "compensating") =>
+            {
                 seen = Instant::now();
             }
             Err(Failure::Unreachable(_)) if seen.elapsed() < UNSEEN_MAX => {}
@@ -205,20 +284,37 @@ fn fetch(cluster: &Cluster, id: &str) -> Result<Value, Failure> {
     Ok(api::call(cluster, Method::GET, &format!("/v1/sagas/{}", segment(id)), None)?)
 }
 
-fn list(cluster: &Cluster) -> Done {
-    let answer = api::call(cluster, Method::GET, "/v1/sagas", None)?;
+fn list(options: &SagaList) -> Done {
+    let SagaList { state, name, service, started_by, limit, cluster, .. } = options;
+    let (mut all, mut after, limit) = (Vec::new(), options.after.clone(), *limit as usize);
+    loop {
+        let filters =
+            [("state", state), ("name", name), ("service", service), ("user", started_by), ("after", &after)];
+        let filter =
+            |(name, value): (&str, &Option<String>)| Some(format!("&{name}={}", segment(value.as_ref()?)));
+        let query: String = filters.into_iter().filter_map(filter).collect();
+        let path = format!("/v1/sagas?limit={}{query}", PAGE_MAX.min(limit - all.len()));
+        let page = api::call(cluster, Method::GET, &path, None)?;
+        all.extend(page["sagas"].as_array().into_iter().flatten().cloned());
+        after = page["next"].as_str().map(str::to_owned);
+        if after.is_none() || all.len() >= limit {
+            break;
+        }
+    }
     if cluster.json {
-        println!("{answer}");
+        println!("{}", json!({"sagas": all, "more": after.is_some(), "next": after}));
         return Ok(());
     }
-    let all = answer["sagas"].as_array().map(Vec::as_slice).unwrap_or_default();
     if all.is_empty() {
-        println!("There are no sagas. `synod saga run FILE` starts one.");
+        println!("There are no such sagas. `synod saga run FILE` starts one.");
     }
-    for saga in all {
+    for saga in &all {
         let text = |field: &str| saga[field].as_str().unwrap_or("");
         println!("{:<8} {:<20} {:<13} {}", text("saga"), text("name"), text("state"), text("why"));
     }
+    after
+        .into_iter()
+        .for_each(|after| eprintln!("There may be more: repeat the command with --after {after}."));
     Ok(())
 }
 
@@ -256,7 +352,33 @@ fn drawn(saga: &Value) -> String {
         out.truncate(out.trim_end().len());
         out.push('\n');
     }
+    saga["history"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(drawn_event)
+        .for_each(|line| out.push_str(&line));
     out
+}
+
+/// Formats an event of a saga's history, unless the states of the steps show it.
+fn drawn_event(event: &Value) -> Option<String> {
+    let text = |field: &str| event[field].as_str().unwrap_or("?");
+    let what = match (text("event"), event["status"].as_u64()) {
+        ("failed", Some(status)) => {
+            format!("{}, attempt {}: status {status}: {}", text("step"), event["attempt"], text("why"))
+        }
+        ("failed", None) => format!("{}, attempt {}: {}", text("step"), event["attempt"], text("why")),
+        ("accepted", _) => {
+            format!("{}, attempt {}: status 202: the result follows", text("step"), event["attempt"])
+        }
+        ("output-dropped", _) => format!("{}: {}", text("step"), text("why")),
+        ("overdue", _) => format!("{}: the deadline has passed", text("step")),
+        ("intervened", _) => format!("{} {}", event["user"].as_str().unwrap_or("an operator"), text("why")),
+        _ => return None,
+    };
+    let time = UNIX_EPOCH + Duration::from_millis(event["time-ms"].as_u64()?);
+    Some(format!("  {}  {what}\n", humantime::format_rfc3339_seconds(time)))
 }
 
 /// Returns a symbol for the state of a step.
@@ -296,14 +418,44 @@ fn resume(options: &SagaResume) -> Done {
     Ok(())
 }
 
+fn resolve(options: &SagaResolve) -> Done {
+    let SagaResolve { id, step, cluster, .. } = options;
+    let (request, result) = match options.done {
+        true => (json!({"as": "done", "output": options.output}), "done"),
+        false => (json!({"as": "undone"}), "undone"),
+    };
+    eprint!("{}", drawn(&fetch(cluster, id)?));
+    eprintln!(
+        "\nWARNING: this marks {step} as {result} without asking its service. Check the service's data\n\
+         first, and make sure that it executes no late request for this step."
+    );
+    if !options.yes {
+        txn::confirm(id)?;
+    }
+    let path = format!("/v1/sagas/{}/steps/{}/resolve", segment(id), segment(step));
+    let answer = api::call(cluster, Method::POST, &path, Some(&request))?;
+    match cluster.json {
+        true => println!("{answer}"),
+        false => println!("{step} of {id} is resolved as {result}"),
+    }
+    Ok(())
+}
+
 /// Returns the only step that waits for a person. Fails if there is none, or more than one.
 fn waiting(saga: &Value) -> Result<String, String> {
-    let steps = saga["steps"].as_array().into_iter().flatten().filter(|step| step["state"] == "paused");
-    let names: Vec<&str> = steps.filter_map(|step| step["name"].as_str()).collect();
+    let in_state = |states: &[&str]| -> Vec<&str> {
+        let steps = saga["steps"].as_array().into_iter().flatten();
+        let steps = steps.filter(|step| states.iter().any(|state| step["state"] == *state));
+        steps.filter_map(|step| step["name"].as_str()).collect()
+    };
+    let mut names = in_state(&["paused"]);
+    if names.is_empty() && saga["stuck"] == true {
+        names = in_state(&["started", "undoing"]);
+    }
     let id = saga["saga"].as_str().unwrap_or("it");
     match names[..] {
         [one] => Ok(one.to_owned()),
-        [] => Err(format!("No step of {id} waits for a person.")),
+        [] => Err(format!("No step of {id} waits for a person. To retry a step now, name it with --step.")),
         _ => Err(format!(
             "Several steps of {id} wait for a person. Choose one with --step: {}.",
             names.join(", ")

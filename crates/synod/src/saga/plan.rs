@@ -4,15 +4,19 @@
 //! reached and compensated, and every output that it uses exists. Only the cluster can tell whether a service
 //! accepts an action.
 
+use super::parameters::Parameters;
 use crate::ops;
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
-use synod_protocols::saga::{Plan, PlanError, Step};
+use synod_protocols::saga::{Plan, PlanError, Retry, Step};
 use synod_protocols::types::NodeId;
+use synod_server::parse_duration;
 use toml::Spanned;
 
 /// Maximum size of a file in bytes: twice the maximum size of a plan.
@@ -32,6 +36,8 @@ pub struct Problem {
 #[serde(deny_unknown_fields)]
 struct SagaForm {
     name: String,
+    #[serde(default)]
+    parameters: BTreeMap<String, toml::Value>,
     #[serde(default, rename = "step")]
     steps: Vec<Spanned<StepForm>>,
 }
@@ -50,11 +56,15 @@ struct StepForm {
     pivot: bool,
     #[serde(default)]
     waits_for_person: bool,
+    timeout: Option<Spanned<String>>,
+    backoff: Option<Spanned<String>>,
+    backoff_max: Option<Spanned<String>>,
+    deadline: Option<Spanned<String>>,
 }
 
 /// Parses and checks a file's text, and returns the API's JSON. The error is the first problem, with its
-/// line.
-pub fn read(text: &str) -> Result<Value, Problem> {
+/// line. `given` has the values of parameters, as `NAME=VALUE`.
+pub fn read(text: &str, given: &[String]) -> Result<Value, Problem> {
     let form: SagaForm = toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| line_of(text, &span));
         Problem { line, text: format!("{}: {FORM}", error.message().trim().replace('\n', " ")) }
@@ -63,6 +73,8 @@ pub fn read(text: &str) -> Result<Value, Problem> {
     if form.name.is_empty() {
         return Err(Problem { line: 1, text: "the saga has no name. Example: name = \"transfer\"".into() });
     }
+    let line = text.find("[parameters]").map_or(1, |start| line_of(text, &(start..start)));
+    let parameters = Parameters::new(&form.parameters, given).map_err(|text| Problem { line, text })?;
     let mut steps = Vec::new();
     for step in &form.steps {
         let span = step.span();
@@ -73,12 +85,20 @@ pub fn read(text: &str) -> Result<Value, Problem> {
             }
         }
         let work = |form: &Spanned<toml::Value>, what: &str| {
-            work(form.get_ref())
+            work(form.get_ref(), &parameters)
                 .map_err(|why| at(form.span(), format!("the {what} of {:?}: {why}", step.name.get_ref())))
         };
         let action = work(&step.action, "action")?;
         let compensation = step.compensation.as_ref().map(|form| work(form, "compensation")).transpose()?;
-        steps.push(Read { form: step, span, action, compensation });
+        let mut times = Vec::new();
+        for (field, time) in
+            TIMES.into_iter().zip([&step.timeout, &step.backoff, &step.backoff_max, &step.deadline])
+        {
+            let Some(time) = time else { continue };
+            let parsed = parse_duration(time.get_ref()).map_err(|why| at(time.span(), why.to_string()))?;
+            times.push((field, parsed));
+        }
+        steps.push(Read { form: step, span, action, compensation, times });
     }
     plan(&steps).check().map_err(|error| {
         let (span, words) = taught(&error, &steps);
@@ -97,7 +117,10 @@ pub fn read(text: &str) -> Result<Value, Problem> {
 }
 
 const FORM: &str = "a saga has a name, and a [[step]] table for each step with the keys name, service, \
-    action, compensation, after, pivot and waits-for-person";
+    action, compensation, after, pivot, waits-for-person, timeout, backoff, backoff-max and deadline";
+
+/// Fields of the API for the timeouts of a step.
+const TIMES: [&str; 4] = ["timeout-ms", "backoff-ms", "backoff-max-ms", "deadline-ms"];
 
 /// A step whose action and compensation were parsed.
 struct Read<'a> {
@@ -105,6 +128,8 @@ struct Read<'a> {
     span: Range<usize>,
     action: Value,
     compensation: Option<Value>,
+    /// The timeouts that the file sets, by their field in [`TIMES`].
+    times: Vec<(&'static str, Duration)>,
 }
 
 impl Read<'_> {
@@ -123,9 +148,23 @@ impl Read<'_> {
 
     fn json(&self) -> Value {
         let after: Vec<&str> = self.form.after.iter().map(|name| name.get_ref().as_str()).collect();
-        json!({"name": self.name(), "service": self.form.service.get_ref(), "action": self.action,
-            "compensation": self.compensation, "after": after, "pivot": self.form.pivot,
-            "waits-for-person": self.form.waits_for_person})
+        let mut step = json!({"name": self.name(), "service": self.form.service.get_ref(),
+            "action": self.action, "compensation": self.compensation, "after": after,
+            "pivot": self.form.pivot, "waits-for-person": self.form.waits_for_person});
+        self.times.iter().for_each(|(field, time)| step[field] = (time.as_millis() as u64).into());
+        step
+    }
+
+    fn retry(&self) -> Retry {
+        let [timeout, backoff, backoff_max, deadline] =
+            TIMES.map(|field| self.times.iter().find(|(set, _)| *set == field).map(|(_, time)| *time));
+        let default = Retry::default();
+        Retry {
+            timeout: timeout.unwrap_or(default.timeout),
+            backoff: backoff.unwrap_or(default.backoff),
+            backoff_max: backoff_max.unwrap_or(default.backoff_max),
+            deadline: deadline.unwrap_or(default.deadline),
+        }
     }
 }
 
@@ -145,8 +184,9 @@ fn plan(steps: &[Read<'_>]) -> Plan {
         after: step.form.after.iter().map(|name| name.get_ref().clone()).collect(),
         is_pivot: step.form.pivot,
         waits_for_person: step.form.waits_for_person,
+        retry: step.retry(),
     };
-    Plan { steps: steps.iter().map(step).collect() }
+    Plan::new(steps.iter().map(step).collect())
 }
 
 /// Returns the place of an error and its remedy.
@@ -171,6 +211,7 @@ fn taught(error: &PlanError, steps: &[Read<'_>]) -> (Option<Range<usize>>, Strin
             "remove a name from an `after`, so that one of them can begin".into(),
         ),
         PlanError::TwoPivots(_, second) => (place(second), "a saga has one pivot at most".into()),
+        PlanError::Retry(name) => (place(name), "choose other times".into()),
         PlanError::BesidePivot(name) => (place(name), "name one of them in the `after` of the other".into()),
         PlanError::NoCompensation(name) => (
             named(name).map(|step| step.span.clone()),
@@ -181,7 +222,13 @@ fn taught(error: &PlanError, steps: &[Read<'_>]) -> (Option<Range<usize>>, Strin
 }
 
 /// Parses an action or a compensation. Text is in the syntax of [`ops`], and tables have the form of the API.
-fn work(form: &toml::Value) -> Result<Value, String> {
+fn work(form: &toml::Value, parameters: &Parameters) -> Result<Value, String> {
+    let mut work = parse_work(form)?;
+    parameters.fill(&mut work)?;
+    Ok(work)
+}
+
+fn parse_work(form: &toml::Value) -> Result<Value, String> {
     let wanted = "examples: action = [\"add a -100 min 0\"] for a keyspace, \
                   action = { post = { path = \"/debit\", body = { amount = 100 } } } for an HTTP service";
     match form {
@@ -201,7 +248,9 @@ fn work(form: &toml::Value) -> Result<Value, String> {
             }
         }
         toml::Value::Table(table) if table.len() == 1 => match table.iter().next() {
-            Some((key, ops @ (toml::Value::Array(_) | toml::Value::String(_)))) if key == "ops" => work(ops),
+            Some((key, ops @ (toml::Value::Array(_) | toml::Value::String(_)))) if key == "ops" => {
+                parse_work(ops)
+            }
             Some((key, toml::Value::Table(post)))
                 if key == "post" && post.get("path").is_some_and(is_path) =>
             {
@@ -252,6 +301,41 @@ mod tests {
 
     fn saga(steps: &[String]) -> String {
         format!("name = \"t\"\n{}", steps.concat())
+    }
+
+    fn read(text: &str) -> Result<Value, Problem> {
+        super::read(text, &[])
+    }
+
+    #[test]
+    fn parameters_are_values_and_never_syntax() {
+        let text = r#"
+            name = "t"
+            parameters = { to = "bob", amount = 100 }
+            [[step]]
+            name = "give"
+            service = "bank"
+            action = "add {{to}} -{{amount}}"
+            compensation = { post = { path = "/undo/{{to}}", body = { amount = "{{amount}}", note = "to {{to}}" } } }
+            timeout = "2m"
+        "#;
+        let read = |given: &str| super::read(text, &[given.to_owned()]).map(|saga| saga["steps"][0].clone());
+        let step = read("to=a; delete ${b}").expect("a saga");
+        assert_eq!(step["action"], json!({"ops": [{"add": {"key": "a; delete $${b}", "by": -100}}]}));
+        let body = json!({"amount": 100, "note": "to a; delete ${b}"});
+        assert_eq!(
+            step["compensation"]["post"],
+            json!({"path": "/undo/a%3B%20delete%20%24%7Bb%7D", "body": body})
+        );
+        assert_eq!(step["timeout-ms"], 120_000);
+        for (given, why) in
+            [("amount=much", "a whole number"), ("from=a", "amount, to"), ("to", "NAME=VALUE")]
+        {
+            assert!(read(given).is_err_and(|problem| problem.text.contains(why)), "{given}");
+        }
+        let unknown =
+            super::read(&text.replace("{{amount}}", "{{sum}}"), &[]).expect_err("no such parameter");
+        assert!(unknown.text.contains("{{sum}}") && unknown.line == 7, "{unknown:?}");
     }
 
     const UNDO: &str = "compensation = \"get a\"";

@@ -125,7 +125,7 @@ fn containers_advertise_their_addresses_and_not_the_wildcard() {
             exchange(host, &Method::POST, "/v3/cluster/member/list", &[], "{}").expect("an answer").json();
         let members = list["members"].as_array().expect("a list");
         assert_eq!(members.iter().map(|member| member["clientURLs"].clone()).collect::<Vec<_>>(), urls);
-        let answer = exchange(host, &Method::GET, "/v1/sagas", &[], "").expect("an answer");
+        let answer = exchange(host, &Method::POST, "/v1/sagas", &[], "").expect("an answer");
         if let Some(leader) = crate::support::redirect(&answer) {
             assert!(hosts.contains(&leader), "{leader}");
             redirects += 1;

@@ -50,6 +50,7 @@ const SPECIAL: &[(&str, How)] = &[
     // The documents have it twice, and the second time there is an owner.
     ("synod txn run --at bank1 'expect owner none", With("", &[0, 1])),
     ("synod saga cancel", Not("needs an unfinished saga; saga.rs runs it")),
+    ("synod saga resolve", Not("needs a stuck saga; the server's tests resolve one")),
     ("synod saga resume", Not("needs a saga that waits for a person; saga.rs runs it")),
     ("synod saga run examples/booking.toml", Not("needs an HTTP service; saga.rs runs it")),
     ("synod participant add ledger", Not("needs PostgreSQL; txn.rs runs it")),

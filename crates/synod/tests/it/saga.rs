@@ -182,7 +182,12 @@ fn a_file_with_a_mistake_is_refused_with_its_line_and_a_remedy() {
         text.replace(from, to)
     };
     let cases = [
-        ("undo", broken("compensation = [\"add ann 100\"]", ""), "no compensation", "add a compensation"),
+        (
+            "undo",
+            broken("compensation = [\"add ann {{amount}}\"]", ""),
+            "no compensation",
+            "add a compensation",
+        ),
         (
             "cycle",
             broken("name = \"take\"\n", "name = \"take\"\nafter = [\"give\"]\n"),
@@ -190,9 +195,9 @@ fn a_file_with_a_mistake_is_refused_with_its_line_and_a_remedy() {
             "after",
         ),
         ("step", broken("after = [\"take\"]", "after = [\"tkae\"]"), "not a step", "take"),
-        ("verb", broken("add bob 100", "pay bob 100"), "pay bob 100", "add KEY N"),
+        ("verb", broken("add bob {{amount}}", "pay bob 100"), "pay bob 100", "add KEY N"),
         ("field", broken("pivot = true", "pivto = true"), "pivto", "waits-for-person"),
-        ("output", broken("add bob 100", "add bob ${taek/0}"), "no step taek", "give"),
+        ("output", broken("add bob {{amount}}", "add bob ${taek/0}"), "no step taek", "give"),
         ("toml", broken("pivot = true", "pivot = "), "", "[[step]]"),
     ];
     for (name, text, what, remedy) in cases {
@@ -232,7 +237,7 @@ fn a_saga_is_done_or_undone_and_can_wait_for_a_person() {
 
     // The account of the recipient does not exist, so the withdrawal is compensated.
     let text = std::fs::read_to_string(&file).expect("the example");
-    let refused = Written::new("refused", &text.replace("add bob 100", "add nobody 100"));
+    let refused = Written::new("refused", &text.replace("add bob {{amount}}", "add nobody 100"));
     let saga = carry_out(&demo, refused.path());
     assert_eq!(saga["state"], "compensated", "{saga}");
     assert_eq!(balances(), ["400", "100"]);

@@ -99,6 +99,31 @@ fn all_kinds_of_commands_use_tls() {
 }
 
 #[test]
+fn a_service_gets_its_own_client_certificate() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let (folder, member) = (folder.path(), start_with_tls(folder.path()));
+    // The member is its own service, because it requires a certificate.
+    let url = format!("https://{}", member.address);
+    let run = |command: &[&str]| synod(folder, &[command, &["--endpoints", &url], &IDENTITY].concat());
+    let action = r#"action = { post = { path = "/v3/maintenance/status" } }"#;
+    let saga = format!("name = 'a'\n[[step]]\nname = 'b'\nservice = 'shop'\npivot = true\n{action}");
+    std::fs::write(folder.join("saga.toml"), saga).expect("written");
+    let shows = |words: &str| {
+        let begun = Instant::now();
+        while !run(&["saga", "show", "s1", "--json"]).1.contains(words) {
+            assert!(begun.elapsed() < TIMEOUT, "{words}: {:?}", run(&["saga", "show", "s1"]));
+        }
+    };
+    let add = ["participant", "add", "shop", "--http", &url];
+    assert_eq!([run(&add).0, run(&["saga", "run", "saga.toml"]).0], [0, 0]);
+    shows(r#""attempt":2"#);
+    let own = ["--service-cert", "certs/client.pem", "--service-key", "certs/client.key"];
+    assert_eq!(run(&[&add[..], &own].concat()).0, 0);
+    shows("ended-ms");
+    assert!(!run(&["participant", "list", "--json"]).1.contains("BEGIN"));
+}
+
+#[test]
 fn members_use_tls_to_databases_and_other_clusters() {
     let folder = tempfile::tempdir().expect("a directory");
     let folder = folder.path();

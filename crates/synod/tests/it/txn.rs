@@ -84,7 +84,8 @@ fn a_transfer_happens_at_both_banks_or_at_none() {
         assert_eq!(code, 0, "{answer}");
         [answer["answers"]["bank1"][0].clone(), answer["answers"]["bank2"][0].clone()]
     };
-    let (code, answer) = run(&["--at", "bank1", "add a -100 min 0", "--at", "bank2", "add b 100"]);
+    let (code, answer) =
+        run(&["--route", "two-phase", "--at", "bank1", "add a -100 min 0", "--at", "bank2", "add b 100"]);
     assert_eq!((code, &answer["route"]), (0, &"two-phase".into()), "{answer}");
     assert_eq!(balances(), ["400", "100"]);
 
@@ -102,11 +103,12 @@ fn a_transfer_happens_at_both_banks_or_at_none() {
         assert_eq!(balances(), ["400", "100"], "after {one}");
     }
 
-    // Operations at one participant are a single log entry. Operations at two cannot be.
-    let (code, answer) = run(&["--at", "bank1", "add a -1 min 0; add c 1"]);
+    // Work in one cluster is a single log entry. A repetition with its key gets the first outcome.
+    let once =
+        ["--idempotency-key", "k", "--at", "bank1", "add a -1 min 0; add c 1", "--at", "bank2", "get b"];
+    let (code, answer) = run(&once);
     assert_eq!((code, &answer["route"]), (0, &"one-entry".into()), "{answer}");
-    let (code, _) = run(&["--route", "one-entry", "--at", "bank1", "add a 1", "--at", "bank2", "add b 1"]);
-    assert_eq!(code, 1);
+    assert_eq!(run(&once).1, answer);
     assert_eq!(balances(), ["399", "100"]);
 
     // Refused: an unknown participant, a request that is too large, and the resolution of a finished

@@ -91,6 +91,7 @@ async fn start(options: &Demo) -> Done {
     for why in absent {
         eprintln!("{why}\nThe others run without it.");
     }
+    supervisor.resume_bank();
     let page = match bind(options.page, &supervisor).await {
         Ok(page) => page,
         Err(why) => {

@@ -55,12 +55,9 @@ impl Default for Timing {
 /// Limits of a coordinator. Requests beyond a limit are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Concurrent transactions, including those whose commit is not acknowledged by all participants. Default
-    /// 1,024.
+    /// Transactions that wait for the vote or the acknowledgement of one participant, and transactions that
+    /// accept work. Default 1,024.
     pub transactions_max: usize,
-    /// Distance between the newest transaction and the oldest unfinished one. It bounds what participants
-    /// must remember. Default 65,536.
-    pub window_max: u64,
     /// Participants of one transaction. Default 64.
     pub participants_max: usize,
     /// Bytes of one piece of work. Default 1 MiB.
@@ -69,7 +66,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { transactions_max: 1_024, window_max: 65_536, participants_max: 64, work_bytes_max: 1 << 20 }
+        Limits { transactions_max: 1_024, participants_max: 64, work_bytes_max: 1 << 20 }
     }
 }
 
@@ -85,6 +82,26 @@ pub enum Request {
         ticket: Ticket,
         /// Work by participant.
         branches: ByParticipant,
+    },
+    /// Same as [`Request::Run`], but the coordinator decides even if there is only one participant.
+    RunInTwoPhases {
+        /// Returned with the id or the refusal.
+        ticket: Ticket,
+        /// Work by participant.
+        branches: ByParticipant,
+        /// Label of a [receipt](crate::commit::CoordinatorRecord::Receipt) to record with the commit. The
+        /// transaction then aborts if it reads more than [`Limits::work_bytes_max`] in total.
+        receipt: Option<Bytes>,
+    },
+    /// Stops waiting for the acknowledgement of a commit, because the participant is lost for good. If it
+    /// returns with the transaction in doubt, it is told to abort. Answered by [`Event::Forgotten`].
+    Forget {
+        /// Returned with the answer.
+        ticket: Ticket,
+        /// The transaction.
+        txn: TxnId,
+        /// The participant.
+        participant: NodeId,
     },
     /// Opens a transaction whose work follows in pieces.
     Open {
@@ -120,9 +137,12 @@ pub enum Request {
 }
 
 impl Request {
-    pub(super) fn ticket(&self) -> Ticket {
+    /// Returns the ticket of the request.
+    pub fn ticket(&self) -> Ticket {
         match self {
             Request::Run { ticket, .. }
+            | Request::RunInTwoPhases { ticket, .. }
+            | Request::Forget { ticket, .. }
             | Request::Open { ticket }
             | Request::Work { ticket, .. }
             | Request::Commit { ticket, .. }
@@ -165,6 +185,11 @@ pub enum Event {
         answers: ByParticipant,
         /// Reason for an abort.
         why: Option<AbortReason>,
+    },
+    /// The coordinator no longer waits for a participant, durably.
+    Forgotten {
+        /// Ticket of the request.
+        ticket: Ticket,
     },
     /// A participant has heard of a later epoch of this coordinator. This one stops. It does not know the
     /// outcomes of its undecided transactions.
@@ -209,6 +234,13 @@ pub enum AbortReason {
     /// The transaction was open for too long.
     TooLong,
 }
+
+crate::wire_format!(enum AbortReason {
+    1 => Asked,
+    2 => No { participant, why },
+    3 => Silent { participant },
+    4 => TooLong,
+});
 
 /// Status of an unfinished transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]

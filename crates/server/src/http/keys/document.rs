@@ -1,5 +1,6 @@
 //! OpenAPI description of the paths for keys.
 
+use super::super::idempotency;
 use super::super::openapi::{
     answer, body, elsewhere, level_parameters, operation, path_parameter, query_parameter, with_session,
 };
@@ -29,6 +30,7 @@ pub(in super::super) fn paths() -> Value {
                 "type": "object", "required": ["written"], "additionalProperties": false,
                 "properties": {
                     "written": {"type": "integer", "minimum": 1, "description": "Number of written keys."},
+                    "version": version(),
                     "session": {"type": "string"}
                 }
             }),
@@ -39,7 +41,7 @@ pub(in super::super) fn paths() -> Value {
         "/v1/keyspaces/{keyspace}/keys": {
             "get": operation(
                 "List keys",
-                "In byte order, grouped by kind.",
+                "In byte order, grouped by kind. On the replicated log, all pages show one version.",
                 parameters(vec![
                     keyspace(),
                     query_parameter(
@@ -55,6 +57,7 @@ pub(in super::super) fn paths() -> Value {
                         json!(10),
                     ),
                     query_without_example("after", "Field `next` of the previous response."),
+                    at(),
                     kind(),
                 ]),
                 [with_session(answer(200, "Keys with their content.", json!({
@@ -68,6 +71,7 @@ pub(in super::super) fn paths() -> Value {
                         },
                         "next": {"type": "string", "description": "Value of `after` for the next request."},
                         "consistency": {"type": "string"},
+                        "version": version(),
                         "session": {"type": "string"}
                     }
                 })))],
@@ -78,7 +82,7 @@ pub(in super::super) fn paths() -> Value {
                 "Read a key",
                 "Linearizable: the latest acknowledged value. Sequential and causal: this member's value, \
                  after it has caught up with the session. Eventual: this member's value.",
-                parameters(vec![keyspace(), key(), kind()]),
+                parameters(vec![keyspace(), key(), kind(), at()]),
                 [with_session(answer(200, "Content of the key, or null.", entry_schema(true)))],
             ),
             "put": body(
@@ -87,7 +91,7 @@ pub(in super::super) fn paths() -> Value {
                     "The value null deletes the key. `if` requires a keyspace on the log: the key is written \
                      only if it has the given value, or does not exist if that is null. Several elements of \
                      a set are separate updates.",
-                    parameters(vec![keyspace(), key()]),
+                    parameters(vec![keyspace(), key(), idempotency::parameter()]),
                     [written(), elsewhere()],
                 ),
                 write_schema(false),
@@ -101,6 +105,7 @@ pub(in super::super) fn paths() -> Value {
                     key(),
                     kind(),
                     query_without_example("context", "Field `context` of an earlier read."),
+                    idempotency::parameter(),
                 ]),
                 [written(), elsewhere()],
             )
@@ -111,7 +116,7 @@ pub(in super::super) fn paths() -> Value {
                     "Write several keys as one update",
                     "Atomic: either all writes take effect or none, and readers never see only a part of \
                      them.",
-                    parameters(vec![keyspace()]),
+                    parameters(vec![keyspace(), idempotency::parameter()]),
                     [written(), elsewhere()],
                 ),
                 json!({
@@ -124,6 +129,14 @@ pub(in super::super) fn paths() -> Value {
             )
         }
     })
+}
+
+fn version() -> Value {
+    json!({"type": "string", "description": "Version of all linearizable and sequential keyspaces."})
+}
+
+fn at() -> Value {
+    query_without_example("at", "Field `version` of an earlier response. Reads the snapshot at that version.")
 }
 
 fn query_without_example(name: &str, description: &str) -> Value {
@@ -155,6 +168,7 @@ fn entry_schema(is_alone: bool) -> Value {
     if is_alone {
         schema["properties"]["consistency"] =
             json!({"type": "string", "description": "Consistency level of the response."});
+        schema["properties"]["version"] = version();
         schema["properties"]["session"] = json!({"type": "string"});
         schema["required"] = json!(["key", "consistency"]);
     }

@@ -2,7 +2,7 @@
 //! a read waits for.
 
 use super::super::level::{in_session, session_on_log};
-use super::super::{Call, access, keyspaces, leader, session_text};
+use super::super::{Call, access, idempotency, keyspaces, leader, session_text, transactions};
 use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
 use crate::etcd::{AskError, Member};
@@ -15,26 +15,27 @@ use std::rc::Rc;
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::SessionError;
-use synod_keyspaces::transactions::{Branch, HostError, RouteChoice, TIMEOUT_MAX, Work};
+use synod_keyspaces::transactions::{Abort, Branch, HostError, TIMEOUT_MAX, Transaction, Work};
 use synod_keyspaces::writes::{Put, operations};
-use synod_keyspaces::{Keyspace, Model, text};
-use synod_protocols::commit::{Decision, Refusal};
+use synod_keyspaces::{Keyspace, Model, Version, text};
+use synod_protocols::Wire;
+use synod_protocols::commit::Refusal;
 use synod_replica::ClientError;
 use synod_runtime::os::clock;
 use synod_runtime::runtime::NotReached;
 
-/// Reads keys at a consistency level. Returns those that exist with their values, and the session's next
-/// token.
+/// Reads keys at a consistency level. Returns those that exist with their values, their version, and the
+/// session's next token.
 async fn read_keys(
     member: &Member,
     call: &Call,
     space: &Keyspace,
     level: Model,
-    keys: Keys,
-) -> Result<(Vec<(Bytes, Bytes)>, String), ApiError> {
+    (keys, at): (Keys, Option<Version>),
+) -> Result<(Vec<(Bytes, Bytes)>, Version, String), ApiError> {
     let (session, now) = (session_on_log(member, call, space)?, clock::now());
     let deadline = now + member.config.request_timeout;
-    let request = ReadRequest { space: space.id, level, keys, seen: session.seen, deadline };
+    let request = ReadRequest { space: space.id, level, keys, at, seen: session.seen, deadline };
     let mut read = Read::new(now, coordinator_of(member.config.cluster_id()), request);
     loop {
         let now = clock::now();
@@ -49,7 +50,7 @@ async fn read_keys(
                     return Err(SessionError::Busy.into());
                 }
             }
-            Progress::Done { pairs, index } => return Ok((pairs, session.token(index))),
+            Progress::Done { pairs, index, version } => return Ok((pairs, version, session.token(index))),
         }
     }
 }
@@ -59,6 +60,7 @@ fn read_failure(space: &Keyspace, error: ReadError) -> ApiError {
         ReadError::Session(error) => return error.into(),
         ReadError::Dropped => return keyspaces::unknown(&space.name),
         ReadError::InDoubt(_) => (StatusCode::SERVICE_UNAVAILABLE, "in-doubt"),
+        ReadError::TooOld(_) => (StatusCode::GONE, "too-old"),
         ReadError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
     };
     ApiError::new(status, code, error.to_string())
@@ -72,9 +74,11 @@ pub(super) async fn read(
     key: Bytes,
 ) -> Result<Response<Content>, ApiError> {
     refuse_reserved(&key)?;
-    let (found, token) = read_keys(member, call, space, level, Keys::One(key.clone())).await?;
+    let at = snapshot(call, level)?;
+    let (found, version, token) = read_keys(member, call, space, level, (Keys::One(key.clone()), at)).await?;
     let value = found.first().map_or(Value::Null, |(_, value)| text::shown(value));
-    let answer = json!({"key": text::shown(&key), "value": value, "consistency": level.to_string()});
+    let mut answer = json!({"key": text::shown(&key), "value": value, "consistency": level.to_string()});
+    show_version(&mut answer, level, version);
     Ok(in_session(answer, Some(token)))
 }
 
@@ -86,9 +90,9 @@ pub(super) async fn list(
     list: &List,
 ) -> Result<Response<Content>, ApiError> {
     refuse_reserved(&list.prefix)?;
-    let (prefix, after) = (list.prefix.clone(), list.after.clone().unwrap_or_default());
-    let page = Keys::Page { prefix, after, max: list.limit + 1 };
-    let (found, token) = read_keys(member, call, space, level, page).await?;
+    let (at, after) = position(snapshot(call, level)?, list)?;
+    let page = Keys::Page { prefix: list.prefix.clone(), after, max: list.limit + 1 };
+    let (found, version, token) = read_keys(member, call, space, level, (page, at)).await?;
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
     let count = found.len();
     for (key, value) in found {
@@ -101,19 +105,50 @@ pub(super) async fn list(
     }
     let more = keys.len() < count;
     let mut answer = json!({"keys": keys, "more": more, "consistency": level.to_string()});
+    show_version(&mut answer, level, version);
     if let Some(last) = last.filter(|_| more) {
-        answer["next"] = session_text::to_text(&last).into();
+        answer["next"] = session_text::to_text(&(version, last).to_bytes()).into();
     }
     Ok(in_session(answer, Some(token)))
 }
 
-/// Refuses the keys in which sagas keep their marks. These contain values from other keyspaces.
+/// Returns the version of a page, and the last key of the previous one. All pages of a list have one version.
+fn position(at: Option<Version>, list: &List) -> Result<(Option<Version>, Bytes), ApiError> {
+    let Some(next) = list.after.clone() else { return Ok((at, Bytes::new())) };
+    match <(Version, Bytes)>::from_bytes(next) {
+        Ok((version, after)) if at.is_none_or(|at| at == version) => Ok((Some(version), after)),
+        _ => Err(bad_request(
+            "after",
+            "`after` is invalid: send the field `next` of the previous response, with the same `at`".into(),
+        )),
+    }
+}
+
+/// Returns the version that a read asks for.
+fn snapshot(call: &Call, level: Model) -> Result<Option<Version>, ApiError> {
+    if level == Model::Eventual && call.query("at").is_some() {
+        return Err(bad_request(
+            "at",
+            "an eventual read has no version: ask for sequential or linearizable".into(),
+        ));
+    }
+    call.query("at").map(transactions::version).transpose()
+}
+
+/// An eventual read does not wait for transactions in doubt, which may still commit below its version. A
+/// condition on that version would miss them.
+fn show_version(answer: &mut Value, level: Model, version: Version) {
+    if level != Model::Eventual {
+        answer["version"] = version.to_string().into();
+    }
+}
+
 fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
     let why = || "keys that begin with a zero byte are reserved: choose another key".to_owned();
     if key.first() == Some(&0) { Err(bad_request("key", why())) } else { Ok(()) }
 }
 
-/// Writes keys on the leader, in a transaction with a single participant. It takes one log entry.
+/// Writes keys on the leader, in a transaction. It takes one log entry.
 pub(super) async fn write(
     transactions: &Transactions,
     call: &Call,
@@ -128,12 +163,13 @@ pub(super) async fn write(
     };
     let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
     let session = session_on_log(member, call, space)?;
+    let key = idempotency::key_of(call)?;
     leader::redirect(member, call)?;
     access::catch_up(call).await?;
     access::permit_ops(call, &space.name, &work).await?;
     let branch = Branch { participant: space.name.clone(), work: Work::Keys(work) };
     let timeout = member.config.request_timeout.min(TIMEOUT_MAX);
-    let ended = transactions.run(vec![branch], RouteChoice::OneEntry, timeout).await;
+    let ended = transactions.run(Transaction { key, ..Transaction::new(vec![branch], timeout) }).await;
     let ended = match ended {
         // The leader has changed since the check above.
         Err(HostError::NotLeader) => {
@@ -143,16 +179,17 @@ pub(super) async fn write(
         Err(HostError::Unknown(name)) => return Err(keyspaces::unknown(&name)),
         ended => ended?,
     };
-    match ended.decision {
-        Decision::Commit => Ok(in_session(json!({"written": written}), Some(session.token(ended.index)))),
-        Decision::Abort => Err(aborted(ended.refusal, ended.why)),
-    }
+    let Some(abort) = &ended.abort else {
+        let answer = json!({"written": written, "version": ended.version.unwrap_or_default().to_string()});
+        return Ok(in_session(answer, Some(session.token(ended.index))));
+    };
+    Err(aborted(abort))
 }
 
 /// Creates the error for an aborted write.
-fn aborted(refusal: Option<Refusal>, why: Option<String>) -> ApiError {
-    let conflict = StatusCode::CONFLICT;
-    match refusal {
+fn aborted(abort: &Abort) -> ApiError {
+    let (conflict, why) = (StatusCode::CONFLICT, &abort.why);
+    match abort.refusal() {
         Some(Refusal::Unexpected { name }) => {
             let key = name.escape_debug();
             let why = format!(
@@ -160,16 +197,9 @@ fn aborted(refusal: Option<Refusal>, why: Option<String>) -> ApiError {
             );
             ApiError::new(conflict, "precondition", why)
         }
-        Some(Refusal::Locked { name, holder }) => {
-            let key = name.escape_debug();
-            let why =
-                format!("`{key}` is locked by the transaction {holder}, so nothing was written: try again");
-            ApiError::new(conflict, "locked", why)
+        _ if abort.should_retry() => {
+            ApiError::new(conflict, "locked", format!("nothing was written ({why}): try again"))
         }
-        Some(Refusal::Busy) => AskError::Replica(ClientError::Busy).into(),
-        _ => {
-            let why = why.unwrap_or_else(|| "the transaction was aborted".to_owned());
-            ApiError::new(conflict, "refused", format!("nothing was written: {why}"))
-        }
+        _ => ApiError::new(conflict, "refused", format!("nothing was written: {why}")),
     }
 }

@@ -15,7 +15,7 @@ pub(super) use document::paths;
 
 use super::access::{self, Keys};
 use super::level::{asked, bad_request};
-use super::{Answer, Call, keyspaces, session_text};
+use super::{Answer, Call, idempotency, keyspaces, session_text};
 use crate::etcd::Member;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
@@ -81,6 +81,22 @@ pub(super) async fn batch(call: &Call) -> Answer {
 async fn keyspace(call: &Call) -> Result<(Keyspace, Model), ApiError> {
     let space = keyspaces::find(call.member(), call.parameter("keyspace")).await?;
     let level = asked(call, &space)?;
+    let not_here = |code, what| {
+        let (name, model) = (&space.name, space.model);
+        Err(bad_request(
+            code,
+            format!("the keyspace `{name}` is {model} and does not support {what}: omit it"),
+        ))
+    };
+    if !space.model.is_on_log() && call.query("at").is_some() {
+        return not_here("at", "`at`");
+    }
+    if !space.model.is_on_log()
+        && call.method != http::Method::GET
+        && call.headers.contains_key(idempotency::HEADER)
+    {
+        return not_here("idempotency-not-here", "an Idempotency-Key");
+    }
     Ok((space, level))
 }
 
@@ -166,18 +182,7 @@ struct List {
 
 impl List {
     fn of(call: &Call, space: &Keyspace) -> Result<List, ApiError> {
-        let limit = match call.query("limit") {
-            None => LIST_DEFAULT,
-            Some(text) => {
-                let limit = text.parse().ok().filter(|limit| (1..=LIST_MAX).contains(limit));
-                limit.ok_or_else(|| {
-                    bad_request(
-                        "limit",
-                        format!("the limit `{text}` is invalid: use a number from 1 to {LIST_MAX}"),
-                    )
-                })?
-            }
-        };
+        let limit = call.limit(LIST_DEFAULT, LIST_MAX)?;
         let after = call.query("after").map(|text| {
             session_text::from_text(text).map_err(|_| {
                 bad_request(

@@ -3,17 +3,19 @@
 mod etcd;
 mod integrity;
 mod latency;
+mod transactions;
 
 use crate::engine::InFiles;
 use crate::etcd::Member;
 use crate::etcd::api::disk_bytes;
 use synod_etcd::RECENT_BYTES_MAX;
+use synod_keyspaces::transactions::Stats;
 use synod_protocols::log::LogLimits;
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::transport::Link;
 
 /// Returns all metrics in Prometheus' text format.
-pub(super) fn text(member: &Member) -> String {
+pub(super) fn text(member: &Member, work: &Stats) -> String {
     // Measure this only once, because it reads the metadata of every file.
     let (size, in_use) = disk_bytes(member);
     let mut out = Metrics::default();
@@ -25,6 +27,7 @@ pub(super) fn text(member: &Member) -> String {
     write_peers(member, &mut out);
     member.weak().metrics(&mut out);
     integrity::write(member, &mut out);
+    transactions::write(work, &mut out);
     latency::write(member, &mut out);
     etcd::write(member, (size, in_use), &mut out);
     out.finish()

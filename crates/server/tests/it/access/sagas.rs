@@ -59,8 +59,26 @@ fn the_marks_of_sagas_cannot_be_listed() {
     let path = format!("/v1/sagas/{}", started["saga"].as_str().expect("an id"));
     until("the saga is done", || (ann.get(&path).json()["state"] == "done").then_some(()));
     assert_eq!(root.get("/v1/keyspaces/bank/keys?prefix=%00").status, 400);
-    // The cursor is a zero byte.
-    for query in ["", "?after=AA"] {
-        assert_eq!(root.get(&format!("/v1/keyspaces/bank/keys{query}")).json()["keys"], json!([]), "{query}");
+    assert_eq!(root.get("/v1/keyspaces/bank/keys").json()["keys"], json!([]));
+}
+
+#[test]
+fn results_are_reported_only_for_sagas_that_the_user_may_see() {
+    let (_cluster, root, ann) = with_ann();
+    root.status("PUT", "/v1/participants/shop", &json!({"kind": "http", "url": "http://127.0.0.1:1"}));
+    let step = json!({"name": "s", "service": "shop", "action": {"post": {"path": "/"}}, "pivot": true});
+    assert_eq!(root.status("POST", "/v1/sagas", &json!({"name": "t", "steps": [step]})), 201);
+    let id = root.get("/status").json()["cluster-id"].take();
+    let key = format!("synod-{}/s1/s/act", id.as_str().expect("text").trim_start_matches('0'));
+    assert_eq!(root.status("POST", "/v1/saga-results", &json!({"key": key})), 400, "it has no result");
+    let report = json!({"key": key, "output": null});
+    let (shop, reader) = (scoped(Scope::Participant, "shop", Readwrite), scoped(Scope::Sagas, "", Read));
+    let other = scoped(Scope::Participant, "other", Readwrite);
+    for (permissions, status) in
+        [(vec![shop.clone()], 403), (vec![other, reader.clone()], 403), (vec![shop, reader], 200)]
+    {
+        root.set("ann", &permissions);
+        assert_eq!(ann.status("POST", "/v1/saga-results", &report), status);
     }
+    assert_eq!(root.get("/v1/sagas/s1").json()["state"], "done");
 }

@@ -1,7 +1,7 @@
 //! Visits every gRPC call and HTTP route: without a user, without roles, and with the least sufficient role.
 
 use super::*;
-use Least::{Grants, Nobody, Root, User};
+use Least::{AnyLike, Grants, Nobody, Root, User};
 use Type::{Read, Readwrite, Write};
 use prost_reflect::DescriptorPool;
 use std::collections::BTreeSet;
@@ -14,6 +14,8 @@ enum Least {
     User,
     /// A user with all of these permissions. None can be left out.
     Grants(Vec<Permission>),
+    /// Any permission in the scope of this one. Another test has the checks that depend on the request.
+    AnyLike(Permission),
     Root,
 }
 
@@ -173,6 +175,8 @@ fn routes() -> Vec<Case> {
         http("POST /v1/sagas", steps, with_work(Scope::Sagas)),
         http("GET /v1/sagas", null(), one(scoped(Scope::Sagas, "", Write))),
         http("GET /v1/sagas/{id}", null(), one(scoped(Scope::Sagas, "", Read))),
+        http("POST /v1/sagas/{id}/steps/{step}/resolve", json!({}), Root),
+        http("POST /v1/saga-results", json!({}), AnyLike(named(Scope::Participant, "shop"))),
         http("POST /v1/sagas/{id}/cancel", null(), one(scoped(Scope::Sagas, "", Readwrite))),
         http("POST /v1/sagas/{id}/steps/{step}/resume", null(), one(scoped(Scope::Sagas, "", Readwrite))),
     ]);
@@ -253,6 +257,13 @@ fn every_call_and_route_needs_exactly_its_permission() {
             Root => {
                 expect(&mighty, Some(denied), "with all permissions");
                 expect(&root, None, "as root");
+            }
+            AnyLike(permission) => {
+                let others = all_others(None).into_iter().filter(|has| has.scope != permission.scope);
+                root.set("least", &others.collect::<Vec<_>>());
+                expect(&least, Some(denied), "without its scope");
+                root.set("least", std::slice::from_ref(permission));
+                expect(&least, None, "with one permission of its scope");
             }
             Grants(permissions) => {
                 for missing in permissions {

@@ -112,7 +112,7 @@ impl Cluster {
     }
 
     /// Starts a cluster after a change to the configuration of each member.
-    fn with(count: usize, change: impl Fn(&mut Config)) -> Cluster {
+    pub fn with(count: usize, change: impl Fn(&mut Config)) -> Cluster {
         let mut cluster = Cluster::stopped(count);
         cluster.configs.iter_mut().for_each(change);
         (0..count).for_each(|i| cluster.up(i));

@@ -164,7 +164,7 @@ fn transfer(disk: &mut Disk, path: &str, body: &Value) -> (u16, String) {
     let amount = body["amount"].as_u64().or_else(|| body.pointer("/given/debit/moved")?.as_u64());
     let amount = amount.expect("an amount");
     let Some(balance) = disk.accounts.get_mut(account) else {
-        return (404, json!({"error": {"message": format!("there is no account {account}")}}).to_string());
+        return (422, json!({"error": {"message": format!("there is no account {account}")}}).to_string());
     };
     *balance = match path {
         "/credit" => *balance + amount,

@@ -259,7 +259,7 @@ impl Host {
                 }
             }
             Event::Refused { ticket, .. } => drop(self.waiting.remove(&ticket)),
-            Event::Worked { .. } | Event::Deposed { .. } => {}
+            Event::Worked { .. } | Event::Forgotten { .. } | Event::Deposed { .. } => {}
         }
     }
 

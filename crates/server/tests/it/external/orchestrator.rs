@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use synod_protocols::contract::{Effects, Input, Process, Recovery};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::{
-    Config, Event, Message, Orchestrator, Outcome, PauseReason, Plan, Request, SagaId, SagaRecord,
+    Config, Event, Intervention, Message, Orchestrator, Outcome, PauseReason, Plan, Request, SagaId,
+    SagaRecord,
 };
 use synod_protocols::{NodeId, Time};
 use synod_server::participants::HttpService;
@@ -27,14 +28,9 @@ pub struct Host {
 }
 
 impl Host {
-    /// Starts an orchestrator with the records on its disk. It gives up a step after `attempts_max` attempts.
-    pub fn start(
-        records: Vec<SagaRecord>,
-        services: &BTreeMap<NodeId, Arc<HttpService>>,
-        attempts_max: u32,
-    ) -> Host {
-        let mut config = Config::default();
-        (config.timing.retry, config.timing.attempts_max) = (Duration::from_millis(30), attempts_max);
+    /// Starts an orchestrator with the records on its disk.
+    pub fn start(records: Vec<SagaRecord>, services: &BTreeMap<NodeId, Arc<HttpService>>) -> Host {
+        let config = Config::default();
         let mut effects = Effects::new();
         let mut known = records.clone().into_iter();
         let recovery = match records.len() {
@@ -61,9 +57,14 @@ impl Host {
         self.step(Input::Request(Request::Begin { ticket: Ticket(1), plan }));
     }
 
-    pub fn resume(&mut self, step: &str) {
-        let request = Request::Resume { ticket: Ticket(2), saga: SagaId(1), step: step.into() };
+    pub fn intervene(&mut self, what: Intervention) {
+        let request = Request::Intervene { ticket: Ticket(2), saga: SagaId(1), by: String::new(), what };
         self.step(Input::Request(request));
+    }
+
+    /// Runs for this time.
+    pub async fn pass(&mut self, span: Duration) {
+        let _ = tokio::time::timeout(span, self.until_over()).await;
     }
 
     /// Runs until the saga ends.
@@ -115,7 +116,7 @@ impl Host {
         for send in effects.sends {
             let (service, said) = (Arc::clone(&self.services[&send.to]), self.said.clone());
             tokio::spawn(async move {
-                if let Some(answer) = service.handle(send.message).await {
+                if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "").await {
                     let _ = said.send((send.to, answer));
                 }
             });

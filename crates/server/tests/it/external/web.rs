@@ -12,6 +12,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 
 /// A request.
 pub struct WebRequest {
@@ -61,6 +62,30 @@ impl Web {
 
     pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
+    }
+}
+
+/// A [`Web`] on its own thread, until it is dropped.
+pub struct Served {
+    pub url: String,
+    _end: oneshot::Sender<()>,
+}
+
+impl Served {
+    pub fn start<F>(handler: impl Fn(WebRequest) -> F + Send + Sync + 'static) -> Served
+    where
+        F: Future<Output = Answered> + Send + 'static,
+    {
+        let ((end, ended), (say, url)) = (oneshot::channel(), std::sync::mpsc::channel());
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.expect("a runtime").block_on(async {
+                let web = Web::start(handler);
+                say.send(web.url()).expect("the test waits for it");
+                let _ = ended.await;
+            });
+        });
+        Served { url: url.recv().expect("it has started"), _end: end }
     }
 }
 

@@ -7,12 +7,11 @@ use crate::client::{Answer, follow};
 use crate::common::processes::Processes;
 use crate::common::*;
 use crate::external::bank::{Bank, Mishap};
-use crate::external::web::Web;
+use crate::external::web::Served;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 on_every_protocol! {
     http_services_act_exactly_once_despite_crashes_and_lost_messages;
@@ -22,8 +21,8 @@ const SAGAS: usize = 24;
 const AMOUNT: i64 = 10;
 /// Number of times that the leader is killed.
 const KILLS: usize = 3;
-/// A delay longer than the cluster's timeout for an answer.
-const TIMED_OUT: Duration = Duration::from_millis(10_500);
+/// A delay longer than the timeout of the service's step.
+const TIMED_OUT: Duration = Duration::from_millis(2_500);
 
 /// Repeats a request at all members until the answer is not about an election. The request must be
 /// idempotent.
@@ -60,7 +59,7 @@ fn transfer(number: usize) -> Value {
             "compensation": {"ops": [add("ann", AMOUNT)]},
         },
         {
-            "name": "hold", "service": "till", "after": ["take"],
+            "name": "hold", "service": "till", "after": ["take"], "timeout-ms": 2_000, "backoff-max-ms": 500,
             "action": {"post": {"path": "/credit", "body": body}},
             "compensation": {"post": {"path": "/debit", "body": body}},
         },
@@ -114,33 +113,12 @@ fn until_over(endpoints: &[String], count: usize) -> Vec<Value> {
     })
 }
 
-/// HTTP server of the service, on its own thread until dropped.
-struct Served {
-    url: String,
-    _end: oneshot::Sender<()>,
-}
-
-impl Served {
-    fn start(till: &Arc<Bank>) -> Served {
-        let (till, (end, ended), (say, url)) =
-            (Arc::clone(till), oneshot::channel(), std::sync::mpsc::channel());
-        std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("a runtime").block_on(async {
-                let web = Web::start(move |asked| Arc::clone(&till).serve(asked));
-                say.send(web.url()).expect("the test waits for it");
-                let _ = ended.await;
-            });
-        });
-        Served { url: url.recv().expect("it has started"), _end: end }
-    }
-}
-
 fn http_services_act_exactly_once_despite_crashes_and_lost_messages(protocol: &str) {
     let folder = tempfile::tempdir().expect("a directory");
     let till = Bank::open(folder.path().join("till"), &[("till", 0)]);
     till.will(mishaps());
-    let served = Served::start(&till);
+    let service = Arc::clone(&till);
+    let served = Served::start(move |asked| Arc::clone(&service).serve(asked));
     let mut members = Processes::start(protocol, 3);
     members.leader(&[0, 1, 2]);
     let endpoints: Vec<String> = (0..3).map(|i| members.endpoint(i)).collect();

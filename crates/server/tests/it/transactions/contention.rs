@@ -1,28 +1,35 @@
-//! Clients that compete for one key, and try again without a pause. Most attempts abort, and these must not
-//! keep the others from committing.
+//! Clients that compete for one key. The server lets their transactions wait for each other, so none aborts.
 
 use super::databases::{Ledger, Stop};
 use super::*;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const CLIENTS: usize = 8;
 const COMMITS: u64 = 50;
 
-/// Repeats a transaction from all clients, until it has committed [`COMMITS`] times.
+/// Repeats a transaction from all clients, until it has ended [`COMMITS`] times.
 fn compete(endpoint: &str, transaction: &Value) {
     let (stop, commits) = (AtomicBool::new(false), AtomicU64::new(0));
+    let (mut transaction, conflicts) = (transaction.clone(), Mutex::new(Vec::new()));
+    transaction["timeout-ms"] = 25_000.into();
     std::thread::scope(|scope| {
         for _ in 0..CLIENTS {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
-                    let is_committed = run(endpoint, transaction).json()["decision"] == "commit";
-                    commits.fetch_add(is_committed.into(), Ordering::Relaxed);
+                    let ended = run(endpoint, &transaction).json();
+                    conflicts
+                        .lock()
+                        .expect("no panic")
+                        .extend((ended["decision"] != "commit").then_some(ended));
+                    commits.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
         let _stop = Stop(&stop);
         until("transactions commit", || (commits.load(Ordering::Relaxed) >= COMMITS).then_some(()));
     });
+    assert_eq!(conflicts.into_inner().expect("no panic"), [Value::Null; 0]);
 }
 
 #[test]

@@ -8,10 +8,13 @@ fn a_committed_transfer_between_keyspaces_is_visible_to_later_reads() {
     bank(&endpoints[0], "bank1", &["a"]);
     bank(&endpoints[1], "bank2", &["b"]);
     for (round, endpoint) in (1..).zip(&endpoints) {
-        let ended = run(endpoint, &transfer("a", "b", 10));
+        let (mut request, route) =
+            (transfer("a", "b", 10), if round == 2 { "two-phase" } else { "one-entry" });
+        request["route"] = route.into();
+        let ended = run(endpoint, &request);
         let found = ended.json();
         assert_eq!((ended.status, &found["decision"]), (200, &json!("commit")), "{ended:?}");
-        assert_eq!(found["route"], "two-phase");
+        assert_eq!(found["route"], route);
         for reader in &endpoints {
             assert_eq!(value(reader, "bank1", "a"), json!((100 - 10 * round).to_string()));
             assert_eq!(value(reader, "bank2", "b"), json!((100 + 10 * round).to_string()));
@@ -28,19 +31,13 @@ fn a_committed_transfer_between_keyspaces_is_visible_to_later_reads() {
 }
 
 #[test]
-fn only_transactions_on_a_single_keyspace_can_be_one_entry() {
+fn a_transaction_reads_its_own_writes() {
     let (_cluster, endpoints) = cluster();
     bank(&endpoints[0], "bank1", &["a", "c"]);
-    bank(&endpoints[0], "bank2", &["b"]);
     let within = json!({"branches": [{"participant": "bank1", "work": [add("a", -30), add("c", 30), {"get": {"key": "a"}}]}]});
     let ended = run(&endpoints[0], &within).json();
     assert_eq!((&ended["decision"], &ended["route"]), (&json!("commit"), &json!("one-entry")), "{ended}");
     assert_eq!(ended["answers"]["bank1"], json!(["70"]));
-    let mut apart = transfer("a", "b", 1);
-    apart["route"] = "one-entry".into();
-    let refused = run(&endpoints[0], &apart);
-    assert_eq!((refused.status, refused.code().as_str()), (400, "apart"), "{refused:?}");
-    assert!(refused.text.contains("`bank1` and `bank2` cannot share a log entry"), "{refused:?}");
     assert_eq!(value(&endpoints[0], "bank1", "a"), "70");
 }
 

@@ -8,15 +8,18 @@ mod databases;
 mod judged;
 mod keyspaces;
 mod lost_history;
+mod once;
 mod pair;
 mod reads;
 mod records;
 mod resolution;
 mod restarts;
 mod sagas;
+mod services;
 mod steps;
+mod versions;
 
-use crate::client::{Answer, exchange, follow};
+use crate::client::{Answer, ask, exchange, follow};
 use crate::common::*;
 use serde_json::{Value, json};
 
@@ -47,6 +50,22 @@ fn bank(endpoint: &str, name: &str, accounts: &[&str]) {
         (written.status != 504).then_some(written)
     });
     assert_eq!(written.status, 200, "{written:?}");
+}
+
+/// Starts one member with `bank1` and `bank2`, whose accounts x and y have 100 each.
+fn two_banks(change: impl Fn(&mut synod_server::Config)) -> (Cluster, String) {
+    let (cluster, mut endpoints) = Cluster::with(1, change).with_endpoints();
+    bank(&endpoints[0], "bank1", &["x"]);
+    bank(&endpoints[0], "bank2", &["y"]);
+    (cluster, endpoints.remove(0))
+}
+
+/// Waits until a saga is in a state, and returns it.
+fn saga_in(endpoint: &str, saga: &Value, state: &str) -> Value {
+    let path = format!("/v1/sagas/{}", saga.as_str().expect("the id of a saga"));
+    until(state, || {
+        Some(surely(endpoint, "GET", &path, &Value::Null).json()).filter(|saga| saga["state"] == state)
+    })
 }
 
 fn add(key: &str, by: i64) -> Value {

@@ -87,7 +87,7 @@ fn a_paused_step_can_be_resumed_and_a_saga_cancelled() {
     let cancel = |id: &str| surely(&endpoints[0], "POST", &format!("/v1/sagas/{id}/cancel"), &Value::Null);
     assert_eq!(cancel(&second).status, 200);
     until_it_is(&endpoints[0], &second, "compensated");
-    assert_eq!((cancel(&second).code().as_str(), cancel("s99").status), ("saga-unknown", 404));
+    assert_eq!((cancel(&second).code().as_str(), cancel("s99").status), ("too-late", 404));
     assert_eq!(
         (value(&endpoints[0], "bank1", "a"), value(&endpoints[0], "bank2", "b")),
         (json!("99"), json!("101"))
@@ -161,7 +161,10 @@ fn invalid_saga_plans_are_refused_with_a_reason() {
         assert_eq!(refused.code(), code, "{refused:?}");
         assert!(refused.text.contains(why), "{refused:?}");
     }
-    assert_eq!(surely(&endpoints[0], "GET", "/v1/sagas", &Value::Null).json(), json!({"sagas": []}));
+    assert_eq!(
+        surely(&endpoints[0], "GET", "/v1/sagas", &Value::Null).json(),
+        json!({"sagas": [], "more": false})
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! clock and the network are simulated.
 
 use super::actor::{Actor, Balances, BankRequest, Told};
-use super::parts::{ATTEMPTS_MAX, plan};
+use super::parts::{open_sagas, plan, resume};
 use super::{BALANCE, BankOp, account};
 use crate::worlds::cluster::machine::SimMap;
 use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
@@ -72,11 +72,10 @@ pub(super) fn log_member(
         Work::Transactions => members.clone(),
         Work::Keyspaces(_) | Work::Sagas => vec![COORDINATOR],
     };
-    let timing = saga::Timing { attempts_max: ATTEMPTS_MAX, ..saga::Timing::default() };
     let config = HostConfig {
         member: id,
         coordinator: commit::Config { addresses, ..commit::Config::new(COORDINATOR) },
-        orchestrator: saga::Config { timing, ..saga::Config::default() },
+        orchestrator: saga::Limits::default(),
     };
     let processes = Processes {
         host: ProcessHost::new(config.clone()),
@@ -144,10 +143,7 @@ impl Service for Processes {
         match self.work {
             // Both requests are refused after the process has started.
             Work::Transactions => self.inputs.push(run(ByParticipant::new())),
-            Work::Sagas => {
-                let request = saga::Request::Cancel { ticket: OWN, saga: SagaId::default() };
-                self.inputs.push(processes::Input::Saga(request));
-            }
+            Work::Sagas => self.inputs.push(processes::Input::Saga(resume(OWN, SagaId::default(), ""))),
             Work::Keyspaces(accounts) => {
                 match accounts_of(accounts).find(|name| state.registry().keyspace(name).is_none()) {
                     Some(name) => {
@@ -212,7 +208,7 @@ impl Processes {
             }
             Outcome::Saga(saga) => events.push(Told::Opened(ticket, saga.to_string())),
             Outcome::SagaRefused(why) => events.push(Told::Refused(ticket, format!("{why:?}"))),
-            Outcome::Failed(Failure::UnknownOutcome) => {}
+            Outcome::Failed(Failure::UnknownOutcome) | Outcome::Forgotten => {}
             Outcome::Failed(failure) => events.push(Told::Refused(ticket, format!("{failure:?}"))),
         }
     }
@@ -235,10 +231,7 @@ fn request(work: Work, state: &Machine, ticket: Ticket, asked: &BankRequest) -> 
         (Work::Sagas, BankRequest::Run(branches)) => {
             processes::Input::Saga(saga::Request::Begin { ticket, plan: plan(branches)? })
         }
-        (Work::Sagas, BankRequest::Resume(saga, step)) => {
-            let (saga, step) = (*saga, step.clone());
-            processes::Input::Saga(saga::Request::Resume { ticket: OWN, saga, step })
-        }
+        (Work::Sagas, BankRequest::Resume(saga, step)) => processes::Input::Saga(resume(OWN, *saga, step)),
         (Work::Transactions | Work::Keyspaces(_), BankRequest::Resume(..)) => return None,
     })
 }
@@ -339,9 +332,7 @@ impl Actor for LogMember {
     }
 
     fn open_sagas(&self) -> Vec<String> {
-        let orchestrator = self.service().host.orchestrator();
-        let open = orchestrator.into_iter().flat_map(|orchestrator| orchestrator.shown());
-        open.filter(|saga| !saga.is_over).map(|saga| saga.saga.to_string()).collect()
+        self.service().host.orchestrator().map(open_sagas).unwrap_or_default()
     }
 
     /// Returns the balances that the leader has applied.

@@ -6,6 +6,7 @@ use super::naive::Naive;
 use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
 use crate::engine::Host;
+use std::time::Duration;
 use synod_protocols::Wire;
 use synod_protocols::commit::three_phase::{self, Site};
 use synod_protocols::commit::{
@@ -13,13 +14,18 @@ use synod_protocols::commit::{
     Request, Resource,
 };
 use synod_protocols::log::Ticket;
-use synod_protocols::saga::{self, Orchestrator, Plan, Step};
+use synod_protocols::saga::{self, Intervention, Orchestrator, Plan, Retry, SagaId, Step};
 use synod_protocols::types::NodeId;
 use synod_replica::LogProtocol;
 
-/// Maximum number of requests for a saga step before the saga is compensated. It is low enough that faults of
-/// a few seconds cause compensation.
-pub(super) const ATTEMPTS_MAX: u32 = 3;
+/// Timeouts of a saga's step. It is given up after three attempts, so that faults of a few seconds cause
+/// compensation.
+const RETRY: Retry = Retry {
+    timeout: Duration::from_millis(100),
+    backoff: Duration::from_millis(100),
+    backoff_max: Duration::from_millis(6_400),
+    deadline: Duration::from_millis(700),
+};
 
 /// Creates the machines of a scenario: first the banks, then the coordinators.
 pub(super) fn machines(scenario: &Scenario) -> Vec<Box<dyn Actor>> {
@@ -85,7 +91,7 @@ fn told(event: Event) -> Told {
         Event::Opened { ticket, txn } => Told::Opened(ticket, txn.to_string()),
         Event::Refused { ticket, why } => Told::Refused(ticket, format!("{why:?}")),
         Event::Decided { txn, decision, answers, .. } => Told::Decided(txn.to_string(), decision, answers),
-        Event::Worked { .. } | Event::Deposed { .. } => Told::Other,
+        Event::Worked { .. } | Event::Forgotten { .. } | Event::Deposed { .. } => Told::Other,
     }
 }
 
@@ -162,9 +168,7 @@ fn orchestrator(id: NodeId) -> Player<Orchestrator> {
     let lens = Lens {
         request: |_, ticket, asked| match asked {
             BankRequest::Run(branches) => Some(saga::Request::Begin { ticket, plan: plan(branches)? }),
-            BankRequest::Resume(saga, step) => {
-                Some(saga::Request::Resume { ticket, saga: *saga, step: step.clone() })
-            }
+            BankRequest::Resume(saga, step) => Some(resume(ticket, *saga, step)),
         },
         told: |event| match event {
             saga::Event::Began { ticket, saga } => Told::Opened(ticket, saga.to_string()),
@@ -179,14 +183,23 @@ fn orchestrator(id: NodeId) -> Player<Orchestrator> {
             saga::Event::Agreed { .. } => Told::Other,
         },
         locks: |_| Vec::new(),
-        open_sagas: |orchestrator: &Orchestrator| {
-            let open = orchestrator.shown().filter(|saga| !saga.is_over);
-            open.map(|saga| saga.saga.to_string()).collect()
-        },
+        open_sagas,
         balances: |_| Balances::new(),
     };
-    let timing = saga::Timing { attempts_max: ATTEMPTS_MAX, ..saga::Timing::default() };
-    Player { host: Host::new(id, move |_| saga::Config { timing, ..saga::Config::default() }), lens }
+    Player { host: Host::new(id, |_| saga::Config::default()), lens }
+}
+
+pub(super) fn open_sagas(orchestrator: &Orchestrator) -> Vec<String> {
+    orchestrator.sagas().keys().map(SagaId::to_string).collect()
+}
+
+pub(super) fn resume(ticket: Ticket, saga: SagaId, step: &str) -> saga::Request {
+    saga::Request::Intervene {
+        ticket,
+        saga,
+        by: String::new(),
+        what: Intervention::Resume { step: step.into() },
+    }
 }
 
 /// Builds a saga: first the debits, then the credits, one after the other. Returns `None` for reads, which
@@ -194,14 +207,14 @@ fn orchestrator(id: NodeId) -> Player<Orchestrator> {
 pub(super) fn plan(branches: &Branches) -> Option<Plan> {
     let mut steps: Vec<Step> = Vec::new();
     for (name, service, action, undo) in movements(branches)? {
-        let step = Step::new(&name, service, action.to_bytes(), undo.to_bytes());
+        let step = Step { retry: RETRY, ..Step::new(&name, service, action.to_bytes(), undo.to_bytes()) };
         let last = steps.last().map(|last| last.name.clone());
         steps.push(match &last {
             Some(last) => step.after(&[last]),
             None => step,
         });
     }
-    Some(Plan { steps })
+    Some(Plan::new(steps))
 }
 
 /// Returns each movement with its name, its bank and its compensation; debits first. Returns `None` if the

@@ -58,7 +58,7 @@ synod_protocols::wire_format!(enum Movement {
 pub struct ServiceConfig {
     /// Accounts with their balances before the first movement; the same in every incarnation.
     pub accounts: LiteMap<String, u64>,
-    /// Maximum number of steps that are remembered. Further ones are answered by [`Failure::Busy`]. Default
+    /// Maximum number of steps that are remembered. Further ones are answered by [`Failure::Error`]. Default
     /// 65,536.
     pub remembered_max: usize,
 }
@@ -265,7 +265,7 @@ impl BankService {
         let key = (saga, step.clone());
         if !self.memory.contains_key(&key) {
             if self.memory.len() >= self.config.remembered_max {
-                let (failure, is_compensation) = (Failure::Busy, false);
+                let (failure, is_compensation) = (Failure::error("busy"), false);
                 return out.send(to, Message::Failed { saga, step, is_compensation, failure });
             }
             let record = match self.movement(work, given, None) {
@@ -274,7 +274,7 @@ impl BankService {
                     ServiceRecord::Acted { saga, step: step.clone(), account, balance, output }
                 }
                 Err(why) if !is_final => {
-                    let (failure, is_compensation) = (Failure::Refused { why }, false);
+                    let (failure, is_compensation) = (Failure::refused(why), false);
                     return out.send(to, Message::Failed { saga, step, is_compensation, failure });
                 }
                 Err(why) => ServiceRecord::Refused { saga, step: step.clone(), why },
@@ -286,9 +286,9 @@ impl BankService {
             Memory::Acted { output } => {
                 return out.send(to, Message::Acted { saga, step, output: output.to_bytes() });
             }
-            Memory::Refused { why } => Failure::Refused { why: why.clone() },
+            Memory::Refused { why } => Failure::refused(why),
             // The compensation has overtaken the action, which must never act now.
-            Memory::Compensated => Failure::Refused { why: "it was compensated before".into() },
+            Memory::Compensated => Failure::refused("it was compensated before"),
         };
         out.send(to, Message::Failed { saga, step, is_compensation: false, failure });
     }
@@ -313,7 +313,7 @@ impl BankService {
                 }
                 Err(why) => {
                     // Not permanent: the account may receive more money.
-                    let failure = Failure::Refused { why };
+                    let failure = Failure::refused(why);
                     return out.send(to, Message::Failed { saga, step, is_compensation: true, failure });
                 }
             },

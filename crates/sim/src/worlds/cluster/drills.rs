@@ -220,7 +220,7 @@ impl Ids {
     fn of(machine: &Machine) -> Result<Ids, Broken> {
         let mut ids = Ids::default();
         for record in machine.keyspaces().records(ProcessId::Orchestrator)? {
-            if let Ok(SagaRecord::Skipped { saga }) = SagaRecord::from_bytes(record) {
+            if let Ok(SagaRecord::Counted { saga }) = SagaRecord::from_bytes(record) {
                 ids.saga = saga.0;
             }
         }

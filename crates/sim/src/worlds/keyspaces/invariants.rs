@@ -10,6 +10,7 @@
 //!   eventual.
 //! - No read shows an update that its client was told had failed.
 //! - In a page, each counter equals the number of its updates.
+//! - A snapshot of two keyspaces shows each update in both or in neither. It never changes.
 
 use super::KEYSPACES;
 use bytes::Bytes;
@@ -149,6 +150,19 @@ impl Updates {
         Ok(stale.is_some())
     }
 
+    /// Checks that a snapshot of these keyspaces shows no part of an update.
+    pub(super) fn check_snapshot(&self, pages: [(usize, &[(Bytes, Bytes)]); 2]) -> Result<(), Violation> {
+        let [(one, first), (other, second)] = pages.map(|(keyspace, page)| (keyspace, numbers(page, UPDATE)));
+        let has_both =
+            |number: &&usize| [one, other].iter().all(|it| self.all[**number].keyspaces.contains(it));
+        match first.symmetric_difference(&second).find(has_both) {
+            Some(number) => {
+                Err(("snapshots are atomic", format!("a snapshot shows a part of update {number}")))
+            }
+            None => Ok(()),
+        }
+    }
+
     fn check_outcome(&self, number: usize) -> Result<(), Violation> {
         match self.all[number] {
             Update { is_known: true, has_failed: true, .. } => {
@@ -204,7 +218,7 @@ pub(super) fn numbers(pairs: &[(Bytes, Bytes)], prefix: &str) -> BTreeSet<usize>
     pairs.iter().filter_map(|(key, _)| number(key.strip_prefix(prefix.as_bytes())?)).collect()
 }
 
-fn counter(pairs: &[(Bytes, Bytes)], name: &str) -> Option<usize> {
+pub(super) fn counter(pairs: &[(Bytes, Bytes)], name: &str) -> Option<usize> {
     pairs.iter().find(|(key, _)| key == name).and_then(|(_, value)| number(value))
 }
 

@@ -3,23 +3,23 @@
 //! The replica, the state machine, the reads, the session tokens and the host of transactions are the
 //! server's own code. This file replaces its HTTP handlers, without users and permissions.
 
-use super::{READ_OF_UNAPPLIED_COMMIT, READ_WAITED_FOR_OUTCOME, READ_WAITED_FOR_SESSION};
+use super::{OLD_SNAPSHOT_READ, READ_OF_UNAPPLIED_COMMIT, READ_WAITED_FOR_OUTCOME, READ_WAITED_FOR_SESSION};
 use crate::report::situations::Situation;
 use crate::worlds::cluster::machine::SimMap;
 use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::time::Duration;
-use synod_keyspaces::processes::{ProcessMessage, Proposal, ProposalId};
+use synod_keyspaces::processes::ProcessMessage;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::{Seal, Session, SessionError};
 use synod_keyspaces::transactions::{
-    self, Branch, HostError, Input, Notice, Response, RouteChoice, TransactionConfig, TransactionHost, Work,
-    admitted, participant_name, participant_names,
+    self, Branch, HostError, Input, Notice, Proposal, ProposalId, Response, ServiceCall, Transaction,
+    TransactionConfig, TransactionHost, Work, admitted, participant_name, participant_names,
 };
 use synod_keyspaces::writes::{Put, operations};
-use synod_keyspaces::{Command, Model, Secret};
-use synod_protocols::commit::{Decision, KeyOp, Message};
+use synod_keyspaces::{Command, IdempotencyKey, Model, Retention, Secret, Version};
+use synod_protocols::commit::{KeyOp, Message};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Describe, NodeId, Rng, Time, saga, wire_format};
 use synod_replica::map::AnyMap;
@@ -30,6 +30,11 @@ use synod_service::{Machine, Query};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the work for one participant, in bytes. No simulated client reaches it.
 const WORK_BYTES_MAX: usize = 1 << 20;
+/// Number of batches after which a member interrupts its transactions, as before a planned stop.
+const INTERRUPT_EVERY: u64 = 1_009;
+/// Versions expire within a run. Outcomes do not, because clients rely on their keys.
+const RETENTION: Retention =
+    Retention { versions: Duration::from_secs(1), outcomes: Duration::from_secs(3_600) };
 /// Ticket of the member's own requests. Those of clients are higher.
 const OWN: Ticket = Ticket(0);
 
@@ -52,9 +57,26 @@ pub(crate) struct Setup {
 /// A client's request.
 #[derive(Clone, Debug)]
 pub(crate) enum ClientRequest {
-    Read { keyspace: &'static str, level: Model, keys: Keys, token: Option<String> },
-    Write { keyspace: &'static str, puts: Vec<Put>, token: Option<String> },
+    Read {
+        keyspace: &'static str,
+        level: Model,
+        keys: Keys,
+        at: Option<Version>,
+        token: Option<String>,
+    },
+    Write {
+        keyspace: &'static str,
+        puts: Vec<Put>,
+        key: Option<IdempotencyKey>,
+        token: Option<String>,
+    },
     Host(transactions::Request),
+    /// The same, after a linearizable read.
+    Confirmed(transactions::Request),
+    /// An operator's command. It has no answer.
+    Command(Command),
+    /// The answer of a service. It has no answer.
+    Served(NodeId, saga::Message),
 }
 
 /// The answer to a [`ClientRequest`].
@@ -72,6 +94,8 @@ pub(crate) enum Answer {
     Redirect(NodeId),
     /// Nothing was done, for this reason.
     Refused(String),
+    /// The write has aborted.
+    Aborted,
     Unknown,
 }
 
@@ -80,6 +104,8 @@ pub(crate) enum Answer {
 pub(crate) enum MemberEvent {
     Answer(Ticket, Answer),
     Saga(saga::Event),
+    /// A request to a service, with the description that this member has of it.
+    Call(ServiceCall, Bytes),
     Reached(Situation),
     /// A failure that no simulated fault explains.
     Broken(String),
@@ -120,13 +146,18 @@ pub(crate) struct KeyspaceService {
     writes: LiteMap<Ticket, Session>,
     /// True while a request of [`Service::prepare`] is in progress.
     is_preparing: bool,
+    /// Number of batches of inputs.
+    batches: u64,
 }
 
 enum Submitted {
     Proposal(ProposalId),
     /// The confirmation of the read with this client's ticket.
     Confirmation(Ticket),
+    /// The confirmation before this client's request.
+    Deferred(Ticket, Box<transactions::Request>),
     Setup,
+    Command,
 }
 
 struct OpenRead {
@@ -138,8 +169,12 @@ struct OpenRead {
 
 /// Creates a member with a blank disk.
 pub(crate) fn keyspace_member(settings: MemberSettings, setup: Setup) -> KeyspaceMember {
-    let config =
-        TransactionConfig { cluster: settings.cluster, member: settings.id, work_bytes_max: WORK_BYTES_MAX };
+    let config = TransactionConfig {
+        cluster: settings.cluster,
+        member: settings.id,
+        work_bytes_max: WORK_BYTES_MAX,
+        retention: RETENTION,
+    };
     let service = KeyspaceService {
         config,
         members: settings.members.clone(),
@@ -150,6 +185,7 @@ pub(crate) fn keyspace_member(settings: MemberSettings, setup: Setup) -> Keyspac
         reads: LiteMap::new(),
         writes: LiteMap::new(),
         is_preparing: false,
+        batches: 0,
     };
     ReplicaHost::new(settings, service)
 }
@@ -214,11 +250,15 @@ impl Service for KeyspaceService {
                 condition: Some(None),
             };
             let ops = operations(self.setup.counters.iter().map(put).collect()).expect("the keys are valid");
-            self.run_at(OWN, keyspace, ops, context);
+            self.run_at((OWN, None), keyspace, ops, context);
         }
     }
 
     fn flush(&mut self, context: &mut Context<'_, Self>) {
+        self.batches += 1;
+        if self.batches.is_multiple_of(INTERRUPT_EVERY) {
+            self.step(Input::Interrupt, context);
+        }
         self.step(Input::Timeout, context);
         for (ticket, open) in std::mem::take(&mut self.reads) {
             self.poll(ticket, open, context);
@@ -239,26 +279,34 @@ impl KeyspaceService {
         context: &mut Context<'_, Self>,
     ) -> Result<(), Box<Answer>> {
         match request {
-            ClientRequest::Read { keyspace, level, keys, token } => {
+            ClientRequest::Read { keyspace, level, keys, at, token } => {
                 let session = self.session(keyspace, token.as_deref(), context.replica.machine())?;
                 let (space, seen, deadline) = (session.space, session.seen, context.now + REQUEST_TIMEOUT);
-                let request = ReadRequest { space, level, keys, seen, deadline };
+                let request = ReadRequest { space, level, keys, at, seen, deadline };
                 let read = Read::new(context.now, self.host.coordinator_id(), request);
                 self.reads.insert(ticket, OpenRead { read, session, progress: None });
             }
+            ClientRequest::Command(command) => {
+                self.submitted.insert(context.submit(Request::Command(command.to_log())), Submitted::Command);
+            }
+            ClientRequest::Served(from, message) => self.step(Input::Served { from, message }, context),
             _ if !self.host.leads() => {
                 let leader = context.replica.log_status().leader.filter(|id| *id != self.config.member);
                 return Err(
                     leader.map_or_else(|| refused("no leader is known"), |id| Answer::Redirect(id).into())
                 );
             }
-            ClientRequest::Write { keyspace, puts, token } => {
+            ClientRequest::Write { keyspace, puts, key, token } => {
                 let session = self.session(keyspace, token.as_deref(), context.replica.machine())?;
                 let ops = operations(puts).map_err(refused)?;
                 self.writes.insert(ticket, session);
-                self.run_at(ticket, keyspace, ops, context);
+                self.run_at((ticket, key), keyspace, ops, context);
             }
             ClientRequest::Host(request) => self.step(Input::Client { ticket, request }, context),
+            ClientRequest::Confirmed(request) => {
+                let confirmation = context.submit(Request::Read(Query::Reached));
+                self.submitted.insert(confirmation, Submitted::Deferred(ticket, Box::new(request)));
+            }
         }
         Ok(())
     }
@@ -270,10 +318,16 @@ impl KeyspaceService {
     }
 
     /// Runs a transaction on one keyspace.
-    fn run_at(&mut self, ticket: Ticket, keyspace: &str, ops: Vec<KeyOp>, context: &mut Context<'_, Self>) {
+    fn run_at(
+        &mut self,
+        (ticket, key): (Ticket, Option<IdempotencyKey>),
+        keyspace: &str,
+        ops: Vec<KeyOp>,
+        context: &mut Context<'_, Self>,
+    ) {
         let branches = vec![Branch { participant: keyspace.to_owned(), work: Work::Keys(ops) }];
         let request =
-            transactions::Request::Run { branches, route: RouteChoice::OneEntry, timeout: REQUEST_TIMEOUT };
+            transactions::Request::Run(Transaction { key, ..Transaction::new(branches, REQUEST_TIMEOUT) });
         self.step(Input::Client { ticket, request }, context);
     }
 
@@ -281,10 +335,12 @@ impl KeyspaceService {
     fn poll(&mut self, ticket: Ticket, mut open: OpenRead, context: &mut Context<'_, Self>) {
         let state = context.replica.machine().keyspaces();
         let event = match open.read.poll(context.now, context.replica.applied(), state) {
-            Ok(Progress::Done { pairs, index }) => {
+            Ok(Progress::Done { pairs, index, version }) => {
                 let stored = |key: &Bytes| state.value(open.session.space, key).ok().flatten();
                 if pairs.iter().any(|(key, value)| stored(key).as_ref() != Some(value)) {
-                    context.out.events.push(MemberEvent::Reached(READ_OF_UNAPPLIED_COMMIT));
+                    let is_old = version < state.version();
+                    let situation = if is_old { OLD_SNAPSHOT_READ } else { READ_OF_UNAPPLIED_COMMIT };
+                    context.out.events.push(MemberEvent::Reached(situation));
                 }
                 MemberEvent::Answer(ticket, Answer::Read { pairs, token: open.session.token(index) })
             }
@@ -296,9 +352,11 @@ impl KeyspaceService {
                 self.reads.insert(ticket, open);
                 return;
             }
-            Err(error @ (ReadError::InDoubt(_) | ReadError::Session(SessionError::Behind { .. }))) => {
-                MemberEvent::Answer(ticket, *refused(error))
-            }
+            Err(
+                error @ (ReadError::InDoubt(_)
+                | ReadError::TooOld(_)
+                | ReadError::Session(SessionError::Behind { .. })),
+            ) => MemberEvent::Answer(ticket, *refused(error)),
             Err(error) => MemberEvent::Broken(error.to_string()),
         };
         context.out.events.push(event);
@@ -320,18 +378,20 @@ impl KeyspaceService {
     fn on_reply(&mut self, Reply { ticket, outcome }: Reply<Machine>, context: &mut Context<'_, Self>) {
         match (self.submitted.remove(&ticket).expect("a request has one reply"), outcome) {
             (Submitted::Setup, _) => self.is_preparing = false,
-            (Submitted::Confirmation(client), Outcome::Failed(error)) => {
+            (Submitted::Command, _) => {}
+            (Submitted::Confirmation(client) | Submitted::Deferred(client, _), Outcome::Failed(error)) => {
                 self.reads.remove(&client);
                 context.out.events.push(MemberEvent::Answer(client, *refused(format!("{error:?}"))));
             }
             (Submitted::Confirmation(client), _) => self.reads[&client].read.on_confirmed(),
+            (Submitted::Deferred(ticket, request), _) => {
+                self.step(Input::Client { ticket, request: *request }, context)
+            }
             (Submitted::Proposal(proposal), outcome) => {
                 let outcome = match outcome {
-                    Outcome::Applied {
-                        index,
-                        response:
-                            synod_service::Response::Keyspaces(synod_keyspaces::Response::Process(verdict)),
-                    } => Ok((index, verdict)),
+                    Outcome::Applied { index, response: synod_service::Response::Keyspaces(response) } => {
+                        Ok((index, response))
+                    }
                     Outcome::Failed(error) => Err(error),
                     other => unreachable!("a proposal is answered in kind: {other:?}"),
                 };
@@ -344,15 +404,20 @@ impl KeyspaceService {
     fn step(&mut self, input: Input, context: &mut Context<'_, Self>) {
         let (mut out, applied) = (transactions::Outbox::default(), context.replica.applied());
         self.host.step(context.now, input, applied, context.replica.machine().keyspaces(), &mut out);
-        for Proposal { id, step } in out.proposals {
-            let ticket = context.submit(Request::Command(Command::Process { step }.to_log()));
+        for Proposal { id, command } in out.proposals {
+            let ticket = context.submit(Request::Command(command.to_log()));
             self.submitted.insert(ticket, Submitted::Proposal(id));
         }
         for message in out.messages {
             let Some(envelope) = self.envelope(message, context.replica.machine()) else { continue };
             self.setup.remote_members.iter().for_each(|member| context.send(*member, &envelope));
         }
-        assert!(out.calls.is_empty(), "no HTTP service is registered");
+        for call in out.calls {
+            let mut services = context.replica.machine().registry().external_participants();
+            let service =
+                services.find(|service| service.id.0 == call.call.service.0).expect("it is registered");
+            context.out.events.push(MemberEvent::Call(call, service.description.clone()));
+        }
         context.out.events.extend(out.notices.into_iter().map(|notice| match notice {
             Notice::Saga(event) => MemberEvent::Saga(event),
             other => MemberEvent::Broken(format!("{other:?}")),
@@ -369,9 +434,9 @@ impl KeyspaceService {
         match (result, self.writes.remove(&ticket)) {
             (Err(HostError::UnknownOutcome), _) => Answer::Unknown,
             (Err(error), _) => *refused(error),
-            (Ok(Response::Ended(ended)), Some(session)) => match ended.decision {
-                Decision::Commit => Answer::Written { token: session.token(ended.index) },
-                Decision::Abort => *refused(ended.why.unwrap_or_default()),
+            (Ok(Response::Ended(ended)), Some(session)) => match ended.abort {
+                None => Answer::Written { token: session.token(ended.index) },
+                Some(_) => Answer::Aborted,
             },
             (Ok(response), _) => Answer::Host(response),
         }

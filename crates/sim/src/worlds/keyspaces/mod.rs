@@ -3,12 +3,16 @@
 //! [`run`] is a pure function of a [`Scenario`]. Each cluster has three members and two keyspaces on its log.
 //! The members run the server's own code (`member.rs`). Clients write single keys, run transactions within
 //! and across the clusters, begin and cancel sagas, and read keys and pages at all four consistency levels.
+//! They read snapshots, read them again later, and write on condition that they are unchanged. They repeat
+//! requests with the same idempotency key. Sagas also call a service that is slow, fails and moves
+//! (`shop.rs`).
 //!
 //! `invariants.rs` checks every read. At the end, all faults stop. All transactions and sagas must then end,
 //! each with all of its changes or none.
 
 mod invariants;
 pub(crate) mod member;
+mod shop;
 mod workload;
 mod world;
 
@@ -63,6 +67,12 @@ situations! {
         SAGA_DONE = "saga done",
         SAGA_COMPENSATED = "saga compensated",
         SAGA_CANCELLED = "saga cancelled",
+        REPEAT_AFTER_UNKNOWN = "repeated request learned its outcome",
+        OLD_SNAPSHOT_READ = "snapshot read again after a change",
+        ABORT_BY_CHANGE = "transaction aborted because its snapshot had changed",
+        SERVICE_MOVED = "request sent to the old address of a service",
+        SERVICE_LATE = "service answered after the timeout",
+        RESULT_REPORTED = "service reported a result later",
     }
 }
 

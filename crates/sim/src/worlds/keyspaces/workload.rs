@@ -2,17 +2,17 @@
 
 use super::invariants::{COUNTERS, OpenRead, SAGA, SAGA_COUNTER, UPDATE, Updates, View};
 use super::member::ClientRequest;
-use super::{KEYSPACES, cluster_of};
+use super::{KEYSPACES, cluster_of, shop};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_keyspaces::reads::Keys;
-use synod_keyspaces::transactions::{Branch, Request, RouteChoice, SagaRequest, Work, saga_work};
+use synod_keyspaces::transactions::{Branch, Request, RouteChoice, SagaRequest, Transaction, Work};
 use synod_keyspaces::writes::Put;
-use synod_keyspaces::{KeyspaceId, Model};
+use synod_keyspaces::{IdempotencyKey, KeyspaceId, Label, Model, Version};
 use synod_protocols::commit::KeyOp;
-use synod_protocols::saga::{Plan, SagaId, Step};
-use synod_protocols::{NodeId, Rng};
+use synod_protocols::saga::{Intervention, Plan, SagaId, Step};
+use synod_protocols::{NodeId, Rng, Wire};
 
 /// Time after which a transaction is aborted.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,8 +33,11 @@ pub(super) struct Session {
     pub(super) seen: View,
 }
 
-#[derive(Clone, Copy)]
 pub(super) enum FollowUp {
+    /// Send the same request again.
+    Repeat(Box<Operation>),
+    /// Add 1 to the first counter of a keyspace, if that still has the value of this snapshot.
+    Increment(Snapshot),
     /// Read the update with this number, which has just committed.
     Read(usize),
     Cancel {
@@ -43,15 +46,45 @@ pub(super) enum FollowUp {
     },
 }
 
+/// The content of a keyspace at a version.
+#[derive(Clone)]
+pub(super) struct Snapshot {
+    pub(super) keyspace: usize,
+    pub(super) version: Version,
+    pub(super) pairs: Vec<(Bytes, Bytes)>,
+}
+
 /// A request, the cluster that it goes to, and what its answer means.
+#[derive(Clone)]
 pub(super) struct Operation {
     pub(super) cluster: usize,
     pub(super) request: ClientRequest,
     pub(super) purpose: Purpose,
+    /// Number of earlier attempts with the same idempotency key. Each of them may take effect.
+    pub(super) repeats: u32,
 }
 
+impl Operation {
+    fn new(cluster: usize, request: ClientRequest, purpose: Purpose) -> Operation {
+        Operation { cluster, request, purpose, repeats: 0 }
+    }
+
+    pub(super) fn has_key(&self) -> bool {
+        match self.purpose {
+            Purpose::Update(number) => key("update", number).is_some(),
+            Purpose::Saga(number) => key("saga", number).is_some(),
+            _ => false,
+        }
+    }
+}
+
+#[derive(Clone)]
 pub(super) enum Purpose {
     Read(OpenRead),
+    /// A snapshot of both keyspaces of a cluster.
+    Audit(Box<[OpenRead; 2]>),
+    /// A page of an earlier snapshot, which must have these pairs.
+    Reread(Vec<(Bytes, Bytes)>),
     /// The update with this number.
     Update(usize),
     /// The saga with this number.
@@ -73,15 +106,21 @@ impl Client {
         self.read(updates, keyspace, level, keys)
     }
 
-    pub(super) fn follow(&self, follow_up: FollowUp, rng: &mut Rng, updates: &Updates) -> Operation {
+    pub(super) fn follow(&self, follow_up: FollowUp, rng: &mut Rng, updates: &mut Updates) -> Operation {
         match follow_up {
+            FollowUp::Repeat(operation) => Operation { repeats: operation.repeats + 1, ..*operation },
+            FollowUp::Increment(snapshot) => transaction(rng, updates, Some(snapshot)),
             FollowUp::Read(update) => {
                 let keyspace = *pick(rng, updates.keyspaces_of(update));
                 self.read(updates, keyspace, KEYSPACES[keyspace].1, update_key(update))
             }
             FollowUp::Cancel { cluster, saga } => {
-                let request = ClientRequest::Host(Request::Saga(SagaRequest::Cancel(saga)));
-                Operation { cluster, request, purpose: Purpose::Cancel }
+                let request = ClientRequest::Host(Request::Saga(SagaRequest::Intervene {
+                    saga,
+                    by: String::new(),
+                    what: Intervention::Cancel,
+                }));
+                Operation::new(cluster, request, Purpose::Cancel)
             }
         }
     }
@@ -91,45 +130,92 @@ impl Client {
         let number = updates.begin(vec![keyspace], None);
         let put = Put { key: format!("{UPDATE}{number}").into(), value: Some("1".into()), condition: None };
         let token = self.sessions[keyspace].token.clone();
-        let request = ClientRequest::Write { keyspace: KEYSPACES[keyspace].0, puts: vec![put], token };
-        Operation { cluster: cluster_of(keyspace), request, purpose: Purpose::Update(number) }
+        let request = ClientRequest::Write {
+            keyspace: KEYSPACES[keyspace].0,
+            puts: vec![put],
+            key: key("update", number),
+            token,
+        };
+        Operation::new(cluster_of(keyspace), request, Purpose::Update(number))
     }
 
     fn read(&self, updates: &Updates, keyspace: usize, level: Model, keys: Keys) -> Operation {
         let purpose = Purpose::Read(updates.begin_read(keyspace, level, keys.clone()));
         let token = self.sessions[keyspace].token.clone();
-        let request = ClientRequest::Read { keyspace: KEYSPACES[keyspace].0, level, keys, token };
-        Operation { cluster: cluster_of(keyspace), request, purpose }
+        let request = ClientRequest::Read { keyspace: KEYSPACES[keyspace].0, level, keys, at: None, token };
+        Operation::new(cluster_of(keyspace), request, purpose)
     }
 }
 
-/// Creates a transaction on one to three keyspaces. Its coordinator may be in the other cluster.
-pub(super) fn transaction(rng: &mut Rng, updates: &mut Updates) -> Operation {
+/// Returns the idempotency key of an update or a saga. Three in four have one.
+fn key(kind: &str, number: usize) -> Option<IdempotencyKey> {
+    (!number.is_multiple_of(4))
+        .then(|| IdempotencyKey { id: format!("{kind}{number}").into(), request: Bytes::new() })
+}
+
+/// Creates a transaction on one to three keyspaces. Its coordinator may be in the other cluster. With a
+/// snapshot, it computes the new value of a counter from that.
+pub(super) fn transaction(rng: &mut Rng, updates: &mut Updates, snapshot: Option<Snapshot>) -> Operation {
     let mut keyspaces: Vec<usize> = (0..rng.between(1, 3)).map(|_| any_keyspace(rng)).collect();
+    keyspaces[0] = snapshot.as_ref().map_or(keyspaces[0], |snapshot| snapshot.keyspace);
     keyspaces.sort_unstable();
     keyspaces.dedup();
-    let counter = *pick(rng, &COUNTERS[..2]);
+    let (counter, is_prefix) = (*pick(rng, &COUNTERS[..2]), rng.chance(1, 2));
     let number = updates.begin(keyspaces.clone(), Some(counter));
-    let ops = vec![
-        KeyOp::Add { key: counter.into(), by: 1, at_least: None },
-        KeyOp::Put { key: format!("{UPDATE}{number}"), value: Some("1".into()) },
-    ];
-    let branch =
-        |keyspace: usize| Branch { participant: KEYSPACES[keyspace].0.into(), work: Work::Keys(ops.clone()) };
+    let branch = |keyspace: usize| {
+        let mut ops = match snapshot.as_ref().filter(|snapshot| snapshot.keyspace == keyspace) {
+            None => vec![KeyOp::Add { key: counter.into(), by: 1, at_least: None }],
+            Some(Snapshot { version, pairs, .. }) => {
+                let next = super::invariants::counter(pairs, counter).unwrap_or(0) + 1;
+                let unchanged = KeyOp::Unchanged { key: counter.into(), is_prefix, since: version.0 };
+                vec![unchanged, KeyOp::Put { key: counter.into(), value: Some(next.to_string().into()) }]
+            }
+        };
+        ops.push(KeyOp::Put { key: format!("{UPDATE}{number}"), value: Some("1".into()) });
+        Branch { participant: KEYSPACES[keyspace].0.into(), work: Work::Keys(ops) }
+    };
     let branches = keyspaces.into_iter().map(branch).collect();
-    let request = Request::Run { branches, route: RouteChoice::Auto, timeout: TRANSACTION_TIMEOUT };
-    Operation {
-        cluster: rng.below(2) as usize,
-        request: ClientRequest::Host(request),
-        purpose: Purpose::Update(number),
-    }
+    let (route, key) = (*pick(rng, &[RouteChoice::Auto, RouteChoice::TwoPhase]), key("update", number));
+    let request = Request::Run(Transaction { route, key, ..Transaction::new(branches, TRANSACTION_TIMEOUT) });
+    Operation::new(rng.below(2) as usize, ClientRequest::Host(request), Purpose::Update(number))
 }
 
-/// Creates a saga with a step at each of the two keyspaces of a cluster. A step puts the saga's key and adds
-/// 1 to the counter. Its compensation subtracts the step's output. If `must_fail`, the second one is refused.
-pub(super) fn saga(cluster: usize, keyspaces: [KeyspaceId; 2], number: usize, must_fail: bool) -> Operation {
+/// Creates a transaction that scans both keyspaces of a cluster.
+pub(super) fn audit(cluster: usize, updates: &Updates) -> Operation {
+    let keyspaces = [2 * cluster, 2 * cluster + 1];
+    let scan =
+        || Work::Keys(vec![KeyOp::Scan { prefix: String::new(), after: String::new(), limit: u64::MAX }]);
+    let branches =
+        keyspaces.map(|keyspace| Branch { participant: KEYSPACES[keyspace].0.into(), work: scan() });
+    let request = Request::Run(Transaction::new(branches.into(), TRANSACTION_TIMEOUT));
+    let reads = keyspaces.map(|keyspace| updates.begin_read(keyspace, Model::Linearizable, everything()));
+    Operation::new(cluster, ClientRequest::Confirmed(request), Purpose::Audit(reads.into()))
+}
+
+/// Reads a page of one of the latest snapshots again.
+pub(super) fn reread(rng: &mut Rng, snapshots: &[Snapshot]) -> Option<Operation> {
+    let snapshot = &snapshots[snapshots.len().checked_sub(1 + rng.below(2 * RECENT) as usize)?];
+    let (first, max) = (rng.below(snapshot.pairs.len() as u64 + 1) as usize, rng.between(1, 20) as usize);
+    let after = first.checked_sub(1).map(|last| snapshot.pairs[last].0.clone()).unwrap_or_default();
+    let (keys, at) = (Keys::Page { prefix: Bytes::new(), after, max }, Some(snapshot.version));
+    let keyspace = KEYSPACES[snapshot.keyspace].0;
+    let request = ClientRequest::Read { keyspace, level: Model::Sequential, keys, at, token: None };
+    let expected = snapshot.pairs[first..].iter().take(max).cloned().collect();
+    Some(Operation::new(cluster_of(snapshot.keyspace), request, Purpose::Reread(expected)))
+}
+
+/// Creates a saga with a step at each of the two keyspaces of a cluster, and one at its shop between them. A
+/// step at a keyspace puts the saga's key and adds 1 to the counter. Its compensation subtracts the step's
+/// output. If `must_fail`, the last step is refused.
+pub(super) fn saga(
+    cluster: usize,
+    [first, second, shop]: [KeyspaceId; 3],
+    number: usize,
+    must_fail: bool,
+) -> Operation {
+    let label = Label { key: key("saga", number), ..Label::default() }.to_bytes();
     let key = format!("{SAGA}{number}");
-    let work = |ops: Value| saga_work("simulated", "", ops.to_string().into());
+    let work = |ops: Value| Bytes::from(ops.to_string());
     let step = |name: &str, keyspace: KeyspaceId, after: Option<&str>| {
         let expected = Some("never").filter(|_| must_fail && after.is_some());
         let action = json!([
@@ -140,19 +226,12 @@ pub(super) fn saga(cluster: usize, keyspaces: [KeyspaceId; 2], number: usize, mu
         ]);
         let by = format!("-${{{name}/0}}");
         let compensation = json!([{"delete": {"key": key}}, {"add": {"key": SAGA_COUNTER, "by": by}}]);
-        Step {
-            name: name.into(),
-            service: NodeId(keyspace.0),
-            action: work(action),
-            compensation: Some(work(compensation)),
-            after: after.into_iter().map(String::from).collect(),
-            is_pivot: false,
-            waits_for_person: false,
-        }
+        Step::new(name, NodeId(keyspace.0), work(action), work(compensation)).after(after.as_slice())
     };
-    let steps = vec![step("first", keyspaces[0], None), step("second", keyspaces[1], Some("first"))];
-    let request = ClientRequest::Host(Request::Saga(SagaRequest::Begin(Plan { steps })));
-    Operation { cluster, request, purpose: Purpose::Saga(number) }
+    let pay = shop::step(NodeId(shop.0)).after(&["first"]);
+    let steps = vec![step("first", first, None), pay, step("second", second, Some("pay"))];
+    let request = ClientRequest::Host(Request::Saga(SagaRequest::Begin(Plan { steps, label })));
+    Operation::new(cluster, request, Purpose::Saga(number))
 }
 
 /// Returns the page that contains all keys of a keyspace.

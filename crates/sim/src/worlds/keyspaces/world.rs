@@ -1,11 +1,13 @@
 //! The world of two clusters: it sends the clients' requests, checks the answers, and checks the end.
 
-use super::invariants::{COUNTERS, SAGA, Updates, View, Violation, numbers};
+use super::invariants::{COUNTERS, OpenRead, SAGA, Updates, View, Violation, numbers};
 use super::member::{Answer, ClientRequest, KeyspaceMember, MemberEvent, Setup, keyspace_member};
-use super::workload::{self, Client, FollowUp, Operation, Purpose};
+use super::shop::{Course, SHOP, Shop};
+use super::workload::{self, Client, FollowUp, Operation, Purpose, Snapshot};
 use super::{
-    ABORT_BY_LOCK, COMMIT_ACROSS_CLUSTERS, COMMIT_WITHOUT_ANSWER, KEYSPACES, MEMBERS, OUTCOME_UNKNOWN,
-    Outcome, SAGA_CANCELLED, SAGA_COMPENSATED, SAGA_DONE, SPAN, STALE_READ, Scenario, cluster_of,
+    ABORT_BY_CHANGE, ABORT_BY_LOCK, COMMIT_ACROSS_CLUSTERS, COMMIT_WITHOUT_ANSWER, KEYSPACES, MEMBERS,
+    OUTCOME_UNKNOWN, Outcome, REPEAT_AFTER_UNKNOWN, RESULT_REPORTED, SAGA_CANCELLED, SAGA_COMPENSATED,
+    SAGA_DONE, SERVICE_LATE, SERVICE_MOVED, SPAN, STALE_READ, Scenario, cluster_of,
 };
 use crate::engine::{Hosts, Machine as _, MachineInput, Machines as _, World};
 use crate::report::event::{Event, Sink};
@@ -13,11 +15,11 @@ use crate::worlds::replica_host::MemberSettings;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_keyspaces::Model;
-use synod_keyspaces::transactions::{Ended, Request, Response};
-use synod_protocols::commit::{Decision, Refusal};
+use synod_keyspaces::transactions::{Ended, Request, Response, SagaRequest, ServiceCall};
+use synod_keyspaces::{Command, Model};
+use synod_protocols::commit::Found;
 use synod_protocols::log::{Ticket, Timing};
-use synod_protocols::saga::{self, SagaId};
+use synod_protocols::saga::{self, Failure, SagaId};
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::{ClusterId, LogProtocol};
 use synod_service::Machine;
@@ -34,6 +36,10 @@ const THINK_MAX: Duration = Duration::from_millis(100);
 const GIVE_UP: Duration = Duration::from_millis(1_500);
 /// Number of seconds after the last fault in which all transactions and sagas must end.
 const SETTLE_SECONDS_MAX: u32 = 60;
+/// Maximum number of repetitions of a request.
+const REPEATS_MAX: u32 = 4;
+/// Interval at which the operator registers the addresses of the shops.
+const OPERATOR_EVERY: Duration = Duration::from_millis(400);
 /// Ticket of the operator's requests. Those of clients are lower.
 const OPERATOR: Ticket = Ticket(u64::MAX);
 
@@ -50,6 +56,8 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
         unanswered: Vec::new(),
         sagas: Vec::new(),
         saga_outcomes: BTreeMap::new(),
+        shops: [Shop::new(), Shop::new()],
+        snapshots: Vec::new(),
         empty_listings: 0,
         reads: 0,
         violations: Vec::new(),
@@ -57,6 +65,7 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
     (0..2).for_each(|cluster| world.add_cluster(scenario, cluster));
     world.begin();
     (0..world.clients.len()).for_each(|client| world.hosts.alarm(Time::ZERO + BEGIN, Alarm::Ask(client)));
+    world.hosts.alarm(Time::ZERO + OPERATOR_EVERY, Alarm::Operate);
     world.advance(Time(SPAN.0));
     let faults = world.hosts.run.counts.faults;
     world.as_machines().recover();
@@ -73,6 +82,10 @@ enum Alarm {
     /// This client makes its next request.
     Ask(usize),
     GiveUp(Ticket),
+    /// The operator registers new addresses.
+    Operate,
+    /// The request of this member arrives at its shop, or at the gateway.
+    Serve(NodeId, Box<ServiceCall>, Course),
 }
 
 struct Clusters<'a> {
@@ -89,6 +102,9 @@ struct Clusters<'a> {
     sagas: Vec<Saga>,
     /// True for each saga that an orchestrator has reported as done, by cluster and id.
     saga_outcomes: BTreeMap<(usize, SagaId), bool>,
+    shops: [Shop; 2],
+    /// Results of the audits.
+    snapshots: Vec<Snapshot>,
     /// Number of the operator's last requests that found nothing open.
     empty_listings: u32,
     reads: u64,
@@ -105,6 +121,10 @@ struct Saga {
 
 fn members_of(cluster: usize) -> impl Iterator<Item = NodeId> {
     (1..=MEMBERS).map(move |number| NodeId(cluster as u64 * MEMBERS + number))
+}
+
+fn cluster_of_member(member: NodeId) -> usize {
+    usize::from(member.0 > MEMBERS)
 }
 
 impl Clusters<'_> {
@@ -158,24 +178,27 @@ impl Clusters<'_> {
         self.send(ticket, member);
     }
 
-    /// Returns `None` if the keyspaces of a saga do not exist yet.
+    /// Returns `None` if the services of a saga, or a snapshot to read again, do not exist yet.
     fn next_operation(&mut self, number: usize) -> Option<Operation> {
         let (client, rng) = (&mut self.clients[number], &mut self.rng);
         if let Some(follow_up) = client.follow_up.take() {
-            return Some(client.follow(follow_up, rng, &self.updates));
+            return Some(client.follow(follow_up, rng, &mut self.updates));
         }
-        match (number < READERS, rng.below(6)) {
+        match (number < READERS, rng.below(7)) {
+            (true, 6) => workload::reread(rng, &self.snapshots),
+            (false, 6) => Some(workload::audit(rng.below(2) as usize, &self.updates)),
             (true, 0) => Some(client.write(rng, &mut self.updates)),
             (true, _) => Some(client.random_read(rng, &self.updates)),
             (false, 0 | 1) => {
                 let (cluster, must_fail) = (rng.below(2) as usize, rng.chance(1, 3));
                 let registry = self.state_of_cluster(cluster)?.registry();
                 let id = |keyspace: usize| Some(registry.keyspace(KEYSPACES[keyspace].0)?.id);
-                let keyspaces = [id(2 * cluster)?, id(2 * cluster + 1)?];
+                let shop = registry.external_participants().find(|external| external.name == SHOP)?;
+                let services = [id(2 * cluster)?, id(2 * cluster + 1)?, shop.id];
                 self.sagas.push(Saga { cluster, must_fail, id: None });
-                Some(workload::saga(cluster, keyspaces, self.sagas.len() - 1, must_fail))
+                Some(workload::saga(cluster, services, self.sagas.len() - 1, must_fail))
             }
-            (false, _) => Some(workload::transaction(rng, &mut self.updates)),
+            (false, _) => Some(workload::transaction(rng, &mut self.updates, None)),
         }
     }
 
@@ -203,14 +226,31 @@ impl Clusters<'_> {
         if self.hosts.run.shows {
             self.hosts.run.show(&Event::Note { text: format!("client {client} gets {answer:?}") });
         }
+        let is_open = matches!(answer, Answer::Unknown | Answer::Refused(_));
+        // A client may also lose a response, and repeat a request that has ended.
+        let repeats =
+            operation.has_key() && operation.repeats < REPEATS_MAX && (is_open || self.rng.chance(1, 8));
+        let repeat = repeats.then(|| FollowUp::Repeat(Box::new(operation.clone())));
         if let Err((invariant, detail)) = self.check_answer(client, operation, answer) {
             self.report(invariant, detail);
         }
+        self.clients[client].follow_up = repeat.or(self.clients[client].follow_up.take());
         self.schedule(client);
     }
 
     fn check_answer(&mut self, client: usize, operation: Operation, answer: Answer) -> Result<(), Violation> {
+        // The refusal of one attempt says nothing about the others.
+        let is_only_attempt = !operation.has_key();
         match (operation.purpose, answer) {
+            (Purpose::Audit(reads), Answer::Host(Response::Ended(ended))) => {
+                self.on_audit(client, &reads, ended)?
+            }
+            (Purpose::Reread(expected), Answer::Read { pairs, .. }) if pairs != expected => {
+                return Err((
+                    "snapshots never change",
+                    format!("a page has {pairs:?}, and had {expected:?}"),
+                ));
+            }
             (Purpose::Read(read), Answer::Read { pairs, token }) => {
                 self.reads += 1;
                 let session = &mut self.clients[client].sessions[read.keyspace];
@@ -229,17 +269,25 @@ impl Clusters<'_> {
             (Purpose::Update(number), Answer::Host(Response::Ended(ended))) => {
                 self.on_ended(client, operation.cluster, number, &ended)?;
             }
-            (Purpose::Update(number), Answer::Refused(_)) => self.updates.on_failed(number)?,
+            (Purpose::Update(number), Answer::Aborted) => self.updates.on_failed(number)?,
+            (Purpose::Update(number), Answer::Refused(_)) if is_only_attempt => {
+                self.updates.on_failed(number)?
+            }
             (Purpose::Update(number), Answer::Unknown) => {
                 self.hosts.run.reach(OUTCOME_UNKNOWN);
                 self.unanswered.push(number);
             }
             (Purpose::Saga(number), Answer::Host(Response::Saga(Ok(saga)))) => {
-                self.sagas[number].id = Some(saga);
+                if let Some(first) = self.sagas[number].id.replace(saga).filter(|first| *first != saga) {
+                    return Err((
+                        "a repeated request takes effect once",
+                        format!("it began {first} and {saga}"),
+                    ));
+                }
                 let cancel = FollowUp::Cancel { cluster: operation.cluster, saga };
                 self.clients[client].follow_up = self.rng.chance(1, 3).then_some(cancel);
             }
-            (Purpose::Saga(number), Answer::Refused(_) | Answer::Host(_)) => {
+            (Purpose::Saga(number), Answer::Refused(_) | Answer::Host(_)) if is_only_attempt => {
                 self.sagas[number].must_fail = true
             }
             (Purpose::Cancel, Answer::Host(Response::Saga(Ok(id)))) => {
@@ -259,9 +307,14 @@ impl Clusters<'_> {
         number: usize,
         ended: &Ended,
     ) -> Result<(), Violation> {
-        if ended.decision == Decision::Abort {
-            if matches!(ended.refusal, Some(Refusal::Locked { .. })) {
-                self.hosts.run.reach(ABORT_BY_LOCK);
+        if self.unanswered.contains(&number) {
+            self.hosts.run.reach(REPEAT_AFTER_UNKNOWN);
+        }
+        if let Some(abort) = &ended.abort {
+            match abort.code() {
+                "locked" | "conflict" => self.hosts.run.reach(ABORT_BY_LOCK),
+                "changed" => self.hosts.run.reach(ABORT_BY_CHANGE),
+                _ => {}
             }
             return self.updates.on_failed(number);
         }
@@ -271,9 +324,92 @@ impl Clusters<'_> {
         self.on_commit(client, number)
     }
 
+    fn on_audit(&mut self, client: usize, reads: &[OpenRead; 2], ended: Ended) -> Result<(), Violation> {
+        let (None, Some(version)) = (&ended.abort, ended.version) else { return Ok(()) };
+        let snapshot = |read: &OpenRead| {
+            let (_, found) =
+                ended.answers.iter().find(|(name, _)| name == KEYSPACES[read.keyspace].0).expect("read");
+            let [Found::Pairs { pairs }] = &found[..] else { unreachable!("a scan finds pairs") };
+            let pairs = pairs.iter().map(|(key, value)| (key.clone().into(), value.clone())).collect();
+            Snapshot { keyspace: read.keyspace, version, pairs }
+        };
+        let snapshots = reads.each_ref().map(snapshot);
+        for (read, snapshot) in reads.iter().zip(&snapshots) {
+            self.updates.on_read(read, &View::default(), &snapshot.pairs)?;
+        }
+        self.updates.check_snapshot(snapshots.each_ref().map(|it| (it.keyspace, &it.pairs[..])))?;
+        // The counters do not exist before the setup has ended.
+        let chosen = Some(&snapshots[self.rng.below(2) as usize]).filter(|it| !it.pairs.is_empty());
+        self.clients[client].follow_up = chosen.cloned().map(FollowUp::Increment);
+        self.snapshots.extend(snapshots);
+        Ok(())
+    }
+
     fn on_commit(&mut self, client: usize, number: usize) -> Result<(), Violation> {
         self.clients[client].follow_up = self.rng.chance(1, 2).then_some(FollowUp::Read(number));
         self.updates.on_committed(number)
+    }
+}
+
+/// The shops.
+impl Clusters<'_> {
+    /// Registers the addresses of the shops. Each may move afterwards.
+    fn operate(&mut self) {
+        for cluster in 0..2 {
+            let description = self.shops[cluster].description();
+            let mut known = self
+                .state_of_cluster(cluster)
+                .into_iter()
+                .flat_map(|it| it.registry().external_participants());
+            let is_known = known.any(|external| external.description == description);
+            drop(known);
+            if let Some(leader) = self.leader_of(cluster).filter(|_| !is_known) {
+                self.tell(
+                    leader,
+                    ClientRequest::Command(Command::Register { name: SHOP.into(), description }),
+                );
+            } else if self.hosts.now() < Time(SPAN.0) && self.rng.chance(1, 6) {
+                self.shops[cluster].move_away();
+            }
+        }
+        self.hosts.alarm(self.hosts.now() + OPERATOR_EVERY, Alarm::Operate);
+    }
+
+    fn on_call(&mut self, member: NodeId, call: ServiceCall, description: &Bytes) {
+        let (mut course, delay) = Course::draw(&mut self.rng, self.hosts.now() < Time(SPAN.0));
+        if *description != self.shops[cluster_of_member(member)].description() {
+            self.hosts.run.reach(SERVICE_MOVED);
+            course = Course::Rejected;
+        } else if course == Course::Reported {
+            self.tell(member, ClientRequest::Served(call.call.service, call.call.failed(Failure::Pending)));
+        }
+        self.hosts.alarm(self.hosts.now() + delay, Alarm::Serve(member, Box::new(call), course));
+    }
+
+    fn serve(&mut self, member: NodeId, ServiceCall { call, message, .. }: ServiceCall, course: Course) {
+        let (cluster, from) = (cluster_of_member(member), call.service);
+        let answer = match course {
+            Course::Rejected => Some(call.failed(Failure::Error { status: 503, why: "unavailable".into() })),
+            _ => self.shops[cluster].serve(self.hosts.now(), message),
+        };
+        let Some(message) = answer else { return };
+        match course {
+            Course::Answered | Course::Rejected => self.tell(member, ClientRequest::Served(from, message)),
+            Course::Late => self.hosts.run.reach(SERVICE_LATE),
+            Course::Unanswered => {}
+            Course::Reported => {
+                let Some(leader) = self.leader_of(cluster) else { return };
+                self.hosts.run.reach(RESULT_REPORTED);
+                self.tell(leader, ClientRequest::Host(Request::Saga(SagaRequest::Report { from, message })));
+            }
+        }
+    }
+
+    /// Makes a request of the operator or of a shop, if the member is running.
+    fn tell(&mut self, member: NodeId, request: ClientRequest) {
+        if self.hosts.machine(member).is_up() {
+            self.feed(member, MachineInput::Request((OPERATOR, request)));
+        }
     }
 }
 
@@ -285,7 +421,7 @@ impl Clusters<'_> {
             self.advance(self.hosts.now() + Duration::from_secs(1));
             self.empty_listings = 0;
             for leader in [self.leader_of(0), self.leader_of(1)].into_iter().flatten() {
-                for request in [Request::ListTransactions, Request::ListSagas] {
+                for request in [Request::ListTransactions, Request::Stats { must_be_complete: true }] {
                     self.feed(leader, MachineInput::Request((OPERATOR, ClientRequest::Host(request))));
                 }
             }
@@ -300,7 +436,7 @@ impl Clusters<'_> {
     fn on_listing(&mut self, answer: Answer) {
         self.empty_listings += u32::from(match answer {
             Answer::Host(Response::Transactions(listing)) => listing.finish().transactions.is_empty(),
-            Answer::Host(Response::Sagas(sagas)) => sagas.iter().all(|saga| !saga.is_open()),
+            Answer::Host(Response::Stats(stats)) => stats.sagas == 0,
             _ => false,
         });
     }
@@ -323,10 +459,14 @@ impl Clusters<'_> {
             let steps = [0, 1].map(|step| acted[2 * cluster + step].contains(&number));
             let reported = id.and_then(|id| self.saga_outcomes.get(&(*cluster, id)).copied());
             let is_done = !must_fail && reported.unwrap_or(steps[0]);
-            if steps != [is_done; 2] || reported == Some(!is_done) {
+            let paid = id.map(|id| self.shops[*cluster].effects.get(&id).copied().unwrap_or(0));
+            if steps != [is_done; 2]
+                || reported == Some(!is_done)
+                || paid.is_some_and(|it| it != i64::from(is_done))
+            {
                 let detail = format!(
                     "saga {number} (must fail: {must_fail}, reported as done: {reported:?}) has left these \
-                     steps in effect: {steps:?}"
+                     steps in effect: {steps:?}; payments: {paid:?}"
                 );
                 return Err(("sagas are done or compensated", detail));
             }
@@ -368,9 +508,10 @@ impl<'a> World<'a> for Clusters<'a> {
             MemberEvent::Saga(saga::Event::Ended { saga, outcome }) => {
                 let is_done = matches!(outcome, saga::Outcome::Done);
                 self.hosts.run.reach(if is_done { SAGA_DONE } else { SAGA_COMPENSATED });
-                self.saga_outcomes.insert((usize::from(id.0 > MEMBERS), saga), is_done);
+                self.saga_outcomes.insert((cluster_of_member(id), saga), is_done);
             }
             MemberEvent::Saga(event) => self.report("transactions and sagas end", format!("{id}: {event:?}")),
+            MemberEvent::Call(call, description) => self.on_call(id, call, &description),
             MemberEvent::Reached(situation) => self.hosts.run.reach(situation),
             MemberEvent::Broken(why) => self.report("members keep running", format!("{id}: {why}")),
         }
@@ -380,6 +521,8 @@ impl<'a> World<'a> for Clusters<'a> {
         match alarm {
             Alarm::Ask(client) => self.ask(client),
             Alarm::GiveUp(ticket) => self.on_answer(ticket, Answer::Unknown),
+            Alarm::Operate => self.operate(),
+            Alarm::Serve(member, call, course) => self.serve(member, *call, course),
         }
     }
 

@@ -33,12 +33,18 @@ impl Member for KeyspaceMember {
         match request {
             Request::Read { ticket, token, mut names } => {
                 let keys = Keys::One(names.pop()?.key);
-                Some((ticket, ClientRequest::Read { keyspace: KEYSPACE, level, keys, token: text(token) }))
+                Some((
+                    ticket,
+                    ClientRequest::Read { keyspace: KEYSPACE, level, keys, at: None, token: text(token) },
+                ))
             }
             Request::Write { ticket, token, mut writes } => {
                 let Write::Put { key, value } = writes.pop()? else { return None };
                 let puts = vec![Put { key, value: Some(value), condition: None }];
-                Some((ticket, ClientRequest::Write { keyspace: KEYSPACE, puts, token: text(token) }))
+                Some((
+                    ticket,
+                    ClientRequest::Write { keyspace: KEYSPACE, puts, key: None, token: text(token) },
+                ))
             }
             _ => None,
         }
@@ -48,7 +54,7 @@ impl Member for KeyspaceMember {
         let (ticket, answer) = match event {
             MemberEvent::Answer(ticket, answer) => (ticket, answer),
             MemberEvent::Broken(why) => return Some(Output::Broken(why)),
-            MemberEvent::Saga(_) | MemberEvent::Reached(_) => return None,
+            MemberEvent::Saga(_) | MemberEvent::Call(..) | MemberEvent::Reached(_) => return None,
         };
         Some(match answer {
             Answer::Read { mut pairs, token } => {
@@ -58,6 +64,7 @@ impl Member for KeyspaceMember {
             Answer::Written { token } => Output::Event(Event::Written { ticket, token: Some(token.into()) }),
             Answer::Redirect(leader) => Output::Redirect { ticket, leader },
             Answer::Refused(why) => Output::Refused { ticket, why },
+            Answer::Aborted => Output::Refused { ticket, why: "the write has aborted".into() },
             Answer::Unknown => Output::Unknown { ticket },
             Answer::Host(_) => unreachable!("sessions only read and write"),
         })

@@ -80,7 +80,7 @@ fn money_moves_all_or_nothing_and_by_sagas_that_wait_for_a_person_or_are_undone(
     let demo = Demo::steady("banks");
     let mut page = with_banks(&browser, &demo);
     let said = commits(&mut page);
-    assert!(said.contains("two-phase commit"), "{said}");
+    assert!(said.contains("one log entry"), "{said}");
     sums(&mut page, "70", "30");
     write(&mut page, "move-amount", "1000");
     let refused = decided(&mut page, "transact");
@@ -106,12 +106,29 @@ fn money_moves_all_or_nothing_and_by_sagas_that_wait_for_a_person_or_are_undone(
     assert!(undone.contains("nobody") && undone.contains("take"), "why it was undone: {undone}");
     write(&mut page, "move-to-key", "bob");
     sums(&mut page, "60", "40");
-    // Both accounts are in one keyspace, so no commit protocol is needed.
     page.evaluate("(() => { const s = document.getElementById('move-to'); s.value = 'bank1'; s.dispatchEvent(new Event('change')) })()");
     write(&mut page, "move-to-key", "carol");
     let unknown = decided(&mut page, "transact");
     assert!(unknown.contains("carol"), "{unknown}");
     seen_by_everybody(&mut page, "#panel-transactions", "transfers");
+    page.assert_clean();
+}
+
+#[test]
+fn a_transfer_to_a_bank_in_a_second_cluster_uses_two_phase_commit() {
+    let Some(browser) = Browser::start() else { return };
+    let demo = Demo::steady("two-clusters");
+    let mut page = with_banks(&browser, &demo);
+    activate(&mut page, "[data-do=add-bank]");
+    let has = |balance: &str| {
+        format!("document.querySelector('[data-account=\"bank3/bob\"] strong')?.textContent === '{balance}'")
+    };
+    page.wait_for("the second bank", "document.getElementById('move-to').value === 'bank3'");
+    page.wait_for("its account", &has("0"));
+    let said = commits(&mut page);
+    assert!(said.contains("two-phase commit"), "{said}");
+    page.wait_for("the money", &has("30"));
+    seen_by_everybody(&mut page, "#panel-transactions", "two-clusters");
     page.assert_clean();
 }
 

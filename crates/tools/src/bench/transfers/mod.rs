@@ -48,9 +48,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Warm-up time of each row.
 const WARMUP: Duration = Duration::from_secs(1);
 
-/// Error code of an aborted transaction.
-const ABORTED: &str = "aborted";
-
 /// Options of `synod bench transfers`.
 #[derive(Args, Debug)]
 pub struct BenchTransfers {
@@ -163,28 +160,16 @@ async fn clusters(options: &BenchTransfers, folder: &Path) -> Done {
 
 async fn rows(options: &BenchTransfers, here: &Supervisor, there: &Supervisor) -> Done {
     let mut session = Session::new(&here.endpoints(), 0, TIMEOUT);
-    let mut other = Session::new(&there.endpoints(), 0, TIMEOUT);
     for name in ["bank1", "bank2"] {
-        create(&mut session, name).await?;
+        here.create_keyspace(name).await?;
     }
-    create(&mut other, "bank3").await?;
-    let endpoints: Vec<String> =
-        there.endpoints().iter().map(|endpoint| format!("http://{endpoint}")).collect();
-    let form = json!({"kind": "cluster", "endpoints": endpoints, "keyspace": "bank3"});
-    let clusters = match register(&mut session, "bank3", &form).await {
-        Ok(_) => true,
-        Err(error @ CallError::Refused { .. }) => {
-            eprintln!("Transfers between two clusters are not measured: {error}");
-            false
-        }
-        Err(error) => return Err(error.into()),
-    };
+    here.add_keyspace_of(there, "bank3").await?;
     let mut databases = Vec::new();
     for (name, url) in ["db1", "db2"].into_iter().zip(&options.postgres) {
-        register(&mut session, name, &json!({"kind": "postgres", "url": url})).await?;
+        here.register(name, &json!({"kind": "postgres", "url": url})).await?;
         databases.push(Database { name: name.into(), url: url.clone() });
     }
-    let outcome = table(options, here, &mut session, &planned(clusters, &databases)).await;
+    let outcome = table(options, here, &mut session, &planned(&databases)).await;
     for Database { name, url } in &databases {
         let dropped = async { Direct::connect(url).await?.drop_table().await }.await;
         dropped.map_err(|error| unusable(name, &error))?;
@@ -218,15 +203,14 @@ async fn table(options: &BenchTransfers, here: &Supervisor, session: &mut Sessio
     Ok(())
 }
 
-/// Returns the rows to measure. `clusters` is true if a second cluster takes part.
-fn planned(clusters: bool, databases: &[Database]) -> Vec<Row> {
+/// Returns the rows to measure.
+fn planned(databases: &[Database]) -> Vec<Row> {
     let keyspace = |name: &str| Place::Keyspace(name.into());
-    let mut pairs = vec![["two keyspaces: two-phase commit", "two keyspaces: two updates, no protocol"]];
-    let mut places = vec![(keyspace("bank1"), keyspace("bank2"))];
-    if clusters {
-        pairs.push(["two clusters: two-phase commit", "two clusters: two updates, no protocol"]);
-        places.push((keyspace("bank1"), keyspace("bank3")));
-    }
+    let mut pairs = vec![
+        ["two keyspaces: one log entry", "two keyspaces: two updates, no protocol"],
+        ["two clusters: two-phase commit", "two clusters: two updates, no protocol"],
+    ];
+    let mut places = vec![(keyspace("bank1"), keyspace("bank2")), (keyspace("bank1"), keyspace("bank3"))];
     if let Some(database) = databases.first() {
         pairs.push([
             "Synod and PostgreSQL: two-phase commit",
@@ -249,17 +233,6 @@ fn planned(clusters: bool, databases: &[Database]) -> Vec<Row> {
         rows.push(Row { name: plain, from, to, is_atomic: false });
     }
     rows
-}
-
-async fn create(session: &mut Session, name: &str) -> Result<Value, CallError> {
-    let path = format!("/v1/keyspaces/{name}");
-    let model = json!({"model": "linearizable"});
-    insist(Instant::now() + TIMEOUT, async || session.call(Method::PUT, &path, Some(&model)).await).await
-}
-
-async fn register(session: &mut Session, name: &str, form: &Value) -> Result<Value, CallError> {
-    let path = format!("/v1/participants/{name}");
-    insist(Instant::now() + TIMEOUT, async || session.call(Method::PUT, &path, Some(form)).await).await
 }
 
 async fn fill(session: &mut Session, place: &Place, accounts: u32) -> Result<(), Failure> {
@@ -285,7 +258,7 @@ async fn commit(session: &mut Session, request: &Value) -> Result<Value, CallErr
         Some("commit") => Ok(answer),
         _ => {
             let message = answer["why"].as_str().unwrap_or("no reason was given").to_owned();
-            Err(CallError::Refused { status: 503, code: ABORTED.into(), message })
+            Err(CallError::Refused { status: 503, code: "aborted".into(), message })
         }
     }
 }
@@ -441,7 +414,6 @@ mod tests {
     #[test]
     fn databases_are_measured_where_they_are_named() {
         let databases = [database(), database()];
-        assert_eq!([0, 1, 2].map(|count| planned(true, &databases[..count]).len()), [5, 7, 9]);
-        assert_eq!(planned(false, &[]).len(), 3);
+        assert_eq!([0, 1, 2].map(|count| planned(&databases[..count]).len()), [5, 7, 9]);
     }
 }

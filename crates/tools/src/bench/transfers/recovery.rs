@@ -2,14 +2,14 @@
 //!
 //! Clients transfer without a pause until the leader is killed with `kill -9`, and then stop. The recovery
 //! time ends when a transaction that reads every account at both banks commits. It includes the leader
-//! election. While a transaction in doubt holds a lock on an account, that read is refused.
+//! election. All transactions use two-phase commit, so that read waits for the locks of those in doubt.
 
 use super::places::Place;
-use super::{ABORTED, BenchTransfers, Client, TIMEOUT, commit, steps};
+use super::{BenchTransfers, Client, Step, TIMEOUT, commit, steps};
 use crate::supervisor::Supervisor;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_client::api::{CallError, Session};
+use synod_client::api::Session;
 use synod_client::failure::{Done, Failure};
 use synod_lab::LiveVerb;
 use synod_protocols::rng::Rng;
@@ -24,13 +24,6 @@ const READ_EVERY: Duration = Duration::from_millis(2);
 /// Pause between runs, in which the killed member restarts and catches up.
 const REST: Duration = Duration::from_secs(2);
 
-/// Result of one run.
-struct Recovery {
-    took: Duration,
-    /// Reads refused because transactions of the crashed coordinator still held locks.
-    locked: usize,
-}
-
 /// Measures the recovery time in several runs and prints the distribution.
 pub async fn measure(options: &BenchTransfers, cluster: &Supervisor) -> Done {
     let mut runs = Vec::new();
@@ -38,27 +31,26 @@ pub async fn measure(options: &BenchTransfers, cluster: &Supervisor) -> Done {
         runs.push(once(options, cluster, run).await?);
         tokio::time::sleep(REST).await;
     }
-    let mut took: Vec<f64> = runs.iter().map(|run| run.took.as_secs_f64() * 1e3).collect();
+    let mut took: Vec<f64> = runs.iter().map(|run| run.as_secs_f64() * 1e3).collect();
     took.sort_by(f64::total_cmp);
     let (least, median, most) = (took[0], took[took.len() / 2], took[took.len() - 1]);
-    let locked = runs.iter().filter(|run| run.locked > 0).count();
     if options.json {
         println!(
             "{}",
             json!({"row": "recovery after kill -9 of the coordinator", "protocol": options.protocol,
-                "runs": took.len(), "runs-with-locks": locked, "ms": took})
+                "runs": took.len(), "ms": took})
         );
     } else {
         println!(
             "\ntime from kill -9 of the coordinator until no account is locked: median {median:.0} ms, \
-             {least:.0} to {most:.0} ({} runs; in {locked} of them the next leader found locked accounts)",
+             {least:.0} to {most:.0} ({} runs)",
             took.len()
         );
     }
     Ok(())
 }
 
-async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Result<Recovery, Failure> {
+async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Result<Duration, Failure> {
     let (tell_stop, stop) = watch::channel(false);
     let clients = (0..usize::from(options.clients)).map(|number| {
         let mut client = Client::new(cluster, number);
@@ -67,7 +59,10 @@ async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Resul
         tokio::task::spawn_local(async move {
             let (from, to) = (Place::Keyspace("bank1".into()), Place::Keyspace("bank2".into()));
             while !*stop.borrow() {
-                let steps = steps(&from, &to, true, &mut rng, accounts);
+                let mut steps = steps(&from, &to, true, &mut rng, accounts);
+                if let Step::Transaction(request) = &mut steps[0] {
+                    request["route"] = "two-phase".into();
+                }
                 tokio::select! {
                     _ = client.take(&steps[0]) => {}
                     _ = stop.wait_for(|stop| *stop) => {}
@@ -86,22 +81,17 @@ async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Resul
     }
     let read = read(options.accounts);
     let mut session = Session::new(&cluster.endpoints(), 0, TIMEOUT);
-    let mut locked = 0;
-    let took = loop {
-        match commit(&mut session, &read).await {
-            Ok(_) => break killed.elapsed(),
-            Err(CallError::Refused { code, .. }) if code == ABORTED => locked += 1,
-            Err(_) => {}
-        }
+    while commit(&mut session, &read).await.is_err() {
         if killed.elapsed() > RECOVERY_TIMEOUT {
             return Err(Failure::No(format!(
                 "The accounts could not be read within {RECOVERY_TIMEOUT:?} after the crash."
             )));
         }
         tokio::time::sleep(READ_EVERY).await;
-    };
+    }
+    let took = killed.elapsed();
     cluster.act_on(&leader, LiveVerb::Start).map_err(Failure::No)?;
-    Ok(Recovery { took, locked })
+    Ok(took)
 }
 
 /// Returns a transaction that reads every account at both banks.
@@ -109,5 +99,5 @@ fn read(accounts: u32) -> Value {
     let gets: Vec<Value> =
         (0..accounts).map(|account| json!({"get": {"key": format!("a{account}")}})).collect();
     let branch = |bank: &str| json!({"participant": bank, "work": gets});
-    json!({"branches": [branch("bank1"), branch("bank2")], "timeout-ms": 1_000})
+    json!({"branches": [branch("bank1"), branch("bank2")], "route": "two-phase", "timeout-ms": 1_000})
 }

@@ -1,4 +1,4 @@
-//! Two banks, each a keyspace of the cluster: requests to them, and the meaning of the answers.
+//! Two banks, each a keyspace: requests to them, and the meaning of the answers.
 
 use http::Method;
 use serde_json::{Map, Value, json};
@@ -69,19 +69,18 @@ impl Banks {
         header
     }
 
-    /// Creates the keyspaces and sets the initial balances. Fails if a request is refused, or not answered
+    /// Sets the initial balances. Fails if a request is refused, or not answered
     /// within `timeout`.
     pub async fn open(&self, session: &mut Session, timeout: Duration) -> Result<(), CallError> {
         let until = Instant::now() + timeout;
         for bank in BANKS {
-            let path = format!("/v1/keyspaces/{bank}");
-            let model = json!({"model": "linearizable"});
-            insist(until, async || session.call(Method::PUT, &path, Some(&model)).await).await?;
             let writes = self.names().map(|name| json!({"key": name, "value": BALANCE.to_string()}));
             let work = writes.map(|put| json!({"put": put}));
             let request = transaction([(bank, work.collect())]);
-            insist(until, async || session.call(Method::POST, "/v1/transactions", Some(&request)).await)
-                .await?;
+            let put = async || {
+                session.call(Method::POST, "/v1/transactions", Some(&request)).await.and_then(committed)
+            };
+            insist(until, put).await?;
         }
         Ok(())
     }
@@ -167,16 +166,15 @@ impl Ended {
     pub fn of(answer: Result<Value, CallError>) -> Ended {
         match answer {
             Ok(answer) if answer["decision"] == "commit" => Ended::Done(answer),
-            Ok(answer) => Ended::aborted(answer["why"].as_str().unwrap_or("no reason was given")),
+            Ok(answer) => {
+                let why = answer["why"].as_str().unwrap_or("no reason was given").into();
+                match answer["code"].as_str() {
+                    Some("locked" | "conflict") => Ended::InTheWay(why),
+                    _ if answer["retry"] == true => Ended::Unserved(why),
+                    _ => Ended::Refused(why),
+                }
+            }
             Err(error) => Ended::failed(error),
-        }
-    }
-
-    /// Returns the outcome of a transaction that aborted for this reason.
-    pub fn aborted(why: &str) -> Ended {
-        match why.contains("lock") || why.contains("busy") {
-            true => Ended::InTheWay(why.into()),
-            false => Ended::Refused(why.into()),
         }
     }
 
@@ -199,6 +197,15 @@ impl Ended {
             Ended::InTheWay(why) | Ended::Refused(why) | Ended::Unserved(why) => Outcome::fail(why),
             Ended::Unknown(why) => Outcome::unknown(why),
         }
+    }
+}
+
+/// Turns an abort into an error that may be retried.
+fn committed(answer: Value) -> Result<Value, CallError> {
+    if answer["decision"] == "commit" {
+        Ok(answer)
+    } else {
+        Err(CallError::Unknown(answer["why"].to_string()))
     }
 }
 
@@ -266,6 +273,6 @@ mod tests {
         ] {
             assert_eq!(Ended::of(answer).outcome(None), outcome);
         }
-        assert!(matches!(Ended::aborted("a1 is locked by 1.2.3"), Ended::InTheWay(_)));
+        assert!(matches!(Ended::of(Ok(json!({"decision": "abort", "code": "locked"}))), Ended::InTheWay(_)));
     }
 }

@@ -1,4 +1,7 @@
-//! `synod demo bank`: transfers between two banks on three real processes, while members are killed.
+//! `synod demo bank`: transfers between two banks on real processes, while members are killed.
+//!
+//! For transactions, each bank has a cluster of three members, and the first one coordinates two-phase
+//! commit. For sagas, both banks are keyspaces of one cluster.
 //!
 //! The demo succeeds if every read of all accounts found the correct total, no transaction is left open, and
 //! the recorded history is linearizable. Sagas guarantee only the final total. Until then readers may find
@@ -23,7 +26,7 @@ use synod_check::answer::Answer;
 use synod_check::history::History;
 use synod_check::judge::{Consistency, judge};
 use synod_check::linearizable::Limits;
-use synod_client::api::{CallError, Session, insist};
+use synod_client::api::{CallError, Session};
 use synod_client::arguments::protocol;
 use synod_client::failure::{Done, Failure};
 use synod_client::progress::Progress;
@@ -104,7 +107,7 @@ pub struct DemoBank {
 /// Members that `synod demo bank` kills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kill {
-    /// The coordinator (the leader) and other members in turn
+    /// The coordinator (the first cluster's leader) and random members in turn
     Any,
     /// Random members
     Members,
@@ -132,13 +135,18 @@ async fn play(options: &DemoBank) -> Done {
     });
     let temporary = std::env::temp_dir().join(format!("synod-bank-{}", std::process::id()));
     let folder = options.data_dir.clone().unwrap_or_else(|| temporary.clone());
-    let started = Supervisor::start(&folder, &options.protocol, 3, Ports::Any).await;
-    let outcome = match &started {
-        Ok(supervisor) => scene(options, seed, supervisor).await,
-        Err(why) => Err(Failure::Storage(why.clone())),
-    };
-    if let Ok(supervisor) = started {
-        supervisor.stop().await;
+    let mut clusters = Vec::new();
+    let outcome = async {
+        for bank in &BANKS[..if options.saga { 1 } else { 2 }] {
+            let folder = folder.join(bank);
+            let started = Supervisor::start_unwatched(bank, &folder, &options.protocol, 3, Ports::Any, &[]);
+            clusters.push(started.await.map_err(Failure::Storage)?);
+        }
+        scene(options, seed, &clusters).await
+    }
+    .await;
+    for cluster in clusters {
+        cluster.stop().await;
     }
     if options.data_dir.is_none() {
         let _ = std::fs::remove_dir_all(&temporary);
@@ -152,7 +160,7 @@ async fn play(options: &DemoBank) -> Done {
 async fn scene(
     options: &DemoBank,
     seed: u64,
-    supervisor: &Supervisor,
+    clusters: &[Supervisor],
 ) -> Result<(Scene, End, Duration), Failure> {
     let banks = Banks::new(options.accounts);
     let mut header = banks.header();
@@ -160,27 +168,33 @@ async fn scene(
     header.about = Some(format!("{}, {:?}, seed {seed}", options.protocol, options.span));
     let (tell_stop, stop) = watch::channel(false);
     let scene = Scene {
-        endpoints: supervisor.endpoints(),
+        clusters: clusters.to_vec(),
         summary: Rc::new(RefCell::new(Summary::new(banks.total()))),
         banks,
         log: Rc::new(RefCell::new(Log::new(header, options.history.as_deref()).map_err(Failure::Usage)?)),
         started: Instant::now(),
         stop,
     };
+    clusters[0].create_keyspace(BANKS[0]).await?;
+    match clusters {
+        [first, second] => first.add_keyspace_of(second, BANKS[1]).await?,
+        _ => clusters[0].create_keyspace(BANKS[1]).await?,
+    }
     let mut session = scene.session(0);
     scene.banks.open(&mut session, BEGIN_TIMEOUT).await?;
     let scene = Scene { started: Instant::now(), ..scene };
     if !options.json {
         println!(
-            "{} at {} and {}, {} each, on three processes with {} (seed {seed})",
+            "{} at {} and {}, {} each, on {} of three processes with {} (seed {seed})",
             thousands(scene.banks.total()),
             BANKS[0],
             BANKS[1],
             thousands(scene.banks.total() / BANKS.len() as i64),
+            if options.saga { "one cluster" } else { "two clusters" },
             options.protocol
         );
     }
-    let crowd = crowd(options, seed, &scene, supervisor);
+    let crowd = crowd(options, seed, &scene);
     tokio::select! {
         () = progress(options, &scene) => {}
         () = asked_to_stop() => {}
@@ -190,16 +204,16 @@ async fn scene(
     for person in crowd {
         person.await.map_err(|error| Failure::No(format!("A task of the demo failed: {error}.")))?;
     }
-    for name in supervisor.names() {
+    for cluster in clusters {
         // Members that are running return an error, which does not matter.
-        let _ = supervisor.act_on(&name, LiveVerb::Start);
+        cluster.names().iter().for_each(|name| drop(cluster.act_on(name, LiveVerb::Start)));
     }
     let end = end(options, &scene, &mut session).await;
     Ok((scene, end, span))
 }
 
 /// Starts all tasks of the demo.
-fn crowd(options: &DemoBank, seed: u64, scene: &Scene, supervisor: &Supervisor) -> Vec<JoinHandle<()>> {
+fn crowd(options: &DemoBank, seed: u64, scene: &Scene) -> Vec<JoinHandle<()>> {
     let mut seeds = Rng::new(seed);
     let pause = Duration::from_secs_f64(f64::from(options.clients) / f64::from(options.transfers_per_second));
     let killer = Rng::new(seeds.next());
@@ -208,7 +222,7 @@ fn crowd(options: &DemoBank, seed: u64, scene: &Scene, supervisor: &Supervisor) 
         tokio::task::spawn_local(people::look(scene.clone())),
     ];
     if options.kill != Kill::Nobody {
-        let kill = people::kill(scene.clone(), supervisor.clone(), killer, options.kill, options.kill_every);
+        let kill = people::kill(scene.clone(), killer, options.kill, options.kill_every);
         crowd.push(tokio::task::spawn_local(kill));
     }
     crowd.extend((0..usize::from(options.clients)).map(|number| {
@@ -238,7 +252,7 @@ async fn end(options: &DemoBank, scene: &Scene, session: &mut Session) -> End {
     let until = Instant::now() + END_TIMEOUT;
     if options.saga {
         // Money may be missing while sagas are in progress.
-        nothing_open(options, session, until).await;
+        nothing_open(scene, session, until).await;
     }
     let total = loop {
         match people::count_once(scene, session).await {
@@ -247,13 +261,13 @@ async fn end(options: &DemoBank, scene: &Scene, session: &mut Session) -> End {
             Err(_) => tokio::time::sleep(AGAIN).await,
         }
     };
-    End { open: nothing_open(options, session, until).await, total }
+    End { open: nothing_open(scene, session, until).await, total }
 }
 
 /// Waits until no transaction is open. Returns those that are open when the time is up.
-async fn nothing_open(options: &DemoBank, session: &mut Session, until: Instant) -> Vec<Value> {
+async fn nothing_open(scene: &Scene, session: &mut Session, until: Instant) -> Vec<Value> {
     loop {
-        let open = match still_open(options, session).await {
+        let open = match still_open(scene, session).await {
             Ok(open) if open.is_empty() => return open,
             Ok(open) => open,
             Err(error) => vec![json!({"unreachable": error.to_string()})],
@@ -266,13 +280,10 @@ async fn nothing_open(options: &DemoBank, session: &mut Session, until: Instant)
 }
 
 /// Returns the transactions and sagas that are not finished.
-async fn still_open(options: &DemoBank, session: &mut Session) -> Result<Vec<Value>, CallError> {
-    let mut all = open(session).await?;
-    if options.saga {
-        let sagas = insist(Instant::now(), async || session.read("/v1/sagas").await).await?;
-        let sagas = sagas["sagas"].as_array().into_iter().flatten();
-        all.extend(sagas.filter(|saga| saga["state"] != "done" && saga["state"] != "compensated").cloned());
-    }
+async fn still_open(scene: &Scene, session: &mut Session) -> Result<Vec<Value>, CallError> {
+    let mut all = open(&mut scene.monitors()).await?;
+    let sagas = session.read("/v1/sagas?state=open").await?;
+    all.extend(sagas["sagas"].as_array().into_iter().flatten().cloned());
     Ok(all)
 }
 

@@ -2,7 +2,7 @@
 //! and fault injection that kills members.
 
 use super::Kill;
-use super::banks::{Banks, Ended};
+use super::banks::{BANKS, Banks, Ended};
 use super::summary::Summary;
 use crate::probe::log::Log;
 use crate::supervisor::Supervisor;
@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_check::history::{Call, Outcome, Reply};
-use synod_client::api::{CallError, Session, segment};
+use synod_client::api::{CallError, Session, new_key, segment};
 use synod_lab::LiveVerb;
 use synod_protocols::rng::Rng;
 use tokio::sync::watch;
@@ -33,7 +33,8 @@ const AWAY_MAX: Duration = Duration::from_millis(1_500);
 /// State that all tasks share.
 #[derive(Clone)]
 pub struct Scene {
-    pub endpoints: Vec<String>,
+    /// The cluster of the coordinator, and that of the second bank if it has one.
+    pub clusters: Vec<Supervisor>,
     pub banks: Banks,
     pub summary: Rc<RefCell<Summary>>,
     pub log: Rc<RefCell<Log>>,
@@ -45,7 +46,12 @@ pub struct Scene {
 impl Scene {
     /// Creates a session. `number` selects its first member.
     pub fn session(&self, number: usize) -> Session {
-        Session::new(&self.endpoints, number, TIMEOUT)
+        Session::new(&self.clusters[0].endpoints(), number, TIMEOUT)
+    }
+
+    /// Creates a session with each cluster.
+    pub fn monitors(&self) -> Vec<Session> {
+        self.clusters.iter().map(|cluster| Session::new(&cluster.endpoints(), 0, TIMEOUT)).collect()
     }
 
     fn is_over(&self) -> bool {
@@ -70,7 +76,9 @@ pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration,
         let ended = match by_saga {
             false => {
                 let request = transfer.transaction();
-                Ended::of(session.call(Method::POST, "/v1/transactions", Some(&request)).await)
+                Ended::of(
+                    session.call_once(Method::POST, "/v1/transactions", Some(&request), &new_key()).await,
+                )
             }
             true => carry_out(&mut session, &transfer.saga()).await,
         };
@@ -84,7 +92,7 @@ pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration,
 
 /// Starts a saga and waits until it ends.
 async fn carry_out(session: &mut Session, request: &Value) -> Ended {
-    let begun = match session.call(Method::POST, "/v1/sagas", Some(request)).await {
+    let begun = match session.call_once(Method::POST, "/v1/sagas", Some(request), &new_key()).await {
         Ok(begun) => begun,
         Err(error) => return Ended::failed(error),
     };
@@ -97,12 +105,11 @@ async fn carry_out(session: &mut Session, request: &Value) -> Ended {
         let why = match session.read(&path).await {
             Ok(saga) => match saga["state"].as_str() {
                 Some("done") => return Ended::Done(saga),
-                Some("compensated") => return Ended::aborted(saga["why"].as_str().unwrap_or("undone")),
+                Some("compensated") => {
+                    return Ended::Refused(saga["why"].as_str().unwrap_or("undone").into());
+                }
                 state => format!("it is {}", state.unwrap_or("in no known state")),
             },
-            // The saga has ended, but a new leader does not know how: members keep the results of the latest
-            // sagas only.
-            Err(CallError::Refused { status: 404, message, .. }) => return Ended::Unknown(message),
             Err(error) => error.to_string(),
         };
         if Instant::now() >= until {
@@ -150,9 +157,9 @@ pub async fn count_once(scene: &Scene, session: &mut Session) -> Result<i64, Str
 
 /// Task: counts the transactions in doubt repeatedly.
 pub async fn look(mut scene: Scene) {
-    let mut session = scene.session(0);
+    let mut sessions = scene.monitors();
     while !scene.is_over() {
-        if let Ok(open) = open(&mut session).await {
+        if let Ok(open) = open(&mut sessions).await {
             let count = open.iter().filter(|one| one["in-doubt"] == true).count();
             scene.summary.borrow_mut().doubt(count as u64);
         }
@@ -160,14 +167,20 @@ pub async fn look(mut scene: Scene) {
     }
 }
 
-/// Returns the open transactions.
-pub async fn open(session: &mut Session) -> Result<Vec<Value>, CallError> {
-    let answer = session.read("/v1/transactions?state=open").await?;
-    Ok(answer["transactions"].as_array().cloned().unwrap_or_default())
+/// Returns the open transactions of these clusters.
+pub async fn open(sessions: &mut [Session]) -> Result<Vec<Value>, CallError> {
+    let mut all = Vec::new();
+    for session in sessions {
+        let answer = session.read("/v1/transactions?state=open").await?;
+        all.extend(answer["transactions"].as_array().into_iter().flatten().cloned());
+    }
+    all.sort_by_key(|one| (one["id"].to_string(), one["in-doubt"] != true));
+    all.dedup_by_key(|one| one["id"].clone());
+    Ok(all)
 }
 
 /// Task: kills a member at every interval, and restarts it.
-pub async fn kill(mut scene: Scene, supervisor: Supervisor, mut rng: Rng, whom: Kill, every: Duration) {
+pub async fn kill(mut scene: Scene, mut rng: Rng, whom: Kill, every: Duration) {
     let away = AWAY_MAX.min(every / 2);
     let mut turn = 0;
     loop {
@@ -175,17 +188,14 @@ pub async fn kill(mut scene: Scene, supervisor: Supervisor, mut rng: Rng, whom: 
         if scene.is_over() || whom == Kill::Nobody {
             return;
         }
-        let leader = supervisor.leader().await.ok();
-        let names = supervisor.names();
+        let is_aimed = whom == Kill::Coordinator || whom == Kill::Any && turn % 2 == 0;
+        let cluster = if is_aimed { 0 } else { rng.below(scene.clusters.len() as u64) as usize };
+        let supervisor = scene.clusters[cluster].clone();
+        let (leader, names) = (supervisor.leader().await.ok(), supervisor.names());
         let drawn = names[rng.below(names.len() as u64) as usize].clone();
-        let victim = match (whom, leader.clone()) {
-            (Kill::Coordinator, None) => continue,
-            (Kill::Coordinator, Some(leader)) => leader,
-            (Kill::Any, Some(leader)) if turn % 2 == 0 => leader,
-            _ => drawn,
-        };
+        let Some(victim) = (if is_aimed { leader.clone() } else { Some(drawn) }) else { continue };
         turn += 1;
-        let led = leader.as_ref() == Some(&victim);
+        let (led, bank) = (cluster == 0 && leader.as_ref() == Some(&victim), BANKS[cluster]);
         if supervisor.act_on(&victim, LiveVerb::Kill).is_err() {
             continue;
         }
@@ -195,10 +205,10 @@ pub async fn kill(mut scene: Scene, supervisor: Supervisor, mut rng: Rng, whom: 
             summary.coordinators_killed += u64::from(led);
         }
         let what = if led { ", the coordinator" } else { "" };
-        scene.log.borrow_mut().note(&format!("kill -9 {victim}{what}"));
+        scene.log.borrow_mut().note(&format!("kill -9 {victim} of {bank}{what}"));
         scene.until(Instant::now() + away).await;
         // If the member cannot start now, the end of the demo tries again.
         let _ = supervisor.act_on(&victim, LiveVerb::Start);
-        scene.log.borrow_mut().note(&format!("{victim} starts again"));
+        scene.log.borrow_mut().note(&format!("{victim} of {bank} starts again"));
     }
 }

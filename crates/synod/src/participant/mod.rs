@@ -1,8 +1,11 @@
 //! `synod participant`: external systems that take part in transactions and sagas.
 
+mod test;
+
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
 use synod_client::api::{self, segment};
 use synod_client::arguments::{Cluster, PasswordSource};
 use synod_client::failure::{Done, Failure};
@@ -15,23 +18,28 @@ Examples:
       --postgres postgres://synod@127.0.0.1:5432/ledger
   # A keyspace of another cluster
   synod participant add bank3 --cluster 127.0.0.1:2679 --keyspace bank3
-  # An HTTP service, which takes part in sagas only
+  # An HTTP service for sagas. With --two-phase, it takes part in transactions too
   synod participant add shop --http http://127.0.0.1:8080/saga
   synod participant list
   synod participant remove shop
 
 Other users of the machine can see the command line, so keep passwords out of
-it: use --password-env or --password-file. The cluster never shows a password.";
+it: use --password-env, --password-file or --header-env. The cluster never shows
+them. To change an address or credentials, add the participant again, with all
+of its options.";
 
 /// Subcommands of `synod participant`.
 #[derive(Subcommand, Debug)]
 pub enum ParticipantCommand {
     /// Register an external system under a name
-    Add(ParticipantAdd),
+    Add(Box<ParticipantAdd>),
     /// List the external participants
     List(Cluster),
     /// Remove an external participant that no open transaction needs
     Remove(ParticipantRemove),
+    /// Check that an HTTP service tolerates repeated, late and concurrent requests; needs no cluster
+    #[command(after_help = test::HELP)]
+    Test(test::ParticipantTest),
 }
 
 /// Options of `synod participant add`.
@@ -58,6 +66,11 @@ pub struct ParticipantAdd {
     /// HTTP service that recognises a repeated request by its Idempotency-Key
     #[arg(long, group = "kind", value_name = "URL")]
     pub http: Option<String>,
+    /// Let the service take part in two-phase commit too
+    #[arg(long, requires = "http")]
+    pub two_phase: bool,
+    #[command(flatten)]
+    pub service: ServiceCredentials,
     /// User of the other cluster, if it checks permissions
     #[arg(long, value_name = "NAME", requires = "other")]
     pub cluster_user: Option<String>,
@@ -70,12 +83,48 @@ pub struct ParticipantAdd {
     pub cluster: Cluster,
 }
 
+/// Credentials for an HTTP service.
+#[derive(Args, Debug)]
+pub struct ServiceCredentials {
+    /// Header of every request to the service, with its value in a variable; may be repeated
+    #[arg(long, value_name = "HEADER=VARIABLE")]
+    pub header_env: Vec<String>,
+    /// Client certificate for the service, in PEM format
+    #[arg(long, value_name = "FILE", requires = "service_key")]
+    pub service_cert: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "service_cert")]
+    pub service_key: Option<PathBuf>,
+}
+
+impl ServiceCredentials {
+    fn headers(&self) -> Result<Vec<(String, String)>, String> {
+        let header = |pair: &String| {
+            // The text is not repeated: it may be a secret that was passed by mistake.
+            let (name, variable) = pair.split_once('=').ok_or("--header-env needs HEADER=VARIABLE.")?;
+            let value = std::env::var(variable)
+                .map_err(|_| format!("The variable for the header {name} is not set."))?;
+            Ok((name.to_owned(), value))
+        };
+        self.header_env.iter().map(header).collect()
+    }
+
+    /// Returns the certificate and its key, if there are any.
+    fn identity(&self) -> Result<Option<(String, String)>, String> {
+        let read = |path: &Path| {
+            std::fs::read_to_string(path).map_err(|why| format!("Cannot read {}: {why}.", path.display()))
+        };
+        let files = self.service_cert.as_ref().zip(self.service_key.as_ref());
+        files.map(|(certificate, key)| Ok((read(certificate)?, read(key)?))).transpose()
+    }
+}
+
 /// Options of `synod participant remove`.
 #[derive(Args, Debug)]
 pub struct ParticipantRemove {
     /// Name of the participant
     pub name: String,
-    /// Also remove an unreachable database. Aborted transactions may stay prepared in it
+    /// Also remove an unreachable database or service. Aborted transactions may stay prepared in it
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -87,6 +136,7 @@ pub fn run(command: &ParticipantCommand) -> Done {
         ParticipantCommand::Add(options) => add(options),
         ParticipantCommand::List(cluster) => list(cluster),
         ParticipantCommand::Remove(options) => remove(options),
+        ParticipantCommand::Test(options) => test::run(options),
     }
 }
 
@@ -151,6 +201,17 @@ fn form(options: &ParticipantAdd) -> Result<Value, String> {
     if options.member_certificate {
         form["member-certificate"] = true.into();
     }
+    let (headers, identity) = (options.service.headers()?, options.service.identity()?);
+    if options.http.is_none() && (!headers.is_empty() || identity.is_some()) {
+        return Err("--header-env and --service-cert need --http.".into());
+    }
+    headers.into_iter().for_each(|(name, value)| form["headers"][name] = value.into());
+    if let Some((certificate, key)) = identity {
+        (form["certificate"], form["private-key"]) = (certificate.into(), key.into());
+    }
+    if options.two_phase {
+        form["two-phase"] = true.into();
+    }
     Ok(form)
 }
 
@@ -182,7 +243,10 @@ fn described(one: &Value) -> String {
             format!("keyspace {} of the cluster at {}", text("keyspace"), endpoints.join(", "))
         }
         "postgres" => format!("PostgreSQL at {}", without_password(text("url"))),
-        "http" => format!("a service at {}, for sagas", without_password(text("url"))),
+        "http" => {
+            let more = if one["two-phase"] == true { " and transactions" } else { "" };
+            format!("a service at {}, for sagas{more}", without_password(text("url")))
+        }
         other => format!("unknown kind {other}"),
     }
 }

@@ -1,0 +1,176 @@
+//! Outcomes of requests with an idempotency key, and the expiry of all outcomes.
+//!
+//! A [`Receipt`] is stored by the log entry that decides its request: the entry with the work, with the
+//! coordinator's commit, or with the beginning of the saga. An entry that finds a receipt under its key has
+//! no effect. So of all requests with one key, only the first in the log takes effect, under any leaders.
+
+use super::{Keyspaces, Version, decode};
+use bytes::Bytes;
+use std::fmt;
+use std::time::Duration;
+use synod_protocols::commit::{AbortReason, TxnId};
+use synod_protocols::saga::SagaId;
+use synod_protocols::{NodeId, Wire, wire_format};
+use synod_replica::model::ModelError;
+
+const QUEUE: &[u8] = b"y";
+/// Number of replaced values that one log entry removes.
+const EXPIRED_VERSIONS_MAX: usize = 4_096;
+/// Number of receipts and sagas that one log entry removes.
+const EXPIRED_OUTCOMES_MAX: usize = 512;
+
+/// A client's key for a request, as digests of a few bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey {
+    /// Digest of the user and the key.
+    pub id: Bytes,
+    /// Digest of the request.
+    pub request: Bytes,
+}
+
+wire_format!(struct IdempotencyKey { id, request });
+
+/// The way in which a transaction was run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// As a single log entry, because it used only keyspaces of this cluster.
+    OneEntry,
+    /// With two-phase commit.
+    TwoPhase,
+    /// Without a log entry, because it only read keyspaces of this cluster.
+    Snapshot,
+}
+
+wire_format!(enum Route { 0 => OneEntry, 1 => TwoPhase, 2 => Snapshot });
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Route::OneEntry => "one-entry",
+            Route::TwoPhase => "two-phase",
+            Route::Snapshot => "snapshot",
+        })
+    }
+}
+
+/// The outcome of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// Its id, if the coordinator has run it.
+    pub txn: Option<TxnId>,
+    /// The way in which it was run.
+    pub route: Route,
+    /// Version that it has read or written. Without meaning for two-phase commit.
+    pub version: Version,
+    /// Data that it has read, by participant, or the reason for its abort.
+    pub result: Result<Vec<(NodeId, Bytes)>, AbortReason>,
+}
+
+wire_format!(struct Outcome { txn, route, version, result });
+
+/// The stored result of a request with an idempotency key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Receipt {
+    /// A transaction or a write has ended.
+    Transaction {
+        /// Its outcome.
+        outcome: Outcome,
+    },
+    /// A saga has begun.
+    Saga {
+        /// The saga.
+        saga: SagaId,
+    },
+    /// The key belongs to another request.
+    OtherRequest,
+}
+
+wire_format!(enum Receipt { 1 => Transaction { outcome }, 2 => Saga { saga }, 3 => OtherRequest });
+
+/// Times for which old data is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// Replaced values, for snapshots. Default 5 min.
+    pub versions: Duration,
+    /// Finished sagas and receipts. Default 24 h.
+    pub outcomes: Duration,
+}
+
+impl Default for Retention {
+    fn default() -> Retention {
+        Retention { versions: Duration::from_secs(300), outcomes: Duration::from_secs(24 * 3_600) }
+    }
+}
+
+impl Wire for Retention {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        (millis(self.versions), millis(self.outcomes)).encode(out);
+    }
+
+    fn decode(input: &mut synod_protocols::Reader) -> Result<Retention, synod_protocols::DecodeError> {
+        let mut span = || input.varint("retention").map(Duration::from_millis);
+        Ok(Retention { versions: span()?, outcomes: span()? })
+    }
+}
+
+/// An entry of the queue of outcomes.
+pub(super) enum Expiring {
+    Receipt { id: Bytes },
+    Saga { saga: SagaId },
+}
+
+wire_format!(enum Expiring { 1 => Receipt { id }, 2 => Saga { saga } });
+
+fn receipt_key(id: &[u8]) -> Vec<u8> {
+    [b"i", id].concat()
+}
+
+impl Keyspaces {
+    /// Returns the receipt under a key, if there is one.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn receipt(&self, key: &IdempotencyKey) -> Result<Option<Receipt>, ModelError> {
+        let stored = self.table.get(&receipt_key(&key.id))?.map(decode::<(Bytes, Receipt)>).transpose()?;
+        Ok(stored
+            .map(|(request, receipt)| if request == key.request { receipt } else { Receipt::OtherRequest }))
+    }
+
+    /// Stores a receipt that does not expire by itself.
+    pub(super) fn put_receipt(&mut self, key: &IdempotencyKey, receipt: Receipt) {
+        self.table.put(&receipt_key(&key.id), (key.request.clone(), receipt).to_bytes());
+    }
+
+    /// Stores a receipt for the retention of outcomes.
+    pub(super) fn keep_outcome(&mut self, key: &IdempotencyKey, receipt: Receipt) {
+        self.put_receipt(key, receipt);
+        self.begin_retention(&Expiring::Receipt { id: key.id.clone() });
+    }
+
+    pub(super) fn begin_retention(&mut self, expiring: &Expiring) {
+        let place = self.tick().key(QUEUE);
+        self.table.put(&place, expiring.to_bytes());
+    }
+
+    /// Removes some expired data. Returns the time until more expires, if there is any left.
+    pub(super) fn expire(&mut self, retention: Retention) -> Result<Option<Duration>, ModelError> {
+        let versions = self.expire_versions(retention.versions, EXPIRED_VERSIONS_MAX)?;
+        let (due, outcomes) =
+            self.due(QUEUE, self.clock.outcomes_swept, retention.outcomes, EXPIRED_OUTCOMES_MAX)?;
+        for (place, entry) in due {
+            let id = match decode(entry)? {
+                Expiring::Receipt { id } => Some(id),
+                Expiring::Saga { saga } => {
+                    self.clock.expired_saga = self.clock.expired_saga.max(saga);
+                    self.remove_saga(saga)?.map(|key| key.id)
+                }
+            };
+            id.into_iter().for_each(|id| self.table.remove(&receipt_key(&id)));
+            self.table.remove(&place);
+            self.clock.outcomes_swept = Version::in_key(&place, QUEUE.len());
+        }
+        self.store_clock();
+        Ok(versions.into_iter().chain(outcomes).min())
+    }
+}

@@ -1,0 +1,192 @@
+//! Sagas in the replicated state: their records, and the marks of their steps at keyspaces.
+//!
+//! The orchestrator's records are stored under their saga, with the time of their log entry. They are the
+//! saga's history, and a new leader recovers from them. The orchestrator's journal has only the latest id.
+//! Keys contain the inverted id, so that scans find the newest saga first.
+
+use super::outcomes::{Expiring, IdempotencyKey, Receipt};
+use super::{Keyspaces, Version, decode};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use synod_protocols::commit::Refusal;
+use synod_protocols::log::Index;
+use synod_protocols::saga::{Intervention, Plan, SagaId, SagaRecord};
+use synod_protocols::{Wire, wire_format};
+use synod_replica::WallTime;
+use synod_replica::model::ModelError;
+
+const SAGAS: &[u8] = b"g";
+const OPEN: &[u8] = b"o";
+/// Follows a saga's id in the key of a mark. In the key of a record, a log index follows, which is lower.
+const MARK: u8 = 0xFF;
+
+/// The host's data about a saga, in [`Plan::label`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Label {
+    /// Name that its client gave it.
+    pub name: String,
+    /// User who started it. Empty if there was none.
+    pub user: String,
+    /// Value of the header `traceparent` of its client. Empty if there was none.
+    pub traceparent: String,
+    /// Idempotency key of its client.
+    pub key: Option<IdempotencyKey>,
+}
+
+wire_format!(struct Label { name, user, traceparent, key });
+
+impl Label {
+    /// Returns the label of a plan, or an empty one.
+    pub fn of(plan: &Plan) -> Label {
+        Label::from_bytes(plan.label.clone()).unwrap_or_default()
+    }
+}
+
+/// The result of a saga's step at a keyspace. It is stored by the entry with the step's work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    /// The answer is empty if an operator has resolved the step.
+    Acted {
+        answer: Bytes,
+    },
+    Refused {
+        why: Refusal,
+    },
+    Compensated,
+}
+
+wire_format!(enum Mark { 1 => Acted { answer }, 2 => Refused { why }, 3 => Compensated });
+
+/// The records of a saga in their order, each with the time of its log entry.
+pub type History = Vec<(WallTime, SagaRecord)>;
+
+fn saga_key(table: &[u8], saga: SagaId) -> Vec<u8> {
+    [table, &(!saga.0).to_be_bytes()].concat()
+}
+
+fn mark_key(saga: SagaId, step: &str) -> Vec<u8> {
+    [&saga_key(SAGAS, saga)[..], &[MARK], step.as_bytes()].concat()
+}
+
+impl Keyspaces {
+    /// Returns the history of a saga. It is empty if the saga is unknown or has expired.
+    ///
+    /// # Errors
+    /// Errors of the map, and [`ModelError::Corrupt`] if a record cannot be decoded.
+    pub fn saga_history(&self, saga: SagaId) -> Result<History, ModelError> {
+        let (prefix, mut entries, mut history) = (saga_key(SAGAS, saga), Vec::new(), History::new());
+        self.table.scan(&prefix, &mut |key, entry| {
+            if key.get(prefix.len()) == Some(&MARK) {
+                return ControlFlow::Break(());
+            }
+            entries.push(entry.clone());
+            ControlFlow::Continue(())
+        })?;
+        for entry in entries {
+            let (time, records): (u64, Vec<SagaRecord>) = decode(entry)?;
+            history.extend(records.into_iter().map(|record| (WallTime(time), record)));
+        }
+        Ok(history)
+    }
+
+    /// True if a saga without a history has had one. After a loss of the log's end, it may also have been
+    /// lost.
+    pub fn has_expired(&self, saga: SagaId) -> bool {
+        (SagaId(1)..=self.clock.expired_saga).contains(&saga)
+    }
+
+    /// Returns the newest stored saga whose id is below `below`. With `is_open`, only unfinished ones count.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn saga_below(&self, below: SagaId, is_open: bool) -> Result<Option<SagaId>, ModelError> {
+        let Some(highest) = below.0.checked_sub(1) else { return Ok(None) };
+        let table = if is_open { OPEN } else { SAGAS };
+        let found = self.first(table, &saga_key(table, SagaId(highest)))?;
+        Ok(found.map(|(key, _)| SagaId(!Version::in_key(&key, table.len()).0)))
+    }
+
+    pub(crate) fn mark(&self, saga: SagaId, step: &str) -> Result<Option<Mark>, ModelError> {
+        self.table.get(&mark_key(saga, step))?.map(decode).transpose()
+    }
+
+    pub(super) fn set_mark(&mut self, saga: SagaId, step: &str, mark: &Mark) {
+        self.table.put(&mark_key(saga, step), mark.to_bytes());
+    }
+
+    pub(crate) fn is_open_saga(&self, saga: SagaId) -> Result<bool, ModelError> {
+        Ok(self.table.get(&saga_key(OPEN, saga))?.is_some())
+    }
+
+    /// Stores the orchestrator's records of one log entry. Returns those that belong into its journal.
+    pub(super) fn store_saga_records(
+        &mut self,
+        index: Index,
+        records: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, ModelError> {
+        let (mut journal, mut by_saga) = (Vec::new(), BTreeMap::<SagaId, Vec<SagaRecord>>::new());
+        for encoded in records {
+            // The orchestrator's host reports unreadable records.
+            let record = SagaRecord::from_bytes(encoded.clone()).ok();
+            let Some(record) = record.filter(|record| !matches!(record, SagaRecord::Counted { .. })) else {
+                journal.push(encoded);
+                continue;
+            };
+            let (saga, _) = record.subject();
+            if let SagaRecord::Began { plan, .. } = &record {
+                journal.push(SagaRecord::Counted { saga }.to_bytes());
+                self.table.put(&saga_key(OPEN, saga), Bytes::new());
+                Label::of(plan)
+                    .key
+                    .into_iter()
+                    .for_each(|key| self.put_receipt(&key, Receipt::Saga { saga }));
+            } else if record == (SagaRecord::Ended { saga }) {
+                self.table.remove(&saga_key(OPEN, saga));
+                self.begin_retention(&Expiring::Saga { saga });
+            } else if let SagaRecord::Intervened { what, .. } = &record {
+                self.mark_resolution(saga, what)?;
+            }
+            by_saga.entry(saga).or_default().push(record);
+        }
+        for (saga, records) in by_saga {
+            let place = [&saga_key(SAGAS, saga)[..], &index.0.to_be_bytes()].concat();
+            self.table.put(&place, (self.time.0, records).to_bytes());
+        }
+        Ok(journal)
+    }
+
+    /// Marks a step that an operator has resolved, so that a keyspace executes no late request for it.
+    fn mark_resolution(&mut self, saga: SagaId, what: &Intervention) -> Result<(), ModelError> {
+        match what {
+            Intervention::Undone { step } => self.set_mark(saga, step, &Mark::Compensated),
+            Intervention::Done { step, .. }
+                if !matches!(self.mark(saga, step)?, Some(Mark::Acted { .. })) =>
+            {
+                self.set_mark(saga, step, &Mark::Acted { answer: Bytes::new() });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Removes an unfinished saga that must not continue. A repetition of its request does not begin it
+    /// again.
+    pub(crate) fn abandon_saga(&mut self, saga: SagaId) -> Result<(), ModelError> {
+        self.table.remove(&saga_key(OPEN, saga));
+        if let Some(key) = self.remove_saga(saga)? {
+            self.begin_retention(&Expiring::Receipt { id: key.id });
+        }
+        Ok(())
+    }
+
+    /// Removes the records and the marks of a saga. Returns its idempotency key.
+    pub(super) fn remove_saga(&mut self, saga: SagaId) -> Result<Option<IdempotencyKey>, ModelError> {
+        let key = match self.saga_history(saga)?.first() {
+            Some((_, SagaRecord::Began { plan, .. })) => Label::of(plan).key,
+            _ => None,
+        };
+        self.remove_all(&saga_key(SAGAS, saga))?;
+        Ok(key)
+    }
+}

@@ -1,0 +1,169 @@
+//! Work that takes one log entry: its versions, its receipts and their expiry.
+
+use super::*;
+use crate::state::values::View;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use synod_protocols::Rng;
+use synod_protocols::commit::{self, AbortReason, KeyOp};
+
+const BANK: KeyspaceId = KeyspaceId(1);
+
+fn bank() -> Keyspaces {
+    let mut machine = empty();
+    apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
+    machine
+}
+
+fn put(key: &str, value: Option<&str>) -> KeyOp {
+    KeyOp::Put { key: key.into(), value: value.map(|value| value.to_owned().into()) }
+}
+
+fn execute(machine: &mut Keyspaces, ops: Vec<KeyOp>, once: Once) -> Executed {
+    machine.execute_work(&vec![(BANK, ops)], once).expect("a map in memory does not fail")
+}
+
+/// Executes work. Returns its version, or the reason for its refusal.
+fn commit(machine: &mut Keyspaces, ops: Vec<KeyOp>) -> Result<Version, commit::Refusal> {
+    match execute(machine, ops, Once::Untracked) {
+        Executed::Ended(Outcome { version, result: Ok(_), .. }) => Ok(version),
+        Executed::Ended(Outcome { result: Err(AbortReason::No { why, .. }), .. }) => Err(why),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Lists the keys with a prefix at a version, page by page.
+fn list(machine: &Keyspaces, at: Version, prefix: &str, page: usize) -> Vec<(Bytes, Bytes)> {
+    let mut all: Vec<(Bytes, Bytes)> = Vec::new();
+    loop {
+        let after = all.last().map(|(key, _)| key.clone()).unwrap_or_default();
+        let read = machine.visible_values((NodeId(9), at), BANK, (prefix.as_bytes(), &after), page);
+        let found = read.expect("a map in memory does not fail").found;
+        let is_last = found.len() < page;
+        all.extend(found);
+        if is_last {
+            return all;
+        }
+    }
+}
+
+#[test]
+fn every_version_is_read_as_it_was_by_key_and_in_pages_of_any_size() {
+    const KEYS: [&str; 8] = ["a", "a\0", "a\0\u{1}", "aa", "ab", "abc", "b", "b\0b"];
+    let (mut machine, mut rng) = (bank(), Rng::new(1));
+    let (mut values, mut versions) = (BTreeMap::<Bytes, Bytes>::new(), Vec::new());
+    for round in 0..60 {
+        let mut ops = Vec::new();
+        for key in (0..3).map(|_| KEYS[rng.below(8) as usize]).collect::<Vec<_>>() {
+            let value = rng.chance(2, 3).then(|| round.to_string());
+            ops.push(put(key, value.as_deref()));
+            values.remove(key.as_bytes());
+            values.extend(value.map(|value| (key.into(), value.into())));
+        }
+        versions.push((commit(&mut machine, ops).expect("it has no conditions"), values.clone()));
+    }
+    for (at, values) in versions {
+        for key in KEYS {
+            let read = machine.visible_value((NodeId(9), at), BANK, key.as_bytes()).expect("readable");
+            assert_eq!(read.found.as_ref(), values.get(key.as_bytes()), "{key:?} at {at}");
+        }
+        for (prefix, page) in [("", 1), ("", 3), ("", 99), ("a", 2), ("a\0", 1), ("ab", 2)] {
+            let wanted = values.clone().into_iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));
+            assert_eq!(list(&machine, at, prefix, page), wanted.collect::<Vec<_>>(), "{prefix:?} at {at}");
+        }
+    }
+}
+
+#[test]
+fn unchanged_notices_a_value_that_came_back_and_a_new_key_with_the_prefix() {
+    let mut machine = bank();
+    let since = commit(&mut machine, vec![put("a/1", Some("1")), put("b/1", Some("1"))]).expect("it commits");
+    for op in [put("a/1", Some("2")), put("a/1", Some("1")), put("c/1", Some("1"))] {
+        commit(&mut machine, vec![op]).expect("it commits");
+    }
+    for (key, is_prefix, holds) in
+        [("a/1", false, false), ("b/1", false, true), ("b/", true, true), ("c/", true, false)]
+    {
+        let result =
+            commit(&mut machine, vec![KeyOp::Unchanged { key: key.into(), is_prefix, since: since.0 }]);
+        assert_eq!(result.err(), (!holds).then(|| commit::Refusal::Changed { name: key.into() }));
+    }
+}
+
+#[test]
+fn a_key_is_used_once_until_its_outcome_expires() {
+    let (mut machine, retention) = (bank(), Retention::default());
+    let key = |request: &'static str| IdempotencyKey { id: "id".into(), request: request.into() };
+    let run = |machine: &mut Keyspaces, request| {
+        execute(machine, vec![put("a", Some(request))], Once::Key { key: key(request) })
+    };
+    let Executed::Ended(outcome) = run(&mut machine, "first") else { panic!("it was not executed") };
+    machine.time.0 += 23 * 3_600_000;
+    assert!(machine.expire(retention).is_ok_and(|left| left >= Some(Duration::from_secs(3_600))));
+    assert_eq!(
+        [run(&mut machine, "first"), run(&mut machine, "other")],
+        [Executed::Skipped, Executed::Skipped]
+    );
+    assert_eq!(machine.receipt(&key("first")), Ok(Some(Receipt::Transaction { outcome })));
+    assert_eq!(machine.receipt(&key("other")), Ok(Some(Receipt::OtherRequest)));
+    machine.time.0 += 3_600_001;
+    assert_eq!(machine.expire(retention), Ok(None));
+    assert!(matches!(run(&mut machine, "other"), Executed::Ended(_)));
+}
+
+#[test]
+fn an_expired_version_is_refused_and_leaves_nothing_in_the_map() {
+    let mut machine = bank();
+    let [old, new] =
+        ["1", "2"].map(|value| commit(&mut machine, vec![put("a", Some(value))]).expect("it commits"));
+    machine.time.0 += 300_001;
+    assert_eq!(machine.expire(Retention::default()), Ok(None));
+    assert_eq!([old, new].map(|version| machine.has_version(version)), [false, true]);
+    let unchanged = KeyOp::Unchanged { key: "a".into(), is_prefix: false, since: old.0 };
+    assert_eq!(commit(&mut machine, vec![unchanged]), Err(commit::Refusal::TooOld));
+    for table in [b"u", b"x"] {
+        machine.table.scan(table, &mut |key, _| panic!("{key:?} is left")).expect("readable");
+    }
+}
+
+#[test]
+fn a_vote_does_not_count_if_earlier_work_has_changed_what_it_read() {
+    let (mut machine, process) = (bank(), ProcessId::Keyspace(BANK));
+    let ops = [KeyOp::Scan { prefix: "a/".into(), after: String::new(), limit: 9 }];
+    begin(&mut machine, 2, process);
+    for (sequence, key, counts) in [(0, "b/1", true), (1, "a/1", false)] {
+        let values = machine.load(View::Stored, BANK, &ops).expect("readable").expect("it is small");
+        commit(&mut machine, vec![put(key, Some("1"))]).expect("it commits");
+        let vote = Step::new(process, records(2, sequence, false, &["vote"]));
+        let verdict = step(&mut machine, 3 + sequence, Step { check: ReadCheck::new(&ops, &values), ..vote });
+        assert_eq!(verdict == Verdict::Accepted, counts, "{key}");
+    }
+}
+
+#[test]
+fn a_step_that_an_operator_has_resolved_is_not_executed_later() {
+    use synod_protocols::saga::{Intervention, Plan, SagaId, SagaRecord};
+    let (saga, step) = (SagaId(1), || "pay".to_owned());
+    let done = Intervention::Done { step: step(), output: Bytes::new() };
+    for (what, is_executed) in
+        [(Intervention::Cancel, true), (Intervention::Undone { step: step() }, false), (done, false)]
+    {
+        let mut machine = bank();
+        let began = SagaRecord::Began { saga, plan: Plan::new(Vec::new()) };
+        let records = [began, SagaRecord::Intervened { saga, by: String::new(), what }];
+        machine.store_saga_records(Index(2), records.map(|record| record.to_bytes()).into()).expect("stored");
+        let late =
+            execute(&mut machine, vec![put("a", None)], Once::Action { saga, step: step(), is_final: true });
+        assert_eq!(late != Executed::Skipped, is_executed);
+    }
+}
+
+#[test]
+fn conditions_on_prefixes_share_one_limit_on_their_cost() {
+    let mut machine = bank();
+    let writes = (0..1_000).map(|key| put(&key.to_string(), Some("1"))).collect();
+    commit(&mut machine, writes).expect("it commits");
+    let unchanged = KeyOp::Unchanged { key: "other/".into(), is_prefix: true, since: 0 };
+    assert!(commit(&mut machine, vec![unchanged.clone(); 100]).is_ok());
+    assert_eq!(commit(&mut machine, vec![unchanged; 101]), Err(commit::Refusal::TooOld));
+}

@@ -1,0 +1,238 @@
+//! Reads of the values of keyspaces on the log: the stored ones, or those of a snapshot.
+
+use super::{KeyspaceId, Keyspaces, Version};
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+use synod_protocols::NodeId;
+use synod_protocols::commit::{Changes, TxnId};
+use synod_replica::model::ModelError;
+
+/// Maximum size of the keys and values in one page of a keyspace's list, in bytes.
+pub const LIST_BYTES_MAX: usize = 4 << 20;
+
+/// Length in bytes of the prefix of a value's key: the table's letter and the keyspace's id.
+const VALUE_PREFIX_BYTES: usize = 9;
+
+pub(super) fn value_key(space: KeyspaceId, key: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(VALUE_PREFIX_BYTES + key.len());
+    out.push(b'v');
+    out.extend_from_slice(&space.0.to_be_bytes());
+    out.extend_from_slice(key);
+    out
+}
+
+/// Result of a read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Visible<T> {
+    /// The data, with all commits up to the version that this member knows of.
+    pub found: T,
+    /// A prepared transaction of another cluster that would change the data. It may be acknowledged already.
+    pub in_doubt: Option<TxnId>,
+}
+
+/// The state that a read sees.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum View<'a> {
+    /// The stored values. The reader must respect the locks of prepared transactions.
+    Stored,
+    /// The stored values with changes that are not applied yet, oldest first.
+    Pending(&'a VecDeque<Changes>),
+    /// The snapshot at a version, with the commits that keyspaces have not applied yet.
+    At(Version),
+}
+
+impl<'a> View<'a> {
+    pub(super) fn pending(self) -> impl DoubleEndedIterator<Item = &'a Changes> {
+        let pending = if let View::Pending(pending) = self { Some(pending) } else { None };
+        pending.into_iter().flatten()
+    }
+}
+
+/// A page of a keyspace's list.
+pub(super) struct Page {
+    pub(super) pairs: Vec<(Bytes, Bytes)>,
+    /// Size of the pairs.
+    bytes: usize,
+    /// Maximum number of pairs.
+    max: usize,
+}
+
+impl Page {
+    fn new(max: usize) -> Page {
+        Page { pairs: Vec::new(), bytes: 0, max }
+    }
+
+    /// True if the page has ended because of its size.
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes > LIST_BYTES_MAX && self.pairs.len() > 1
+    }
+
+    fn is_full(&self) -> bool {
+        self.pairs.len() == self.max || self.is_large()
+    }
+
+    /// Returns the last key if more may follow.
+    fn last(&self) -> Option<Bytes> {
+        self.pairs.last().filter(|_| self.is_full()).map(|(key, _)| key.clone())
+    }
+
+    /// Adds a key unless it is deleted. Breaks if the page is full.
+    fn push(&mut self, (key, value): (Bytes, Option<Bytes>)) -> ControlFlow<()> {
+        if let Some(value) = value.filter(|_| !self.is_full()) {
+            self.bytes += key.len() + value.len();
+            self.pairs.push((key, value));
+        }
+        if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+/// The keys of a page: those with a prefix, after one key and up to another.
+#[derive(Clone, Copy)]
+pub(super) struct Range<'a> {
+    pub(super) prefix: &'a [u8],
+    pub(super) after: &'a [u8],
+    pub(super) last: Option<&'a [u8]>,
+}
+
+impl<'a> Range<'a> {
+    fn only(key: &'a [u8]) -> Range<'a> {
+        Range { prefix: key, after: b"", last: Some(key) }
+    }
+
+    /// True if `key` comes before all keys of the range.
+    pub(super) fn is_after(&self, key: &[u8]) -> bool {
+        key < self.prefix || key <= self.after
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix) && key > self.after && self.last.is_none_or(|last| key <= last)
+    }
+}
+
+impl Keyspaces {
+    /// Returns the stored value of a key. Clients read with [`Keyspaces::visible_value`].
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn value(&self, space: KeyspaceId, key: &[u8]) -> Result<Option<Bytes>, ModelError> {
+        // The values of a dropped keyspace stay in the map for a while.
+        if self.registry.keyspace_on_log(space).is_none() {
+            return Ok(None);
+        }
+        self.table.get(&value_key(space, key))
+    }
+
+    /// Returns stored keys and values, in order.
+    ///
+    /// Keys begin with `prefix` and come after `after`; at most `max` are returned. Ends with the first pair
+    /// that does not fit into a page of [`LIST_BYTES_MAX`]. The very first one always fits.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn values(
+        &self,
+        space: KeyspaceId,
+        prefix: &[u8],
+        after: &[u8],
+        max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, ModelError> {
+        Ok(self.stored_page(space, (prefix, after), max)?.pairs)
+    }
+
+    /// Reads a key for a client, at a version that the state [has](Keyspaces::has_version). `own` is the id
+    /// of this cluster's coordinator.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn visible_value(
+        &self,
+        (own, at): (NodeId, Version),
+        space: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Visible<Option<Bytes>>, ModelError> {
+        let found = self.value_in(View::At(at), space, key)?;
+        Ok(Visible { found, in_doubt: self.prepared.in_doubt((own, at), space, Range::only(key)) })
+    }
+
+    /// Same as [`Keyspaces::visible_value`] for a page, as in [`Keyspaces::values`].
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn visible_values(
+        &self,
+        (own, at): (NodeId, Version),
+        space: KeyspaceId,
+        (prefix, after): (&[u8], &[u8]),
+        max: usize,
+    ) -> Result<Visible<Vec<(Bytes, Bytes)>>, ModelError> {
+        let page = self.page_in(View::At(at), space, (prefix, after), max)?;
+        let in_doubt =
+            self.prepared.in_doubt((own, at), space, Range { prefix, after, last: page.last().as_deref() });
+        Ok(Visible { found: page.pairs, in_doubt })
+    }
+
+    pub(super) fn value_in(
+        &self,
+        view: View<'_>,
+        space: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, ModelError> {
+        let other = match view {
+            View::At(at) => match self.committed_changes(space, Range::only(key), at)?.pop_first() {
+                Some((_, committed)) => Some(committed),
+                None => self.replaced_value(space, key, at)?,
+            },
+            _ => view.pending().rev().find_map(|changes| changes.get(str::from_utf8(key).ok()?).cloned()),
+        };
+        other.map_or_else(|| self.value(space, key), Ok)
+    }
+
+    /// Reads stored keys part by part, and corrects each part by the differences of the view.
+    pub(super) fn page_in(
+        &self,
+        view: View<'_>,
+        space: KeyspaceId,
+        (prefix, after): (&[u8], &[u8]),
+        max: usize,
+    ) -> Result<Page, ModelError> {
+        let (mut page, mut after) = (Page::new(max), Bytes::copy_from_slice(after));
+        while !page.is_full() {
+            let room = max - page.pairs.len();
+            let stored = self.stored_page(space, (prefix, &after), room)?;
+            let at = if let View::At(at) = view { at } else { self.version() };
+            let undone = self.replaced_values(space, (prefix, &after), (stored.last(), room), at)?;
+            let range = Range { prefix, after: &after, last: undone.last.as_deref() };
+            let committed = match view {
+                View::At(at) => self.committed_changes(space, range, at)?,
+                View::Stored | View::Pending(_) => Changes::new(),
+            };
+            let newer =
+                view.pending().flatten().chain(&committed).filter(|(key, _)| range.contains(key.as_bytes()));
+            let stored = stored.pairs.into_iter().filter(|(key, _)| range.contains(key));
+            let mut part: BTreeMap<_, _> = stored.map(|(key, value)| (key, Some(value))).collect();
+            part.extend(undone.values);
+            part.extend(newer.map(|(key, value)| (Bytes::from(key.clone()), value.clone())));
+            let _ = part.into_iter().try_for_each(|pair| page.push(pair));
+            let Some(last) = undone.last else { break };
+            after = last;
+        }
+        Ok(page)
+    }
+
+    fn stored_page(
+        &self,
+        space: KeyspaceId,
+        (prefix, after): (&[u8], &[u8]),
+        max: usize,
+    ) -> Result<Page, ModelError> {
+        let mut page = Page::new(max);
+        if self.registry.keyspace_on_log(space).is_some() {
+            let (prefix, from) = (value_key(space, prefix), value_key(space, &[after, &[0]].concat()));
+            let mut visit =
+                |key: Bytes, value: &Bytes| page.push((key.slice(VALUE_PREFIX_BYTES..), Some(value.clone())));
+            self.table.scan_from(&prefix, &from, &mut visit)?;
+        }
+        Ok(page)
+    }
+}

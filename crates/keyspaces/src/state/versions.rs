@@ -1,0 +1,317 @@
+//! Versions of the keyspaces on the log, for snapshot reads.
+//!
+//! All keyspaces share one clock. Each change gets the next [`Version`]: the time of its log entry in
+//! microseconds, or one more than the last version if that is higher. So a version names one state of all
+//! keyspaces, on every member.
+//!
+//! The map holds the newest values. An *undo log* holds each replaced value under its key and the version
+//! that replaced it. The value at version `v` is in the key's first undo entry after `v`, or else in the map.
+//! A queue lists the same entries by version. It serves expiry, and conditions on prefixes.
+//!
+//! Expiry raises the *horizon*: the oldest version that can still be read.
+
+use super::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, decode, value_key};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::ControlFlow;
+use std::time::Duration;
+use synod_protocols::commit::{Changes, Refusal};
+use synod_protocols::saga::SagaId;
+use synod_protocols::{DecodeError, Reader, Wire, wire_format};
+use synod_replica::model::ModelError;
+
+const CLOCK_KEY: &[u8] = b"n";
+const QUEUE: &[u8] = b"x";
+/// Follows an escaped key in the undo log. It sorts before every continuation of the key.
+const KEY_END: [u8; 2] = [0, 1];
+/// Maximum number of changed keys that all conditions on prefixes of one keyspace examine. Beyond it the
+/// version is too old.
+const EXAMINED_MAX: usize = 100_000;
+/// Size from which on one expiry takes no further entries of a queue, in bytes.
+const DUE_BYTES_MAX: usize = 1 << 20;
+
+/// A state of all keyspaces on the log. It is close to the leader's time in microseconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Version(pub u64);
+
+impl Wire for Version {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Version, DecodeError> {
+        input.varint("version").map(Version)
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Version {
+    /// Returns a key that sorts by this version.
+    pub(super) fn key(self, prefix: &[u8]) -> Vec<u8> {
+        [prefix, &self.0.to_be_bytes()].concat()
+    }
+
+    /// Returns the version in the eight bytes of a key from `at` on.
+    pub(super) fn in_key(key: &[u8], at: usize) -> Version {
+        Version(key.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_be_bytes(*bytes)))
+    }
+
+    fn next(self) -> Version {
+        Version(self.0.saturating_add(1))
+    }
+}
+
+/// The clock, and the progress of expiry.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Clock {
+    now: Version,
+    horizon: Version,
+    /// Version of the last entry that has left the queue of versions. Scans begin there, because the map
+    /// would have to pass all removed entries.
+    swept: Version,
+    /// The same for the queue of outcomes.
+    pub(super) outcomes_swept: Version,
+    /// Highest id of a saga that has expired.
+    pub(super) expired_saga: SagaId,
+}
+
+wire_format!(struct Clock { now, horizon, swept, outcomes_swept, expired_saga });
+
+/// Replaced values by key, up to a last key.
+pub(super) struct Undone {
+    pub(super) values: BTreeMap<Bytes, Option<Bytes>>,
+    /// Last key that is covered. `None` for all keys with the prefix.
+    pub(super) last: Option<Bytes>,
+}
+
+/// Returns the beginning of the undo entries of all keys with this prefix.
+fn undo_prefix(space: KeyspaceId, prefix: &[u8]) -> Vec<u8> {
+    let mut out = [&b"u"[..], &space.0.to_be_bytes()].concat();
+    for byte in prefix {
+        out.push(*byte);
+        out.extend((*byte == 0).then_some(0xFF));
+    }
+    out
+}
+
+/// Returns the beginning of the undo entries of one key.
+fn undo_entries(space: KeyspaceId, key: &[u8]) -> Vec<u8> {
+    [&undo_prefix(space, key)[..], &KEY_END].concat()
+}
+
+/// Returns the key of an undo entry.
+fn key_of(entry: &[u8]) -> Bytes {
+    let end = entry.len().saturating_sub(KEY_END.len() + size_of::<u64>());
+    let (mut key, mut bytes) = (Vec::new(), entry.get(1 + size_of::<u64>()..end).unwrap_or_default().iter());
+    while let Some(byte) = bytes.next() {
+        key.push(*byte);
+        if *byte == 0 {
+            bytes.next();
+        }
+    }
+    key.into()
+}
+
+impl Keyspaces {
+    /// Version of the applied state.
+    pub fn version(&self) -> Version {
+        self.clock.now
+    }
+
+    /// True if the state at this version can be read.
+    pub fn has_version(&self, version: Version) -> bool {
+        (self.clock.horizon..=self.clock.now).contains(&version)
+    }
+
+    /// Continues at `version`, and refuses all earlier ones. A lost history may have used them differently.
+    pub(crate) fn skip_versions(&mut self, version: Version) {
+        (self.clock.now, self.clock.horizon) = (version, version);
+        self.store_clock();
+    }
+
+    pub(super) fn load_clock(&mut self) -> Result<(), ModelError> {
+        self.clock = self.table.get(CLOCK_KEY)?.map(decode).transpose()?.unwrap_or_default();
+        Ok(())
+    }
+
+    pub(super) fn store_clock(&mut self) {
+        self.table.put(CLOCK_KEY, self.clock.to_bytes());
+    }
+
+    /// Advances the clock, and returns the new version.
+    pub(super) fn tick(&mut self) -> Version {
+        self.clock.now = self.clock.now.next().max(Version(self.time.0.saturating_mul(1_000)));
+        self.store_clock();
+        self.clock.now
+    }
+
+    /// Returns the time until `version` is older than `retention`, by the clock of the current entry.
+    pub(super) fn time_left(&self, version: Version, retention: Duration) -> Duration {
+        (Duration::from_micros(version.0) + retention).saturating_sub(Duration::from_millis(self.time.0))
+    }
+
+    /// Changes values, and keeps the old ones. `version` may be earlier than the clock, if locks have kept
+    /// the keys unchanged since then.
+    pub(super) fn write(
+        &mut self,
+        space: KeyspaceId,
+        changes: impl IntoIterator<Item = (String, Option<Bytes>)>,
+        version: Version,
+    ) -> Result<(), ModelError> {
+        let mut changed = Vec::new();
+        for (key, value) in changes {
+            let stored = value_key(space, key.as_bytes());
+            let old = self.table.get(&stored)?;
+            if old == value {
+                continue;
+            }
+            match value {
+                Some(value) => self.table.put(&stored, value),
+                None => self.table.remove(&stored),
+            }
+            if version > self.clock.swept {
+                self.table.put(&version.key(&undo_entries(space, key.as_bytes())), old.to_bytes());
+                changed.push(key);
+            }
+        }
+        if !changed.is_empty() {
+            let place = [&version.key(QUEUE)[..], &space.0.to_be_bytes()].concat();
+            self.table.put(&place, (space, changed).to_bytes());
+        }
+        Ok(())
+    }
+
+    /// Returns the value that a key had at a version, if it has changed since then.
+    pub(super) fn replaced_value(
+        &self,
+        space: KeyspaceId,
+        key: &[u8],
+        at: Version,
+    ) -> Result<Option<Option<Bytes>>, ModelError> {
+        if at >= self.clock.now {
+            return Ok(None);
+        }
+        let entries = undo_entries(space, key);
+        self.first(&entries, &at.next().key(&entries))?.map(|(_, old)| decode(old)).transpose()
+    }
+
+    /// Same as [`Keyspaces::replaced_value`] for the keys with a prefix, after `after` and up to `last`. Ends
+    /// earlier after `max` keys, or after a page of bytes.
+    pub(super) fn replaced_values(
+        &self,
+        space: KeyspaceId,
+        (prefix, after): (&[u8], &[u8]),
+        (last, max): (Option<Bytes>, usize),
+        at: Version,
+    ) -> Result<Undone, ModelError> {
+        let (mut undone, mut bytes) = (Undone { values: BTreeMap::new(), last }, 0);
+        let (prefix, mut after) = (undo_prefix(space, prefix), Bytes::copy_from_slice(after));
+        while at < self.clock.now
+            && let Some((entry, _)) =
+                self.first(&prefix, &Version(u64::MAX).key(&undo_entries(space, &after)))?
+        {
+            after = key_of(&entry);
+            if undone.last.as_ref().is_some_and(|last| after > *last) {
+                break;
+            }
+            if let Some(old) = self.replaced_value(space, &after, at)? {
+                bytes += after.len() + old.as_ref().map_or(0, Bytes::len);
+                undone.values.insert(after.clone(), old);
+            }
+            if undone.values.len() >= max || bytes > LIST_BYTES_MAX {
+                undone.last = Some(after);
+                break;
+            }
+        }
+        Ok(undone)
+    }
+
+    /// Checks that a key, or all keys with a prefix, have not changed since a version. `pending` are changes
+    /// that are not applied yet. `examined` counts the changes that the work has examined.
+    pub(super) fn check_unchanged<'a>(
+        &self,
+        space: KeyspaceId,
+        (name, is_prefix): (&str, bool),
+        since: Version,
+        mut pending: impl Iterator<Item = &'a Changes>,
+        examined: &mut usize,
+    ) -> Result<Result<(), Refusal>, ModelError> {
+        let covers = |key: &String| if is_prefix { key.starts_with(name) } else { key == name };
+        let changed = || Err(Refusal::Changed { name: name.into() });
+        if !self.has_version(since) {
+            return Ok(Err(Refusal::TooOld));
+        }
+        if pending.any(|changes| changes.keys().any(covers)) {
+            return Ok(changed());
+        }
+        if !is_prefix {
+            return Ok(self.replaced_value(space, name.as_bytes(), since)?.map_or(Ok(()), |_| changed()));
+        }
+        let mut result = Ok(Ok(()));
+        self.table.scan_from(QUEUE, &since.next().key(QUEUE), &mut |_, entry| {
+            result = decode(entry.clone()).map(|(at, keys): (KeyspaceId, Vec<String>)| {
+                *examined += keys.len();
+                match at == space && keys.iter().any(covers) {
+                    true => changed(),
+                    false if *examined > EXAMINED_MAX => Err(Refusal::TooOld),
+                    false => Ok(()),
+                }
+            });
+            if result == Ok(Ok(())) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        result
+    }
+
+    /// Removes about `keys_max` replaced values that are older than `retention`. Returns the time until the
+    /// next one expires, if there is one.
+    pub(super) fn expire_versions(
+        &mut self,
+        retention: Duration,
+        keys_max: usize,
+    ) -> Result<Option<Duration>, ModelError> {
+        let (due, left) = self.due(QUEUE, self.clock.swept, retention, keys_max)?;
+        let mut removed = 0;
+        for (place, entry) in due {
+            if removed >= keys_max {
+                return Ok(Some(Duration::ZERO));
+            }
+            let (version, (space, keys)): (_, (KeyspaceId, Vec<String>)) =
+                (Version::in_key(&place, QUEUE.len()), decode(entry)?);
+            keys.iter().for_each(|key| self.table.remove(&version.key(&undo_entries(space, key.as_bytes()))));
+            self.table.remove(&place);
+            (self.clock.swept, self.clock.horizon) = (version, self.clock.horizon.max(version));
+            removed += keys.len();
+        }
+        Ok(left)
+    }
+
+    /// Returns up to `max` entries of a queue by version that are older than `retention`, from the version
+    /// `first` on. Also returns the time until the next entry is that old, if there is one.
+    #[expect(clippy::type_complexity, reason = "pairs of the map, and a time")]
+    pub(super) fn due(
+        &self,
+        queue: &[u8],
+        first: Version,
+        retention: Duration,
+        max: usize,
+    ) -> Result<(Vec<(Bytes, Bytes)>, Option<Duration>), ModelError> {
+        let (mut due, mut next, mut bytes) = (Vec::new(), None, 0);
+        self.table.scan_from(queue, &first.key(queue), &mut |place, entry| {
+            let left = self.time_left(Version::in_key(&place, queue.len()), retention);
+            if !left.is_zero() || due.len() == max || bytes >= DUE_BYTES_MAX {
+                next = Some(left);
+                return ControlFlow::Break(());
+            }
+            bytes += entry.len();
+            due.push((place, entry.clone()));
+            ControlFlow::Continue(())
+        })?;
+        Ok((due, next))
+    }
+}

@@ -1,0 +1,256 @@
+//! Work on keyspaces that takes one log entry, and the values that work reads.
+//!
+//! Every member executes such work when it applies the entry, so the log orders it and it needs no locks. It
+//! may use any number of keyspaces. Two rules isolate it from two-phase commit, whatever the leader believed:
+//!
+//! 1. Work that meets the lock of a prepared transaction does nothing. The leader proposes it again later.
+//! 2. The entry with a participant's vote has a [`ReadCheck`]. It does not count if work before it in the log
+//!    has changed what the participant has read.
+
+use super::outcomes::{IdempotencyKey, Outcome, Receipt, Route};
+use super::sagas::Mark;
+use super::values::View;
+use super::{KeyspaceId, Keyspaces, Version};
+use bytes::Bytes;
+use std::hash::Hasher;
+use synod_protocols::commit::{AbortReason, Changes, Footprint, KeyOp, Refusal, Values, execute};
+use synod_protocols::saga::SagaId;
+use synod_protocols::{Fingerprint, NodeId, wire_format};
+use synod_replica::model::ModelError;
+
+/// Size of the values that are loaded for the work on one keyspace, in bytes. It may return far less, but
+/// that is known only afterwards.
+const LOADED_BYTES_MAX: usize = 32 << 20;
+
+/// Operations by keyspace. Each keyspace occurs once.
+pub type Branches = Vec<(KeyspaceId, Vec<KeyOp>)>;
+
+/// The record that keeps work from being executed twice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Once {
+    /// There is none.
+    Untracked,
+    /// The outcome is stored under a client's key.
+    Key {
+        /// The key.
+        key: IdempotencyKey,
+    },
+    /// The work is the action of a saga's step.
+    Action {
+        /// The saga.
+        saga: SagaId,
+        /// Name of the step.
+        step: String,
+        /// True if a refusal is stored too.
+        is_final: bool,
+    },
+    /// The work is the compensation of a saga's step.
+    Compensation {
+        /// The saga.
+        saga: SagaId,
+        /// Name of the step.
+        step: String,
+        /// True if the work assumes that the step has acted. Otherwise it is empty.
+        has_acted: bool,
+    },
+}
+
+wire_format!(enum Once {
+    0 => Untracked,
+    1 => Key { key },
+    2 => Action { saga, step, is_final },
+    3 => Compensation { saga, step, has_acted },
+});
+
+/// Response to [`Command::Execute`](super::Command::Execute).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Executed {
+    /// The work has committed or aborted.
+    Ended(Outcome),
+    /// Nothing was done, because a prepared transaction has a lock.
+    Locked(AbortReason),
+    /// Nothing was done, because of the record that [`Once`] names.
+    Skipped,
+}
+
+/// The reads on which a participant has based an entry, with a digest of their values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadCheck {
+    reads: Vec<KeyOp>,
+    digest: u64,
+}
+
+wire_format!(struct ReadCheck { reads, digest });
+
+impl ReadCheck {
+    /// Creates the check for values that [`Keyspaces::load`] has returned.
+    pub(crate) fn new(ops: &[KeyOp], values: &Values) -> Option<ReadCheck> {
+        let reads = reads_of(ops);
+        (!reads.is_empty()).then(|| ReadCheck { reads, digest: digest(values) })
+    }
+}
+
+fn digest(values: &Values) -> u64 {
+    let mut digest = Fingerprint::new();
+    for (key, value) in values {
+        digest.write(key.as_bytes());
+        digest.write(value);
+    }
+    digest.finish()
+}
+
+/// Returns operations that read all that `ops` may read.
+fn reads_of(ops: &[KeyOp]) -> Vec<KeyOp> {
+    let deletions = ops.iter().filter(|op| matches!(op, KeyOp::Put { value: None, .. })).count() as u64;
+    let read = |op: &KeyOp| match op {
+        _ if op.has_overlong_key() => None,
+        KeyOp::Put { .. } => None,
+        KeyOp::Expect { key, .. } | KeyOp::Get { key } | KeyOp::Add { key, .. } => {
+            Some(KeyOp::Get { key: key.clone() })
+        }
+        KeyOp::Scan { prefix, after, limit } => Some(KeyOp::Scan {
+            prefix: prefix.clone(),
+            after: after.clone(),
+            limit: limit.saturating_add(deletions),
+        }),
+        KeyOp::Unchanged { .. } => Some(op.clone()),
+    };
+    ops.iter().filter_map(read).collect()
+}
+
+impl Keyspaces {
+    /// Returns the values that these operations read, and checks their conditions on versions.
+    pub(crate) fn load(
+        &self,
+        view: View<'_>,
+        space: KeyspaceId,
+        ops: &[KeyOp],
+    ) -> Result<Result<Values, Refusal>, ModelError> {
+        let (mut values, mut bytes, mut examined) = (Values::new(), 0, 0);
+        for read in reads_of(ops) {
+            match read {
+                _ if bytes > LOADED_BYTES_MAX => return Ok(Err(Refusal::TooMuch)),
+                KeyOp::Unchanged { key, is_prefix, since } => {
+                    let (name, since) = ((key.as_str(), is_prefix), Version(since));
+                    if let Err(why) =
+                        self.check_unchanged(space, name, since, view.pending(), &mut examined)?
+                    {
+                        return Ok(Err(why));
+                    }
+                }
+                KeyOp::Scan { prefix, after, limit } => {
+                    let max = usize::try_from(limit).unwrap_or(usize::MAX);
+                    let page = self.page_in(view, space, (prefix.as_bytes(), after.as_bytes()), max)?;
+                    if page.is_large() {
+                        return Ok(Err(Refusal::TooMuch));
+                    }
+                    for (key, value) in page.pairs {
+                        bytes += key.len() + value.len();
+                        values.insert(String::from_utf8_lossy(&key).into_owned(), value);
+                    }
+                }
+                KeyOp::Get { key } if !values.contains_key(&key) => {
+                    let value = self.value_in(view, space, key.as_bytes())?;
+                    bytes += value.as_ref().map_or(0, Bytes::len);
+                    values.extend(value.map(|value| (key, value)));
+                }
+                _ => {}
+            }
+        }
+        Ok(Ok(values))
+    }
+
+    /// Executes operations that only read, on the snapshot at a version.
+    pub(crate) fn read_snapshot(&self, branches: &Branches, at: Version) -> Result<Outcome, ModelError> {
+        let result = self.evaluate(View::At(at), branches)?.map(|(answers, _)| answers);
+        Ok(Outcome { txn: None, route: Route::Snapshot, version: at, result })
+    }
+
+    /// True if the values that a participant has read are still the stored ones.
+    pub(super) fn holds(&self, space: KeyspaceId, check: &ReadCheck) -> Result<bool, ModelError> {
+        Ok(self.load(View::Stored, space, &check.reads)?.is_ok_and(|values| digest(&values) == check.digest))
+    }
+
+    pub(super) fn execute_work(&mut self, branches: &Branches, once: Once) -> Result<Executed, ModelError> {
+        if !self.is_due(&once)? {
+            return Ok(Executed::Skipped);
+        }
+        for (space, ops) in branches.iter().take_while(|_| !self.prepared.is_empty()) {
+            if let Some(why) = self.lock_against(*space, &Footprint::of(ops)) {
+                return Ok(Executed::Locked(AbortReason::No { participant: NodeId(space.0), why }));
+            }
+        }
+        let (evaluated, version) = (self.evaluate(View::Stored, branches)?, self.tick());
+        let result = match evaluated {
+            Ok((answers, changes)) => {
+                for ((space, _), changes) in branches.iter().zip(changes) {
+                    self.write(*space, changes, version)?;
+                }
+                Ok(answers)
+            }
+            Err(why) => Err(why),
+        };
+        let outcome = Outcome { txn: None, route: Route::OneEntry, version, result };
+        self.track(once, &outcome);
+        Ok(Executed::Ended(outcome))
+    }
+
+    /// True if the record that `once` names allows the work.
+    fn is_due(&self, once: &Once) -> Result<bool, ModelError> {
+        Ok(match once {
+            Once::Untracked => true,
+            Once::Key { key } => self.receipt(key)?.is_none(),
+            Once::Action { saga, .. } | Once::Compensation { saga, .. } if !self.is_open_saga(*saga)? => {
+                false
+            }
+            Once::Action { saga, step, .. } => self.mark(*saga, step)?.is_none(),
+            Once::Compensation { saga, step, has_acted } => match self.mark(*saga, step)? {
+                Some(Mark::Compensated) => false,
+                mark => matches!(mark, Some(Mark::Acted { .. })) == *has_acted,
+            },
+        })
+    }
+
+    fn track(&mut self, once: Once, outcome: &Outcome) {
+        match (once, outcome.result.clone()) {
+            (Once::Key { key }, _) => {
+                self.keep_outcome(&key, Receipt::Transaction { outcome: outcome.clone() })
+            }
+            (Once::Action { saga, step, .. }, Ok(mut answers)) => {
+                let answer = answers.pop().map(|(_, answer)| answer).unwrap_or_default();
+                self.set_mark(saga, &step, &Mark::Acted { answer });
+            }
+            (Once::Action { saga, step, is_final: true }, Err(AbortReason::No { why, .. })) => {
+                self.set_mark(saga, &step, &Mark::Refused { why });
+            }
+            (Once::Compensation { saga, step, .. }, Ok(_)) => self.set_mark(saga, &step, &Mark::Compensated),
+            _ => {}
+        }
+    }
+
+    /// Returns the answers and the changes of all branches, or the first refusal.
+    #[expect(clippy::type_complexity, reason = "answers and changes, in the order of the branches")]
+    fn evaluate(
+        &self,
+        view: View<'_>,
+        branches: &Branches,
+    ) -> Result<Result<(Vec<(NodeId, Bytes)>, Vec<Changes>), AbortReason>, ModelError> {
+        let (mut answers, mut all_changes) = (Vec::new(), Vec::new());
+        for (space, ops) in branches {
+            let (participant, mut changes) = (NodeId(space.0), Changes::new());
+            let values = match view {
+                _ if self.registry.keyspace_on_log(*space).is_none() => {
+                    Err(Refusal::Unknown { name: "the keyspace".into() })
+                }
+                View::At(at) if !self.has_version(at) => Err(Refusal::TooOld),
+                _ => self.load(view, *space, ops)?,
+            };
+            match values.and_then(|values| execute(ops, &values, &mut changes)) {
+                Ok(answer) => answers.push((participant, answer)),
+                Err(why) => return Ok(Err(AbortReason::No { participant, why })),
+            }
+            all_changes.push(changes);
+        }
+        Ok(Ok((answers, all_changes)))
+    }
+}

@@ -1,0 +1,220 @@
+//! The order in which the leader starts conflicting work.
+//!
+//! A job names all of its keys before it starts. It waits until it can have all of them, and holds nothing
+//! meanwhile. So waiting cannot deadlock, also between clusters. Participants never wait: a conflict that
+//! this leader cannot see aborts the attempt, and the job is queued again.
+//!
+//! Safety does not depend on this queue. It only avoids attempts that would fail.
+
+use super::plan::Planned;
+use super::steps::KeyspaceStep;
+use crate::processes::ProcessMessage;
+use crate::{IdempotencyKey, KeyspaceId, Keyspaces, Route, Version};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use synod_protocols::commit::{AbortReason, Coordinator, Footprint, KeyOp, Message, Refusal, TxnId};
+use synod_protocols::log::Ticket;
+use synod_protocols::{NodeId, Time, Wire};
+
+/// Maximum number of waiting jobs. Further ones that would have to wait are refused as busy.
+const JOBS_MAX: usize = 20_000;
+/// Maximum number of waiting messages. More are dropped, and their senders repeat them.
+const MESSAGES_MAX: usize = 4_096;
+/// Time for which a waiting job keeps later ones from its keys, so that it does not starve. A job that waits
+/// longer probably waits for a transaction in doubt, and must not block unrelated work.
+const RESERVATION: Duration = Duration::from_secs(1);
+
+/// A transaction, from its arrival to its outcome.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) owner: Owner,
+    pub(super) work: Planned,
+    /// Version to read, for a snapshot. `None` for the current one, once nothing that it reads is in doubt.
+    pub(super) at: Option<Version>,
+    pub(super) timeout: Duration,
+    since: Time,
+    /// Earliest time of the next attempt.
+    pub(super) not_before: Time,
+    pub(super) attempts: u32,
+    /// True if the leader is about to stop. The client then repeats an aborted job at the next leader.
+    pub(super) is_interrupted: bool,
+    claims: Claims,
+    /// The prepared transaction that the job last had to wait for.
+    pub(super) awaited: Option<(KeyspaceId, TxnId)>,
+}
+
+/// The receiver of a job's outcome.
+#[derive(Debug)]
+pub(super) enum Owner {
+    Client { ticket: Ticket, key: Option<IdempotencyKey> },
+    Step(Box<KeyspaceStep>),
+}
+
+impl Job {
+    pub(super) fn new(
+        now: Time,
+        owner: Owner,
+        work: Planned,
+        (at, timeout): (Option<Version>, Duration),
+    ) -> Job {
+        let claims = Claims(work.keys.iter().map(|(id, ops)| (*id, Footprint::of(ops))).collect());
+        Job {
+            owner,
+            work,
+            at,
+            timeout,
+            since: now,
+            not_before: now,
+            attempts: 0,
+            is_interrupted: false,
+            claims,
+            awaited: None,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.since + self.timeout
+    }
+
+    /// Gives up the keys of a job that is aborted.
+    pub(super) fn release(&mut self) {
+        self.claims.0.clear();
+    }
+
+    /// True if the jobs exclude each other when their keys conflict. The log orders entries by itself.
+    fn excludes(&self, other: &Job) -> bool {
+        let routes = [self.work.route, other.work.route];
+        routes.contains(&Route::TwoPhase) && !routes.contains(&Route::Snapshot)
+    }
+}
+
+/// The keys of a job, by participant.
+#[derive(Debug)]
+struct Claims(Vec<(NodeId, Footprint)>);
+
+impl Claims {
+    /// Returns a participant and a key on which the claims conflict.
+    fn conflict<'a>(&'a self, other: &'a Claims) -> Option<(NodeId, &'a str)> {
+        self.0.iter().find_map(|(id, own)| {
+            let (_, theirs) = other.0.iter().find(|(other, _)| other == id)?;
+            Some((*id, own.conflict(theirs)?))
+        })
+    }
+}
+
+/// Waiting and running jobs, by the order of their arrival.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub(super) waiting: BTreeMap<Ticket, Job>,
+    pub(super) running: BTreeMap<Ticket, Job>,
+    /// Keys of commits, at the participants that have not acknowledged them.
+    committing: Vec<(TxnId, Claims)>,
+    /// Work of other clusters that waits for entries with its keys, because it would read values that they
+    /// change. It also waits for snapshots, which would otherwise starve.
+    messages: Vec<(ProcessMessage, Claims)>,
+}
+
+impl Queue {
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting.len() > JOBS_MAX
+    }
+
+    /// Returns the next time after `now` at which a waiting job may start or expire without another event.
+    pub(super) fn deadline(&self, now: Time) -> Option<Time> {
+        let times = |job: &Job| [job.not_before, job.since + RESERVATION, job.deadline()];
+        self.waiting.values().flat_map(times).filter(|time| *time > now).min()
+    }
+
+    /// Returns the reason why a waiting job cannot start. `own` is the id of this cluster's coordinator.
+    pub(super) fn blocker(
+        &self,
+        now: Time,
+        id: Ticket,
+        own: NodeId,
+        state: &Keyspaces,
+    ) -> Option<AbortReason> {
+        let job = &self.waiting[&id];
+        let no = |participant, why| AbortReason::No { participant, why };
+        let prepared = job.claims.0.iter().find_map(|(participant, footprint)| {
+            let space = KeyspaceId(participant.0);
+            let why = match job.work.route {
+                Route::Snapshot => {
+                    state.doubt_about((own, job.at.unwrap_or(state.version())), space, footprint)
+                }
+                Route::OneEntry | Route::TwoPhase => state.lock_against(space, footprint),
+            };
+            Some(no(*participant, why?))
+        });
+        if prepared.is_some() || job.work.route == Route::Snapshot {
+            return prepared;
+        }
+        let committing = self.committing.iter().find_map(|(holder, claims)| {
+            let (participant, name) = job.claims.conflict(claims)?;
+            Some(no(participant, Refusal::Locked { name: name.into(), holder: *holder }))
+        });
+        let reserving =
+            self.waiting.range(..id).map(|(_, job)| job).filter(|job| now < job.since + RESERVATION);
+        let jobs = self.running.values().chain(reserving).filter(|other| job.excludes(other));
+        let messages = self.messages.iter().filter(|_| job.work.route == Route::OneEntry);
+        let mut others = jobs.map(|other| &other.claims).chain(messages.map(|(_, claims)| claims));
+        committing.or_else(|| {
+            let (participant, name) = others.find_map(|other| job.claims.conflict(other))?;
+            Some(no(participant, Refusal::Conflict { why: format!("other transactions are using {name}") }))
+        })
+    }
+
+    /// Keeps the keys of a commit until their participants have acknowledged it.
+    pub(super) fn on_committed(&mut self, txn: TxnId, job: &mut Job) {
+        self.committing.push((txn, Claims(std::mem::take(&mut job.claims.0))));
+    }
+
+    pub(super) fn release_acknowledged(&mut self, coordinator: Option<&Coordinator>) {
+        self.committing.retain_mut(|(txn, Claims(claims))| {
+            claims.retain(|(id, _)| {
+                coordinator.is_some_and(|it| it.unacknowledged(*txn).any(|other| other == *id))
+            });
+            !claims.is_empty()
+        });
+    }
+
+    /// Returns a message of another cluster if it can be delivered now, and keeps it otherwise.
+    pub(super) fn admit(&mut self, now: Time, sent: ProcessMessage) -> Option<ProcessMessage> {
+        let (Message::Prepare { work: Some(work), .. } | Message::OnePhase { work: Some(work), .. }) =
+            &sent.message
+        else {
+            return Some(sent);
+        };
+        let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
+        let claims = Claims(vec![(sent.to, Footprint::of(&ops))]);
+        if !self.must_wait(now, &claims) {
+            return Some(sent);
+        }
+        if self.messages.len() < MESSAGES_MAX {
+            self.messages.push((sent, claims));
+        }
+        None
+    }
+
+    /// Returns the messages that need not wait any more.
+    pub(super) fn take_messages(&mut self, now: Time) -> Vec<ProcessMessage> {
+        let (waiting, free) = std::mem::take(&mut self.messages)
+            .into_iter()
+            .partition(|(_, claims)| self.must_wait(now, claims));
+        self.messages = waiting;
+        Vec::into_iter(free).map(|(sent, _)| sent).collect()
+    }
+
+    /// Forgets all that only a leader needs. Returns the jobs that have not started.
+    pub(super) fn step_down(&mut self) -> BTreeMap<Ticket, Job> {
+        (self.committing, self.messages) = Default::default();
+        std::mem::take(&mut self.waiting)
+    }
+
+    fn must_wait(&self, now: Time, claims: &Claims) -> bool {
+        let entries = self.running.values().filter(|job| job.work.route == Route::OneEntry);
+        let is_reserving = |job: &&Job| job.work.route == Route::Snapshot && now < job.since + RESERVATION;
+        entries
+            .chain(self.waiting.values().filter(is_reserving))
+            .any(|job| job.claims.conflict(claims).is_some())
+    }
+}

@@ -1,0 +1,62 @@
+//! The keys that work on a keyspace locks.
+
+use super::keyspace::KeyOp;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use core::ops::Bound;
+
+/// The keys that some operations write, and the keys and prefixes that they only read.
+///
+/// Two footprints conflict if one writes a key that the other covers. A prefix also covers keys that do not
+/// exist, which prevents phantoms.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Footprint {
+    writes: BTreeSet<String>,
+    reads: BTreeSet<String>,
+    prefixes: BTreeSet<String>,
+}
+
+impl Footprint {
+    /// Returns the footprint of these operations.
+    pub fn of(ops: &[KeyOp]) -> Footprint {
+        let mut footprint = Footprint::default();
+        for op in ops {
+            let names = match (op.writes(), op.is_prefix()) {
+                (true, _) => &mut footprint.writes,
+                (false, false) => &mut footprint.reads,
+                (false, true) => &mut footprint.prefixes,
+            };
+            names.insert(op.key().into());
+        }
+        footprint
+    }
+
+    /// Returns a key on which the footprints conflict.
+    pub fn conflict<'a>(&'a self, other: &'a Footprint) -> Option<&'a str> {
+        self.write_within(other).or_else(|| other.write_within(self))
+    }
+
+    /// Returns a key that this footprint writes, and that `other` covers.
+    pub fn write_within<'a>(&'a self, other: &'a Footprint) -> Option<&'a str> {
+        let with_prefix = |prefix: &String| {
+            let mut from = self.writes.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+            from.next().filter(|key| key.starts_with(prefix.as_str()))
+        };
+        let mut common =
+            self.writes.intersection(&other.writes).chain(self.writes.intersection(&other.reads));
+        common.next().or_else(|| other.prefixes.iter().find_map(with_prefix)).map(String::as_str)
+    }
+
+    pub(super) fn add(&mut self, mut other: Footprint) {
+        self.writes.append(&mut other.writes);
+        self.reads.append(&mut other.reads);
+        self.prefixes.append(&mut other.prefixes);
+    }
+
+    /// Returns the keys, and the prefixes with a `*` at their end.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        let prefixes = self.prefixes.iter().map(|prefix| format!("{prefix}*"));
+        self.writes.union(&self.reads).cloned().chain(prefixes)
+    }
+}

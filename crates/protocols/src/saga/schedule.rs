@@ -1,0 +1,110 @@
+//! Indexes of the unfinished sagas: their timers, and the load of each service.
+//!
+//! The indexes follow from the sagas. A saga is removed before each change, and inserted again afterwards. So
+//! no step of the orchestrator visits sagas that it does not concern.
+
+use super::SagaId;
+use super::progress::{Call, Saga};
+use crate::types::{NodeId, Time};
+use alloc::collections::BTreeSet;
+use litemap::LiteMap;
+
+/// The unfinished work of one service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// Number of unfinished sagas with a step at the service.
+    pub sagas: usize,
+    /// Size of their work and their outputs, in bytes.
+    pub bytes: usize,
+    /// Number of requests in progress.
+    pub calls: usize,
+    /// Number of steps that are [stuck](super::Progress::is_stuck).
+    pub stuck: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Schedule {
+    /// The next timer of each saga that has one.
+    timers: BTreeSet<(Time, SagaId)>,
+    services: LiteMap<NodeId, Service>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Service {
+    load: Load,
+    /// Steps whose requests are due, oldest first.
+    queue: BTreeSet<(Time, SagaId, usize)>,
+}
+
+impl Schedule {
+    pub(super) fn insert(&mut self, id: SagaId, saga: &Saga) {
+        self.timers.extend(timer(saga).map(|time| (time, id)));
+        for (step, planned) in saga.plan.steps.iter().enumerate() {
+            let service = self.services.entry(planned.service).or_default();
+            service.load = service.load.combine(load_of(saga, step), |sum, part| sum + part);
+            if let Call::Queued { since } = saga.steps[step].call {
+                service.queue.insert((since, id, step));
+            }
+        }
+    }
+
+    /// Removes a saga that has not changed since it was inserted.
+    pub(super) fn remove(&mut self, id: SagaId, saga: &Saga) {
+        if let Some(time) = timer(saga) {
+            self.timers.remove(&(time, id));
+        }
+        for (step, planned) in saga.plan.steps.iter().enumerate() {
+            let service = self.services.get_mut(&planned.service).expect("the saga was inserted");
+            service.load = service.load.combine(load_of(saga, step), |sum, part| sum - part);
+            if let Call::Queued { since } = saga.steps[step].call {
+                service.queue.remove(&(since, id, step));
+            }
+        }
+    }
+
+    /// Returns the earliest timer with its saga.
+    pub(super) fn first_timer(&self) -> Option<(Time, SagaId)> {
+        self.timers.first().copied()
+    }
+
+    /// Returns a step whose request is due, and whose service has fewer than `calls_max` calls.
+    pub(super) fn next_call(&self, calls_max: usize) -> Option<(SagaId, usize)> {
+        let mut free = self.services.values().filter(|service| service.load.calls < calls_max);
+        free.find_map(|service| service.queue.first()).map(|(_, saga, step)| (*saga, *step))
+    }
+
+    pub(super) fn load(&self, service: NodeId) -> Load {
+        self.services.get(&service).map(|service| service.load).unwrap_or_default()
+    }
+}
+
+impl Load {
+    fn combine(self, other: Load, combine: fn(usize, usize) -> usize) -> Load {
+        Load {
+            sagas: combine(self.sagas, other.sagas),
+            bytes: combine(self.bytes, other.bytes),
+            calls: combine(self.calls, other.calls),
+            stuck: combine(self.stuck, other.stuck),
+        }
+    }
+}
+
+/// Returns the load that a step causes. The saga itself counts for the first step at each service.
+fn load_of(saga: &Saga, step: usize) -> Load {
+    let (planned, progress) = (&saga.plan.steps, &saga.steps[step]);
+    let is_first = planned[..step].iter().all(|earlier| earlier.service != planned[step].service);
+    Load {
+        sagas: usize::from(is_first),
+        bytes: if is_first { saga.bytes() } else { 0 },
+        calls: usize::from(matches!(progress.call, Call::Sent { .. } | Call::Cooling { .. })),
+        stuck: usize::from(progress.is_stuck()),
+    }
+}
+
+fn timer(saga: &Saga) -> Option<Time> {
+    let calls = saga.steps.iter().filter_map(|progress| match progress.call {
+        Call::Backoff { until } | Call::Sent { until, .. } | Call::Cooling { until, .. } => Some(until),
+        Call::Idle | Call::Queued { .. } => None,
+    });
+    calls.chain((0..saga.steps.len()).filter_map(|step| saga.deadline(step))).min()
+}

@@ -1,0 +1,129 @@
+//! An HTTP service as a participant of two-phase commit: try, confirm, cancel.
+//!
+//! | request | the service |
+//! |---|---|
+//! | `POST /prepare` with `transaction` and `work` | reserves all that the work needs, durably, or refuses with 4xx |
+//! | `POST /commit` with `transaction` | makes the reservation final; it must not refuse |
+//! | `POST /abort` with `transaction` | releases a reservation, and refuses a later `prepare`; it never undoes a commit |
+//! | `GET /prepared` | lists the reservations as `{"prepared": ["…"]}` |
+//!
+//! Every request may be repeated. Aborts are neither recorded nor repeated, so the leader reads the list from
+//! time to time, and asks the coordinator about each entry.
+//!
+//! The service needs no fence. A replaced coordinator sends only commits that are in the log. It sends aborts
+//! only for transactions that can no longer commit, or that the service has committed already.
+
+use super::{HttpService, OUTPUT_BYTES_MAX};
+use bytes::Bytes;
+use http::Method;
+use serde_json::{Value, json};
+use std::time::Duration;
+use synod_http::client::Request;
+use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
+use synod_protocols::saga::Failure;
+use synod_protocols::{NodeId, Wire};
+use tokio::time::timeout;
+
+/// Time after which a request has no answer, and may be repeated.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of the list of reservations.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum size of that list, in bytes.
+const LIST_BYTES_MAX: usize = 4 << 20;
+
+impl HttpService {
+    /// Encodes the work of a transaction for [`HttpService::take_part`]. `traceparent` may be empty.
+    pub fn branch(work: &[Value], traceparent: &str) -> Bytes {
+        json!({"work": work, "traceparent": traceparent}).to_string().into()
+    }
+
+    /// Passes a message of the coordinator to the service, which has the id `participant`. Returns the
+    /// answer, if the message has one.
+    ///
+    /// # Errors
+    /// The reason why a request must be repeated.
+    pub async fn take_part(&self, participant: NodeId, message: Message) -> Result<Option<Message>, String> {
+        match message {
+            Message::Prepare { txn, work: Some(work), .. } => {
+                let branch: Value = serde_json::from_slice(&work).unwrap_or_default();
+                let why = match self.post_phase("prepare", (txn, participant), &branch).await? {
+                    Ok(read) => {
+                        return Ok(Some(Message::Vote {
+                            txn,
+                            vote: Vote::Yes { answer: vec![read].to_bytes() },
+                        }));
+                    }
+                    Err(Failure::Refused { status: 423, why }) => Refusal::Conflict { why },
+                    Err(Failure::Refused { why, .. }) => Refusal::Declined { why },
+                    Err(failure) => {
+                        // It may have prepared, and the next attempt would meet that reservation. If this
+                        // abort fails too, the next list shows it.
+                        let _ = self.post_phase("abort", (txn, participant), &Value::Null).await;
+                        Refusal::Unavailable { why: described(&failure) }
+                    }
+                };
+                Ok(Some(Message::Vote { txn, vote: Vote::No { why } }))
+            }
+            Message::Decide { txn, decision, .. } => {
+                let done = self.post_phase(&decision.to_string(), (txn, participant), &Value::Null).await?;
+                done.map_err(|failure| described(&failure))?;
+                Ok((decision == Decision::Commit).then_some(Message::Ack { txn }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the transactions that the service has prepared as this participant of this coordinator.
+    ///
+    /// # Errors
+    /// The reason why they are unknown.
+    pub async fn prepared(&self, coordinator: NodeId, participant: NodeId) -> Result<Vec<TxnId>, String> {
+        let listed: Value =
+            serde_json::from_slice(&self.get("/prepared", LIST_TIMEOUT).await?).unwrap_or_default();
+        let form = || r#"GET /prepared must return {"prepared": […]}"#.to_owned();
+        let suffix = format!("/{}", participant.0);
+        let own = |name: &Value| name.as_str()?.strip_suffix(&suffix)?.parse::<TxnId>().ok();
+        let all = listed["prepared"].as_array().ok_or_else(form)?;
+        Ok(all.iter().filter_map(own).filter(|txn| txn.coordinator == coordinator).collect())
+    }
+
+    /// Returns the body at a path below the service's URL.
+    ///
+    /// # Errors
+    /// There is no successful response of at most 4 MiB within `time`.
+    pub async fn get(&self, path: &str, time: Duration) -> Result<Bytes, String> {
+        let request = Request { method: &Method::GET, path, headers: &[], body: &Bytes::new() };
+        let read = timeout(time, self.send(request, LIST_BYTES_MAX)).await;
+        let read = read.map_err(|_| format!("GET {path} has no response within {time:?}"))?;
+        let read = read.map_err(|failure| format!("GET {path} fails: {}", described(&failure)))?;
+        read.ok_or_else(|| format!("GET {path} returns more than {LIST_BYTES_MAX} bytes"))
+    }
+
+    /// Sends a phase of a transaction. The outer error is a timeout.
+    async fn post_phase(
+        &self,
+        phase: &str,
+        (txn, participant): (TxnId, NodeId),
+        branch: &Value,
+    ) -> Result<Result<Option<Bytes>, Failure>, String> {
+        // One service may be registered under several names, and take part in a transaction with each.
+        let name = format!("{txn}/{}", participant.0);
+        let (key, mut body) = (format!("{name}/{phase}"), json!({"transaction": name}));
+        if let Some(work) = branch.get("work") {
+            body["work"] = work.clone();
+        }
+        let headers =
+            [("idempotency-key", &*key), ("traceparent", branch["traceparent"].as_str().unwrap_or_default())];
+        let (path, body) = (&format!("/{phase}"), &Bytes::from(body.to_string()));
+        let sent =
+            self.send(Request { method: &Method::POST, path, headers: &headers, body }, OUTPUT_BYTES_MAX);
+        timeout(TIMEOUT, sent).await.map_err(|_| format!("no response within {TIMEOUT:?}"))
+    }
+}
+
+fn described(failure: &Failure) -> String {
+    match failure.status() {
+        0 => failure.why().to_owned(),
+        status => format!("status {status}: {}", failure.why()),
+    }
+}

@@ -1,0 +1,72 @@
+//! Checks of JSON that Synod passes on between clients and external participants.
+
+use serde_json::Value;
+
+/// Maximum nesting of an output. Responses and requests contain it, and parsers have limits too.
+pub(crate) const DEPTH_MAX: usize = 64;
+
+/// Refuses JSON with a number that parsing would change.
+///
+/// # Errors
+/// A message that names the number.
+pub fn check_numbers(json: &str) -> Result<(), String> {
+    let digits = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+    };
+    let is_changed = |word: &&str| {
+        word.len() > 15
+            && word.parse::<Value>().is_ok_and(|parsed| digits(&parsed.to_string()) != digits(word))
+    };
+    let syntax = outside_strings(json);
+    match syntax.split(|sign: char| !sign.is_ascii_digit() && !"+-.eE".contains(sign)).find(is_changed) {
+        Some(number) => Err(format!("the number {number:.40} would be rounded: send it as a string")),
+        None => Ok(()),
+    }
+}
+
+/// True if an output is JSON with more than [`DEPTH_MAX`] levels.
+pub(crate) fn is_too_deep(output: &[u8]) -> bool {
+    fn depth(value: &Value) -> usize {
+        match value {
+            Value::Array(all) => 1 + all.iter().map(depth).max().unwrap_or(0),
+            Value::Object(all) => 1 + all.values().map(depth).max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+    serde_json::from_slice(output).is_ok_and(|value| depth(&value) > DEPTH_MAX)
+}
+
+/// Returns JSON without the contents of its strings.
+fn outside_strings(json: &str) -> String {
+    let (mut outside, mut is_inside, mut signs) = (String::new(), false, json.chars());
+    while let Some(sign) = signs.next() {
+        match sign {
+            '"' => is_inside = !is_inside,
+            '\\' if is_inside => _ = signs.next(),
+            _ if is_inside => {}
+            _ => outside.push(sign),
+        }
+    }
+    outside
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_numbers_that_would_change_are_refused() {
+        let exact = r#"[1.10, 18446744073709551615, 0.30000000000000004, 1e300, "\" 12345678901234567.89"]"#;
+        assert_eq!(check_numbers(exact), Ok(()));
+        for number in ["12345678901234567.89", "-123456789012345678901234567890", "0.10000000000000000001"] {
+            assert!(check_numbers(&format!(r#"{{"a":{number}}}"#)).is_err_and(|why| why.contains(number)));
+        }
+    }
+
+    #[test]
+    fn the_nesting_of_an_output_is_limited() {
+        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        assert_eq!([64, 65].map(|depth| is_too_deep(nested(depth).as_bytes())), [false, true]);
+    }
+}

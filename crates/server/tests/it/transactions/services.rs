@@ -1,0 +1,185 @@
+//! HTTP services at the server: credentials, late results, changed addresses, and two-phase commit.
+
+use super::*;
+use crate::external::web::{Served, WebRequest};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+const TOKEN: &str = "Bearer open-sesame";
+
+/// A service that records its POST requests.
+struct Service {
+    served: Served,
+    requests: Arc<Mutex<Vec<WebRequest>>>,
+}
+
+impl Service {
+    /// Starts a service that answers each POST request with a status and a body.
+    fn start(answer: impl Fn(&WebRequest) -> (u16, String) + Send + Sync + 'static) -> Service {
+        let requests = Arc::<Mutex<Vec<WebRequest>>>::default();
+        let record = Arc::clone(&requests);
+        let served = Served::start(move |request| {
+            let is_list = request.path == "/prepared";
+            let (status, body) = if is_list { (200, r#"{"prepared": []}"#.into()) } else { answer(&request) };
+            record.lock().expect("no panic").extend((!is_list).then_some(request));
+            async move { Some((status, None, body)) }
+        });
+        Service { served, requests }
+    }
+
+    fn register(&self, endpoint: &str, token: &str) -> Answer {
+        let headers = json!({"Authorization": token});
+        let form = json!({"kind": "http", "url": self.served.url, "two-phase": true, "headers": headers});
+        let answer = surely(endpoint, "PUT", "/v1/participants/shop", &form);
+        assert!(answer.status < 300, "{answer:?}");
+        answer
+    }
+
+    /// Waits for a request to a path, and returns one of its headers.
+    fn header(&self, path: &str, name: &str) -> String {
+        until(path, || {
+            let requests = self.requests.lock().expect("no panic");
+            let request = requests.iter().find(|request| request.path == path)?;
+            Some(request.headers[name].to_str().expect("text").to_owned())
+        })
+    }
+}
+
+/// Begins a saga that pays at bank1, and then orders at the service. `more` are further fields of that step.
+fn order(endpoint: &str, more: &Value) -> Value {
+    let post = |path: &str| json!({"post": {"path": path}});
+    let (action, compensation) = (json!({"ops": [add("x", -10)]}), json!({"ops": [add("x", 10)]}));
+    let pay = json!({"name": "pay", "service": "bank1", "action": action, "compensation": compensation});
+    let mut order = json!({
+        "name": "order", "service": "shop", "after": ["pay"], "action": post("/order"),
+        "compensation": post("/cancel"), "backoff-max-ms": 100,
+    });
+    order.as_object_mut().expect("an object").extend(more.as_object().cloned().unwrap_or_default());
+    let plan = json!({"name": "order", "steps": [pay, order]}).to_string();
+    ask(endpoint, "POST", "/v1/sagas", &[("traceparent", TRACE)], &plan).json()["saga"].take()
+}
+
+#[test]
+fn a_wrong_token_is_shown_as_a_status_and_can_be_replaced_while_a_saga_waits() {
+    let (cluster, endpoint) = two_banks(|_| {});
+    let service = Service::start(|request| match request.headers["authorization"].to_str().expect("text") {
+        TOKEN => (200, "{}".into()),
+        other => (401, format!("{other} is wrong")),
+    });
+    let registered = service.register(&endpoint, "Bearer top-secret");
+    let saga = order(&endpoint, &Value::Null);
+    let shown = until("a failed attempt", || {
+        let shown = saga_in(&endpoint, &saga, "running");
+        shown["history"].as_array()?.iter().any(|event| event["status"] == 401).then_some(shown)
+    });
+    service.register(&endpoint, TOKEN);
+    saga_in(&endpoint, &saga, "done");
+    let listed = surely(&endpoint, "GET", "/v1/participants", &Value::Null);
+    for secret in ["top-secret", "open-sesame"] {
+        assert!(!format!("{registered:?}{shown}{listed:?}").contains(secret) && !cluster.said(secret));
+    }
+    assert_eq!(service.header("/order", "traceparent"), TRACE);
+}
+
+#[test]
+fn a_service_reports_the_result_of_an_accepted_step_later() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    for (result, state) in [(json!({"output": 7}), "done"), (json!({"refused": "sold out"}), "compensated")] {
+        let service = Service::start(|_| (202, String::new()));
+        service.register(&endpoint, TOKEN);
+        let (saga, mut report) = (order(&endpoint, &json!({"timeout-ms": 600_000})), result);
+        report["key"] = service.header("/order", "idempotency-key").into();
+        for _ in 0..2 {
+            assert_eq!(surely(&endpoint, "POST", "/v1/saga-results", &report).status, 200);
+        }
+        assert_eq!(saga_in(&endpoint, &saga, state)["steps"][1]["output"], report["output"]);
+    }
+    assert_eq!(value(&endpoint, "bank1", "x"), "90");
+}
+
+#[test]
+fn an_operator_resolves_a_stuck_step_and_the_history_shows_it() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let service = Service::start(|_| (500, "broken".into()));
+    service.register(&endpoint, TOKEN);
+    let saga = order(&endpoint, &json!({"deadline-ms": 200}));
+    until("it is stuck", || (saga_in(&endpoint, &saga, "compensating")["stuck"] == true).then_some(()));
+    let (_, metrics) = crate::client::page(&endpoint, "/metrics").expect("metrics");
+    assert!(metrics.contains("synod_service_steps_stuck{service=\"shop\"} 1"), "{metrics}");
+    let resolved = surely(&endpoint, "POST", "/v1/sagas/s1/steps/order/resolve", &json!({"as": "undone"}));
+    assert_eq!(resolved.status, 200, "{resolved:?}");
+    let history = saga_in(&endpoint, &saga, "compensated")["history"].to_string();
+    assert!(history.contains("resolved order as undone"), "{history}");
+    assert_eq!(value(&endpoint, "bank1", "x"), "100");
+}
+
+#[test]
+fn a_service_commits_or_aborts_together_with_a_keyspace_and_a_database() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let ledger = databases::Ledger::open();
+    let service = Service::start(|request| match request.body.windows(4).any(|word| word == b"moon") {
+        true => (409, "not for sale".into()),
+        false => (200, "{}".into()),
+    });
+    service.register(&endpoint, TOKEN);
+    let mut request = match &ledger {
+        Some(ledger) => {
+            assert_eq!(ledger.register(&endpoint).status, 201);
+            databases::payment(10)
+        }
+        None => transfer("x", "y", 10),
+    };
+    request["branches"]
+        .as_array_mut()
+        .expect("a list")
+        .push(json!({"participant": "shop", "work": [{"buy": "moon"}]}));
+    let refused = run(&endpoint, &request).json();
+    assert_eq!((&refused["code"], &refused["why"]), (&json!("declined"), &json!("shop: not for sale")));
+    assert_eq!(value(&endpoint, "bank1", "x"), "100");
+    request["branches"][2]["work"][0]["buy"] = "book".into();
+    assert_eq!(run(&endpoint, &request).json()["decision"], "commit");
+    assert_eq!(service.header("/commit", "authorization"), TOKEN);
+    assert_ne!(value(&endpoint, "bank1", "x"), "100");
+}
+
+#[test]
+fn a_prepare_with_an_unknown_outcome_is_aborted_before_the_next_attempt() {
+    let ((_cluster, endpoint), failed) = (two_banks(|_| {}), AtomicBool::new(false));
+    let service =
+        Service::start(move |_| (if failed.swap(true, Ordering::Relaxed) { 200 } else { 502 }, "{}".into()));
+    service.register(&endpoint, TOKEN);
+    let request = json!({"branches": [{"participant": "shop", "work": [{}]}], "timeout-ms": 25_000});
+    assert_eq!(run(&endpoint, &request).json()["decision"], "commit");
+    service.header("/commit", "authorization");
+    let requests = service.requests.lock().expect("no panic");
+    let paths: Vec<_> = requests.iter().take(4).map(|request| &request.path).collect();
+    assert_eq!(paths, ["/prepare", "/abort", "/prepare", "/commit"]);
+}
+
+#[test]
+fn a_planned_stop_moves_a_slow_transaction_to_the_next_leader() {
+    let ((mut cluster, endpoints), prepares) = (cluster(), Arc::new(AtomicU64::new(0)));
+    let count = Arc::clone(&prepares);
+    let served = Served::start(move |request| {
+        let hangs = request.path == "/prepare" && count.fetch_add(1, Ordering::Relaxed) == 0;
+        async move {
+            if hangs {
+                std::future::pending::<()>().await;
+            }
+            Some((200, None, r#"{"prepared": []}"#.into()))
+        }
+    });
+    let service = Service { served, requests: Arc::default() };
+    service.register(&endpoints[0], TOKEN);
+    let leader = cluster.leader();
+    let request = json!({"branches": [{"participant": "shop", "work": [{}]}], "timeout-ms": 25_000});
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| run(&endpoints[(leader + 1) % 3], &request).json());
+        until("the first prepare", || (prepares.load(Ordering::Relaxed) > 0).then_some(()));
+        let server = cluster.servers[leader].take().expect("it runs");
+        server.stop_handle().stop_after_transfer();
+        let ended = client.join().expect("no panic");
+        assert_eq!(ended["decision"], "commit", "{ended}");
+    });
+}

@@ -1,0 +1,69 @@
+//! Keyspaces of other clusters as participants, for two-phase commit between two clusters.
+
+use super::{Ports, Supervisor};
+use http::Method;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+use synod_client::api::{CallError, Session, new_key};
+
+/// Name of the cluster that the page can add, of its folder and of its keyspace.
+const BANK: &str = "bank3";
+/// Time limit of a request, with its repetitions.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Supervisor {
+    /// Creates a linearizable keyspace, unless it exists.
+    pub async fn create_keyspace(&self, name: &str) -> Result<(), CallError> {
+        self.put(&format!("/v1/keyspaces/{name}"), &json!({"model": "linearizable"})).await
+    }
+
+    /// Registers an external participant, or changes its description.
+    pub async fn register(&self, name: &str, description: &Value) -> Result<(), CallError> {
+        self.put(&format!("/v1/participants/{name}"), description).await
+    }
+
+    /// Creates a keyspace in another cluster, and registers it here under the same name.
+    pub async fn add_keyspace_of(&self, other: &Supervisor, name: &str) -> Result<(), CallError> {
+        other.create_keyspace(name).await?;
+        let endpoints: Vec<_> =
+            other.endpoints().iter().map(|endpoint| format!("http://{endpoint}")).collect();
+        self.register(name, &json!({"kind": "cluster", "endpoints": endpoints, "keyspace": name})).await
+    }
+
+    /// Starts the bank that the page has added in an earlier run, if there is one.
+    pub fn resume_bank(&self) {
+        if self.bank_folder().exists() {
+            self.add_bank();
+        }
+    }
+
+    /// Starts a second cluster of one member with a bank, in the background. A note reports the result.
+    pub(super) fn add_bank(&self) {
+        let supervisor = self.clone();
+        tokio::spawn(async move {
+            let text = match supervisor.start_bank().await {
+                Ok(()) => format!("{BANK} runs in a second cluster"),
+                Err(why) => format!("{BANK} was not added: {why}"),
+            };
+            supervisor.tell(json!({"k": "note", "text": text}));
+        });
+    }
+
+    async fn start_bank(&self) -> Result<(), String> {
+        let (folder, protocol) = (self.bank_folder(), &self.shared.protocol);
+        let start = || Supervisor::start_unwatched(BANK, &folder, protocol, 1, Ports::Any, &[]);
+        let bank = self.shared.bank.get_or_try_init(start).await?;
+        self.add_keyspace_of(bank, BANK).await.map_err(|error| error.to_string())
+    }
+
+    fn bank_folder(&self) -> PathBuf {
+        self.shared.folder.join(BANK)
+    }
+
+    async fn put(&self, path: &str, body: &Value) -> Result<(), CallError> {
+        let mut session = Session::new(&self.endpoints(), 0, TIMEOUT);
+        // With a key, the session repeats the request after an unknown outcome too.
+        session.call_once(Method::PUT, path, Some(body), &new_key()).await.map(drop)
+    }
+}
