@@ -9,6 +9,7 @@ mod support;
 
 mod architecture;
 mod bank;
+mod bank_example;
 mod bench_streams;
 mod bench_transfers;
 mod check;

@@ -1,0 +1,104 @@
+//! The example in `examples/bank`, and `synod participant test` with faulty copies of its service.
+
+use serde_json::Value;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
+
+fn example(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/bank").join(file)
+}
+
+/// Runs a script of the example, which must succeed. Returns its output.
+fn python(script: &str, arguments: &[&str]) -> String {
+    let folder = Path::new(SYNOD).parent().expect("a folder").display();
+    let mut command = Command::new("python3");
+    command.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap_or_default()));
+    let output = command.arg("-B").arg(example(script)).args(arguments).output().expect("python3 runs");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+    text
+}
+
+#[test]
+fn the_example_transfers_by_two_phase_commit_and_by_a_saga() {
+    if synod_skip::has("python3") {
+        assert!(python("run.py", &[]).contains("ann has 300 at north, and bob has 200 at south"));
+    }
+}
+
+#[test]
+fn each_order_takes_effect_once_while_members_banks_and_clients_are_killed() {
+    if synod_skip::has("python3") {
+        assert!(python("orders.py", &["--orders", "400"]).contains("exactly once"));
+    }
+}
+
+/// A process that is killed when it is dropped.
+struct Service(Child);
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+/// Tests the example's service with these changes to its source. Returns the broken rules.
+fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
+    let mut source = std::fs::read_to_string(example("bank.py")).expect("the example");
+    for (old, new) in changes {
+        assert!(source.contains(old), "{old}");
+        source = source.replacen(old, new, 1);
+    }
+    let address = synod_server::local_addresses(1).expect("a free port")[0];
+    let mut python = Command::new("python3");
+    python.args(["-c", &source, &address.port().to_string(), ":memory:", "test=1000"]).env("BANK_TOKEN", "t");
+    let mut service = Service(python.stderr(Stdio::null()).spawn().expect("python3 runs"));
+    while TcpStream::connect(address).is_err() {
+        assert!(service.0.try_wait().is_ok_and(|status| status.is_none()), "the service has ended");
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    let mut test = Command::new(SYNOD);
+    test.args(["participant", "test", "--json", "--header-env", "Authorization=TOKEN"])
+        .env("TOKEN", "Bearer t");
+    let output = test
+        .arg(example("participant.toml"))
+        .arg(format!("--url=http://{address}"))
+        .output()
+        .expect("it runs");
+    let found: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let broken = found["rules"].as_array().expect("a list").iter().filter(|rule| rule["holds"] == false);
+    let broken: Vec<String> = broken.map(|rule| rule["rule"].as_str().expect("text").to_owned()).collect();
+    assert_eq!(output.status.code(), Some(i32::from(!broken.is_empty())));
+    broken
+}
+
+#[test]
+fn participant_test_names_the_rule_that_a_service_breaks() {
+    if !synod_skip::has("python3") {
+        return;
+    }
+    let replace = ("INSERT INTO responses", "REPLACE INTO responses");
+    // The check for a duplicate and the effect are in two transactions.
+    let gap = "db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); SERVER.lock.acquire()";
+    let (gap, global) = (format!("{gap}; movement = {{"), "global SERVER; SERVER = server; server.lock =");
+    let mistakes: [(&[(&str, &str)], &str); 7] = [
+        (&[("return first  #", "pass  #"), replace], "a repeated action"),
+        (&[("return first\n", "pass\n"), replace], "a repeated compensation"),
+        (&[("or (None, None)", "or (200, {'account': 'test', 'amount': -1})")], "a compensation before"),
+        (&[("raise Refused(\"the step was already compensated\")", "pass")], "an action after"),
+        (&[("movement = {", &gap), ("server.lock =", global), replace], "concurrent retries"),
+        (&[("if state == \"aborted\":", "if False:")], "a prepare after"),
+        (
+            &[("work if state == \"prepared\" else []", "work"), ("max(movement[\"amount\"], 0)", "2")],
+            "a commit",
+        ),
+    ];
+    assert_eq!(broken_rules(&[]), [""; 0]);
+    for (changes, rule) in mistakes {
+        let broken = broken_rules(changes);
+        assert!(broken.first().is_some_and(|first| first.starts_with(rule)), "{rule}: {broken:?}");
+    }
+}

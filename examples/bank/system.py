@@ -1,0 +1,105 @@
+"""Starts three members of Synod and two banks, each as a process, with their data in one folder."""
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+HERE = Path(__file__).parent
+BANKS = ("north", "south")
+MEMBERS = ("n1", "n2", "n3")
+
+
+def find_synod():
+    """Returns the program in PATH, or builds it."""
+    if found := shutil.which("synod"):
+        return found
+    subprocess.run(["cargo", "build", "--release"], cwd=HERE, check=True)
+    return str(HERE.resolve().parents[1] / "target/release/synod")
+
+
+def free_ports(count):
+    """Returns free ports below those of outgoing connections, so that a restarted process finds its own."""
+    ports = set()
+    while len(ports) < count:
+        with (
+            contextlib.suppress(OSError),
+            socket.create_server(("127.0.0.1", 10_000 + secrets.randbelow(9_000))) as free,
+        ):
+            ports.add(free.getsockname()[1])
+    return list(ports)
+
+
+class System(contextlib.AbstractContextManager):
+    def __init__(self, accounts):
+        """`accounts` has the first balances of each bank."""
+        self.synod, self.folder = find_synod(), Path(tempfile.mkdtemp(prefix="synod-bank-"))
+        self.accounts, self.commands, self.processes = accounts, {}, {}
+        self.ports = dict(zip(BANKS + MEMBERS + tuple(f"{name}-peers" for name in MEMBERS), free_ports(8)))
+        self.endpoints, token = [self.address(name) for name in MEMBERS], secrets.token_hex(16)
+        self.env = os.environ | {
+            "BANK_TOKEN": token,
+            "BANK_AUTHORIZATION": f"Bearer {token}",
+            "SYNOD_ENDPOINTS": ",".join(self.endpoints),
+        }
+
+    def __enter__(self):
+        with contextlib.ExitStack() as on_error:
+            on_error.push(self)
+            members = [
+                f"--member={name}={self.address(name + '-peers')},{self.address(name)}" for name in MEMBERS
+            ]
+            for name in MEMBERS:
+                self.start(
+                    name, self.synod, "serve", "--name", name, "--data-dir", self.folder / name, *members
+                )
+            for bank in BANKS:
+                balances = [f"{name}={balance}" for name, balance in self.accounts[bank].items()]
+                self.start(
+                    bank, sys.executable, HERE / "bank.py", self.ports[bank], self.database(bank), *balances
+                )
+            for bank in BANKS:
+                self.balances(bank)
+                add = ["participant", "add", bank, "--http", f"http://{self.address(bank)}", "--two-phase"]
+                add += ["--header-env", "Authorization=BANK_AUTHORIZATION", "--timeout", "60s"]
+                subprocess.run([self.synod, *add], env=self.env, check=True, stdout=subprocess.DEVNULL)
+            on_error.pop_all()
+        return self
+
+    def __exit__(self, *_):
+        for name in self.processes:
+            self.kill(name)
+        shutil.rmtree(self.folder)
+
+    def address(self, name):
+        return f"127.0.0.1:{self.ports[name]}"
+
+    def database(self, bank):
+        return self.folder / f"{bank}.db"
+
+    def start(self, name, *command):
+        """Starts a process. Without a command, starts it again."""
+        command = self.commands.setdefault(name, [str(word) for word in command])
+        quiet = subprocess.DEVNULL if name in MEMBERS else None
+        self.processes[name] = subprocess.Popen(command, env=self.env, stderr=quiet)
+
+    def kill(self, name):
+        self.processes[name].kill()
+        self.processes[name].wait()
+
+    def balances(self, bank):
+        headers = {"Authorization": self.env["BANK_AUTHORIZATION"]}
+        request = urllib.request.Request(f"http://{self.address(bank)}/accounts", headers=headers)
+        for _ in range(600):
+            with contextlib.suppress(OSError):
+                return json.load(urllib.request.urlopen(request))
+            time.sleep(0.05)
+        sys.exit(f"The bank {bank} does not start.")
