@@ -5,7 +5,7 @@ use crate::external::coordinator::{Death, Journal, Running};
 use crate::external::database::{PASSWORD, Server};
 use crate::external::proxy::{Cut, Proxy};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -846,7 +846,7 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
         let Some(mut banks) = Banks::start().await else { return };
         let seed = std::env::var("SYNOD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
         println!(
-            "replay: SYNOD_SEED={seed} cargo test -p synod-server --test it postgres money_is_conserved"
+            "replay: SYNOD_SEED={seed} cargo test -p synod-server --test it concurrent_transfers_are_atomic"
         );
         let mut rng = Rng::new(seed);
         for client in banks.clients.values() {
@@ -856,7 +856,6 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
             }
         }
         let journal = Journal::default();
-        let mut committed = 0;
         for incarnation in 0..INCARNATIONS {
             banks.connect().await;
             let coordinator = Running::start(COORDINATOR, &journal, &banks.adapters, None);
@@ -885,9 +884,7 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
             };
             let all = async {
                 while let Some(done) = transfers.join_next().await {
-                    let outcome = done.expect("no panic");
-                    committed +=
-                        usize::from(outcome.is_some_and(|outcome| outcome.decision == Decision::Commit));
+                    done.expect("no panic");
                 }
             };
             let _ = tokio::time::timeout(end, all).await;
@@ -896,42 +893,40 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
                     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'synod'";
                 banks.clients[&ONE].batch_execute(kill).await.expect("killed");
             }
-            // On a busy machine all transfers may have aborted because of locks. A single transfer cannot.
-            while incarnation + 1 == INCARNATIONS && committed == 0 {
-                let alone = BTreeMap::from([(ONE, add("x0", -1)), (TWO, add("x0", 1))]);
-                let outcome = coordinator.transact(alone).await.expect("it lives");
-                committed += usize::from(outcome.decision == Decision::Commit);
-            }
             if incarnation + 1 == INCARNATIONS {
+                // On a busy machine all transfers may have aborted because of locks.
+                while coordinator.transact(transfer()).await.expect("it lives").decision != Decision::Commit {
+                }
                 banks.until_nothing_is_in_doubt().await;
                 drop(coordinator);
             }
             transfers.abort_all();
         }
-        assert!(committed > 0, "something was transferred");
         let mut total = 0;
-        let mut marks = Vec::new();
         for client in banks.clients.values() {
             let sum = "SELECT sum(balance)::bigint FROM accounts WHERE name LIKE 'x%'";
             total += client.query_one(sum, &[]).await.expect("a sum").get::<_, i64>(0);
-            let sql = "SELECT epoch, number FROM synod_transactions WHERE committed ORDER BY epoch, number";
-            let rows = client.query(sql, &[]).await.expect("marks");
-            marks.push(rows.iter().map(|row| (row.get(0), row.get(1))).collect::<Vec<(i64, i64)>>());
+            assert_marks_match(client, &journal).await;
         }
         assert_eq!(total, 2 * 100 * ACCOUNTS as i64, "money is neither made nor lost");
-        // Both databases have committed exactly what the log says, as far back as their markers go.
-        let decided = journal.records().into_iter().filter_map(|record| match record {
-            CoordinatorRecord::Committed { txn, .. } => Some((txn.epoch as i64, txn.number as i64)),
-            _ => None,
-        });
-        let mut decided: Vec<(i64, i64)> = decided.collect();
-        decided.sort_unstable();
-        for marks in marks {
-            let first = marks.first().copied().unwrap_or_default();
-            let expected: Vec<(i64, i64)> = decided.iter().copied().filter(|txn| *txn >= first).collect();
-            assert_eq!(marks, expected);
-        }
     });
+}
+
+/// Asserts that a database has committed exactly what the log says. It keeps its marks from its floor on.
+async fn assert_marks_match(client: &Client, journal: &Journal) {
+    let ids = async |sql: &str| -> BTreeSet<(i64, i64)> {
+        client.query(sql, &[]).await.expect("rows").iter().map(|row| (row.get(0), row.get(1))).collect()
+    };
+    let marks = ids("SELECT epoch, number FROM synod_transactions WHERE committed").await;
+    let floor = ids("SELECT floor_epoch, floor_number FROM synod_coordinators").await.pop_first();
+    // A commit is recorded again if only some participants have acknowledged it.
+    let decided = BTreeSet::from_iter(journal.records().into_iter().filter_map(|record| match record {
+        CoordinatorRecord::Committed { txn, .. } => Some((txn.epoch as i64, txn.number as i64)),
+        _ => None,
+    }));
+    let kept = BTreeSet::from_iter(decided.range(floor.expect("a fence")..).copied());
+    assert!(!kept.is_empty() && kept.is_subset(&marks), "{marks:?} lacks some of {kept:?}");
+    assert!(marks.is_subset(&decided), "{marks:?} has more than {decided:?}");
 }
 
 #[test]
