@@ -170,7 +170,7 @@ impl Orchestrator {
             let (id, _) = record.subject();
             self.last = self.last.max(id);
             match record {
-                Record::Began { plan, .. } => restored.extend(Saga::new(plan).map(|saga| (id, saga))),
+                Record::Began { plan, .. } => restored.extend(Saga::new(&plan).map(|saga| (id, saga))),
                 Record::Ended { .. } => drop(restored.remove(&id)),
                 record => {
                     restored.get_mut(&id).into_iter().for_each(|saga| saga.restore(record.clone(), now))
@@ -217,7 +217,7 @@ impl Orchestrator {
         out: &mut Effects<Self>,
     ) -> Result<(), Refusal> {
         let Limits { sagas_max, bytes_max, plan_bytes_max, .. } = self.config.limits;
-        let saga = Saga::new(plan).map_err(Refusal::Plan)?;
+        let saga = Saga::new(&plan).map_err(Refusal::Plan)?;
         if saga.plan.work_bytes() > plan_bytes_max {
             return Err(Refusal::Size);
         }
@@ -229,7 +229,7 @@ impl Orchestrator {
             return Err(Refusal::Overloaded(step.service));
         }
         self.last = SagaId(self.last.0 + 1);
-        out.record(Record::Began { saga: self.last, plan: saga.plan.clone() });
+        out.record(Record::Began { saga: self.last, plan });
         out.event(Event::Began { ticket, saga: self.last });
         self.insert(now, self.last, saga, out);
         Ok(())

@@ -211,6 +211,16 @@ impl Plan {
             .sum()
     }
 
+    /// Returns a copy that shares no buffer. A slice would keep its whole request or block in memory.
+    pub(super) fn unshared(&self) -> Plan {
+        let step = |step: &Step| Step {
+            action: Bytes::copy_from_slice(&step.action),
+            compensation: step.compensation.as_deref().map(Bytes::copy_from_slice),
+            ..step.clone()
+        };
+        Plan { steps: self.steps.iter().map(step).collect(), label: Bytes::copy_from_slice(&self.label) }
+    }
+
     fn resolve(&self) -> Result<Vec<Vec<usize>>, PlanError> {
         let mut places = LiteMap::new_vec();
         for (place, step) in self.steps.iter().enumerate() {

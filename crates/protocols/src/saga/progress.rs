@@ -128,13 +128,13 @@ impl Saga {
     pub fn replay(records: impl IntoIterator<Item = Record>) -> Option<Saga> {
         let mut records = records.into_iter();
         let Some(Record::Began { plan, .. }) = records.next() else { return None };
-        let mut saga = Saga::new(plan).ok()?;
+        let mut saga = Saga::new(&plan).ok()?;
         records.for_each(|record| saga.restore(record, Time::ZERO));
         Some(saga)
     }
 
-    pub(super) fn new(plan: Plan) -> Result<Saga, PlanError> {
-        let after = plan.check()?;
+    pub(super) fn new(plan: &Plan) -> Result<Saga, PlanError> {
+        let (after, plan) = (plan.check()?, plan.unshared());
         let progress = Progress {
             state: StepState::Pending,
             paused: None,
@@ -162,7 +162,10 @@ impl Saga {
                 self.place(&step).into_iter().for_each(|step| self.resume(step, now));
             }
             (Record::Started { .. }, Some(progress)) => progress.change(StepState::Started, now),
-            (Record::Done { output, .. }, Some(progress)) => progress.change(StepState::Done { output }, now),
+            (Record::Done { output, .. }, Some(progress)) => {
+                // A slice would keep the buffer of its connection in memory.
+                progress.change(StepState::Done { output: Bytes::copy_from_slice(&output) }, now);
+            }
             (Record::Refused { .. }, Some(progress)) => progress.change(StepState::Refused, now),
             (Record::Undoing { .. }, Some(progress)) => {
                 progress.change(StepState::Undoing { output: progress.state.output().cloned() }, now);
@@ -257,5 +260,23 @@ impl Saga {
     /// Returns the index of the step with this name.
     pub fn place(&self, name: &str) -> Option<usize> {
         self.plan.steps.iter().position(|step| step.name == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::NodeId;
+    use crate::saga::Step;
+
+    #[test]
+    fn a_saga_keeps_no_buffer_of_its_records() {
+        let (saga, buffer) = (SagaId(1), Bytes::from(vec![0; 8_192]));
+        let part = || buffer.slice(..2);
+        let plan = Plan { steps: vec![Step::new("debit", NodeId(1), part(), part())], label: part() };
+        let kept =
+            Saga::replay([Record::Began { saga, plan }, Record::Done { saga, step: 0, output: part() }]);
+        assert!(buffer.is_unique());
+        assert_eq!(kept.map(|saga| saga.bytes()), Some(6));
     }
 }
