@@ -10,7 +10,7 @@ pub(super) fn configure(script: &mut Script, fault: Fault) {
     script.segment = match fault {
         // A log that was never compacted repairs any damage, and would hide the other ways.
         Fault::DamagedState => script.segment.min(16 << 10),
-        // No member needs a snapshot. A copy of the diverged state would leave no majority.
+        // Snapshots are rare then. A copy of a state can leave no majority, which prevents the repair.
         _ => 4 << 20,
     };
 }

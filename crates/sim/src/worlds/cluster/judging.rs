@@ -67,6 +67,9 @@ impl World<'_> {
 
     fn judge_progress(&mut self) -> Option<bool> {
         self.run.script.progress?;
+        if self.is_alarm_justified() {
+            return None;
+        }
         let election = self.run.script.election;
         let (from, due) = (
             crate::report::outcome::seconds(self.progress.from),

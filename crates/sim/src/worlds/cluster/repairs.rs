@@ -71,6 +71,17 @@ impl World<'_> {
         repairing.map(|replica| replica.applied()).collect::<BTreeSet<_>>().len() == self.members.len()
     }
 
+    /// True if the alarm `CORRUPT` is raised, and the members with a right state of their own are no
+    /// majority. Nobody can tell which state is right then, so no progress is required.
+    pub(super) fn is_alarm_justified(&self) -> bool {
+        let mut replicas = self.members.iter().filter_map(|member| member.node.as_ref());
+        let originals =
+            self.members.iter().filter(|member| !member.has_state_fault && !member.has_copied_state);
+        replicas.any(|replica| replica.comparison().is_corrupt)
+            && self.members.iter().any(|member| member.map.needs_repair())
+            && originals.count() <= self.members.len() / 2
+    }
+
     /// Looks for states that were not repaired, at the end of a run with progress and comparisons.
     pub(super) fn check_repairs(&mut self) {
         for (n, member) in (1..).zip(&self.members).filter(|_| self.run.script.verify.is_some()) {

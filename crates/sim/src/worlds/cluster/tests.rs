@@ -43,3 +43,29 @@ fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
     }
     assert!(replayed > 60, "only {replayed} members ran at the end");
 }
+
+#[test]
+fn a_divergence_beside_a_fresh_copy_raises_the_alarm_and_overwrites_nothing() {
+    let script = "
+        synod-script 1
+        nodes 3
+        for 7s
+        election 100ms
+        heartbeat 20ms
+        segment 4096
+        clients 4 every 10ms keys 2 mix put:1
+        verify 2s
+        expect progress within 35 elections
+        at 300ms crash n3
+        at 1400ms disk n1 diverge-state
+        at 1500ms restart n3
+    ";
+    let (script, mut sink) = (script.parse().expect("a script"), NoTrace);
+    let world = World::play(LogProtocol::named("raft").expect("it is known"), &script, &mut sink);
+    for member in &world.members {
+        assert!(member.node.as_ref().is_some_and(|replica| replica.comparison().is_corrupt));
+    }
+    assert_eq!([0, 1].map(|index| world.members[index].map.needs_repair()), [true, false]);
+    let outcome = world.finish();
+    assert!(outcome.passed(), "{outcome}");
+}
