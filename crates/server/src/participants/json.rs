@@ -15,7 +15,7 @@ pub fn check_numbers(json: &str) -> Result<(), String> {
         mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
     };
     let is_changed = |word: &&str| {
-        word.len() > 15
+        (word.len() > 15 || word.contains(['e', 'E']))
             && word.parse::<Value>().is_ok_and(|parsed| digits(&parsed.to_string()) != digits(word))
     };
     let syntax = outside_strings(json);
@@ -59,7 +59,9 @@ mod tests {
     fn only_numbers_that_would_change_are_refused() {
         let exact = r#"[1.10, 18446744073709551615, 0.30000000000000004, 1e300, "\" 12345678901234567.89"]"#;
         assert_eq!(check_numbers(exact), Ok(()));
-        for number in ["12345678901234567.89", "-123456789012345678901234567890", "0.10000000000000000001"] {
+        for number in
+            ["12345678901234567.89", "-123456789012345678901234567890", "0.10000000000000000001", "1e-400"]
+        {
             assert!(check_numbers(&format!(r#"{{"a":{number}}}"#)).is_err_and(|why| why.contains(number)));
         }
     }
