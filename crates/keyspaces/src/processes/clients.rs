@@ -31,7 +31,6 @@ struct Client {
 #[derive(Debug)]
 struct Commit {
     ticket: Ticket,
-    since: Time,
     answers: ByParticipant,
 }
 
@@ -61,13 +60,6 @@ impl Clients {
     pub(super) fn deadline(&self) -> Option<Time> {
         let waiting = self.waiting.values().filter(|client| !client.is_given_up);
         waiting.map(|client| client.since + client.timeout).min()
-    }
-
-    /// Returns how long the client of a transaction has been waiting, if there is one.
-    pub(super) fn age(&self, now: Time, txn: TxnId) -> Option<Duration> {
-        let waiting = self.named.get(&txn).and_then(|ticket| self.waiting.get(ticket));
-        let since = waiting.map(|client| client.since);
-        since.or(self.decided.get(&txn).map(|commit| commit.since)).map(|since| now.since(since))
     }
 
     /// Returns the clients that have timed out, so that their transactions can be aborted.
@@ -139,9 +131,11 @@ impl Clients {
         out: &mut Outbox,
     ) {
         let Some(ticket) = self.named.remove(&txn) else { return };
-        let Some(Client { since, .. }) = self.waiting.remove(&ticket) else { return };
+        if self.waiting.remove(&ticket).is_none() {
+            return;
+        }
         match decision {
-            Decision::Commit => drop(self.decided.insert(txn, Commit { ticket, since, answers })),
+            Decision::Commit => drop(self.decided.insert(txn, Commit { ticket, answers })),
             Decision::Abort => {
                 out.reply(ticket, Outcome::Decided { txn, decision, answers: ByParticipant::new(), why });
             }
@@ -158,7 +152,7 @@ impl Clients {
         let is_applied = |txn: &TxnId| !coordinator.unacknowledged(*txn).any(&is_here);
         let ready: Vec<TxnId> = self.decided.keys().filter(|txn| is_applied(txn)).copied().collect();
         for txn in ready {
-            let Some(Commit { ticket, answers, .. }) = self.decided.remove(&txn) else { continue };
+            let Some(Commit { ticket, answers }) = self.decided.remove(&txn) else { continue };
             out.reply(ticket, Outcome::Decided { txn, decision: Decision::Commit, answers, why: None });
         }
     }

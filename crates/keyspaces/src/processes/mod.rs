@@ -89,9 +89,7 @@ use litemap::LiteMap;
 use orchestrator::SagaClients;
 use std::collections::VecDeque;
 use std::time::Duration;
-use synod_protocols::commit::{
-    Changes, Coordinator, Decision, Keyspace, Message, Participant, Request, TxnId,
-};
+use synod_protocols::commit::{Changes, Coordinator, Decision, Keyspace, Message, Participant, Request};
 use synod_protocols::log::Index;
 use synod_protocols::saga::{Orchestrator, SagaId};
 #[cfg(doc)]
@@ -226,11 +224,6 @@ impl ProcessHost {
             ProcessId::Coordinator => self.coordinator().is_some(),
             ProcessId::Orchestrator => self.orchestrator().is_some(),
         })
-    }
-
-    /// Time for which the client of a transaction has been waiting, if there is one.
-    pub fn age(&self, now: Time, txn: TxnId) -> Option<Duration> {
-        self.clients.age(now, txn)
     }
 }
 

@@ -1,7 +1,7 @@
 use super::*;
 use crate::state::{Command, Journal, Model, Resolution, Response, Secret, Version};
 use bytes::Bytes;
-use synod_protocols::commit::{self, Decision, KeyOp};
+use synod_protocols::commit::{self, Decision, KeyOp, TxnId};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Wire, saga};
 use synod_replica::ClusterId;

@@ -156,8 +156,7 @@ impl PartialListing {
             not_asked: Vec::new(),
         };
         for open in processes.coordinator().into_iter().flat_map(Coordinator::transactions) {
-            let age = processes.age(now, open.txn).unwrap_or_default();
-            listing.add_open(open, age);
+            listing.add_open(open);
         }
         for (space, participant) in processes.participants() {
             let id = NodeId(space.0);
@@ -201,7 +200,8 @@ impl PartialListing {
     }
 
     /// Adds an open transaction of this cluster's coordinator.
-    fn add_open(&mut self, open: OpenTxn, age: Duration) {
+    fn add_open(&mut self, open: OpenTxn) {
+        let age = self.read_at.since(open.since);
         let participants = open.participants.iter().map(|id| self.name(*id)).collect();
         let waits_for = open.waits_for.iter().map(|id| self.name(*id)).collect();
         let status = self.entry(open.txn);

@@ -40,6 +40,7 @@ pub struct Coordinator {
 struct Txn {
     phase: Phase,
     branches: LiteMap<NodeId, Branch>,
+    since: Time,
     /// Time at which an open transaction or a missing vote leads to an abort.
     limit: Time,
     /// Time at which unanswered messages are sent again.
@@ -52,8 +53,8 @@ struct Txn {
 }
 
 impl Txn {
-    fn new(phase: Phase, branches: LiteMap<NodeId, Branch>, (limit, resend): (Time, Time)) -> Txn {
-        Txn { phase, branches, limit, resend, attempts: 0, recorded: Vec::new(), receipt: None }
+    fn new(now: Time, phase: Phase, branches: LiteMap<NodeId, Branch>, (limit, resend): (Time, Time)) -> Txn {
+        Txn { phase, branches, since: now, limit, resend, attempts: 0, recorded: Vec::new(), receipt: None }
     }
 
     /// True if this participant's vote, outcome or acknowledgement is missing.
@@ -178,6 +179,7 @@ impl Coordinator {
         self.txns.iter().map(|(txn, state)| OpenTxn {
             txn: *txn,
             phase: state.phase,
+            since: state.since,
             waits_for: state.branches.keys().copied().filter(|id| state.waits_for(*id)).collect(),
             participants: state.branches.keys().copied().collect(),
         })
@@ -215,7 +217,7 @@ impl Coordinator {
             Record::Epoch { epoch } => self.epoch = epoch,
             Record::Committed { txn, participants } => {
                 let branches = participants.iter().map(|id| (*id, Branch::default())).collect();
-                let state = Txn::new(Phase::Committing, branches, (now, now));
+                let state = Txn::new(now, Phase::Committing, branches, (now, now));
                 self.txns.insert(txn, Txn { recorded: participants, ..state });
             }
             Record::Ended { txn } => drop(self.txns.remove(&txn)),
@@ -322,7 +324,7 @@ impl Coordinator {
         self.number += 1;
         let txn = TxnId { coordinator: self.config.id, epoch: self.epoch, number: self.number };
         let Timing { open, retry, .. } = self.config.timing;
-        self.txns.insert(txn, Txn::new(Phase::Open, branches, (now + open, now + retry)));
+        self.txns.insert(txn, Txn::new(now, Phase::Open, branches, (now + open, now + retry)));
         Ok(txn)
     }
 

@@ -3,7 +3,7 @@
 use super::super::{Decision, TxnId};
 use super::Refusal;
 use crate::log::Ticket;
-use crate::types::NodeId;
+use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
@@ -249,6 +249,8 @@ pub struct OpenTxn {
     pub txn: TxnId,
     /// Its phase.
     pub phase: Phase,
+    /// Time at which this incarnation began or recovered it.
+    pub since: Time,
     /// Participants that are still involved.
     pub participants: Vec<NodeId>,
     /// Participants whose answers are missing.
