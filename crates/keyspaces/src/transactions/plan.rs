@@ -33,6 +33,11 @@ impl Transaction {
     pub fn new(branches: Vec<Branch>, timeout: Duration) -> Transaction {
         Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None }
     }
+
+    /// True if the transaction only reads a snapshot of this cluster's keyspaces. It then stores nothing.
+    pub fn is_snapshot(&self, registry: &Registry) -> bool {
+        plan(registry, self.clone(), usize::MAX).is_ok_and(|planned| planned.route == Route::Snapshot)
+    }
 }
 
 /// A transaction's work at one participant.

@@ -3,7 +3,7 @@
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
-use super::{Answer, Call};
+use super::{Answer, Call, space};
 use crate::etcd::Member;
 use crate::etcd::session::draw_secret;
 use crate::transport::http1::{ApiError, Content, json_response};
@@ -45,6 +45,7 @@ pub(super) async fn show(call: &Call) -> Answer {
 
 /// Creates a keyspace, unless it exists.
 pub(super) async fn create(call: &Call) -> Answer {
+    space::require(call)?;
     let member = call.member();
     let name = call.parameter("keyspace");
     let create: Create = call.json(r#"{"model":"causal"}"#)?;

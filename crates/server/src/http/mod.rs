@@ -26,6 +26,7 @@ mod origin;
 mod participants;
 mod routes;
 mod sagas;
+mod space;
 mod transactions;
 
 use crate::config::Config;

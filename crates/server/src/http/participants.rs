@@ -5,7 +5,7 @@ use super::keyspaces::{change, is_forced, no_randomness, reached};
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
-use super::{Answer, Call};
+use super::{Answer, Call, space};
 use crate::etcd::Member;
 use crate::participants::{Description, Found, RemoteKeyspace, database, find_keyspace};
 use crate::transactions::Transactions;
@@ -51,7 +51,7 @@ pub(super) async fn delete(call: &Call) -> Answer {
     let member = call.member();
     let name = call.parameter("participant");
     let outside = known(member, name).ok_or_else(|| unknown(name))?;
-    check_is_free(&call.transactions, &outside, is_forced(call)?).await?;
+    check_is_free(&call.transactions, &outside, is_forced(call)?, "").await?;
     change(member, Command::Unregister { name: outside.name.clone() }).await?;
     Ok(json_response(StatusCode::OK, &shown(&outside)))
 }
@@ -65,6 +65,9 @@ async fn register(
     let mut description = Description::parse(&call.body).map_err(ApiError::malformed)?;
     description.check().map_err(|why| bad_request("address", why))?;
     let before = known(member, name);
+    if before.is_none() {
+        space::require(call)?;
+    }
     look(member, name, &mut description).await?;
     let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
     let mut adapter = None;
@@ -85,7 +88,9 @@ async fn register(
     if let Some(before) = &before
         && same.is_none()
     {
-        check_is_free(transactions, before, false).await?;
+        let advice = ". To change only its address or credentials, register the same database or keyspace, \
+            or keep `two-phase` for a service";
+        check_is_free(transactions, before, false, advice).await?;
     }
     if let Some(adapter) = adapter {
         adapter.register().await.map_err(|why| cannot(why.to_string()))?;
@@ -147,12 +152,15 @@ fn is_one(left: &RemoteKeyspace, right: &RemoteKeyspace) -> bool {
 
 /// Checks that a participant has no open transactions or sagas. Otherwise it must not be removed, because it
 /// would never learn their outcome. With `force`, a participant that cannot be asked counts as free.
+/// `advice` is appended to a refusal.
 async fn check_is_free(
     transactions: &Transactions,
     outside: &ExternalParticipant,
     force: bool,
+    advice: &str,
 ) -> Result<(), ApiError> {
-    let conflict = |why: String| Err(ApiError::new(StatusCode::CONFLICT, "participant-in-transaction", why));
+    let conflict =
+        |why: String| Err(ApiError::new(StatusCode::CONFLICT, "participant-in-transaction", why + advice));
     let mut seen = transactions.list().await?.transactions.into_iter().filter(TransactionStatus::is_open);
     if let Some(open) = seen.find(|open| open.participants.contains(&outside.name)) {
         return conflict(format!(

@@ -4,12 +4,10 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, fault, gateway, handle, health, idempotency, integrity, keys, keyspaces,
-    messages, metrics, observe, openapi, participants, sagas, transactions,
+    Answer, Call, Connection, fault, gateway, handle, health, integrity, keys, keyspaces, messages, metrics,
+    observe, openapi, participants, sagas, transactions,
 };
-use crate::etcd::AskError;
 use crate::etcd::api::VERSION;
-use crate::etcd::disk_alarm::is_out_of_space;
 use crate::transport::http1::{Content, json_response, respond};
 use axum::body::Body;
 use axum::routing::{MethodFilter, any, on};
@@ -19,7 +17,6 @@ use hyper::body::Incoming;
 use send_wrapper::SendWrapper;
 use serde_json::json;
 use std::sync::LazyLock;
-use synod_replica::ClientError;
 use tower_service::Service;
 
 static ROUTER: LazyLock<Router> = LazyLock::new(router);
@@ -44,23 +41,23 @@ fn router() -> Router {
         .add("POST /verify", integrity::verify)
         .add("GET /v1/keyspaces", keyspaces::list)
         .add("GET /v1/keyspaces/{keyspace}", keyspaces::show)
-        .add("PUT /v1/keyspaces/{keyspace}", needs_space(keyspaces::create))
+        .add("PUT /v1/keyspaces/{keyspace}", keyspaces::create)
         .add("DELETE /v1/keyspaces/{keyspace}", keyspaces::delete)
         .add("GET /v1/keyspaces/{keyspace}/keys", keys::list)
         .add("GET /v1/keyspaces/{keyspace}/keys/{key}", keys::get)
-        .add("PUT /v1/keyspaces/{keyspace}/keys/{key}", needs_space(keys::put))
+        .add("PUT /v1/keyspaces/{keyspace}/keys/{key}", keys::put)
         .add("DELETE /v1/keyspaces/{keyspace}/keys/{key}", keys::delete)
-        .add("POST /v1/keyspaces/{keyspace}/batch", needs_space(keys::batch))
+        .add("POST /v1/keyspaces/{keyspace}/batch", keys::batch)
         .add("GET /v1/participants", participants::list)
         .add("GET /v1/participants/{participant}", participants::show)
-        .add("PUT /v1/participants/{participant}", needs_space(participants::put))
+        .add("PUT /v1/participants/{participant}", participants::put)
         .add("DELETE /v1/participants/{participant}", participants::delete)
         .add("POST /v1/participant/messages", messages::deliver)
-        .add("POST /v1/transactions", needs_space(transactions::execute))
+        .add("POST /v1/transactions", transactions::execute)
         .add("GET /v1/transactions", transactions::list)
         .add("GET /v1/transactions/{id}", transactions::show)
         .add("POST /v1/transactions/{id}/resolve", transactions::resolve_manually)
-        .add("POST /v1/sagas", needs_space(sagas::begin))
+        .add("POST /v1/sagas", sagas::begin)
         .add("GET /v1/sagas", sagas::list)
         .add("GET /v1/sagas/{id}", sagas::show)
         .add("POST /v1/sagas/{id}/cancel", sagas::cancel)
@@ -107,33 +104,6 @@ impl Routes {
         };
         Routes(router.route(path, route))
     }
-}
-
-/// Returns a handler that refuses requests while the cluster is out of disk space.
-fn needs_space(
-    handler: impl AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static,
-) -> impl AsyncFn(&Call) -> Answer + Copy + Send + Sync + 'static {
-    async move |call| match is_out_of_space(call.member()) && !adds_nothing(call) {
-        true => Err(AskError::Replica(ClientError::DiskFull).into()),
-        false => handler(call).await,
-    }
-}
-
-/// True for the repetition of a request that has an outcome, and for the change of a participant.
-fn adds_nothing(call: &Call) -> bool {
-    let state = call.member().state();
-    if call.route.name == "PUT /v1/participants/{participant}" {
-        return state
-            .registry()
-            .external_participants()
-            .any(|known| known.name == call.parameter("participant"));
-    }
-    let key = idempotency::key_of(call)
-        .ok()
-        .flatten()
-        .filter(|_| call.route.name != "PUT /v1/keyspaces/{keyspace}");
-    // Causal and eventual keyspaces refuse a key.
-    key.is_some_and(|key| state.keyspaces().receipt(&key).is_ok_and(|receipt| receipt.is_some()))
 }
 
 async fn version(_: &Call) -> Answer {

@@ -6,7 +6,7 @@ use super::level::bad_request;
 use super::openapi::{
     answer as answered, body, elsewhere, finds_nothing, operation, path_parameter, query_parameter,
 };
-use super::{Answer, Call, access, idempotency, leader};
+use super::{Answer, Call, access, idempotency, leader, space};
 use crate::participants::{Description, HttpService};
 use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content, json_response};
@@ -171,7 +171,13 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
     };
     let timeout = form.timeout_ms.map_or(TIMEOUT, Duration::from_millis);
     let (at, key) = (form.at.as_deref().map(version).transpose()?, idempotency::key_of(call)?);
-    Ok(transactions.run(Transaction { branches, route, timeout, at, key }).await?)
+    let transaction = Transaction { branches, route, timeout, at, key };
+    if let Err(refusal) = space::require_unless_repeated(call)
+        && !transaction.is_snapshot(member.state().registry())
+    {
+        return Err(refusal);
+    }
+    Ok(transactions.run(transaction).await?)
 }
 
 /// Parses operations on keys. Other work is validated by its participant.

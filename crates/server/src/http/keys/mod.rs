@@ -15,7 +15,7 @@ pub(super) use document::paths;
 
 use super::access::{self, Keys};
 use super::level::{asked, bad_request};
-use super::{Answer, Call, idempotency, keyspaces, session_text};
+use super::{Answer, Call, idempotency, keyspaces, session_text, space};
 use crate::etcd::Member;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
@@ -60,6 +60,7 @@ pub(super) async fn get(call: &Call) -> Answer {
 
 /// Writes a key.
 pub(super) async fn put(call: &Call) -> Answer {
+    space::require_unless_repeated(call)?;
     let (space, level) = keyspace(call).await?;
     apply(call, space, level, vec![write::of_put(call.member(), call, key(call)?)?]).await
 }
@@ -73,6 +74,7 @@ pub(super) async fn delete(call: &Call) -> Answer {
 
 /// Writes several keys.
 pub(super) async fn batch(call: &Call) -> Answer {
+    space::require_unless_repeated(call)?;
     let (space, level) = keyspace(call).await?;
     apply(call, space, level, write::of_batch(call.member(), call)?).await
 }

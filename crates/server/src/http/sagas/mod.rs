@@ -8,7 +8,7 @@ mod plan;
 pub(super) use document::{paths, schemas};
 
 use super::keyspaces::reached;
-use super::{Answer, Call, access, idempotency};
+use super::{Answer, Call, access, idempotency, space};
 use crate::participants::{DEPTH_MAX, OUTPUT_BYTES_MAX, acted, is_too_deep, parse_key};
 use crate::transactions::cluster_in_keys;
 use crate::transport::http1::{ApiError, json_response};
@@ -58,6 +58,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Value>, D::Erro
 
 /// Begins a saga.
 pub(super) async fn begin(call: &Call) -> Answer {
+    space::require_unless_repeated(call)?;
     let key = idempotency::key_of(call)?;
     // The services of a repeated request may no longer exist.
     let receipt = key.as_ref().map(|key| call.member().state().keyspaces().receipt(key));

@@ -157,6 +157,36 @@ fn a_prepare_with_an_unknown_outcome_is_aborted_before_the_next_attempt() {
     assert_eq!(paths, ["/prepare", "/abort", "/prepare", "/commit"]);
 }
 
+/// Commits a transaction at a service that never acknowledges it.
+fn unacknowledged_commit(endpoint: &str) -> Service {
+    let service = Service::start(|request| (if request.path == "/commit" { 500 } else { 200 }, "{}".into()));
+    service.register(endpoint, TOKEN);
+    let request = json!({"branches": [{"participant": "shop", "work": [{}]}], "timeout-ms": 25_000});
+    assert_eq!(run(endpoint, &request).json()["decision"], "commit");
+    service
+}
+
+#[test]
+fn an_unacknowledged_commit_is_listed_with_its_age() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let _service = unacknowledged_commit(&endpoint);
+    until("an age", || {
+        let listed = surely(&endpoint, "GET", "/v1/transactions", &Value::Null).json();
+        listed["transactions"][0]["age-ms"].as_u64().filter(|age| *age > 0)
+    });
+}
+
+#[test]
+fn a_service_with_an_unacknowledged_commit_moves_only_with_two_phase() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let (_old, new) = (unacknowledged_commit(&endpoint), Service::start(|_| (200, "{}".into())));
+    let form = json!({"kind": "http", "url": new.served.url});
+    let refused = surely(&endpoint, "PUT", "/v1/participants/shop", &form);
+    assert!(refused.json().to_string().contains("keep `two-phase`"), "{refused:?}");
+    new.register(&endpoint, TOKEN);
+    assert_eq!(new.header("/commit", "authorization"), TOKEN);
+}
+
 #[test]
 fn a_planned_stop_moves_a_slow_transaction_to_the_next_leader() {
     let ((mut cluster, endpoints), prepares) = (cluster(), Arc::new(AtomicU64::new(0)));
