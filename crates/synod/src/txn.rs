@@ -245,7 +245,7 @@ fn branches(said: &[String]) -> Result<Vec<Value>, String> {
 }
 
 fn json_of(text: &str) -> Result<Value, String> {
-    check_numbers(text)?;
+    check_numbers(text).map_err(|why| why.to_string())?;
     serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))
 }
 

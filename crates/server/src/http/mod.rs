@@ -212,7 +212,8 @@ impl Call {
 
     /// Parses the body as JSON. An error message shows the expected `form`.
     fn json<T: DeserializeOwned>(&self, form: &str) -> Result<T, ApiError> {
-        check_numbers(&String::from_utf8_lossy(&self.body)).map_err(ApiError::malformed)?;
+        check_numbers(&String::from_utf8_lossy(&self.body))
+            .map_err(|why| ApiError::malformed(why.to_string()))?;
         serde_json::from_slice(&self.body)
             .map_err(|error| ApiError::malformed(format!("the body is invalid ({error}): send {form}")))
     }

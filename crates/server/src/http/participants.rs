@@ -188,7 +188,7 @@ async fn check_is_free(
         }
         Ok(description @ Description::Http { two_phase: true, .. }) => {
             let Ok(service) = description.service("") else { return Ok(()) };
-            service.prepared(own, id).await
+            service.prepared(own, id).await.map_err(|why| why.to_string())
         }
         _ => return Ok(()),
     };

@@ -25,6 +25,8 @@
 
 mod two_phase;
 
+pub use two_phase::ServiceError;
+
 use super::client::{BadUrl, Base, Client, Credentials};
 use super::json::{DEPTH_MAX, is_too_deep};
 use bytes::Bytes;

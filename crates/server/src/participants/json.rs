@@ -5,11 +5,16 @@ use serde_json::Value;
 /// Maximum nesting of an output. Responses and requests contain it, and parsers have limits too.
 pub(crate) const DEPTH_MAX: usize = 64;
 
+/// A number that parsing would change.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the number {0:.40} would be rounded: send it as a string")]
+pub struct RoundedNumber(String);
+
 /// Refuses JSON with a number that parsing would change.
 ///
 /// # Errors
-/// A message that names the number.
-pub fn check_numbers(json: &str) -> Result<(), String> {
+/// The first such number.
+pub fn check_numbers(json: &str) -> Result<(), RoundedNumber> {
     let digits = |number: &str| {
         let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
         mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
@@ -20,7 +25,7 @@ pub fn check_numbers(json: &str) -> Result<(), String> {
     };
     let syntax = outside_strings(json);
     match syntax.split(|sign: char| !sign.is_ascii_digit() && !"+-.eE".contains(sign)).find(is_changed) {
-        Some(number) => Err(format!("the number {number:.40} would be rounded: send it as a string")),
+        Some(number) => Err(RoundedNumber(number.to_owned())),
         None => Ok(()),
     }
 }
@@ -62,7 +67,7 @@ mod tests {
         for number in
             ["12345678901234567.89", "-123456789012345678901234567890", "0.10000000000000000001", "1e-400"]
         {
-            assert!(check_numbers(&format!(r#"{{"a":{number}}}"#)).is_err_and(|why| why.contains(number)));
+            assert!(check_numbers(&format!(r#"{{"a":{number}}}"#)).is_err_and(|why| why.0 == number));
         }
     }
 

@@ -28,9 +28,9 @@ pub(crate) use remote_cluster::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
-pub use self::http::{BadWork, HttpService, OUTPUT_BYTES_MAX};
+pub use self::http::{BadWork, HttpService, OUTPUT_BYTES_MAX, ServiceError};
 pub use client::{BadUrl, Credentials};
-pub use json::check_numbers;
+pub use json::{RoundedNumber, check_numbers};
 pub use remote_cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH,
     PeerError, RemoteKeyspace, To,

@@ -195,6 +195,6 @@ impl Transactions {
             .take_part(id, message)
             .await
             .map(drop)
-            .map_err(|why| HostError::refused("cannot-take-part", why))
+            .map_err(|why| HostError::refused("cannot-take-part", why.to_string()))
     }
 }

@@ -106,8 +106,11 @@ impl Services {
             };
             let mailbox = mailbox.clone();
             spawn_local(async move {
-                let prepared =
-                    service.adapter.prepared(coordinator, id).await.map_err(|why| service.report(why));
+                let prepared = service
+                    .adapter
+                    .prepared(coordinator, id)
+                    .await
+                    .map_err(|why| service.report(why.to_string()));
                 for txn in prepared.unwrap_or_default().into_iter().take(SWEPT_MAX) {
                     let message = Message::Ask { txn, incarnation: 0 };
                     mailbox.send(Event::Message(ProcessMessage { from: id, to: coordinator, message }));

@@ -215,7 +215,7 @@ impl Tester {
 
     async fn state(&self) -> Checked<String> {
         let read = match &self.samples.state {
-            StateSource::Get(path) => self.service.get(path, TIMEOUT).await,
+            StateSource::Get(path) => self.service.get(path, TIMEOUT).await.map_err(|why| why.to_string()),
             StateSource::Command(command) => match std::process::Command::new("sh")
                 .args(["-c", command])
                 .output()
@@ -455,7 +455,7 @@ impl Tester {
             self.decide(txn, Decision::Commit).await?;
             let _ = self.prepare(txn).await?;
             // The service may refuse it.
-            let _ = self.service.take_part(PARTICIPANT, decision(txn, Decision::Abort)).await;
+            let _ = self.take_part(decision(txn, Decision::Abort)).await;
             self.expect(&after, "a commit, and then a late commit, prepare and abort").await?;
         }
         Ok(())
@@ -471,7 +471,7 @@ impl Tester {
         let (stamp, work) = (Stamp { epoch: 1, floor: txn }, Some(HttpService::branch(&sample.work, "")));
         let message =
             commit::Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work };
-        insist(async || match self.service.take_part(PARTICIPANT, message.clone()).await? {
+        insist(async || match self.take_part(message.clone()).await? {
             Some(commit::Message::Vote { vote: Vote::No { why: Refusal::Declined { why } }, .. }) => {
                 Ok(Err(why))
             }
@@ -484,11 +484,16 @@ impl Tester {
     }
 
     async fn decide(&self, txn: TxnId, decided: Decision) -> Checked {
-        insist(async || self.service.take_part(PARTICIPANT, decision(txn, decided)).await).await.map(drop)
+        insist(async || self.take_part(decision(txn, decided)).await).await.map(drop)
+    }
+
+    async fn take_part(&self, message: commit::Message) -> Result<Option<commit::Message>, String> {
+        self.service.take_part(PARTICIPANT, message).await.map_err(|why| why.to_string())
     }
 
     async fn expect_listed(&self, txn: TxnId, is_prepared: bool) -> Checked {
-        let listed = self.service.prepared(self.coordinator, PARTICIPANT).await.map_err(Problem::Broken)?;
+        let listed = self.service.prepared(self.coordinator, PARTICIPANT).await;
+        let listed = listed.map_err(|why| Problem::Broken(why.to_string()))?;
         let why =
             if is_prepared { "omits a prepared transaction" } else { "lists a transaction that has ended" };
         if listed.contains(&txn) == is_prepared {

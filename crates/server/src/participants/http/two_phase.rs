@@ -31,6 +31,11 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of that list, in bytes.
 const LIST_BYTES_MAX: usize = 4 << 20;
 
+/// A request to a service without a usable response, with the reason. It is safe to repeat.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ServiceError(String);
+
 impl HttpService {
     /// Encodes the work of a transaction for [`HttpService::take_part`]. `traceparent` may be empty.
     pub fn branch(work: &[Value], traceparent: &str) -> Bytes {
@@ -42,7 +47,11 @@ impl HttpService {
     ///
     /// # Errors
     /// The reason why a request must be repeated.
-    pub async fn take_part(&self, participant: NodeId, message: Message) -> Result<Option<Message>, String> {
+    pub async fn take_part(
+        &self,
+        participant: NodeId,
+        message: Message,
+    ) -> Result<Option<Message>, ServiceError> {
         match message {
             Message::Prepare { txn, work: Some(work), .. } => {
                 let branch: Value = serde_json::from_slice(&work).unwrap_or_default();
@@ -66,7 +75,7 @@ impl HttpService {
             }
             Message::Decide { txn, decision, .. } => {
                 let done = self.post_phase(&decision.to_string(), (txn, participant), &Value::Null).await?;
-                done.map_err(|failure| described(&failure))?;
+                done.map_err(|failure| ServiceError(described(&failure)))?;
                 Ok((decision == Decision::Commit).then_some(Message::Ack { txn }))
             }
             _ => Ok(None),
@@ -77,10 +86,14 @@ impl HttpService {
     ///
     /// # Errors
     /// The reason why they are unknown.
-    pub async fn prepared(&self, coordinator: NodeId, participant: NodeId) -> Result<Vec<TxnId>, String> {
+    pub async fn prepared(
+        &self,
+        coordinator: NodeId,
+        participant: NodeId,
+    ) -> Result<Vec<TxnId>, ServiceError> {
         let listed: Value =
             serde_json::from_slice(&self.get("/prepared", LIST_TIMEOUT).await?).unwrap_or_default();
-        let form = || r#"GET /prepared must return {"prepared": […]}"#.to_owned();
+        let form = || ServiceError(r#"GET /prepared must return {"prepared": […]}"#.to_owned());
         let suffix = format!("/{}", participant.0);
         let own = |name: &Value| name.as_str()?.strip_suffix(&suffix)?.parse::<TxnId>().ok();
         let all = listed["prepared"].as_array().ok_or_else(form)?;
@@ -91,12 +104,13 @@ impl HttpService {
     ///
     /// # Errors
     /// There is no successful response of at most 4 MiB within `time`.
-    pub async fn get(&self, path: &str, time: Duration) -> Result<Bytes, String> {
+    pub async fn get(&self, path: &str, time: Duration) -> Result<Bytes, ServiceError> {
         let request = Request { method: &Method::GET, path, headers: &[], body: &Bytes::new() };
         let read = timeout(time, self.send(request, LIST_BYTES_MAX)).await;
-        let read = read.map_err(|_| format!("GET {path} has no response within {time:?}"))?;
-        let read = read.map_err(|failure| format!("GET {path} fails: {}", described(&failure)))?;
-        read.ok_or_else(|| format!("GET {path} returns more than {LIST_BYTES_MAX} bytes"))
+        let read = read.map_err(|_| ServiceError(format!("GET {path} has no response within {time:?}")))?;
+        let read =
+            read.map_err(|failure| ServiceError(format!("GET {path} fails: {}", described(&failure))))?;
+        read.ok_or_else(|| ServiceError(format!("GET {path} returns more than {LIST_BYTES_MAX} bytes")))
     }
 
     /// Sends a phase of a transaction. The outer error is a timeout.
@@ -105,7 +119,7 @@ impl HttpService {
         phase: &str,
         (txn, participant): (TxnId, NodeId),
         branch: &Value,
-    ) -> Result<Result<Option<Bytes>, Failure>, String> {
+    ) -> Result<Result<Option<Bytes>, Failure>, ServiceError> {
         // One service may be registered under several names, and take part in a transaction with each.
         let name = format!("{txn}/{}", participant.0);
         let (key, mut body) = (format!("{name}/{phase}"), json!({"transaction": name}));
@@ -117,7 +131,7 @@ impl HttpService {
         let (path, body) = (&format!("/{phase}"), &Bytes::from(body.to_string()));
         let sent =
             self.send(Request { method: &Method::POST, path, headers: &headers, body }, OUTPUT_BYTES_MAX);
-        timeout(TIMEOUT, sent).await.map_err(|_| format!("no response within {TIMEOUT:?}"))
+        timeout(TIMEOUT, sent).await.map_err(|_| ServiceError(format!("no response within {TIMEOUT:?}")))
     }
 }
 
