@@ -105,6 +105,9 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "flp/flp.js" SCRIPT;
     "course/course.css" CSS;
     "course/bank.js" SCRIPT;
+    "course/cap.js" SCRIPT;
+    "course/flp.js" SCRIPT;
+    "course/protocols.js" SCRIPT;
     "course/challenges.js" SCRIPT;
     "course/consensus.js" SCRIPT;
     "course/consistency.js" SCRIPT;

@@ -1,8 +1,11 @@
 // @ts-check
 /** The eleven steps of the course. */
 
-import { CAP, COPIES, LINEARIZABLE, WEAKER } from './consistency.js';
-import { ELECTION, FLP, OTHERS, REPLICATION, RULES } from './consensus.js';
+import { CAP } from './cap.js';
+import { COPIES, LINEARIZABLE, WEAKER } from './consistency.js';
+import { ELECTION, REPLICATION, RULES } from './consensus.js';
+import { FLP } from './flp.js';
+import { OTHERS } from './protocols.js';
 import { Real } from './real.js';
 import { TRANSFER } from './transactions.js';
 
