@@ -1,95 +1,51 @@
 // @ts-check
-/** All logs of a cluster, aligned by index. Beside each follower's log: what the leader knows of it. */
+/** All logs of a cluster, aligned by index. */
 
-import { leaderOf } from '../data/view.js';
-import { epochNumber } from '../data/words.js';
-import { roleText } from '../drawings/ring.js';
-import { h } from '../shell/dom.js';
+import { h, update } from '../shell/dom.js';
 
-/** Entries that fit beside each other. */
-const SHOWN_MAX = 7;
-
-/** @typedef {import('../data/view.js').View} View @typedef {import('../data/view.js').NodeView} NodeView */
+/** Number of columns. Longer logs show their ends. */
+const SHOWN = 5;
+const STATES = { volatile: 'in memory', durable: 'on disk', committed: 'committed' };
 
 export class Logs {
   constructor() {
-    this.head = h('tr');
-    this.body = h('tbody');
-    const caption = h('caption', { class: 'unseen', text: 'All logs, aligned by index' });
-    const table = h('table', { class: 'logs' }, caption, h('thead', {}, this.head), this.body);
-    this.box = h('div', { class: 'logs-box' }, table);
-    this.key = '';
+    this.table = h('table', { class: 'logs', 'aria-label': 'All logs, aligned by index' });
+    const legend = Object.entries(STATES).map(([state, text]) =>
+      h('span', { class: `log-entry ${state}`, text }),
+    );
+    this.box = h('div', { class: 'logs-box' }, this.table, h('p', {}, ...legend, 't1: term 1'));
   }
 
-  /** @param {View} v @param {string} protocol */
-  draw(v, protocol) {
-    const leader = leaderOf(v),
-      known = leader ? peersOf(leader) : new Map();
-    const rows = v.nodes.map((n) => ({
-      id: n.id,
-      role: n.up ? n.role : 'crashed',
-      says: roleText(n, protocol),
-      log: n.log,
-      committed: n.up ? n.committed : 0,
-      durable: n.durable,
-      peer: n.id === leader?.id ? undefined : known.get(n.id),
-    }));
-    const key = JSON.stringify(rows);
-    if (key === this.key) return;
-    this.key = key;
-    const last = Math.max(1, ...v.nodes.map((n) => n.last)) + 1,
-      first = Math.max(1, last + 1 - SHOWN_MAX),
-      columns = Array.from({ length: Math.max(4, last - first + 1) }, (_, i) => first + i);
-    this.head.replaceChildren(
-      h('th', { scope: 'col', text: 'index' }),
-      ...columns.map((index) => h('th', { scope: 'col', text: index })),
-    );
-    this.body.replaceChildren(
-      ...rows.map((row) =>
-        h(
-          'tr',
-          { class: row.role, 'data-log': row.id },
-          h('th', { scope: 'row' }, h('b', { text: row.id }), h('span', { text: row.says })),
-          ...columns.map((index) => cell(row, index)),
-        ),
-      ),
-    );
+  /** @param {import('../data/view.js').View} v @param {import('./captions.js').Narration} run */
+  draw(v, { replaced }) {
+    const first = Math.max(SHOWN, ...v.nodes.map((n) => n.last)) + 1 - SHOWN,
+      columns = Array.from({ length: SHOWN }, (_, i) => first + i),
+      head = ['log', ...columns].map((text) => h('th', { scope: 'col', text }));
+    const rows = v.nodes.map((n) => {
+      const dropped = replaced.filter((one) => one.node === n.id && one.t <= v.t);
+      return h(
+        'tr',
+        { class: n.up ? n.role : 'crashed', 'data-log': n.id },
+        h('th', { scope: 'row', text: n.id }),
+        ...columns.map((index) => cell(n, index, dropped.findLast((one) => one.index === index)?.label)),
+      );
+    });
+    update(this.table, h('thead', {}, h('tr', {}, ...head)), h('tbody', {}, ...rows));
   }
 }
 
 /**
- * @param {{log:[number, number, string][], committed:number, durable:number, peer?:{match:number,
- *   next:number}}} row
- * @param {number} index
+ * @param {import('../data/view.js').NodeView} n @param {number} index
+ * @param {string} [dropped] the entry that was here before
  */
-function cell({ log, committed, durable, peer }, index) {
-  const entry = log.find(([at]) => at === index),
-    marks = [peer?.match === index && 'match', peer?.next === index && 'next'].filter(Boolean);
-  const state = index <= committed ? 'committed' : index <= durable ? 'durable' : 'volatile';
+function cell({ log, committed, durable, up }, index, dropped) {
+  const entry = up || index <= durable ? log.find(([at]) => at === index) : undefined,
+    state = index <= committed ? 'committed' : index <= durable ? 'durable' : 'volatile',
+    looks = { class: `log-entry ${state}`, title: STATES[state] };
   return h(
     'td',
     {},
-    !entry
-      ? h('span', { class: 'log-entry none' })
-      : h(
-          'span',
-          { class: `log-entry ${state}`, title: `term ${epochNumber(entry[1])}, ${STATES[state]}` },
-          h('i', { text: epochNumber(entry[1]) }),
-          entry[2],
-        ),
-    marks.length > 0 && h('small', { text: marks.join(', ') }),
-  );
-}
-
-const STATES = { committed: 'committed', durable: 'on disk', volatile: 'not on disk yet' };
-
-/** Match index and next index of each follower, as the leader tells them. @param {NodeView} leader */
-function peersOf(leader) {
-  const told = leader.fields.filter(([name]) => name === 'peer');
-  return new Map(
-    told.flatMap(([, text]) => {
-      const found = /^(\S+): matched (\d+), next (\d+)/.exec(text);
-      return found ? [[found[1], { match: Number(found[2]), next: Number(found[3]) }]] : [];
-    }),
+    entry &&
+      h('span', looks, dropped && h('del', { text: dropped }), entry[2], h('i', { text: `t${entry[1]}` })),
   );
 }

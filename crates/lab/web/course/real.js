@@ -4,10 +4,10 @@
 import { installation } from '../data/ask.js';
 import { request } from '../data/request.js';
 import { leaderOf, view } from '../data/view.js';
-import { summary } from '../data/words.js';
-import { Ring } from '../drawings/ring.js';
+import { epochNumber, epochWord, summary } from '../data/words.js';
 import { LiveTrace, act } from '../live/live.js';
 import { h, put } from '../shell/dom.js';
+import { Cluster } from './cluster.js';
 
 /** @typedef {import('./run.js').Does} Does */
 
@@ -32,6 +32,7 @@ export class Real {
 
   async open() {
     const about = await request('/api/about').catch(() => ({ live: false }));
+    if (!this.box.isConnected) return;
     if (about.live) this.#connect();
     else this.#explain();
   }
@@ -41,7 +42,7 @@ export class Real {
       h(
         'div',
         { class: 'real-start' },
-        h('h2', { text: 'Start a cluster on your own machine' }),
+        h('strong', { text: 'Start a cluster on your own machine' }),
         h('p', { text: 'It has three processes. The command opens this page with the cluster in it.' }),
         h('pre', {}, h('code', { text: COMMANDS })),
         installation && h('p', {}, h('a', { href: installation, text: 'How to install Synod' })),
@@ -53,25 +54,16 @@ export class Real {
   }
 
   #connect() {
-    const ring = h('div', { class: 'ring-box run-ring' }),
-      nothing = () => {};
-    this.says = h('p', { class: 'run-says', role: 'status' });
-    this.box.replaceChildren(this.says, ring);
+    this.says = h('p', { class: 'playback-caption run-says', role: 'status' });
     this.live = new LiveTrace();
     this.live.connect();
-    const click = (/** @type {string} */ node) => this.#click(node);
-    this.ring = new Ring(ring, {
-      node: click,
-      nodeMenu: click,
-      select: nothing,
-      link: nothing,
-      linkMenu: nothing,
-      messageMenu: nothing,
-      delay: nothing,
+    this.cluster = new Cluster({
+      inside: (n) => `${epochWord(this.live?.header.protocol ?? '')} ${epochNumber(n.epoch)}`,
+      click: (node) => this.#click(node),
+      verb: (node) => (this.#refusal(node) ? node : `${this.#verb(node)} ${node}`),
       tip: this.does.tip,
-      nodeVerb: (node) => (this.#refusal(node) ? node : `${this.#verb(node)} ${node}`),
-      linkVerb: () => '',
     });
+    this.box.replaceChildren(this.says, this.cluster.box);
     const frame = () => {
       this.#draw();
       this.frame = requestAnimationFrame(frame);
@@ -112,7 +104,10 @@ export class Real {
     if (!live.header.nodes.length) return;
     const v = view(live, live.until);
     this.shown = v;
-    this.ring?.draw(v, live.header.protocol);
+    this.cluster?.draw(v, live.header.protocol, {
+      label: (m) => (/ask|vote/.test(m.kind) ? [m.name] : undefined),
+      count: (n) => (n.up && n.votes.length ? { nodes: n.votes, what: 'votes' } : null),
+    });
     put(this.says, { text: summary(v, live.header.protocol) });
     const leader = leaderOf(v),
       { killed } = this;
@@ -126,6 +121,11 @@ export class Real {
     this.allowed = true;
     this.box.classList.add('allowed');
     if (this.isExplained) this.does.finish();
+  }
+
+  /** Kills nothing: only the reader may end a real process. */
+  show() {
+    this.does.finish();
   }
 
   stop() {

@@ -22,6 +22,8 @@ let rings = 0;
 /** Distance of a message's lane from its link, in pixels. */
 const LANE = 7;
 
+/** @typedef {{width:number, height:number, r:number, points:{x:number, y:number}[]}} Layout */
+
 export class Ring {
   /**
    * @param {HTMLElement} box
@@ -30,10 +32,12 @@ export class Ring {
    * messageMenu:(m:any, at:DOMRect)=>void, delay:(m:any, ns:number)=>void, tip:(text:string|null,
    * at?:DOMRect)=>void,
    *   nodeVerb:(id:string)=>string, linkVerb:(a:string,b:string)=>string}} does
-   * @param {{compact?:boolean, inside?:(n:import('../data/view.js').NodeView) => string}} [how] compact:
-   * without the label and the log of each node; inside: large nodes that contain this text, without a log
+   * @param {{compact?:boolean, inside?:(n:import('../data/view.js').NodeView) => string,
+   * layout?:(count:number) => Layout}} [how] compact: without the label and the log of each node; inside:
+   * nodes contain this text, and have no label; layout: replaces the circle
    */
-  constructor(box, does, { compact = false, inside } = {}) {
+  constructor(box, does, { compact = false, inside, layout } = {}) {
+    this.layout = layout;
     this.compact = compact;
     this.inside = inside;
     this.box = box;
@@ -105,7 +109,7 @@ export class Ring {
       role: 'button',
       tabindex: this.nodes.size ? -1 : 0,
       'data-node': id,
-      'aria-haspopup': 'menu',
+      'aria-haspopup': !this.inside && 'menu',
     });
     const parts = {
       g,
@@ -231,15 +235,15 @@ export class Ring {
     const w = this.box.clientWidth,
       height = this.box.clientHeight;
     if (!w || !height) return;
+    if (this.layout) return this.#placeAs(this.layout(this.ids.length));
     this.narrow = this.compact || w < 520;
     this.brief = this.narrow || height < LOW_MAX;
     put(this.svg, { viewBox: `0 0 ${w} ${height}` });
     this.r = this.compact ? 22 : this.brief ? 28 : Math.max(32, Math.min(44, height / 11));
-    if (this.inside) this.r = Math.max(34, Math.min(64, height / (this.ids.length > 3 ? 10 : 7), w / 7));
     const n = this.ids.length,
       side = this.compact ? 38 : this.narrow ? 56 : this.r + 20 + SIDE_LABEL;
-    const above = this.compact ? 22 : this.inside ? 36 : this.brief ? 58 : 68,
-      below = this.compact ? 20 : this.inside ? 44 : this.brief ? 56 : 72;
+    const above = this.compact ? 22 : this.brief ? 58 : 68,
+      below = this.compact ? 20 : this.brief ? 56 : 72;
     const room = height - 2 * this.r - above - below,
       rx = Math.min(w / 2 - side, height * 0.52);
     // With an odd number of nodes, the lowest one is above the bottom of the circle. The radius uses that
@@ -268,6 +272,15 @@ export class Ring {
     for (const [key, link] of this.links) this.#placeLink(key, link);
   }
 
+  /** @param {Layout} layout */
+  #placeAs({ width, height, r, points }) {
+    put(this.svg, { viewBox: `0 0 ${width} ${height}` });
+    this.r = r;
+    for (const [i, id] of this.ids.entries())
+      this.#placeNode(Object.assign(this.nodes.get(id), points[i]), 'below');
+    for (const [key, link] of this.links) this.#placeLink(key, link);
+  }
+
   /** @param {any} node @param {string} where */
   #placeNode(node, where) {
     const r = this.r ?? 40,
@@ -285,7 +298,7 @@ export class Ring {
     put(node.disk, { transform: `translate(${r * 0.78} ${r * 0.78})` });
     put(node.integrity, { transform: `translate(0 ${r + 2})` });
     const at = {
-      above: [0, -r - (this.inside ? 22 : this.brief ? 43 : 58)],
+      above: [0, -r - (this.brief ? 43 : 58)],
       below: [0, r + 31],
       right: [r + 22, -8],
       left: [-r - 22, -8],
@@ -370,7 +383,7 @@ export class Ring {
       'aria-label':
         `${n.id}: ${said}, ${word} ${epochNumber(n.epoch)}, ${n.last} entries, ${n.committed} committed. ` +
         (n.integrity ? `Disk: ${n.integrity}. ` : '') +
-        `Enter: ${this.does.nodeVerb(n.id)}. M: menu.`,
+        `Enter: ${this.does.nodeVerb(n.id)}.${this.inside ? '' : ' M: menu.'}`,
     });
     put(parts.name, { text: n.id });
     put(parts.integrity, { class: n.integrity ? 'integrity' : 'none', 'data-mark': n.integrity });
