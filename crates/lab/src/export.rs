@@ -55,7 +55,10 @@ pub fn export(trace: &Trace) -> Result<String, ExportError> {
         // The data must not contain anything that looks like a closing tag.
         trace.to_json().replace('<', "\\u003c"),
     );
-    Ok(text("index.html")?
+    // The other stylesheets belong to views that an exported page does not have.
+    let is_needed = |line: &&str| !line.contains("rel=\"stylesheet\"") || line.contains("\"style.css\"");
+    let page: String = text("index.html")?.split_inclusive('\n').filter(is_needed).collect();
+    Ok(page
         .replacen("<meta charset=", &head, 1)
         .replace("\"icon.svg\"", &format!("\"{icon}\""))
         .replacen(
@@ -63,8 +66,6 @@ pub fn export(trace: &Trace) -> Result<String, ExportError> {
             &format!("<style>{}</style>", text("style.css")?),
             1,
         )
-        // An exported page has no course.
-        .replacen("<link rel=\"stylesheet\" href=\"course/course.css\" />", "", 1)
         .replacen("<script type=\"module\" src=\"page/early.js\"></script>", "", 1)
         .replacen("<script type=\"module\" src=\"main.js\"></script>", &script, 1))
 }

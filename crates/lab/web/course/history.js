@@ -14,13 +14,15 @@ import { h, put } from '../shell/dom.js';
  * @property {'yes'|'no'} goal verdict that the reader's change has to bring about
  * @property {import('../drawings/bars.js').Words} [words] text of the bars
  * @property {import('../data/histories.js').Operation[]} [idle] bars that the checker does not see
- * @property {{yes:string, no:string}} [says] the verdicts in the words of the example
+ * @property {{yes?:string, no?:string}} [says] the verdicts in the words of the example
  * @property {{label:string, change:(held:Held) => void}} [verb] a button that changes the history; without
  *   one, the bars can be dragged
  */
 
 /** Least length of an operation. */
 const LEAST_NS = 2e8;
+/** Share of the picture's height that the verdict and the button leave. */
+const BARS_SHARE = 0.76;
 
 export class History {
   /** @param {HTMLElement} box @param {Plan} plan @param {Does} does */
@@ -33,8 +35,10 @@ export class History {
     /** @type {any} */ this.finding = null;
     const bars = h('div', { class: 'bar-box' });
     this.verdict = h('p', { class: 'course-verdict', role: 'status' });
-    this.verb = h('button', { type: 'button', class: 'verb', hidden: true, onclick: () => this.#change() });
-    this.box = h('div', { class: 'history' }, bars, this.verdict, this.verb);
+    this.verb = h('button', { type: 'button', class: 'verb', disabled: true, onclick: () => this.#change() });
+    put(this.verb, { text: plan.verb?.label, hidden: !plan.verb });
+    this.isChanged = false;
+    this.box = h('div', { class: 'history' }, this.verdict, bars, this.verb);
     box.replaceChildren(this.box);
     const doesBars = {
       move: (/** @type {number} */ id, /** @type {number} */ start, /** @type {number|null} */ end) =>
@@ -44,7 +48,7 @@ export class History {
       tip: does.tip,
     };
     this.bars = new Bars(bars, doesBars, plan.words ?? plainly);
-    new ResizeObserver(() => this.draw()).observe(bars);
+    new ResizeObserver(() => this.draw()).observe(this.box);
   }
 
   async open() {
@@ -54,20 +58,27 @@ export class History {
 
   allow() {
     this.allowed = true;
-    const { verb } = this.plan;
-    if (verb) put(this.verb, { text: verb.label, hidden: null });
+    put(this.verb, { disabled: false });
     this.draw();
+  }
+
+  async show() {
+    if (this.plan.verb) await this.#change();
+    else this.does.done(this.finding, 0);
   }
 
   stop() {}
 
-  #change() {
-    this.plan.verb?.change(this.held);
-    this.verb.hidden = true;
+  /** Makes the change of the button, or takes it back. */
+  async #change() {
+    const { verb, held } = this.plan;
+    this.held = structuredClone(held);
+    this.isChanged = !this.isChanged;
+    if (this.isChanged) verb?.change(this.held);
+    put(this.verb, { text: this.isChanged ? 'Undo' : verb?.label });
+    this.finding = null;
     this.draw();
-    // The last operations are those that have changed.
-    this.bars.toEnd(true);
-    this.#judge();
+    await this.#judge();
   }
 
   /** @param {number} id @param {number} start @param {number|null} end */
@@ -76,6 +87,7 @@ export class History {
     if (!o || end === null || start < 0 || end - start < LEAST_NS) return;
     o.start = start;
     o.end = end;
+    this.isChanged = true;
     this.draw();
     this.#judge();
   }
@@ -88,7 +100,7 @@ export class History {
       const { model, goal } = this.plan;
       this.finding = view.judgement.models.find((/** @type {any} */ one) => one.model === model);
       this.draw();
-      if (this.allowed && this.finding?.verdict === goal) this.does.finish();
+      if (this.isChanged && this.finding?.verdict === goal) this.does.done(this.finding, 0);
     } catch (error) {
       this.does.complain(/** @type {Error} */ (error).message);
     }
@@ -100,6 +112,7 @@ export class History {
       { model, verb, idle = [] } = this.plan,
       holds = finding?.verdict === 'yes',
       isOpen = finding?.verdict === 'unknown';
+    this.bars.fit(this.held, this.box.clientWidth, this.box.clientHeight * BARS_SHARE);
     this.bars.draw(
       { ...this.held, operations: [...this.held.operations, ...idle] },
       {

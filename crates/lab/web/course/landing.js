@@ -2,10 +2,10 @@
 /** The landing view: three nodes that hold `x = 1`, and a leader to crash. */
 
 import { THREE_NODES } from '../data/script.js';
-import { leaderOf } from '../data/view.js';
-import { h, put } from '../shell/dom.js';
-import { election } from '../sim/story.js';
-import { Run } from './run.js';
+import { leaderOf, view } from '../data/view.js';
+import { calm, h, put } from '../shell/dom.js';
+import { progress } from './progress.js';
+import { Run, crashOrRestart } from './run.js';
 
 /** @typedef {import('./run.js').NodeView} NodeView */
 
@@ -15,16 +15,16 @@ export function valueOfX(n) {
   return entry ? entry[2].replace('=', ' = ') : 'no value';
 }
 
-/** Moment at which the loss of a leader at `t` is over. @param {any} trace @param {number} t */
+/** Returns the moment of the first election after `t`. @param {Trace} trace @param {number} t */
 export function elected(trace, t) {
-  const found = election(trace, t);
-  return found?.winner ? found.won + 0.4e9 : null;
+  return trace.header.marks.find((mark) => mark.kind === 'leader' && mark.t > t)?.t ?? null;
 }
 
 /**
  * The drawn view. `opened` resolves when its picture plays.
- * @typedef {{picture:Run, opened:Promise<void>}} Landing
- * @typedef {{complain:(text:string) => void, tip:import('./run.js').Does['tip']}} Does
+ * @typedef {{picture:Run, opened:Promise<void>, stop:() => void}} Landing
+ * @typedef {Pick<import('./run.js').Does, 'complain'|'tip'>} Does
+ * @typedef {import('../data/trace.js').Trace} Trace
  */
 
 /** The view that was drawn while the page loaded. @type {Landing|null} */ let early = null;
@@ -46,10 +46,10 @@ export function landing(box, does) {
 
 /** @param {HTMLElement} box @param {Does} does @returns {Landing} */
 function draw(box, { complain, tip }) {
-  const place = h('div', { class: 'landing-picture' }),
+  const { last } = progress(),
+    place = h('div', { class: 'figure' }),
     todo = h('p', { class: 'landing-todo', role: 'status', text: 'Click the leader to crash it.' }),
-    start = h('a', { class: 'primary landing-start', href: '#learn/1', text: 'Start', hidden: true });
-  const title = 'Computers crash and networks fail. How can several machines still agree?';
+    title = 'Computers crash and networks fail. How can several machines still agree?';
   box.replaceChildren(
     h(
       'div',
@@ -57,50 +57,44 @@ function draw(box, { complain, tip }) {
       h('h1', { tabindex: -1, text: title }),
       place,
       todo,
-      start,
+      h('a', {
+        class: 'landing-start',
+        href: last || '#learn/1',
+        text: `${last ? 'Continue' : 'Start'} the course`,
+      }),
       h(
         'p',
         { class: 'landing-more' },
+        h('a', { href: '#chapter', text: 'Read as one page' }),
         h('a', { href: '#sim', text: 'Open the lab' }),
-        h('a', { href: '#verdicts', text: 'Check my own history' }),
+        h('a', { href: '#verdicts', text: 'Check a history' }),
       ),
     ),
   );
-  const done = () => {
-    put(todo, { text: 'The others elected a new leader. Nothing was lost. Why?' });
-    start.hidden = false;
+  const say = (/** @type {string} */ text) => put(todo, { text });
+  const done = (/** @type {Trace} */ trace, /** @type {number} */ t) => {
+    const leader = leaderOf(view(trace, elected(trace, t) ?? t)),
+      isKept = leader?.log.some(([, , label]) => label === 'x=1');
+    say(`x = 1 ${isKept ? 'survived' : 'was lost in'} the election. Click any node to crash or restart it.`);
     box.dataset.state = 'why';
   };
   box.dataset.state = 'act';
-  const say = (/** @type {string} */ text) => put(todo, { text }),
-    picture = threeNodes(place, { done, finish: done, say, complain, tip }),
+  const picture = new Run(place, PLAN, { done, finish: () => {}, say, complain, tip, still: calm() }),
     opened = picture.open();
   picture.allow();
-  return { picture, opened };
+  return { picture, opened, stop: () => picture.stop() };
 }
 
-/** @param {HTMLElement} box @param {import('./run.js').Does} does */
-function threeNodes(box, does) {
-  return new Run(
-    box,
-    {
-      script: THREE_NODES,
-      from: 1,
-      at: 1.6,
-      bare: true,
-      inside: valueOfX,
-      says: () => '',
-      click: (id, v) => {
-        const leader = leaderOf(v);
-        if (!leader) return 'The others are electing a leader. Wait a moment.';
-        const down = v.nodes.find((n) => !n.up);
-        if (down) return `${down.id} has crashed, and ${leader.id} leads now. Nothing was lost. Why?`;
-        if (id !== leader.id)
-          return `${id} is a follower. The leader, ${leader.id}, has two rings: click it.`;
-        return { label: `crash ${id}`, line: `crash ${id}` };
-      },
-      until: elected,
-    },
-    does,
-  );
-}
+/** @type {import('./run.js').Plan} */
+const PLAN = {
+  script: THREE_NODES,
+  from: 1.1,
+  at: 1.6,
+  topics: ['heartbeats', 'election'],
+  anyTime: true,
+  endless: true,
+  // A restarted node has its log, but learns from a leader what is committed.
+  inside: (n) => (n.committed ? valueOfX(n) : '…'),
+  click: crashOrRestart,
+  until: elected,
+};

@@ -35,6 +35,8 @@ const SHORT_MIN = 5,
   SHORT_CHAR = 6.9;
 /** Distance from a bar's end at which dragging moves the end, in pixels. */
 const GRIP = 14;
+/** Width that a short history needs with the names of its clients, before it is enlarged. */
+const FITTED_WIDTH = 400;
 
 export class Bars {
   /**
@@ -62,6 +64,7 @@ export class Bars {
     /** Scale while the user drags a bar. @type {Scale|null} */ this.held = null;
     /** Vertical position of each operation. @type {Map<number, number>} */ this.top = new Map();
     this.editable = true;
+    /** Pixels for each unit of the drawing. */ this.zoom = 1;
   }
 
   /** @param {Held} held @param {Overlay} overlay @param {boolean} editable */
@@ -71,7 +74,7 @@ export class Bars {
     this.editable = editable;
     const lanes = laneRows(held.operations);
     // The scale does not change while the user drags a bar.
-    const scale = this.held ?? scaleOf(held, this.view.clientWidth || 600, this.words);
+    const scale = this.held ?? scaleOf(held, (this.view.clientWidth || 600) / this.zoom, this.words);
     this.scale = scale;
     const rows = lanes.reduce((sum, lane) => sum + lane.rows, 0),
       height = TOP + rows * ROW + 8;
@@ -79,7 +82,7 @@ export class Bars {
     let row = 0;
     const label = (/** @type {string} */ text, /** @type {number} */ size) => {
       const el = h('div', { class: 'bar-name', title: text }, h('span', { text }));
-      el.style.height = `${size}px`;
+      el.style.height = `${size * this.zoom}px`;
       return el;
     };
     this.names.replaceChildren(
@@ -90,12 +93,14 @@ export class Bars {
         return label(lane.client, lane.rows * ROW);
       }),
     );
-    const focus = document.activeElement?.getAttribute('data-op') ?? null;
+    const focus =
+      this.view.contains(document.activeElement) && document.activeElement?.getAttribute('data-op');
     const svg = s(
       'svg',
       {
-        width: scale.width,
-        height,
+        width: scale.width * this.zoom,
+        height: height * this.zoom,
+        viewBox: `0 0 ${scale.width} ${height}`,
         class: 'bar-svg',
         role: 'group',
         'aria-label': 'Operations of the clients',
@@ -113,6 +118,15 @@ export class Bars {
     );
     this.view.replaceChildren(svg);
     if (focus) svg.querySelector(`[data-op="${focus}"]`)?.focus({ preventScroll: true });
+  }
+
+  /**
+   * Enlarges the next drawing of a history, up to a size in pixels.
+   * @param {Held} held @param {number} width @param {number} height
+   */
+  fit(held, width, height) {
+    const rows = laneRows(held.operations).reduce((sum, lane) => sum + lane.rows, 0);
+    this.zoom = Math.max(1, Math.min(width / FITTED_WIDTH, height / (TOP + rows * ROW + 8)));
   }
 
   /** Scrolls to the latest operations. @param {boolean} follow */
@@ -185,7 +199,7 @@ export class Bars {
    * @returns {'start'|'end'|'body'}
    */
   gripOf(e, o) {
-    const x = e.clientX - this.view.firstElementChild.getBoundingClientRect().left,
+    const x = (e.clientX - this.view.firstElementChild.getBoundingClientRect().left) / this.zoom,
       from = this.scale.x(o.start),
       to = o.end === null ? Infinity : this.scale.x(o.end);
     const grip = Math.min(GRIP, (to - from) / 3);
@@ -205,7 +219,7 @@ export class Bars {
     const at = (/** @type {number|null} */ t, /** @type {number} */ by) =>
       t === null ? null : scale.t(scale.x(t) + by);
     const move = (/** @type {PointerEvent} */ to) => {
-      const by = to.clientX - from;
+      const by = (to.clientX - from) / this.zoom;
       this.does.move(
         o.id,
         part === 'end' ? start : /** @type {number} */ (at(start, by)),

@@ -2,7 +2,8 @@
 /** The views of the page: which one is shown, and those that show no run. */
 
 import { Cap } from '../cap/cap.js';
-import { Course, coursePlace } from '../course/course.js';
+import { Course } from '../course/course.js';
+import { coursePlace } from '../course/places.js';
 import { readAddress } from '../data/script.js';
 import { Flp, scheduleOf } from '../flp/flp.js';
 import { drawMatrix } from '../matrix/matrix.js';
