@@ -3,7 +3,7 @@
 
 import { threeNodes } from '../data/script.js';
 import { Bank } from './bank.js';
-import { Run } from './run.js';
+import { Run, crashOrRestart } from './run.js';
 import { Schedule } from './schedule.js';
 
 /** @typedef {import('./course.js').Scene} Scene @typedef {import('./run.js').Plan} RunPlan */
@@ -13,12 +13,6 @@ import { Schedule } from './schedule.js';
 /** @param {string} protocol @param {string} lines */
 const cluster = (protocol, lines) => `${threeNodes(protocol, 3)}${lines}`;
 const ONE_WRITE = 'at 700ms put x 1 on n1\n';
-
-/** Crashes a node that runs, and restarts one that does not. @type {NonNullable<RunPlan['click']>} */
-const toggle = (id, v) => {
-  const line = `${v.byId.get(id)?.up ? 'crash' : 'restart'} ${id}`;
-  return { label: line, line };
-};
 
 /**
  * A cluster that the reader breaks.
@@ -35,15 +29,16 @@ const playground =
       box,
       {
         script,
-        from: 0.8,
+        from: 1.1,
         at: 1.2,
         logs: true,
         anyTime: true,
-        click: toggle,
-        verbs,
+        topics: ['commits'],
+        click: crashOrRestart,
+        verbs: (v, first) => [...verbs(v, first), { label: 'Wait' }],
         until: (trace, now) => {
           const t = broken(trace);
-          return t === null ? null : Math.max(t, now) + 0.2e9;
+          return t === null ? null : Math.max(t, now);
         },
         ...more,
       },
@@ -61,8 +56,7 @@ const breaks = (promise) => (trace) =>
 /** End of the last read, if the clients' history is not linearizable. @param {Trace} trace */
 function staleRead(trace) {
   if (trace.header.verdict.linearizable !== 'no') return null;
-  const events = trace.between(0, trace.until).flatMap((chunk) => chunk.events);
-  return events.findLast((e) => e.k === 'op' && e.phase === 'ok' && e.f === 'get')?.t ?? null;
+  return trace.events().findLast((e) => e.k === 'op' && e.phase === 'ok' && e.f === 'get')?.t ?? null;
 }
 
 /** While x = 2 is written, the disks of n2 and n3 are slow. */
@@ -99,8 +93,15 @@ at 640ms clock n1 rate 0.5
 
 /** n2 no longer waits for n1 when n3 asks it. */
 const votes = () => [{ label: 'Let n3 ask for votes', line: 'clock n2 jump 250ms; timeout n3' }];
-/** Time passes slowly, so that n1 still leads after some actions. */
-const SLOWLY = { from: 0.45, at: 0.645, turn: 0.12, speed: 0.12 };
+/** Time passes slowly, so that n1 still leads after some actions. @type {Partial<RunPlan>} */
+const SLOWLY = { from: 0.64, at: 0.645, turn: 0.12, topics: ['election'], logs: false };
+
+/**
+ * A transfer that the reader breaks.
+ * @param {string} protocol @param {(run:import('./bank.js').Run) => boolean} [won]
+ * @returns {Scene['picture']}
+ */
+const bank = (protocol, won) => (box, does) => new Bank(box, { protocol, end: 1600, won }, does);
 
 /** @type {Challenge[]} */
 export const CHALLENGES = [
@@ -115,11 +116,11 @@ export const CHALLENGES = [
           like.`,
         ask: 'Raft does not lose the write. Why?',
         answers: [
-          'A majority has it on disk before the client is told',
-          'The client sends it again',
+          'The client sends it again after a crash',
+          'A majority has it on disk first',
           'A crashed node keeps its memory',
         ],
-        right: 0,
+        right: 1,
         free: true,
         picture: playground(cluster('raft', ONE_WRITE), power, undefined, { turn: 0.4 }),
         why: () => [
@@ -129,8 +130,11 @@ export const CHALLENGES = [
       {
         title: 'Without a rule',
         text: 'These followers acknowledge an entry before it is on their disks, and the disks are slow.',
-        todo: `Write x = 2. Cut the power before the disks are done. Then restart the nodes that do not have
-          the entry.`,
+        todo: 'Get a leader elected that lacks a committed write.',
+        hints: [
+          'An entry with a dashed frame does not survive a crash.',
+          'Write x = 2. Cut the power once the client has its answer. Then restart only n2 and n3.',
+        ],
         picture: playground(
           cluster('raft/acknowledged_before_sync', ONE_WRITE),
           power,
@@ -138,7 +142,7 @@ export const CHALLENGES = [
           { turn: 0.4 },
         ),
         why: () => [
-          'n2 and n3 had acknowledged the write from memory. After the power cut, only n1 had it on disk.',
+          'A follower acknowledged the entry from memory, and lost it in a crash. Then a majority lacked it.',
         ],
       },
     ],
@@ -154,11 +158,11 @@ export const CHALLENGES = [
           n3 ask for votes.`,
         ask: 'There is never a second leader in the same term. Why?',
         answers: [
-          'Each node votes once in a term, and remembers it on disk',
           'The nodes have synchronised clocks',
-          'n1 notices that it is alone',
+          'n1 notices in time that it is alone',
+          'Each node votes once in a term',
         ],
-        right: 0,
+        right: 2,
         free: true,
         picture: playground(cluster('raft', TWO_LEADERS), votes, undefined, SLOWLY),
         why: () => [
@@ -169,7 +173,11 @@ export const CHALLENGES = [
       {
         title: 'Without a rule',
         text: 'These nodes forget their vote when they restart. n2 has voted for n1 in term 1.',
-        todo: 'Click n2 to crash it, and again to restart it: it forgets. Then let n3 ask for votes.',
+        todo: 'Get a second leader elected in term 1.',
+        hints: [
+          'n3 needs one more vote, from a node that believes it has not voted.',
+          'Click n2 to crash it, and again to restart it. Then let n3 ask for votes.',
+        ],
         picture: playground(
           cluster('raft/vote_forgotten', TWO_LEADERS),
           votes,
@@ -183,11 +191,15 @@ export const CHALLENGES = [
   {
     id: 'undecided',
     title: 'Keep Paxos undecided',
-    words: 'You are the network. Keep three processes from deciding for 30 moves.',
+    words: 'You are the network. Keep three processes from deciding for 30 messages.',
     scenes: [
       {
-        text: 'A red message fixes the result: hold it back until it does no harm. No message may be lost.',
-        todo: 'Deliver 30 messages, and stay undecided.',
+        text: 'Each step leads to a configuration. Its oval shows the decisions that are still possible.',
+        todo: 'Deliver 30 messages, and keep both 0 and 1 possible.',
+        hints: [
+          'A value is fixed when a majority has accepted it. Hold back such an Accept.',
+          'Let the other proposer time out, and deliver its Prepare first. Then the Accept is refused.',
+        ],
         picture: (box, does) => new Schedule(box, { goal: 30 }, does),
         why: () => [
           `There is always a next move that keeps both results possible. Real networks do not choose it
@@ -203,11 +215,11 @@ export const CHALLENGES = [
     scenes: [
       {
         title: 'With all rules',
-        text: 'Cut the leader off, write on the other side, and read at the old leader.',
-        ask: 'The old leader does not answer the read. Why?',
+        text: 'Try it with partitions and crashes.',
+        ask: 'A leader that is cut off answers no reads. Why?',
         answers: [
-          'It asks a majority if it is still the leader',
-          'It knows that it is cut off',
+          'It must ask a majority first',
+          'It knows about the new leader',
           'Reads are only served by followers',
         ],
         right: 0,
@@ -220,7 +232,11 @@ export const CHALLENGES = [
       {
         title: 'Without a rule',
         text: 'This leader answers reads without asking anybody.',
-        todo: 'Cut n1 off. When n2 leads, write x = 2 there, and then read x at n1.',
+        todo: 'Get the answer x = 1 after the write of x = 2 is done.',
+        hints: [
+          'A leader that hears nothing does not know that it was replaced.',
+          'Cut n1 off. Write x = 2 at n2, and wait for the answer. Then read x at n1.',
+        ],
         picture: playground(cluster('raft/read_unconfirmed', ONE_WRITE), network, staleRead, { turn: 0.8 }),
         why: () => [
           'n1 answered from its own copy. It did not ask whether it still leads, and x = 2 was already done.',
@@ -236,20 +252,11 @@ export const CHALLENGES = [
       {
         text: `Click a machine’s line at the moment of the fault, or use the form. The first messages leave
           at 20 ms, and each takes 30 ms.`,
-        todo: 'Find the moment at which a crash of the coordinator blocks both banks.',
-        picture: (box, does) =>
-          new Bank(
-            box,
-            {
-              protocols: ['2pc'],
-              faults: [],
-              pause: 2000,
-              end: 2000,
-              won: ([ladder]) =>
-                ladder.spans().some((one) => one.locked.length === 2 && one.end - one.t > 1e9),
-            },
-            does,
-          ),
+        todo: 'Block both banks.',
+        hints: ['A bank that has voted yes may not decide alone.', 'Crash the coordinator at 70 ms.'],
+        picture: bank('2pc', ({ spans }) =>
+          spans.some((one) => one.locked.length === 2 && one.end - one.t > 1e9),
+        ),
         why: () => [
           'Both banks have voted yes and have not heard the decision. They may neither commit nor abort.',
         ],
@@ -263,22 +270,15 @@ export const CHALLENGES = [
     scenes: [
       {
         text: 'Three-phase commit does not block after a crash, because it takes silence for a crash.',
-        todo: 'Cut a bank off at the right moment.',
-        picture: (box, does) =>
-          new Bank(
-            box,
-            {
-              protocols: ['3pc'],
-              faults: [],
-              pause: 2500,
-              end: 2500,
-              won: ([ladder]) => ladder.recording.violations.length > 0,
-            },
-            does,
-          ),
-        why: () => [
-          `One bank had heard PRECOMMIT and the other had not. Each took the silence for a crash, and
-            decided alone.`,
+        todo: 'Make the banks decide differently.',
+        hints: [
+          'A bank that is alone commits only if it has heard “pre-commit”.',
+          'Cut bank 2 off at 110 ms.',
+        ],
+        picture: bank('3pc', ({ outcome }) => /committed, but .* aborted/.test(outcome.says)),
+        why: ({ outcome }) => [
+          outcome.says,
+          'The bank that aborted took silence for a crash, and decided alone.',
         ],
       },
     ],
@@ -293,14 +293,13 @@ export const CHALLENGES = [
         text: 'Try it with crashes and partitions.',
         ask: 'The money never disappears. Why?',
         answers: [
-          'A bank that has voted yes can still do both: commit or undo',
           'The coordinator cannot crash',
           'Bank 2 pays first',
+          'A bank that has voted yes can still commit or abort',
         ],
-        right: 0,
+        right: 2,
         free: true,
-        picture: (box, does) =>
-          new Bank(box, { protocols: ['2pc'], faults: [], pause: 2000, end: 2000 }, does),
+        picture: bank('2pc'),
         why: () => [
           `The vote and both possible results are on the bank’s disk. It waits for the decision, however
             long that takes.`,
@@ -309,20 +308,12 @@ export const CHALLENGES = [
       {
         title: 'Without a protocol',
         text: 'Here the client simply asks one bank after the other.',
-        todo: 'Crash the client (the upper line) between the two halves.',
-        picture: (box, does) =>
-          new Bank(
-            box,
-            {
-              protocols: ['none'],
-              faults: [],
-              pause: 1000,
-              end: 1000,
-              won: ([ladder]) => ladder.outcome.missing === Infinity,
-            },
-            does,
-          ),
-        why: () => ['Bank 1 has done its half, and nobody is left who knows about the other.'],
+        todo: 'End with a sum of $100.',
+        hints: ['Only the client knows that the two steps belong together.', 'Crash the client at 60 ms.'],
+        picture: bank('none', ({ outcome }) => /are lost/.test(outcome.says)),
+        why: () => [
+          'Bank 1 has done the debit. Nobody repeats the credit, and nobody compensates the debit.',
+        ],
       },
     ],
   },

@@ -1,10 +1,11 @@
 // @ts-check
 /** Steps 5 to 9: how nodes agree on a leader and on a log. Scripts name times in the run's own seconds. */
 
-import { LESSONS } from '../data/lessons.js';
-import { THREE_NODES, withProtocol } from '../data/script.js';
+import { lessonOf } from '../data/lessons.js';
+import { THREE_NODES, threeNodes, withProtocol } from '../data/script.js';
 import { leaderOf, view } from '../data/view.js';
 import { election, why } from '../sim/story.js';
+import { Narration } from './captions.js';
 import { elected } from './landing.js';
 import { PAUSED_HOLDER } from './lock.js';
 import { run } from './pictures.js';
@@ -15,8 +16,20 @@ import { run } from './pictures.js';
 
 /* 5: leader election */
 
-/** @param {import('./run.js').NodeView} n */
-const termOf = (n) => `term ${n.epoch}`;
+/** @type {NonNullable<import('./run.js').Plan['click']>} */
+function crashLeader(id, v) {
+  if (id !== leaderOf(v)?.id) return `${id} does not lead. Click ${leaderOf(v)?.id}.`;
+  return { label: `crash ${id}`, line: `crash ${id}` };
+}
+
+/**
+ * Returns the messages of one name that were sent after `t`.
+ * @param {Trace} trace @param {number} t @param {string} name
+ */
+function sentAfter(trace, t, name) {
+  return trace.events().filter((e) => e.k === 'send' && e.name === name && e.t >= t);
+}
+
 const ONE_LEFT = `${THREE_NODES}at 1.500s crash n1\n`;
 
 /** @type {Step} */
@@ -35,49 +48,48 @@ export const ELECTION = {
       todo: 'Click the leader to crash it.',
       picture: run({
         script: THREE_NODES,
-        from: 0.4,
-        at: 1.5,
-        inside: termOf,
-        click: (id, v) => {
-          if (id !== leaderOf(v)?.id) return `${id} does not lead. The leader has two rings.`;
-          return { label: `crash ${id}`, line: `crash ${id}` };
-        },
+        from: 1.3,
+        at: 1.52,
+        topics: ['heartbeats', 'election'],
+        click: crashLeader,
         until: elected,
       }),
-      why: (trace) => why(trace, election(trace, Infinity)),
+      why: (trace) => [
+        'n1 crashed, and its connections closed. Synod takes that as a hint, and shortens the timeouts.',
+        ...why(trace, election(trace, Infinity)),
+      ],
     },
     {
       title: 'Two crashes',
-      text: 'n1 is down, and one of the other two leads.',
+      text: 'n1 is down, and one of the other two leads. The cluster has no node to spare.',
       ask: 'Now the new leader crashes too. What does the last node do?',
-      answers: ['It becomes leader', 'It tries, without success', 'It stops'],
-      right: 1,
+      answers: ['It becomes leader', 'It stops', 'It tries, without success'],
+      right: 2,
       todo: 'Click the new leader to crash it.',
       picture: run({
         script: ONE_LEFT,
-        from: 1.4,
+        from: 2.3,
         at: 2.4,
-        inside: termOf,
-        click: (id, v) => {
-          if (id !== leaderOf(v)?.id) return `${id} does not lead. The leader has two rings.`;
-          return { label: `crash ${id}`, line: `crash ${id}` };
-        },
-        until: (_, t) => t + 1.4e9,
+        topics: ['election'],
+        click: crashLeader,
+        // Each attempt asks two nodes. The picture ends with the second attempt.
+        until: (trace, t) => sentAfter(trace, t, 'RequestPreVote')[2]?.t ?? null,
       }),
+      holds: (trace, t) => elected(trace, t) === null && sentAfter(trace, t, 'RequestVote').length === 0,
       why: () => [
-        `A leader needs the votes of a majority: two of three. One node alone never gets them, however long
-          it tries.`,
-        `It does not even start an election: first it asks who would vote for it (**pre-vote**), and nobody
-          answers.`,
-        `Otherwise, two halves of a split network could each elect a leader, and the copies would go
-          different ways.`,
+        `A leader needs the votes of a **majority**: two of three. After a second crash, the last node never
+          gets them, however long it tries.`,
+        `Each node votes once in a term, and any two majorities share a node. This prevents two leaders in one
+          term, even if the others are only cut off.`,
+        `The node first asks if it could win (**pre-vote**). Safety does not depend on that. It only keeps a
+          lone node from raising its term, and from disturbing a leader later.`,
       ],
     },
     PAUSED_HOLDER,
   ],
   cost: 'While there is no leader, nobody can write. Three nodes survive one crash, and five survive two.',
-  uses: `etcd, Consul and CockroachDB elect their leaders with Raft. Other programs elect theirs with a lock in
-    such a store: see “synod lock --help”.`,
+  uses: `etcd, Consul and CockroachDB elect their leaders with Raft. Other programs elect theirs with a lock
+    in such a store.`,
 };
 
 /* 6: log replication */
@@ -91,93 +103,119 @@ at 1.200s put y 1 on n1
 at 1.400s put y 2 on n1
 `;
 
-/** Moment at which all nodes have committed the same entries. @param {Trace} trace @param {number} t */
-function allEqual(trace, t) {
-  for (let at = t + 0.1e9; at < trace.until; at += 0.05e9) {
-    const v = view(trace, at),
-      most = Math.max(...v.nodes.map((n) => n.last));
-    if (v.nodes.every((n) => n.up && n.committed === most)) return at + 0.3e9;
-  }
-  return null;
+/** Returns the moment at which n3 has caught up with n1. @param {Trace} trace @param {number} t */
+function caughtUp(trace, t) {
+  const { last } = view(trace, t).nodes[0];
+  return trace.events().find((e) => e.k === 'commit' && e.n === 'n3' && e.to >= last)?.t ?? null;
+}
+
+/** Returns the moment at which a write was answered. @param {Trace} trace @param {string} write */
+function answered(trace, write) {
+  return new Narration(trace).requests.find((one) => one.asks === `write ${write}`)?.end ?? Infinity;
+}
+
+/**
+ * Returns the nodes that have an entry on disk.
+ * @param {Trace} trace @param {number} t @param {string} label
+ */
+function disksWith(trace, t, label) {
+  return view(trace, t).nodes.filter((n) =>
+    n.log.some((entry) => entry[2] === label && entry[0] <= n.durable),
+  );
 }
 
 /** @type {Step} */
 export const REPLICATION = {
   title: 'Replicating a log',
-  words: `The leader writes each change into its **log** and sends it to the others. An entry is **committed**
-      once it is on the disks of a majority; only then is the client told.`,
+  words: `The leader writes each change into its **log** and sends it to the others. A new entry is
+      **committed** once it is on the disks of a majority; only then is the client told.`,
   scenes: [
     {
       title: 'A write',
-      text: `Below are all logs, aligned by index. Green entries are committed, and the small number is the
-        term. A new leader begins with an empty entry (**no-op**).`,
+      text: `Each leader begins with an empty entry (**no-op**). The disk of n3 is slow.`,
       ask: 'When may the leader tell a client that its write is done?',
       answers: ['When it is on its own disk', 'When two of three have it on disk', 'When all three have it'],
       right: 1,
       todo: 'Press “Write x = 5”, and follow entry 3.',
       picture: run({
-        script: THREE_NODES,
-        from: 0.8,
-        at: 1.2,
-        speed: 0.08,
+        script: `${THREE_NODES}at 1.1s disk n3 stall 1s\n`,
+        from: 1.1,
+        at: 1.16,
+        topics: ['replication', 'commits'],
         logs: true,
-        verbs: (v) =>
-          v.nodes.some((n) => n.last > 2) ? [] : [{ label: 'Write x = 5', line: 'put x 5 on n1' }],
-        until: allEqual,
+        verbs: () => [{ label: 'Write x = 5', line: 'put x 5 on n1' }],
+        until: (trace) => answered(trace, 'x = 5'),
       }),
+      holds: (trace) =>
+        disksWith(trace, answered(trace, 'x = 5'), 'x=5')
+          .map((n) => n.id)
+          .join() === 'n1,n2',
       why: () => [
-        'Any two majorities share a node. So every future leader’s voters include one that has the entry.',
-        `**match** is the last entry that a follower is known to have. **next** is the entry that the leader
-          sends next.`,
+        'n1 answered when x = 5 was on two disks: its own and that of n2. It did not wait for n3.',
+        `Any two majorities share a node. So a future leader needs the vote of a node that has the entry. That
+          node refuses a candidate whose log is behind its own.`,
       ],
     },
     {
       title: 'A crash',
       text: 'n3 is down, and has missed two writes. The other two went on.',
       ask: 'n3 comes back. Who finds out which entries it lacks?',
-      answers: ['an operator', 'the leader', 'the clients'],
-      right: 1,
+      answers: ['the leader', 'an operator', 'the clients'],
+      right: 0,
       todo: 'Click n3 to restart it.',
       picture: run({
         script: MISSED,
-        from: 1,
+        from: 1.7,
         at: 1.8,
-        speed: 0.15,
+        topics: ['replication', 'commits'],
         logs: true,
         click: (id, v) =>
           v.byId.get(id)?.up
             ? `${id} is running already.`
             : { label: `restart ${id}`, line: `restart ${id}` },
-        until: allEqual,
+        until: caughtUp,
       }),
+      holds: (trace, t) =>
+        sentAfter(trace, t, 'AppendEntries').some(
+          (e) => e.to === 'n3' && /after 2@1, 2 entries/.test(e.detail),
+        ),
       why: () => [
-        `With new entries the leader sends the index and term of the entry before. If n3 does not have that
-          one, it says so.`,
-        'The leader then goes back to the last entry that both have, and sends everything after it.',
+        `The leader tracks how far each log matches its own. After the restart of n3, it sent everything that
+          follows entry 2.`,
+        `Each such message names the index and term of the entry before. A follower that lacks that entry
+          refuses, and the leader goes further back.`,
       ],
     },
     {
       title: 'An old leader',
       text: `n1 was cut off while it led, and has still taken x = 9. The others elected a new leader and
         committed x = 2.`,
-      ask: 'The network heals. What happens to entry 3 of n1’s log?',
-      answers: ['It is committed too', 'It is replaced', 'The cluster stops'],
-      right: 1,
+      ask: 'The network heals. Which entry ends up at index 3 of n1’s log?',
+      answers: ['Its own x = 9', 'Both, merged', 'The new leader’s no-op'],
+      right: 2,
       todo: 'Press “Heal the network”.',
       picture: run({
         script: OLD_LEADER,
         from: 1.2,
         at: 2.9,
-        speed: 0.3,
+        topics: ['commits'],
         logs: true,
-        verbs: (v) => (v.cuts.size ? [{ label: 'Heal the network', line: 'heal' }] : []),
-        until: allEqual,
+        verbs: () => [{ label: 'Heal the network', line: 'heal' }],
+        until: (trace) => new Narration(trace).replaced[0]?.t ?? null,
       }),
+      holds: (trace, t) => {
+        const log = view(trace, trace.until).nodes[0].log.map((entry) => entry[2]);
+        return (
+          disksWith(trace, t, 'x=9').length === 1 &&
+          answered(trace, 'x = 9') > t &&
+          log.slice(2).join() === 'no-op,x=2,x=9'
+        );
+      },
       why: () => [
-        `n1 learns of the higher term and becomes a follower. Its entry 3 was on one disk only, so it was
-          never committed and may be replaced.`,
-        `The client had no answer yet. n1 sends its request again, to the new leader: x = 9 is a new entry
-          now.`,
+        `When the network heals, the new leader’s entry 3 replaces x = 9. That entry was on one disk only. It
+          was not committed, and its client had no answer.`,
+        `No answer does not mean failure. After this picture ends, n1 forwards the waiting request to the new
+          leader, which appends it as entry 5.`,
       ],
     },
   ],
@@ -187,88 +225,137 @@ export const REPLICATION = {
 
 /* 7: one rule removed */
 
-/**
- * A run without a rule: it plays to the loss, and then runs again with the rule in place.
- * @param {string} protocol @param {{title:string, text:string, ask:string, answers:string[], right:number,
- *   why:string[]}} words @returns {Scene}
- */
-function withoutRule(protocol, words) {
-  const lesson = /** @type {typeof LESSONS[0]} */ (LESSONS.find((one) => one.protocol === protocol)),
-    { script, base } = lesson,
-    [first] = lesson.steps,
-    last = lesson.steps[lesson.steps.length - 1];
-  const safe = { label: 'Run it again with the rule', script: withProtocol(script, base) };
-  return {
-    title: words.title,
-    text: words.text,
-    ask: words.ask,
-    answers: words.answers,
-    right: words.right,
-    todo: 'Watch what goes wrong. Then press “Run it again with the rule”.',
-    picture: run({
-      script,
-      from: first.t / 1e9,
-      at: lesson.pause / 1e9,
-      then: last.t / 1e9,
-      speed: lesson.speed,
-      logs: true,
-      says: (v, trace) => saysOfLesson(lesson, v, trace),
-      verbs: () => [safe],
-      until: (trace) => (trace.header.protocol === base ? last.t : null),
-    }),
-    why: () => words.why,
-  };
-}
+/** Figure 8 of the Raft paper, with three nodes. The slow clock keeps n3 from starting an election. */
+const OLD_ENTRY = `${threeNodes('raft/old_term_counted')}message-bytes 1
+at 1s isolate n1
+at 1.05s put x 5 on n1
+at 1.1s crash n1
+at 1.1s heal
+at 1335ms isolate n2
+at 1335ms clock n3 rate 0.2
+at 1430ms crash n2
+at 1430ms heal
+at 1480ms restart n1
+at 1630ms timeout n1
+at 1750ms timeout n1
+at 2137ms isolate n1
+at 2232ms restart n2
+at 2382ms timeout n2
+at 2502ms timeout n2
+`;
 
-/** @param {typeof LESSONS[0]} lesson @param {View} v @param {Trace} trace */
-function saysOfLesson(lesson, v, trace) {
-  if (trace.header.protocol === lesson.base) return 'With the rule, no promise is broken.';
-  const step = lesson.steps.findLast(({ t }) => t <= v.t),
-    isLost = step === lesson.steps[lesson.steps.length - 1] && trace.header.verdict?.violations.length > 0;
-  return `${isLost ? 'Broken: ' : ''}${step?.label ?? ''}`;
+/** @param {Trace} trace */
+const hasRule = (trace) => trace.header.protocol === 'raft';
+
+/**
+ * Returns a scene in which Raft lacks a rule. It plays to the violation that `breaks` names, or with the rule
+ * in place to the second `end`.
+ * @param {Omit<import('./run.js').Plan, 'until'> & {breaks:RegExp, end:number}} plan
+ * @param {Omit<Scene, 'picture'|'why'> & {why:string[], holds:(trace:Trace) => boolean}} scene
+ * @returns {Scene}
+ */
+function withoutRule({ breaks, end, ...plan }, { why, holds, ...words }) {
+  const violation = (/** @type {Trace} */ trace) =>
+    trace.header.verdict.violations.find((/** @type {any} */ one) => breaks.test(one.promise));
+  return {
+    ...words,
+    todo: 'Continue without the rule. Then run the same faults with it.',
+    picture: run({
+      ...plan,
+      verbs: () => [
+        { label: 'Continue without the rule' },
+        { label: 'Run with the rule', script: withProtocol(plan.script, 'raft') },
+      ],
+      until: (trace) => violation(trace)?.t ?? end * 1e9,
+    }),
+    holds: (trace) => (hasRule(trace) ? trace.header.verdict.safe : !!violation(trace)) && holds(trace),
+    why: () => why,
+  };
 }
 
 /** @type {Step} */
 export const RULES = {
   title: 'Why each rule exists',
-  words: `Each rule of Raft prevents a way to lose data. Here is Raft with one rule removed, in a run that the
-      simulator found.`,
+  words: `Each rule of Raft prevents a way to lose data. Here is Raft with one rule removed, under faults
+      that expose the gap.`,
   scenes: [
-    withoutRule('raft/acknowledged_before_sync', {
-      title: 'Sync, then answer',
-      text: 'The missing rule: a follower writes an entry to its **disk** before it acknowledges it.',
-      ask: `The leader has counted two acknowledgements and told the client “done”. Then the power fails. Is
-        the write safe?`,
-      answers: ['Yes, a majority has it', 'No'],
-      right: 1,
-      why: [
-        `The acknowledgement came from memory, and a crash empties memory. The client was told “done”, and
-          the write is gone.`,
-        'With the rule, n1 waits for another disk. The client is not told “done” before the power fails.',
-      ],
-    }),
-    withoutRule('raft/vote_forgotten', {
-      title: 'Remember your vote',
-      text: 'The missing rule: a node writes its **vote** to disk, and votes once in a term.',
-      ask: 'A node votes, crashes, restarts and is asked for its vote again. What can happen?',
-      answers: ['Nothing bad', 'Two leaders in one term'],
-      right: 1,
-      why: ['The node voted twice. Two leaders of one term can put different entries at the same index.'],
-    }),
-    withoutRule('raft/old_term_counted', {
-      title: 'Count your own term',
-      text: `The missing rule: a leader commits by counting only entries of its **own term**. Older ones are
+    withoutRule(
+      {
+        script: lessonOf('raft/acknowledged_before_sync')?.script ?? '',
+        from: 1,
+        at: 1.15,
+        end: 3,
+        topics: ['replication', 'commits'],
+        logs: true,
+        breaks: /completeness/,
+      },
+      {
+        title: 'Sync, then answer',
+        holds: (trace) => hasRule(trace) === (answered(trace, 'x = 5') === Infinity),
+        text: 'The missing rule: a follower writes an entry to its **disk** before it acknowledges it.',
+        ask: 'The client is told “done”. Then the power fails. Is the write safe?',
+        answers: ['Yes, a majority has it', 'No'],
+        right: 1,
+        why: [
+          `Without the rule, the acknowledgements come from memory, which a power failure empties. The client
+            is told “done”, and the next leader lacks the write.`,
+          'With the rule, n1 waits for another disk. The client is not told “done” before the power fails.',
+        ],
+      },
+    ),
+    withoutRule(
+      {
+        script: lessonOf('raft/vote_forgotten')?.script ?? '',
+        from: 0.51,
+        at: 0.64,
+        end: 1.1,
+        topics: ['election'],
+        breaks: /election safety/,
+      },
+      {
+        title: 'Remember your vote',
+        holds: (trace) =>
+          hasRule(trace) !== ['n1', 'n3'].every((id) => new Narration(trace).voters(id, 1).includes('n2')),
+        text: 'The missing rule: a node writes its **vote** to disk, and votes once in a term.',
+        ask: 'A node votes, crashes, restarts and is asked for its vote again. What can happen?',
+        answers: ['Two leaders in one term', 'Nothing bad'],
+        right: 0,
+        why: [
+          'Without the rule, n2 votes twice in term 1: for n1, and after its restart for n3.',
+          'Two leaders of one term can put different entries at the same index.',
+        ],
+      },
+    ),
+    withoutRule(
+      {
+        script: OLD_ENTRY,
+        from: 1,
+        at: 2.135,
+        end: 2.9,
+        topics: ['replication', 'commits'],
+        logs: true,
+        breaks: /state-machine/,
+      },
+      {
+        title: 'Count your own term',
+        holds: (trace) =>
+          disksWith(trace, 2.135e9, 'x=5').length === 2 &&
+          new Narration(trace).replaced[0]?.node === 'n3' &&
+          view(trace, 2.9e9).nodes[0].committed >= 2 !== hasRule(trace),
+        text: `The missing rule: a leader commits by counting only entries of its **own term**. Older ones are
         committed along with them.`,
-      ask: 'An old entry is on three of five disks. Can it still be replaced?',
-      answers: ['No, that is a majority', 'Yes'],
-      right: 1,
-      why: [
-        `Another node can have a last entry of a later term. It wins the election, although it lacks the old
-          entry, and overwrites it.`,
-        'An entry of the leader’s own term prevents this: no node without it can win any more.',
-      ],
-    }),
+        ask: 'In term 3, x = 5 from term 1 is on two of three disks. Can it still be replaced?',
+        answers: ['No, that is a majority', 'Yes'],
+        right: 1,
+        why: [
+          `n2 lacks x = 5, but its last entry has a later term. Its log counts as newer, so it wins the vote
+            of n3 and overwrites x = 5 there.`,
+          `With the rule, x = 5 is overwritten too, but n1 has not committed it. n1 waits until a majority has
+          its entry of term 3. After that, n2 could not win.`,
+        ],
+      },
+    ),
   ],
   cost: 'The rules cost one disk sync for each vote and each batch of entries.',
-  uses: 'Real systems have lost data by breaking each of these rules.',
+  uses: 'Every implementation of Raft needs them. Synod’s tests remove each, and expect the failure.',
 };

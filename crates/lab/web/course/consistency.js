@@ -2,21 +2,23 @@
 /** Steps 1 to 4: what readers of several copies see. Scripts name times in the run's own seconds. */
 
 import { EXAMPLES, SECOND } from '../data/histories.js';
+import { THREE_NODES } from '../data/script.js';
+import { leaderOf, view } from '../data/view.js';
 import { duration } from '../data/words.js';
-import { valueOfX } from './landing.js';
+import { Agreement, OUTCOMES } from './agreement.js';
+import { Narration } from './captions.js';
+import { elected, valueOfX } from './landing.js';
 import { Models } from './models.js';
 import { history, run } from './pictures.js';
 
 /** @typedef {import('./course.js').Step} Step */
 /** @typedef {import('../data/trace.js').Trace} Trace */
 
-/** All events of a run. @param {Trace} trace */
-const eventsOf = (trace) => trace.between(0, trace.until).flatMap((chunk) => chunk.events);
 /** @param {string} id */
 const example = (id) =>
   structuredClone(/** @type {typeof EXAMPLES[0]} */ (EXAMPLES.find((e) => e.id === id)).held);
 
-/* 1: two replicas and a late message */
+/* 1: consensus, a late message, and three faults that look the same */
 
 const TWO_REPLICAS = `synod-script 1
 protocol eventual
@@ -32,45 +34,102 @@ at 300ms propose 1 on n1
 
 /** The first answer of a replica after a moment. @param {Trace} trace @param {number} t */
 function answerAfter(trace, t) {
-  const told = trace.header.marks.find((mark) => mark.kind === 'event' && mark.t >= t);
-  return told?.label.replace(/^\S+ /, '') ?? '';
+  return new Narration(trace).requests.find((request) => request.t >= t)?.answer;
 }
 
 /** Moment at which n2 receives the write. @param {Trace} trace */
 function arrival(trace) {
-  return eventsOf(trace).find((e) => e.k === 'state' && e.n === 'n2' && e.s.last > 0)?.t ?? trace.until;
+  return trace.events().find((e) => e.k === 'state' && e.n === 'n2' && e.s.last > 0)?.t ?? trace.until;
+}
+
+/**
+ * Returns three ways in which the next heartbeats of n1 fail to arrive.
+ * @param {import('./run.js').View} v @param {Trace} trace
+ */
+function silences(v, trace) {
+  const next = trace.events().filter((e) => e.k === 'send' && e.from === 'n1' && e.t >= v.t),
+    delays = next.slice(0, 2).map((e) => `delay m${e.m} 900ms`);
+  return [
+    { label: 'Split the network', line: 'isolate n1' },
+    { label: 'Delay messages', line: delays.join('; ') },
+    { label: 'Crash n1', line: 'crash n1' },
+  ];
 }
 
 /** @type {Step} */
-export const COPIES = {
-  title: 'Why copies disagree',
-  words: `Data is kept on several machines, so that it survives when one of them fails. Each copy learns of a
-      change by a message, and messages can be late.`,
+export const CONSENSUS = {
+  title: 'Consensus, and why it is hard',
+  words: `Machines that share data must agree: on a value, on a leader, or on whether to commit a transaction.
+      This problem is called **consensus**.`,
   scenes: [
     {
-      text: 'A client has written x = 1 at n1. The message to n2 is still on its way.',
-      ask: 'Another client reads x at n2 now. What does it get?',
-      answers: ['1', 'no value', 'no answer until n1 has replied'],
+      title: 'Three properties',
+      text: `**Agreement**: no two nodes decide differently. **Validity**: they decide a value that a node has
+        proposed. **Termination**: every node that does not crash decides.`,
+      ask: 'Which outcome is consensus?',
+      answers: OUTCOMES,
+      right: (outcome) => outcome,
+      picture: (box, does) => new Agreement(box, does),
+      why: (outcome) => [
+        `Only ${outcome} has all three properties. A crashed node need not decide, and the most popular
+          proposal need not win. A commit has a stricter rule: every node must be for it.`,
+        `This course follows “Consistency and Consensus” in Martin Kleppmann’s book Designing Data-Intensive
+          Applications: chapter 9, or 10 in the second edition.`,
+      ],
+    },
+    {
+      title: 'Copies disagree',
+      text: `Data is kept on several machines, so that it survives a failure. A client has written x = 1 at
+        n1. The message to n2 is slow.`,
+      ask: 'Another client reads x from the copy at n2 now. What does it get?',
+      answers: ['1', 'no value', 'an error'],
       right: 1,
       todo: 'Click n2 to read x there.',
       picture: run({
         script: TWO_REPLICAS,
-        from: 0.2,
+        from: 0.3,
         at: 0.9,
+        turn: 0,
+        topics: ['replication'],
         inside: valueOfX,
         click: (id) => ({ label: `read x at ${id}`, line: `propose read on ${id}` }),
-        until: (trace, t) => (/no value/.test(answerAfter(trace, t)) ? arrival(trace) + 0.4e9 : null),
+        until: (trace, t) => (answerAfter(trace, t) === 'no value' ? t : null),
       }),
+      holds: (trace, t) => new Narration(trace).requests[0].end < t && arrival(trace) > t,
       why: (trace, t) => [
-        `n2 answered from its own copy: “${answerAfter(trace, t)}”.`,
-        `The message arrived ${duration(arrival(trace) - t)} later. Until then the copies disagreed, although
-          nothing was broken.`,
+        `The write was done, but n2 answered a read from its own copy: “${answerAfter(trace, t)}”.`,
+        `The message needs another ${duration(arrival(trace) - t)}. Until then the copies disagree, although
+          nothing is broken.`,
+      ],
+    },
+    {
+      title: 'Crashed, cut off or late?',
+      text: `Nodes crash, networks split and lose messages, and messages are late. Here n1 leads, and sends a
+        regular **heartbeat** to the others.`,
+      ask: 'The heartbeats stop arriving. What does this silence tell n2?',
+      answers: ['n1 has crashed', 'The network has split', 'Nothing certain'],
+      right: 2,
+      todo: 'Try the three faults, and watch n2 and n3.',
+      picture: run({
+        // The nodes get no notice of a cut link.
+        script: `${THREE_NODES}detect 10s\n`,
+        from: 1.08,
+        at: 1.235,
+        topics: ['heartbeats', 'election'],
+        verbs: silences,
+        until: elected,
+      }),
+      holds: (trace, t) => leaderOf(view(trace, elected(trace, t) ?? t))?.id !== 'n1',
+      why: (trace, t) => [
+        `The others heard no heartbeat, and replaced n1. They do so after each of the three faults. This
+          time n1 ${view(trace, t).nodes[0].up ? 'was running all along' : 'had really crashed'}.`,
+        `A system is **asynchronous** if messages and nodes can be slow without any bound. A timeout is then
+          only a guess, and a protocol must be safe when the guess is wrong.`,
       ],
     },
   ],
-  cost: `To keep copies equal, nodes exchange messages. Either clients wait for them, or they may read old
-    data.`,
-  uses: 'Every replicated database, cache and file store has to choose.',
+  cost: 'Agreement takes messages. Either clients wait for them, or they may read old data.',
+  uses: 'A leader (step 5), a value in a log (steps 6 to 8), the commit of a transaction (step 10).',
 };
 
 /* 2: a stale read, dragged until it is allowed */
@@ -95,13 +154,19 @@ export const LINEARIZABLE = {
       ask: 'Client 3 gets no value. Can this store be linearizable?',
       answers: ['Yes', 'No'],
       right: 1,
-      todo: `Drag client 3’s read to the left until the verdict turns green. With keys: Shift and ← move its
+      todo: `Drag client 3’s read to the left until the checker accepts it. With keys: Shift and ← move its
         beginning.`,
-      picture: history({ held: STALE_READ, model: 'linearizable', goal: 'yes' }),
+      picture: history({
+        held: STALE_READ,
+        model: 'linearizable',
+        goal: 'yes',
+        says: { no: '✗ Not linearizable: one copy could not have given the marked answers.' },
+      }),
       why: () => [
-        'The read now begins before the write is done, so the store may put the read first.',
-        `Before, the write was done when the read began, and a single copy would have returned 1. Such an
-          answer is **stale**.`,
+        `If the write is done when a read begins, a single copy returns 1. “No value” is then a **stale**
+          answer, and the store is not linearizable.`,
+        `“No value” is allowed only if the read begins before the write is done, and before any read has
+          returned 1. The store may then put this read first.`,
       ],
     },
   ],
@@ -133,15 +198,19 @@ export const WEAKER = {
   scenes: [
     {
       title: 'Sequential',
-      text: `**Sequential**: all clients see the writes in one order, but perhaps late. Client 1 wrote x =
-        1. Client 2 first read no value, and then 1.`,
+      text: `**Sequential**: all operations fit one order that keeps each client’s own order. Real time does
+        not count. Client 1 wrote x = 1. Client 2 then read no value, and later 1.`,
       ask: 'May client 2 read “no value” again after that?',
-      answers: ['Yes, it may be late', 'No'],
-      right: 1,
+      answers: ['No', 'Yes, it may be late'],
+      right: 0,
       todo: 'Add that read, and let the checker decide.',
       picture: history({
         held: example('late'),
         model: 'sequential',
+        says: {
+          no: '✗ Not sequential: client 2 has seen x = 1, and then goes back.',
+          yes: '✓ Sequential: the numbers are one order that explains all answers.',
+        },
         goal: 'no',
         verb: {
           label: 'Client 2 reads “no value” again',
@@ -157,8 +226,9 @@ export const WEAKER = {
         },
       }),
       why: () => [
-        `In one order, the write comes before the second read. A later read of the same client cannot go
-          back.`,
+        'The first read may be late: the order can put it before the write.',
+        `The second read saw 1, so it follows the write. A third read follows the second in client 2’s own
+          order. It cannot go back to “no value”.`,
       ],
     },
     {
@@ -173,6 +243,7 @@ export const WEAKER = {
         held: REPLY,
         words: ({ op, value, answer }) => [op === 'put' ? 'posts' : 'sees', value ?? answer ?? 'no post'],
         model: 'causal',
+        says: { no: '✗ Not causal: Dave sees the reply, but not the post that it answers.' },
         goal: 'no',
         verb: {
           label: 'Dave does not see Alice’s post',
@@ -183,7 +254,8 @@ export const WEAKER = {
       }),
       why: () => [
         'Bob’s reply depends on Alice’s post, so whoever sees the reply must be able to see the post.',
-        'Carol’s post is **concurrent**: nobody had read it. It may appear at any time.',
+        `Carol’s post is **concurrent** with both, so it may appear anywhere. No global order is needed, and a
+          causal store stays available during a partition.`,
       ],
     },
     {
@@ -193,19 +265,18 @@ export const WEAKER = {
       ask: 'How long may the cache return the old page?',
       answers: ['Not at all', 'Until somebody reads it', 'There is no limit'],
       right: 2,
-      todo: 'Let the last answer be the old page too, and let the checker decide.',
+      todo: 'Make the cache slower, and let the checker decide.',
       picture: history({
         held: CACHE,
-        words: ({ op, value, answer }) => [
-          op === 'put' ? 'writes' : 'returns',
-          `${value ?? answer ?? 'old'} page`,
-        ],
+        words: ({ op, value, answer }) => [op === 'put' ? 'writes' : 'gives', value ?? answer ?? 'old'],
         model: 'eventual',
+        says: { yes: '✓ Eventual consistency allows old answers: it has no deadline.' },
         goal: 'yes',
         verb: {
-          label: 'The last answer is the old page too',
+          label: 'The cache takes a minute longer',
           change: (held) => {
-            held.operations[held.operations.length - 1].answer = null;
+            for (const o of held.operations.slice(-2))
+              Object.assign(o, { start: o.start + 60 * SECOND, end: Number(o.end) + 60 * SECOND });
           },
         },
       }),
@@ -215,12 +286,14 @@ export const WEAKER = {
     },
     {
       title: 'The map',
-      text: 'The four models, from strong to weak. A stronger one needs more messages, and survives less.',
+      text: `Each of Synod’s models lies within the weaker ones: it allows fewer answers. In return it needs
+        more coordination, which a network **partition** can prevent.`,
       ask: 'Which models still accept writes on both sides of a partition?',
       answers: ['all four', 'causal and eventual', 'only eventual'],
       right: 1,
       todo: 'Click the models to see what each needs and survives.',
       picture: (box, does) => new Models(box, does),
+      holds: (writable) => writable.join() === 'causal,eventual',
       why: () => [
         'Causal and eventual stores accept a write at one node alone. The two stronger ones need a majority.',
       ],

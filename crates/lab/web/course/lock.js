@@ -34,8 +34,8 @@ const HELD = {
 export const PAUSED_HOLDER = {
   title: 'A lock whose holder is paused',
   text: `Programs elect a leader too: whoever gets a **lock** leads. It has a **lease**, so that it is free
-    again after a crash. Ann was paused for longer than her lease, so Ben got the lock. Then Ann went on and
-    overwrote his work.`,
+    again after a crash. Ann was paused for longer than her lease, so Ben got the lock. Then Ann goes on, and
+    tries to overwrite his work.`,
   ask: 'Can the lock service prevent this?',
   answers: ['Yes, it tells Ann in time', 'Yes, with a longer lease', 'No'],
   right: 2,

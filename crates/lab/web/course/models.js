@@ -1,22 +1,22 @@
 // @ts-check
-/** The consistency models as a map, strongest first: what each needs, and what it survives. */
+/** The consistency models as nested sets: what each needs, and what it survives. */
 
-import { h } from '../shell/dom.js';
-import { record } from './partition.js';
+import { request } from '../data/request.js';
+import { h, update } from '../shell/dom.js';
 
 /** @typedef {import('./run.js').Does} Does @typedef {import('../cap/sums.js').Recording} Recording */
 
 const MODELS = [
   {
     id: 'linearizable',
-    short: 'One copy, and real time counts.',
+    short: 'Real time counts.',
     needs: 'A majority must answer before a read or a write is done.',
     survives: 'A minority of the nodes may crash or be cut off. Clients on the small side get no answers.',
     example: 'one-copy',
   },
   {
     id: 'sequential',
-    short: 'One order for all, but perhaps late.',
+    short: 'One order for all.',
     needs: 'A majority must confirm each write. Reads are local.',
     survives: 'On the small side of a partition clients still read, but cannot write.',
     example: 'late',
@@ -30,7 +30,7 @@ const MODELS = [
   },
   {
     id: 'eventual',
-    short: 'All copies become equal, at some time.',
+    short: 'Copies converge.',
     needs: 'Messages that arrive at some time.',
     survives: `Every node reads and writes alone during any partition. Readers may see an answer before its
         question.`,
@@ -38,40 +38,24 @@ const MODELS = [
   },
 ];
 
+/** The partition in which the models are measured. */
+const PARTITION = { members: 3, cut_ms: 1000, delay_ms: 10, seed: 1 };
+
 export class Models {
   /** @param {HTMLElement} box @param {Does} does */
   constructor(box, does) {
     this.does = does;
     this.allowed = false;
-    /** @type {Recording[]} */ this.recordings = [];
+    /** @type {Recording['cap'][]} */ this.measured = [];
     this.chosen = MODELS[0];
-    this.buttons = MODELS.map((model) =>
-      h(
-        'button',
-        { type: 'button', class: 'model', 'data-model': model.id, onclick: () => this.#choose(model) },
-        h('strong', { text: model.id }),
-        h('span', { text: model.short }),
-      ),
-    );
-    this.about = h('section', { class: 'model-about', 'aria-live': 'polite' });
-    const map = h('div', { class: 'model-map' }, ...this.buttons);
-    this.box = h(
-      'div',
-      { class: 'models' },
-      h('p', {
-        class: 'quiet-text',
-        text: 'Strongest first. Each model also keeps the promises of those after it.',
-      }),
-      map,
-      this.about,
-    );
+    this.box = h('div', { class: 'models' });
     box.replaceChildren(this.box);
-    this.#draw();
   }
 
   async open() {
     try {
-      this.recordings = (await record()).recordings;
+      const { recordings } = await request('/api/cap', { body: PARTITION });
+      this.measured = recordings.map((/** @type {Recording} */ one) => one.cap);
       this.#draw();
     } catch (error) {
       this.does.complain(/** @type {Error} */ (error).message);
@@ -80,50 +64,56 @@ export class Models {
 
   allow() {
     this.allowed = true;
+    this.#draw();
+  }
+
+  show(model = MODELS[0]) {
+    this.chosen = model;
+    this.#draw();
+    const writable = this.measured.filter((one) => serves(one).writes).map((one) => one.level);
+    if (this.allowed) this.does.done(writable, 0);
   }
 
   stop() {}
 
-  /** @param {typeof MODELS[0]} model */
-  #choose(model) {
-    this.chosen = model;
-    this.#draw();
-    if (this.allowed) this.does.finish();
+  lab() {
+    return `#verdicts&e=${this.chosen.example}`;
   }
 
   #draw() {
     const { chosen } = this,
-      recording = this.recordings.find((one) => one.cap.level === chosen.id);
-    for (const button of this.buttons)
-      button.setAttribute('aria-pressed', String(button.dataset.model === chosen.id));
-    this.about.replaceChildren(
-      h('h3', { text: `${chosen.id}` }),
-      h(
-        'dl',
-        {},
-        h('dt', { text: 'Needs' }),
-        h('dd', { text: chosen.needs }),
-        h('dt', { text: 'Survives' }),
-        h('dd', { text: chosen.survives }),
-        ...(recording ? measured(recording) : []),
-      ),
-      h('a', { href: `#verdicts&e=${chosen.example}`, text: 'An example, checked' }),
+      sums = this.measured.find((one) => one.level === chosen.id);
+    if (!sums) return;
+    const rows = {
+      Needs: chosen.needs,
+      Survives: this.allowed ? chosen.survives : '?',
+      Measured: `A write takes ${sums.calm.put_ms_p50.toFixed(0)} ms (median) if a message takes
+        ${PARTITION.delay_ms} ms.`,
+    };
+    const about = Object.entries(rows).flatMap(([name, text]) => [h('dt', {}, name), h('dd', {}, text)]);
+    update(
+      this.box,
+      MODELS.reduce((inner, model) => h('div', { class: 'model-set' }, this.#button(model), inner), null),
+      h('dl', { class: 'model-about', 'aria-live': 'polite' }, ...about),
     );
   }
 
-  lab() {
-    return `#verdicts&e=${this.chosen.example}`;
+  /** @param {typeof MODELS[0]} model */
+  #button(model) {
+    const sums = this.measured.find((one) => one.level === model.id),
+      served = Object.entries(sums ? serves(sums) : {}).map(([name, is]) => `${is ? '✓' : '✗'} ${name}`),
+      looks = { class: 'model', 'data-model': model.id, 'aria-pressed': String(model === this.chosen) };
+    return h(
+      'button',
+      { type: 'button', ...looks, onclick: () => this.show(model) },
+      h('strong', { text: model.id }),
+      h('span', { text: model.short }),
+      this.allowed && h('small', {}, 'when cut off\n', h('b', { text: served.join('  ') })),
+    );
   }
 }
 
-/** @param {Recording} recording */
-function measured({ cap }) {
-  const { refused, asked } = cap.minority;
-  return [
-    h('dt', { text: 'Measured' }),
-    h('dd', {
-      text: `Half of all writes took ${cap.calm.put_ms_p50.toFixed(0)} ms or less. A node that was cut off
-        refused ${refused} of ${asked} requests.`,
-    }),
-  ];
+/** Returns the kinds of requests that the isolated node answered. @param {Recording['cap']} sums */
+function serves({ minority: { asked, refused, reads } }) {
+  return { reads: reads > 0, writes: asked - refused > reads };
 }

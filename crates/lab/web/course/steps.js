@@ -2,7 +2,7 @@
 /** The eleven steps of the course. */
 
 import { CAP } from './cap.js';
-import { COPIES, LINEARIZABLE, WEAKER } from './consistency.js';
+import { CONSENSUS, LINEARIZABLE, WEAKER } from './consistency.js';
 import { ELECTION, REPLICATION, RULES } from './consensus.js';
 import { FLP } from './flp.js';
 import { OTHERS } from './protocols.js';
@@ -18,19 +18,19 @@ const FOR_REAL = {
       real processes, real disks and real messages.`,
   scenes: [
     {
-      text: `Each node is a process of its own. A click on the leader ends it at once, as a crash would.`,
+      text: `Each node is a process of its own. A click on the leader ends its process at once (kill -9).`,
       ask: 'The leader’s process is killed. How long does the cluster need to replace it?',
-      answers: ['about a second, or less', 'about ten seconds', 'until somebody restarts it'],
+      answers: ['a few seconds at most', 'about a minute', 'until somebody restarts it'],
       right: 0,
       todo: 'Click the leader to kill its process.',
       picture: (box, does) => new Real(box, does),
-      why: (_, ms) =>
+      why: (_, ms) => [
         ms > 0
-          ? [
-              `After ${ms} ms the others had a new leader. What was committed is still there.`,
-              'Click the crashed node to start it again.',
-            ]
-          : ['The cluster behaves like the simulated ones: it runs the same protocol code.'],
+          ? `After ${ms} ms the others had a new leader. Click the crashed node to start it again.`
+          : 'The others elect a new leader after an election timeout, as in the simulated runs.',
+        `A killed process is milder than a power failure: the operating system still writes its cached data to
+          disk. A simulated crash also loses what was not synced.`,
+      ],
     },
   ],
   cost: 'Three machines instead of one.',
@@ -39,7 +39,7 @@ const FOR_REAL = {
 
 /** @type {Step[]} */
 export const STEPS = [
-  COPIES,
+  CONSENSUS,
   LINEARIZABLE,
   WEAKER,
   CAP,

@@ -64,10 +64,8 @@ at 2.8s get x on n1
 `;
 
 /**
- * The course plays a lesson at `speed` (seconds of the run per second). At `pause`, it stops to ask a
- * question.
  * @typedef {{protocol:string, base:string, title:string, rule:string, text:string[], steps:{t:number,
- * label:string}[], script:string, pause:number, speed:number}} Lesson
+ * label:string}[], script:string}} Lesson
  */
 
 /** @type {Lesson[]} */
@@ -76,8 +74,6 @@ export const LESSONS = [
     protocol: 'raft/acknowledged_before_sync',
     base: 'raft',
     script: NOT_SYNCED,
-    pause: 1.3e9,
-    speed: 0.25,
     title: 'Why followers sync before they acknowledge',
     rule: 'A follower writes an entry to its disk before it acknowledges it (Ongaro, section 3.8).',
     text: [
@@ -91,7 +87,7 @@ export const LESSONS = [
         t: 1.15e9,
         label: 'n2 and n3 have acknowledged x = 5 from memory. The client’s write has succeeded.',
       },
-      { t: 1.4e9, label: 'The power fails. Entry 3 was only on the disk of n1.' },
+      { t: 1.4e9, label: 'The power fails. x = 5 was only on the disk of n1.' },
       { t: 3e9, label: 'n2 and n3 have restarted and elected a leader, without x = 5.' },
     ],
   },
@@ -99,8 +95,6 @@ export const LESSONS = [
     protocol: 'raft/vote_forgotten',
     base: 'raft',
     script: VOTED_TWICE,
-    pause: 0.645e9,
-    speed: 0.12,
     title: 'Why a vote is written to disk',
     rule:
       'A node writes its vote to disk before it sends it, and votes once in each term (Ongaro, section ' +
@@ -120,8 +114,6 @@ export const LESSONS = [
     protocol: 'raft/read_unconfirmed',
     base: 'raft',
     script: READ_UNCONFIRMED,
-    pause: 2.7e9,
-    speed: 0.25,
     title: 'Why a leader confirms reads',
     rule:
       'Before a leader answers a read, a majority confirms that it is still the leader (Ongaro, section ' +
@@ -144,8 +136,6 @@ export const LESSONS = [
     protocol: 'raft/old_term_counted',
     base: 'raft',
     script: FIGURE_8,
-    pause: 134e6,
-    speed: 0.015,
     title: 'Why a leader does not count copies of old entries',
     rule:
       'A leader commits an entry of its own term when a majority has it. Older entries commit together ' +
@@ -165,7 +155,7 @@ export const LESSONS = [
         t: 99e6,
         label:
           'n3 has won the election on the other side. Its own entry 3, of term 2, is on no other disk. ' +
-          'Both leaders crash.',
+          'Then n3 and n5 crash.',
       },
       {
         t: 135.8e6,
