@@ -240,6 +240,13 @@ export class Trace {
     }
   }
 
+  /** Runs a short script, and fetches all its events. @param {string} script */
+  static async whole(script) {
+    const trace = await Trace.run(script);
+    await trace.ensure(0, trace.until);
+    return trace;
+  }
+
   /** Opens the recording that the server was started with. */
   static async recorded() {
     return new Trace(await request('/api/recorded'));
@@ -282,6 +289,11 @@ export class Trace {
       if (chunk) found.push(chunk);
     }
     return found;
+  }
+
+  /** Returns all fetched events, in order. */
+  events() {
+    return this.between(0, this.until).flatMap((chunk) => chunk.events);
   }
 
   /** Fetches the missing chunks between two moments. @param {number} from @param {number} to */
