@@ -2,6 +2,8 @@
 /** One fault script on several protocols at once, with one cursor over all of them. */
 
 import { h, put, update } from '../shell/dom.js';
+import { toast } from '../shell/notices.js';
+import { elections } from './elections.js';
 import { Measures } from './measures.js';
 import { DUEL_SCRIPT, PROTOCOLS, WORDS, aboutProtocol } from '../data/protocols.js';
 import { Ring } from '../drawings/ring.js';
@@ -36,6 +38,8 @@ const ABOUT =
   'All protocols get the same requests and the same faults at the same times. All of them store one log ' +
   'on a majority of the nodes. They differ in how they elect a leader, and in their terms. Click a node ' +
   'to crash it in all of them.';
+const ELECTION =
+  'Here one node lacks a committed write. Time runs downwards, and the key difference is shaded. ';
 
 /** Runs of several protocols, with the interface of a single trace. */
 export class Lockstep {
@@ -180,11 +184,16 @@ export class Compare {
     );
     const section = (/** @type {string} */ text, /** @type {HTMLElement} */ table) => [
       h('h2', { text }),
-      h('div', { class: 'wide' }, table),
+      h('div', { class: 'wide', tabindex: 0 }, table),
     ];
+    this.election = h('div', { class: 'stepper-drawing' });
+    this.electionLink = h('a', { text: 'Open this crash above', onclick: () => head.scrollIntoView() });
     const tables = [
+      h('h2', { text: 'One election, enlarged' }),
+      h('p', {}, ELECTION, this.electionLink),
+      h('div', { class: 'lab-figure' }, this.election),
       ...section('Costs up to the cursor', this.costs),
-      ...section('Protocols', algorithms()),
+      ...section('Protocols', algorithms(true)),
       ...section('Terms', dictionary()),
     ];
     box.replaceChildren(head, this.list, h('section', { class: 'tables' }, ...tables));
@@ -201,6 +210,13 @@ export class Compare {
     this.rows.forEach((row, i) => row.show(runs[i].trace));
     update(this.chooser, ...PROTOCOLS.map((p) => this.#chip(p.id, p.name)));
     this.costsKey = '';
+    if (!this.election.firstChild) this.#drawElection().catch((error) => toast(error.message));
+  }
+
+  async #drawElection() {
+    const { draw, events, lab } = await elections(PROTOCOLS.map((p) => p.id));
+    draw(this.election, events.length - 1);
+    put(this.electionLink, { href: lab });
   }
 
   /** @param {string} id @param {string} text */
@@ -326,25 +342,32 @@ function oneWay(script) {
   return ms ? Number(ms) * 1e6 : null;
 }
 
-/** The table of protocols. The name in each row opens a run. */
-function algorithms() {
-  const row = (/** @type {HTMLElement} */ link, /** @type {string[]} */ ...cells) =>
-    h('tr', {}, h('th', { scope: 'row' }, link), ...cells.map((text) => h('td', { text })));
-  const head = ['Protocol', 'Used by', 'Idea', 'Source'].map((text) => h('th', { scope: 'col', text })),
-    paxos = h('a', { href: simAddress({ script: DUEL_SCRIPT }), 'data-duel': '', text: 'Paxos' });
-  const idea =
-    'Agrees on one value in two phases: prepare and promise, accept and accepted. Competing proposers ' +
-    'can delay each other, but never choose two values.';
+/** The table of protocols. The name in each row opens a run. @param {boolean} hasSources */
+export function algorithms(hasSources) {
+  const paxos = [
+    h('a', { href: simAddress({ script: DUEL_SCRIPT }), 'data-duel': '', text: 'Paxos' }),
+    'the basis of Multi-Paxos',
+    'Agrees on one value in two phases: prepare and accept. Known as hard to understand.',
+    'Lamport, Paxos Made Simple, 2001',
+  ];
   const others = PROTOCOLS.map((p) => {
     const href = simAddress({ script: withProtocol(DEFAULT_SCRIPT, p.id) });
-    return row(h('a', { href, text: p.name }), p.use, p.idea, p.paper);
+    return [h('a', { href, text: p.name }), p.use, p.idea, p.paper];
   });
-  const first = row(paxos, 'the basis of Multi-Paxos', idea, 'Lamport, Paxos Made Simple, 2001');
+  return overview(['Protocol', 'Used by', 'Key idea', ...(hasSources ? ['Source'] : [])], [paxos, ...others]);
+}
+
+/** A table with the columns that `head` names. @param {string[]} head @param {(Node|string)[][]} rows */
+export function overview(head, rows) {
+  const row = (/** @type {(Node|string)[]} */ cells) =>
+    head.map((name, i) =>
+      i ? h('td', { 'data-head': name }, cells[i]) : h('th', { scope: 'row' }, cells[i]),
+    );
   return h(
     'table',
-    { class: 'algorithms' },
-    h('thead', {}, h('tr', {}, ...head)),
-    h('tbody', {}, first, ...others),
+    { class: 'overview' },
+    h('thead', {}, h('tr', {}, ...head.map((text) => h('th', { scope: 'col', text })))),
+    h('tbody', {}, ...rows.map((cells) => h('tr', {}, ...row(cells)))),
   );
 }
 

@@ -1,136 +1,182 @@
 // @ts-check
 /** The step on Paxos, Zab and Viewstamped Replication. */
 
-import { THREE_NODES, withProtocol } from '../data/script.js';
-import { leaderOf } from '../data/view.js';
-import { election } from '../sim/story.js';
-import { elected } from './landing.js';
-import { run } from './pictures.js';
+import { ballots } from '../compare/ballots.js';
+import { elections } from '../compare/elections.js';
+import { Stepper } from '../drawings/stepper.js';
 import { Protocols } from './tables.js';
 
-/** @typedef {import('./course.js').Step} Step */
-/** @typedef {import('./run.js').Plan} RunPlan */
+/** @typedef {import('./course.js').Scene} Scene */
+/** @typedef {Awaited<ReturnType<typeof ballots>>} Ballots */
+/** @typedef {Awaited<ReturnType<typeof elections>>} Elections */
 
-/** Paxos on one value, which is chosen while n2 is down. */
-const ONE_VALUE = `synod-script 1
+/** n1 proposes red, and cannot reach n3. Proposers retry only when the script says so. */
+const PAXOS = `synod-script 1
 protocol single-paxos
 nodes 3
-seed 3
-for 2s
-latency 20ms..40ms
+transport datagrams
+latency 20ms
 disk 2ms
-election 60ms
-heartbeat 10ms
-at 100ms crash n2
-at 200ms propose red on n1
-at 400ms restart n2
+election 5s
+at 0ms cut n1 n3
+at 10ms propose red on n1
 `;
+/** n1 is isolated after its Accept has reached n2, and before any node has learned the result. */
+const UNNOTICED = 'for 300ms\nat 75ms isolate n1\nat 150ms propose blue on n3';
+/** Each Prepare reaches n2 just before the other proposer's Accept. */
+const DUEL = 'for 150ms\nat 45ms propose blue on n3\nat 80ms timeout n1';
 
-/** @param {string} protocol */
-const like = (protocol) => withProtocol(THREE_NODES, protocol);
+/**
+ * @param {number} common number of phases before the choice
+ * @param {...[string, string]} choices label, and the end of the script @returns {Scene['picture']}
+ */
+function paxos(common, ...choices) {
+  const buttons = choices.map(([label, lines], i) => ({
+    id: i ? 'other' : 'play',
+    label,
+    load: () => ballots(`${PAXOS}${lines}\n`, common),
+  }));
+  return (box, does) => new Stepper(box, { choices: buttons }, does);
+}
 
-/** @param {string} name what the protocol calls a leader @returns {NonNullable<RunPlan['click']>} */
-const crashLeader = (name) => (id, v) =>
-  id === leaderOf(v)?.id
-    ? { label: `crash ${id}`, line: `crash ${id}` }
-    : `${id} is not the ${name}. The ${name} has two rings.`;
+/** @param {...string} protocols @returns {Scene['picture']} */
+function crash(...protocols) {
+  const choices = [{ id: 'play', label: 'Crash n1', load: () => elections(protocols) }];
+  return (box, does) => new Stepper(box, { choices }, does);
+}
 
-/** @type {Step} */
+/** Lists the new leaders, each with the message that brought x=1 to n2. @param {Elections} elections */
+function results({ runs }) {
+  return runs.map((run) => run.isKept && run.lagging === 'n2' && `${run.winner} ${run.carrier?.name}`).join();
+}
+
+/** @type {Scene[]} */
+const SINGLE_DECREE = [
+  {
+    title: 'Paxos: two phases',
+    text: `A **proposer** numbers each attempt with a **ballot**: 1.n1 is round 1 of n1. It collects
+      **promises** from **acceptors**, then asks them to accept a value. A node can have both roles.`,
+    ask: 'No message of n1 reaches n3. Can red be chosen?',
+    answers: ['Yes, two acceptors are enough', 'No, all three must accept'],
+    right: 0,
+    todo: 'Press “Send Accept”.',
+    picture: paxos(1, ['Send Accept', 'for 200ms']),
+    holds: (/** @type {Ballots} */ run) => run.chosen === 'red' && run.phases[1].replies[2].kind === 'lost',
+    why: () => [
+      'A value is **chosen** when a majority has accepted it in one ballot. Red is chosen without n3.',
+      'Phase 1 has two purposes. It stops lower ballots, and it finds the values that they may have chosen.',
+    ],
+  },
+  {
+    title: 'Paxos: adopting a value',
+    text: `Red is chosen, but n1 is cut off before any node knows that. Now n3 wants blue. Its ballot 1.n3 is
+      higher than 1.n1: in the same round, the node’s number decides.`,
+    ask: 'Which value will n3 ask the acceptors to accept?',
+    answers: ['blue, its ballot is higher', 'none, it is refused', 'red'],
+    right: 2,
+    todo: 'Press “Let n3 propose”.',
+    picture: paxos(2, ['Let n3 propose', UNNOTICED]),
+    holds: (/** @type {Ballots} */ { phases }) =>
+      phases.every((phase) => phase.hasMajority) &&
+      phases[2].replies[1].value === 'red' &&
+      phases[3].value === 'red',
+    why: () => [
+      `n2 reports red in its promise. A proposer must adopt the reported value with the highest ballot, so n3
+        gives up blue.`,
+      `Any two majorities share an acceptor. So every later ballot finds a chosen value, and proposes it
+        again.`,
+    ],
+  },
+  {
+    title: 'Paxos: duelling proposers',
+    text: `n1 and n3 cannot reach each other, so both need n2. Each new Prepare reaches n2 just before the
+      other’s Accept. They are **duelling proposers**.`,
+    ask: 'What if both always retry at once, with a higher ballot?',
+    answers: ['Two values are chosen', 'Perhaps no value is ever chosen', 'The first proposer wins'],
+    right: 1,
+    todo: 'Choose what n3 does next. Try both.',
+    picture: paxos(5, ['n3 retries at once', `${DUEL}\nat 115ms timeout n3`], ['n3 waits', DUEL]),
+    holds: (/** @type {Ballots} */ { phases, chosen }) =>
+      phases.filter((phase) => phase.replies[1].kind === 'refused').length === (chosen ? 2 : 3),
+    why: (/** @type {Ballots} */ { chosen }) => [
+      chosen
+        ? `n3 waits, so n1 completes both phases, and ${chosen} is chosen. Retrying at once would prevent
+          that.`
+        : 'n2 has refused every Accept, and nothing is chosen yet. This can go on for ever.',
+      `Real proposers wait for a random time, or elect a leader. In **Multi-Paxos**, the leader runs phase 1
+        once for a whole log, and then only phase 2 for each entry.`,
+    ],
+  },
+];
+
+/** @type {Scene[]} */
+const LOGS = [
+  {
+    title: 'One crash, four protocols',
+    text: `Four protocols lose their leader at the same moment. n2 lacks the committed write x=1. Time runs
+      downwards, and the shaded messages are the key difference.`,
+    ask: 'Can x=1 be lost if n2 becomes the next leader?',
+    answers: ['In none of them', 'Only in Multi-Paxos', 'In all but Raft'],
+    right: 0,
+    todo: 'Press “Crash n1”, and follow x=1.',
+    picture: crash('raft', 'multi-paxos', 'zab', 'viewstamped'),
+    holds: (run) => results(run) === 'n2 FetchedLog,n2 Promise,n3 Propose,n2 NewState',
+    why: () => [
+      `Raft and Zab elect a node that has the write. Multi-Paxos and Viewstamped Replication can pick a node
+        that lacks it, and then send it the write.`,
+      'In the Raft paper, n2 would lose to n3. Synod lets it fetch the entry and ask again.',
+    ],
+  },
+  {
+    title: 'Zab',
+    text: `ZooKeeper’s protocol Zab provides **atomic broadcast**: all nodes deliver the same messages in the
+      same order, as with a replicated log. Zab calls a term an **epoch**.`,
+    ask: 'What does a new Zab leader do before it takes the first write?',
+    answers: ['Nothing', 'It asks the clients', 'It copies its log to a majority'],
+    right: 2,
+    todo: 'Press “Crash n1”.',
+    picture: crash('zab'),
+    holds: (run) => results(run) === 'n3 Propose',
+    why: () => [
+      'n3 has the newest log, and wins. It takes writes only after a majority has stored that log.',
+      'Raft has no such phase. Its leader repairs the followers’ logs while it already takes writes.',
+    ],
+  },
+  {
+    title: 'Viewstamped Replication',
+    text: `Here the leader is the **primary**, and a term is a **view**. A **view change** replaces a failed
+      primary.`,
+    ask: 'n1 is the primary of view 1. Who is the primary of view 2?',
+    answers: ['n3, it has the longer log', 'n2, it is next in turn'],
+    right: 1,
+    todo: 'Press “Crash n1”.',
+    picture: crash('viewstamped'),
+    holds: (run) => results(run) === 'n2 NewState',
+    why: () => [
+      `The nodes take turns, so view 2 belongs to n2. It hears from a majority, and continues with the best
+        log.`,
+      'PreViewChange is an addition of Synod, with the purpose of Raft’s pre-vote.',
+    ],
+  },
+  {
+    title: 'Who uses what',
+    text: 'The protocols, their key ideas, and the systems that made them known. Each name opens a run.',
+    ask: 'Which of them was published first?',
+    answers: ['Paxos', 'Raft', 'Viewstamped Replication', 'Zab'],
+    right: 2,
+    flow: true,
+    picture: (box) => new Protocols(box),
+    why: () => [
+      'Viewstamped Replication was published in 1988, Paxos in 1998, Zab in 2008 and 2011, and Raft in 2014.',
+    ],
+  },
+];
+
+/** @type {import('./course.js').Step} */
 export const OTHERS = {
   title: 'Paxos, Zab and Viewstamped Replication',
-  words: `Raft is one of several protocols that keep a log on a majority. They differ in their words, and in
-      how a new leader begins.`,
-  scenes: [
-    {
-      title: 'Who uses what',
-      text: 'Four protocols, and the systems that made them known.',
-      ask: 'Which of them was published first?',
-      answers: ['Paxos', 'Raft', 'Viewstamped Replication', 'Zab'],
-      right: 2,
-      picture: (box) => new Protocols(box),
-      why: () => [
-        'Viewstamped Replication was published in 1988, Paxos in 1998, Zab in 2011 and Raft in 2014.',
-        'The next parts show only the moments in which the others differ from Raft.',
-      ],
-    },
-    {
-      title: 'Paxos',
-      text: `Paxos agrees on one value. A **proposer** asks a majority to prepare, and then to accept. n1 has
-        proposed “red”, while n2 was down.`,
-      ask: 'n2 now proposes “green”. Which value do the nodes have after that?',
-      answers: ['green', 'red', 'different ones'],
-      right: 1,
-      todo: 'Click n2 to propose “green”.',
-      picture: run({
-        script: ONE_VALUE,
-        from: 0.19,
-        at: 0.5,
-        speed: 0.07,
-        inside: (n) => n.fields.find(([name]) => name === 'chosen')?.[1] ?? 'no value',
-        says: () => '',
-        click: (id) =>
-          id === 'n2'
-            ? { label: 'propose green on n2', line: 'propose green on n2' }
-            : `${id} knows the value already. Click n2.`,
-        until: (_, t) => t + 0.15e9,
-      }),
-      why: () => [
-        `Before n2 may propose, it asks a majority (**prepare**). Any majority includes a node that has
-          accepted “red”, so n2 learns of it and must give up “green”.`,
-        `Raft avoids this: only a node that has all committed entries can become leader. **Multi-Paxos**
-          repeats Paxos for each place of a log.`,
-      ],
-    },
-    {
-      title: 'Zab',
-      text: `Zab is ZooKeeper’s protocol, and close to Raft. A term is an **epoch**, and an entry is a
-        **transaction**.`,
-      ask: 'What does a new leader do before it takes the first write?',
-      answers: [
-        'Nothing, it starts at once',
-        'It makes a majority’s logs equal to its own',
-        'It asks the clients',
-      ],
-      right: 1,
-      todo: 'Click the leader to crash it, and watch the messages of the next one.',
-      picture: run({
-        script: like('zab'),
-        from: 0.6,
-        at: 1.5,
-        speed: 0.2,
-        logs: true,
-        click: crashLeader('leader'),
-        until: elected,
-      }),
-      why: () => [
-        `After the election there is a **synchronisation** phase: the leader brings its history to a
-          majority, and each acknowledges it.`,
-        'A Raft leader skips this phase. It repairs the followers’ logs while it already takes writes.',
-      ],
-    },
-    {
-      title: 'Viewstamped Replication',
-      text: 'The leader is called **primary**, and a term is a **view**.',
-      ask: 'The primary crashes. Who is the next one?',
-      answers: ['The first to time out', 'The next one in a fixed order', 'The one with the longest log'],
-      right: 1,
-      todo: 'Click the primary to crash it.',
-      picture: run({
-        script: like('viewstamped'),
-        from: 0.6,
-        at: 1.5,
-        speed: 0.2,
-        logs: true,
-        click: crashLeader('primary'),
-        until: elected,
-      }),
-      why: (trace) => [
-        `The number of the view decides: ${election(trace, Infinity)?.winner ?? 'the next node'} was next in
-          the order. There are no votes for a candidate.`,
-        'The new primary collects the logs of a majority, and continues with the best one.',
-      ],
-    },
-  ],
-  cost: 'All four need a majority, and one round trip for a write.',
+  words: 'Raft has older relatives. The simplest one is Paxos, which agrees on a single value.',
+  scenes: [...SINGLE_DECREE, ...LOGS],
+  cost: 'All four logs need a majority. With a stable leader, a write takes one round trip.',
   uses: 'Paxos: Chubby, Spanner. Raft: etcd, Consul. Zab: ZooKeeper. Viewstamped Replication: TigerBeetle.',
 };

@@ -1,46 +1,18 @@
 // @ts-check
 /** The two tables of the course: consensus protocols, and ways to commit atomically. */
 
-import { PROTOCOLS } from '../data/protocols.js';
+import { algorithms, overview } from '../compare/compare.js';
 import { request } from '../data/request.js';
-import { h } from '../shell/dom.js';
-import { PROTOCOL_NAMES } from './bank.js';
+import { duration } from '../data/words.js';
+import { APPROACHES, outcomeOf, transferAddress } from '../transfer/recording.js';
 
 /** @typedef {import('./run.js').Does} Does */
 
-/** @param {string[]} head @param {string[][]} rows @param {string} kind */
-function table(head, rows, kind) {
-  return h(
-    'div',
-    { class: 'wide' },
-    h(
-      'table',
-      { class: `course-table ${kind}` },
-      h('thead', {}, h('tr', {}, ...head.map((text) => h('th', { scope: 'col', text })))),
-      h(
-        'tbody',
-        {},
-        ...rows.map(([first, ...rest]) =>
-          h(
-            'tr',
-            {},
-            h('th', { scope: 'row', text: first }),
-            ...rest.map((text, i) => h('td', { text, 'data-head': head[i + 1] })),
-          ),
-        ),
-      ),
-    ),
-  );
-}
-
-/** The chapter's table: who uses which protocol, and the words of each. */
+/** The chapter's table: the users and the key idea of each protocol. */
 export class Protocols {
   /** @param {HTMLElement} box */
   constructor(box) {
-    const rows = PROTOCOLS.map((one) => [one.name, one.use, one.epoch, one.leader, one.entry]);
-    box.replaceChildren(
-      table(['Protocol', 'Used by', 'Raft’s “term”', 'Raft’s “leader”', 'Raft’s “entry”'], rows, 'protocols'),
-    );
+    box.replaceChildren(algorithms(false));
   }
 
   async open() {}
@@ -53,18 +25,18 @@ export class Protocols {
 
 const WAYS = /** @type {Record<string, [string, string]>} */ ({
   '2pc': ['All or nothing, and isolated', 'Blocks while its coordinator is down'],
-  '2pc-replicated': ['Does not block while a majority runs', 'Needs three more nodes'],
+  '2pc-replicated': ['Does not block while a majority runs', 'Needs three nodes'],
   '3pc': ['Does not block after a crash', 'One bank can commit and the other abort during a partition'],
   saga: [
-    'Holds no locks, and stays available',
+    'No locks: the accounts stay available',
     'Every step needs a compensation; readers see half-done work',
   ],
   avoid: ['Simple and fast', 'Both accounts must be in one system, which is not always possible'],
 });
-/** The crash of the coordinator in the measured run, in nanoseconds; it comes back in the end. */
+/** The coordinator is down for 3 s. @type {import('../transfer/recording.js').Fault[]} */
 const FAULTS = [
   { at: 70e6, kind: 'crash', whom: 'c' },
-  { at: 3e9, kind: 'start', whom: 'c' },
+  { at: 3.07e9, kind: 'start', whom: 'c' },
 ];
 const UNTIL_NS = 5e9;
 
@@ -107,16 +79,12 @@ export class Costs {
       'Approach',
       'Advantage',
       'Disadvantage',
-      'Messages',
+      'Messages with banks',
       'Answer after',
-      'Locked, coordinator down for 2.9 s',
+      'Locked if the coordinator is down for 3 s',
     ];
-    const rows = Object.entries(WAYS).map(([id, words]) => [
-      PROTOCOL_NAMES[id],
-      ...words,
-      ...figures(of(id)),
-    ]);
-    this.box.replaceChildren(table(head, rows, 'ways'));
+    const rows = Object.entries(WAYS).map(([id, words]) => [APPROACHES[id][0], ...words, ...figures(of(id))]);
+    this.box.replaceChildren(overview(head, rows));
   }
 
   /** Time until the client has its answer, without faults. @param {{delays:number, syncs:number}} cost */
@@ -125,15 +93,12 @@ export class Costs {
   }
 
   lab() {
-    return '#transfer&e=death';
+    return transferAddress(FAULTS, false);
   }
 }
 
-/** Time for which accounts were locked. @param {import('../transfer/ladder.js').Shown} recording */
-function lockedFor({ states }) {
-  const locked = states.reduce(
-    (sum, state, i) => sum + (state.locked.length ? (states[i + 1]?.t ?? UNTIL_NS) - state.t : 0),
-    0,
-  );
-  return locked >= 1e9 ? `${(locked / 1e9).toFixed(1)} s` : `${Math.round(locked / 1e6)} ms`;
+/** Time for which accounts were locked. @param {import('../transfer/recording.js').Recording} recording */
+function lockedFor(recording) {
+  const { locked } = outcomeOf(recording, UNTIL_NS);
+  return locked ? duration(locked) : 'never';
 }

@@ -12,9 +12,7 @@ export const PROTOCOLS = [
     id: 'multi-paxos',
     name: 'Multi-Paxos',
     use: 'Chubby, Spanner',
-    idea:
-      'Each slot of the log is one instance of Paxos. A proposer that has promises for all open slots ' +
-      'needs only the second phase for each value.',
+    idea: 'Paxos for each slot of a log. A stable leader prepares once, and then only sends Accept.',
     epoch: 'ballot',
     leader: 'leader',
     follower: 'acceptor',
@@ -27,9 +25,8 @@ export const PROTOCOLS = [
     id: 'raft',
     name: 'Raft',
     use: 'etcd, Consul, CockroachDB',
-    idea:
-      'All nodes copy the log of one leader. A node only votes for a candidate whose log is at least as up ' +
-      'to date as its own. Designed to be easy to understand.',
+    idea: `One leader replicates its log. Only a node with an up-to-date log gets votes. Made to be
+      understood.`,
     epoch: 'term',
     leader: 'leader',
     follower: 'follower',
@@ -42,9 +39,8 @@ export const PROTOCOLS = [
     id: 'zab',
     name: 'Zab',
     use: 'ZooKeeper',
-    idea:
-      'Similar to Raft, but older. A new leader first copies its history to a quorum, and only then ' +
-      'accepts new transactions.',
+    idea: `Atomic broadcast, close to Raft. A new leader copies its history to a majority before any new
+      write.`,
     epoch: 'epoch',
     leader: 'leader',
     follower: 'follower',
@@ -56,10 +52,8 @@ export const PROTOCOLS = [
   {
     id: 'viewstamped',
     name: 'Viewstamped Replication',
-    use: 'TigerBeetle',
-    idea:
-      'The view number determines the primary, so there is no election. If the primary fails, the nodes ' +
-      'change to the next view.',
+    use: 'research, TigerBeetle',
+    idea: 'The nodes take turns as primary. A view change gives the next one the best log of a majority.',
     epoch: 'view',
     leader: 'primary',
     follower: 'backup',
