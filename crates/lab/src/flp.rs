@@ -23,14 +23,23 @@ pub(crate) struct Schedule {
 /// A configuration with its valence and the possible next steps.
 #[derive(Serialize)]
 pub(crate) struct View {
-    decided: Option<u8>,
-    mark: Mark,
-    /// Number of further steps that can decide 0, and 1, if both are known to be possible.
-    witness: Option<[usize; 2]>,
+    #[serde(flatten)]
+    outlook: Outlook,
     members: Vec<Member>,
     enabled: Vec<Choice>,
     turn: Option<Turn>,
-    ballots: u64,
+}
+
+/// Result of the search for the decisions that a configuration can reach.
+#[derive(Serialize)]
+struct Outlook {
+    decided: Option<u8>,
+    mark: Mark,
+    /// Decisions for which a schedule was found.
+    found: Vec<u8>,
+    /// Number of configurations that were examined without finding the other decision. `None` if both
+    /// decisions were found, or if a majority has already accepted a value.
+    searched: Option<usize>,
 }
 
 #[derive(Serialize)]
@@ -58,15 +67,13 @@ enum Mark {
 struct Choice {
     step: String,
     what: String,
-    mark: Mark,
-    /// Receiver, if the step delivers a message.
-    to: Option<String>,
+    #[serde(flatten)]
+    outlook: Outlook,
 }
 
 /// The step that is due next in a fair schedule, and the response of the adversary in the proof.
 #[derive(Serialize)]
 struct Turn {
-    member: String,
     due: String,
     /// Steps to take first, so that `due` leaves the decision open. `None` if none were found.
     before: Option<Vec<String>>,
@@ -81,7 +88,6 @@ pub(crate) fn play(schedule: &Schedule) -> Result<View, String> {
         return Err(format!("the schedule is too long: use at most {STEPS_MAX} steps"));
     }
     let mut now = Configuration::<Paxos>::new(WISHES, 1);
-    let mut ballots = 0;
     let mut served = [0_u64; MEMBERS];
     for (text, number) in schedule.steps.iter().zip(1..) {
         let step: Step = text.parse().map_err(|error: synod_sim::Invalid| error.to_string())?;
@@ -92,7 +98,6 @@ pub(crate) fn play(schedule: &Schedule) -> Result<View, String> {
             served[i] += 1;
         }
         now.apply(step);
-        ballots = ballots.max(now.round());
     }
     let choices = now.enabled().into_iter().map(|step| choice(&now, step)).collect();
     let member = |i: usize| Member {
@@ -100,15 +105,14 @@ pub(crate) fn play(schedule: &Schedule) -> Result<View, String> {
         wants: WISHES[i].map(u8::from),
         state: now.member(id(i)).describe(),
     };
-    let witness = now.bivalence();
+    let outlook = outlook(&now);
+    // The adversary's search is slowest when it cannot succeed.
+    let turn = if outlook.mark == Mark::Bivalent { turn(&now, &served) } else { None };
     Ok(View {
-        decided: now.decided().map(u8::from),
-        mark: mark(&now),
-        witness: witness.map(|[zero, one]| [zero.len(), one.len()]),
+        outlook,
         members: (0..MEMBERS).map(member).collect(),
         enabled: if now.decided().is_some() { Vec::new() } else { choices },
-        turn: turn(&now, &served),
-        ballots,
+        turn,
     })
 }
 
@@ -119,34 +123,39 @@ fn id(i: usize) -> NodeId {
 fn choice(now: &Configuration<Paxos>, step: Step) -> Choice {
     let mut next = now.clone();
     next.apply(step);
-    let to = match step {
-        Step::Deliver(number) => now.letters().iter().find(|letter| letter.number == number),
-        Step::Wake(_) => None,
-    };
-    Choice {
-        step: step.to_string(),
-        what: now.describe(step),
-        mark: mark(&next),
-        to: to.map(|letter| letter.to.to_string()),
-    }
+    Choice { step: step.to_string(), what: now.describe(step), outlook: outlook(&next) }
 }
 
-fn mark(configuration: &Configuration<Paxos>) -> Mark {
-    match configuration.classify(PROOF_CONFIGURATIONS_MAX) {
-        Valence::Univalent { outcome: Some(false), .. } => Mark::Zero,
-        Valence::Univalent { outcome: Some(true), .. } => Mark::One,
-        Valence::Bivalent => Mark::Bivalent,
-        Valence::Univalent { outcome: None, .. } | Valence::Unknown { .. } => Mark::Unknown,
+fn outlook(configuration: &Configuration<Paxos>) -> Outlook {
+    let (mark, found, searched) = match configuration.classify(PROOF_CONFIGURATIONS_MAX) {
+        Valence::Bivalent => (Mark::Bivalent, vec![0, 1], None),
+        Valence::Univalent { outcome: Some(value), configurations } => {
+            let searched = configuration.chosen().is_none().then_some(configurations);
+            (if value { Mark::One } else { Mark::Zero }, vec![value.into()], searched)
+        }
+        Valence::Univalent { outcome: None, configurations } | Valence::Unknown { configurations } => {
+            (Mark::Unknown, Vec::from_iter(timely_decision(configuration)), Some(configurations))
+        }
+    };
+    Outlook { decided: configuration.decided().map(u8::from), mark, found, searched }
+}
+
+/// Returns the decision if messages arrive in their order, and timers fire only while none is in flight.
+fn timely_decision(configuration: &Configuration<Paxos>) -> Option<u8> {
+    let mut ahead = configuration.clone();
+    for _ in 0..STEPS_MAX {
+        if let Some(value) = ahead.decided() {
+            return Some(value.into());
+        }
+        ahead.apply(*ahead.enabled().first()?);
     }
+    None
 }
 
 /// Selects the process that has taken the fewest steps.
 fn turn(now: &Configuration<Paxos>, served: &[u64; MEMBERS]) -> Option<Turn> {
-    if now.decided().is_some() {
-        return None;
-    }
     let member = (0..MEMBERS).filter(|i| now.due(id(*i)).is_some()).min_by_key(|i| (served[*i], *i))?;
     let due = now.due(id(member))?;
     let before = now.detour(due).map(|steps| steps.iter().map(Step::to_string).collect());
-    Some(Turn { member: id(member).to_string(), due: due.to_string(), before })
+    Some(Turn { due: due.to_string(), before })
 }

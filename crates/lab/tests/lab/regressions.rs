@@ -48,7 +48,7 @@ fn changed_links_to_views_without_a_run_open_too_and_unknown_ones_say_so() {
     let shown = [
         ("learn%2F6%2F2.", "document.querySelector('#learn .eyebrow').textContent === 'Step 6 of 11'"),
         ("challenge/nowhere", "document.getElementById('toast').textContent.includes('names no challenge')"),
-        ("flp&amp;d0%2Cd1.", "document.getElementById('flp').dataset.steps === '2'"),
+        ("flp&amp;d0%2Cd1.", "document.querySelector('#flp .score').dataset.moves === '2'"),
         (
             "transfer&amp;x=70%3Acrash%3Ac%2C4500%3Astart%3Ac",
             "document.querySelectorAll('#transfer .fault-list .remove').length === 2",

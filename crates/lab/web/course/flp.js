@@ -1,33 +1,48 @@
 // @ts-check
-/** The step on the FLP result. */
+/** The step on the FLP result (Fischer, Lynch and Paterson, JACM 1985). */
 
+import { DELIVERIES } from '../flp/game.js';
 import { Schedule } from './schedule.js';
 
-/** @typedef {import('./course.js').Step} Step */
-
-/** @type {Step} */
+/** @type {import('./course.js').Step} */
 export const FLP = {
   title: 'FLP: no protocol can promise to finish',
-  words: `Without clocks, a slow node looks like a crashed one. Fischer, Lynch and Paterson proved in 1985
-      that then no deterministic protocol can guarantee a decision, if a single node may crash.`,
+  words: `In an **asynchronous** system, a slow node looks like a crashed one. Fischer, Lynch and Paterson
+    proved that no deterministic protocol can then guarantee a decision, if even one node may crash.`,
   scenes: [
     {
-      text: `n1 wants 0, n2 wants 1, and n3 helps. They run Paxos, and you are the network: you choose which
-        message arrives next.`,
-      ask: 'No message is lost and nobody crashes. Can you keep them from deciding forever?',
+      title: 'The adversary',
+      text: `Three nodes run Paxos. Each oval is a **configuration**: the state of all nodes and messages. It
+        shows the decisions that some order of steps can still reach.`,
+      ask: 'No message is lost, and nobody crashes. Can the network prevent a decision for ever?',
       answers: ['Yes', 'No, they decide at some time'],
       right: 0,
-      todo: `Drag messages to their receivers, and stay undecided for 12 moves. A red message fixes the
-        result. “Time out” makes a node retry.`,
-      picture: (box, does) => new Schedule(box, { goal: 12 }, does),
-      why: (_, moves) => [
-        `You kept them undecided for ${moves} moves, and could go on: there is always an order of messages
-          that leaves both results possible.`,
-        `Real networks are not that hostile. With **random timeouts** the nodes decide after a short time,
-          almost always.`,
+      todo: `Click steps on the right. Deliver ${DELIVERIES} messages, and keep both 0 and 1 possible.`,
+      picture: (box, does) => new Schedule(box, { goal: DELIVERIES, helper: 'adversary' }, does),
+      why: (_, delivered) => [
+        `After ${delivered} messages, both decisions are still possible: the configuration is **bivalent**.`,
+        `The proof shows that the network can delay any message until it leads to another bivalent
+          configuration. So every message arrives, and nobody ever decides.`,
+      ],
+    },
+    {
+      title: 'The way out',
+      text: `The adversary has kept Paxos undecided. Now one assumption changes: from here on, messages arrive
+        before any timeout expires.`,
+      ask: 'Is that enough for a decision?',
+      answers: ['No, FLP rules it out', 'Only if a node crashes', 'Yes'],
+      right: 2,
+      todo: 'Press “Deliver on time”, or always click the top step: the oldest message.',
+      picture: (box, does) =>
+        new Schedule(box, { goal: 'decided', first: 'adversary', helper: 'timely' }, does),
+      why: (view, delivered) => [
+        `The nodes decided ${view.decided} after ${delivered} messages in total. A ballot succeeds if no
+          higher one interrupts it.`,
+        `Real systems assume that delays are bounded at least eventually (**partial synchrony**). Random
+          choices are another way out: Ben-Or’s protocol decides with probability 1.`,
       ],
     },
   ],
   cost: 'Protocols guarantee that they never decide wrongly. That they decide soon depends on timing.',
-  uses: 'The reason why every consensus protocol has timeouts.',
+  uses: 'The reason why Raft, Paxos, Zab and Viewstamped Replication need timeouts.',
 };

@@ -589,7 +589,7 @@ impl Configuration<Paxos> {
     }
 
     /// Returns the value that a majority has accepted under one ballot. No process may know it yet.
-    fn chosen(&self) -> Option<bool> {
+    pub fn chosen(&self) -> Option<bool> {
         let accepted = || self.members.iter().filter_map(|member| member.status().accepted);
         let chosen = accepted().find(|one| accepted().filter(|other| other == one).count() > MEMBERS / 2);
         self.decided.or(chosen.map(|(_, value)| bit(value)))

@@ -1,0 +1,96 @@
+//! The graph of FLP, in the course and in the lab.
+
+use crate::course::{self, Hand, IS_EXPLAINED, activate};
+use crate::host::Served;
+use crate::page::open;
+use synod_browser::{Browser, Page};
+
+/// Delivers a message that keeps both decisions possible, or else lets the proposers time out in turn.
+const SAFE_STEP: &str = "(() => { \
+    const moves = document.querySelector('#learn .score').dataset.moves, \
+        safe = [...document.querySelectorAll('#learn [data-step][data-mark=bivalent]')]; \
+    const step = safe.find((one) => one.dataset.step[0] === 'd') ?? safe[moves % safe.length]; \
+    step.dispatchEvent(new MouseEvent('click')); return moves })()";
+/// Maximum number of moves to win the challenge.
+const MOVES_MAX: usize = 60;
+
+/// Wins the challenge with the marks of the graph alone.
+pub(crate) fn stay_undecided(page: &mut Page) {
+    for _ in 0..MOVES_MAX {
+        let before = page.evaluate(SAFE_STEP);
+        page.wait_for(
+            "the move",
+            &format!("document.querySelector('#learn .score').dataset.moves !== {before}"),
+        );
+        if page.evaluate(&format!("!!({IS_EXPLAINED})")) == true {
+            return;
+        }
+    }
+    panic!("the challenge is not won: {}", page.text("#learn .score"));
+}
+
+/// Takes a step with the keyboard. Returns the description of the new configuration.
+fn take(page: &mut Page, step: &str) -> String {
+    let moves = "document.querySelector('.score').dataset.moves";
+    let before = page.evaluate(moves);
+    page.evaluate(&format!("document.querySelector('[data-step={step}]').focus()"));
+    page.press("Enter");
+    page.wait_for(step, &format!("{moves} !== {before}"));
+    assert_eq!(page.evaluate("!!document.activeElement.closest('.stepper')"), true, "focus after {step}");
+    page.text(".score")
+}
+
+#[test]
+fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = course::open(&browser, &lab, 1440, 900, "learn/9");
+    activate(&mut page, Hand::Keyboard, ".question .answer");
+    let mut bounds = String::new();
+    for step in "d1 d2 d3 d4 d8 w1 d6 d9 d12 d13".split(' ') {
+        let score = take(&mut page, step);
+        assert!(!score.contains("only 0"), "after {step}: {score}");
+        bounds += &page.text(".flp-graph");
+    }
+    assert!(take(&mut page, "d15").contains("decided: 1"));
+    assert!(bounds.contains("only 1"), "{bounds}");
+    for claim in bounds.split("only ").skip(1) {
+        let evidence = &claim["0: ".len()..];
+        assert!(evidence.starts_with("searched all ") || evidence.starts_with("a majority"), "{claim}");
+    }
+    assert_eq!(page.evaluate(&format!("!!({IS_EXPLAINED})")), false, "a decision does not reach the goal");
+    page.assert_clean();
+}
+
+#[test]
+fn a_search_that_reached_its_limit_claims_no_only_decision() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, "#flp&d2,d4,d8,d3,w1,d10");
+    page.wait_for("the graph", "document.querySelector('[data-step]')");
+    let choice = page.text("[data-step=d12]");
+    assert!(choice.contains("unknown after 4000 configurations") && !choice.contains("only"), "{choice}");
+    assert_eq!(page.text("[data-step=d12] .empty"), "?");
+    assert_eq!(page.text("[data-step=d12] .value-1"), "1", "a schedule has reached this decision");
+    page.assert_clean();
+}
+
+#[test]
+fn the_adversary_prevents_a_decision_until_messages_arrive_on_time() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, "#flp");
+    page.wait_for("the graph", "document.querySelector('[data-step]')");
+    page.click("[data-verb=adversary]");
+    let address = page.wait_for("its schedule", "location.hash.startsWith('#flp&d') && location.hash");
+    assert!(address.as_str().expect("an address").matches('d').count() >= 12, "{address}");
+    assert!(page.text(".score").contains("can still be 0 or 1"));
+    let graph = page.text(".flp-graph");
+    assert!(graph.contains(": searched all "), "it stops before a step that fixes the decision: {graph}");
+    page.click("[data-verb=timely]");
+    page.wait_for("a decision", "document.querySelector('.score').dataset.mark === 'decided'");
+    page.evaluate("history.back()");
+    page.wait_for("the earlier schedule", "document.querySelector('.score').dataset.mark === 'bivalent'");
+    assert_eq!(page.text(".flp-graph"), graph, "the address restores the path");
+    page.assert_clean();
+}
