@@ -76,7 +76,7 @@ fn the_cut_stops_the_strong_levels_where_it_leaves_them_alone_and_the_page_says_
 
     // One cursor for all lanes, moved with the keyboard. The page does not describe results before the cursor
     // reaches them.
-    page.evaluate("document.querySelector('#cap input[type=range]').focus()");
+    page.evaluate("document.querySelector('#cap .controls input[type=range]').focus()");
     page.press("Home");
     page.wait_for("the beginning", "document.getElementById('cap').dataset.t === '0'");
     assert!(!says(&mut page, "linearizable").contains("refuses"));

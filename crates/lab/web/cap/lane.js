@@ -26,8 +26,10 @@ export class CapLane {
    * @param {Recording} recording @param {Recording[]} all all levels, which share one scale
    * @param {Names} names
    * @param {number} width @param {(t:number) => void} seek
+   * @param {string} [id] name of the lane's patterns, unique in the page
    */
-  constructor(recording, all, names, width, seek) {
+  constructor(recording, all, names, width, seek, id = recording.cap.level) {
+    this.id = id;
     this.recording = recording;
     this.names = names;
     this.width = width;
@@ -89,7 +91,7 @@ export class CapLane {
 
   /** Patterns that distinguish the bars without colours. */
   defs() {
-    const id = this.recording.cap.level,
+    const { id } = this,
       units = { width: 5, height: 5, patternUnits: 'userSpaceOnUse' };
     const dots = s('circle', { cx: 2.5, cy: 2.5, r: 1.1, class: 'cap-dot' }),
       stripe = s('path', { d: 'M0 0V5', class: 'cap-stripe' });
@@ -122,14 +124,14 @@ export class CapLane {
 
   /** @param {SideName} side @param {Recording[]} all */
   bars(side, all) {
-    const { slices, slice_ms: wide, end_ms: end, cap } = this.recording,
+    const { slices, slice_ms: wide, end_ms: end } = this.recording,
       requests = all.flatMap((one) => one.slices.map((slice) => slice[side].puts + slice[side].gets)),
       scale = (ROW - 4) / Math.max(1, ...requests),
       space = this.x(wide) - this.x(0) > 5 ? 1 : 0;
     const fills = {
       fresh: '',
-      stale: `url(#cap-dots-${cap.level})`,
-      refused: `url(#cap-hatch-${cap.level})`,
+      stale: `url(#cap-dots-${this.id})`,
+      refused: `url(#cap-hatch-${this.id})`,
     };
     return slices.flatMap((_, i) => {
       const parts = partsOf(this.recording, side, i),
@@ -223,15 +225,15 @@ export class CapLane {
   }
 }
 
-/** The meaning of the bars and lines. */
-export function legend() {
+/** The meaning of the bars and lines. @param {string} [id] a lane that has the patterns */
+export function legend(id = 'linearizable') {
   const bars = [
     ['fresh', '', 'answered'],
     ['stale', 'cap-dots', 'answered, but acknowledged writes are missing'],
     ['refused', 'cap-hatch', 'refused'],
   ].map(([kind, sign, text]) => {
     const size = { width: 16, height: 14 },
-      fill = sign && s('rect', { ...size, fill: `url(#${sign}-linearizable)` }),
+      fill = sign && s('rect', { ...size, fill: `url(#${sign}-${id})` }),
       look = { viewBox: '0 0 16 14', ...size, class: 'cap-key', 'aria-hidden': 'true' };
     return h('li', {}, s('svg', look, s('rect', { class: `cap-${kind}`, ...size }), fill), text);
   });

@@ -94,7 +94,7 @@ function answers(who, stats, many) {
 }
 
 /** @param {Recording} recording @param {SideName} side @param {string} who @param {number} to */
-function sideSays(recording, side, who, to) {
+export function sideSays(recording, side, who, to) {
   const stats = sumOf(recording, side, recording.split_ms / recording.slice_ms, to),
     missed = unseen(recording, side, to),
     isRead = stats.gets > stats.gets_refused;

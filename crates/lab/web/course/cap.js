@@ -1,29 +1,50 @@
 // @ts-check
-/** The step on the CAP theorem. */
+/** The step on the CAP theorem (Gilbert and Lynch, 2002). */
 
-import { Partition } from './partition.js';
+import { CHOICE } from '../cap/sides.js';
+import { Stepper } from '../drawings/stepper.js';
+import { partition } from './partition.js';
 
-/** @typedef {import('./course.js').Step} Step */
+const ANSWERS = `If n1 answers, it is **available**, but Alice reads a stale value and books the seat again.
+  After the partition, the two bookings **conflict**. The **last writer wins**, and nobody tells Bob.`;
+const REFUSES = `If n1 refuses, the store stays linearizable, and the seat is sold once. But Alice gets only
+  an error, although n1 is running.`;
 
-/** @type {Step} */
+/** @type {import('./course.js').Step} */
 export const CAP = {
   title: 'CAP: a choice during a partition',
   words: `A **partition** splits the nodes into groups that cannot reach each other. While it lasts, a store
-      can answer every client or be linearizable, but not both: this is the **CAP theorem**.`,
+    can answer every client or be linearizable, but not both: this is the **CAP theorem**.`,
   scenes: [
     {
-      text: `Two stores with three nodes each. Clients read and write at all of them, and then n1 is cut
-        off.`,
-      ask: 'Some clients can only reach n1. Which store still answers them?',
-      answers: ['the linearizable one', 'the eventual one', 'both'],
+      title: 'Answer or refuse',
+      text: 'Bob books the last seat on one side. On the other side, Alice asks n1 if it is free.',
+      ask: 'Can n1 find out that the seat is taken?',
+      answers: ['Yes, with exact clocks', 'Not before the partition heals'],
       right: 1,
-      todo: 'Press “Cut n1 off from the others”.',
-      picture: (box, does) => new Partition(box, { levels: ['linearizable', 'eventual'] }, does),
+      todo: 'Decide for n1, then heal the partition. Try both choices.',
+      picture: (box, does) => new Stepper(box, CHOICE, does),
+      holds: ({ calls: [, read], lost }) => (lost ? read.isStale && lost.client === 'Bob' : read.isRefused),
+      why: ({ lost }) => (lost ? [ANSWERS, REFUSES] : [REFUSES, ANSWERS]),
+    },
+    {
+      title: 'Many requests',
+      text: `The same partition, with clients that read and write all the time. Each bar counts their
+        requests.`,
+      ask: 'Which clients of a linearizable store still get answers?',
+      answers: ['those of n2 and n3', 'none', 'all'],
+      right: 0,
+      todo: 'Choose a model to start the partition. Compare them.',
+      picture: partition,
+      holds: ({ recordings: [{ cap }, ...weaker] }) =>
+        cap.majority.refused < cap.majority.asked &&
+        cap.minority.refused === cap.minority.asked &&
+        weaker
+          .slice(1)
+          .every((/** @type {any} */ one) => !one.cap.minority.refused && one.cap.minority.stale),
       why: () => [
-        `The linearizable store must ask a majority before it answers. n1 reaches only itself, so it
-          refuses.`,
-        `The eventual store answers from n1’s own copy. It does not see what the others write until the
-          network heals.`,
+        'A linearizable store answers only on the side that has a majority. n1 refuses every request.',
+        'The causal and the eventual store answer every request at n1, but with stale values.',
       ],
     },
   ],

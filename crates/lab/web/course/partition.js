@@ -1,139 +1,73 @@
 // @ts-check
-/** One network partition at some consistency levels: what the clients on both sides get. */
+/** One network partition under load: a chart of the answers that the clients on both sides get. */
 
 import { CapLane, legend } from '../cap/lane.js';
+import { laneSays, sideSays } from '../cap/sums.js';
 import { request } from '../data/request.js';
-import { calm, h } from '../shell/dom.js';
+import { sentence } from '../data/words.js';
+import { Stepper, sizeOf } from '../drawings/stepper.js';
+import { h } from '../shell/dom.js';
 
-/** @typedef {import('../cap/sums.js').Recording} Recording @typedef {import('./run.js').Does} Does */
+/** @typedef {{recordings:import('../cap/sums.js').Recording[], alone:string, others:string[]}} Answer */
 
 const MEMBERS = 3,
   CUT_S = 2,
   DELAY_MS = 10,
   SEED = 1;
-/** Time before the partition that is played, in milliseconds. */
-const BEFORE_MS = 800;
-const PLAY_MS = 5000;
+const LEVELS = ['linearizable', 'sequential', 'causal', 'eventual'];
 /** Number of slices before the partition in which it already has an effect. */
 const IN_FLIGHT = 2;
+/** A chart is enlarged to fill more than this width. */
+const WIDTH_MAX = 580;
 
-/**
- * The recordings of the partition, at all levels.
- * @returns {Promise<{recordings:Recording[], alone:string, others:string[]}>}
- */
+/** Returns the recordings of the partition, at all levels. @returns {Promise<Answer>} */
 export function record() {
   return request('/api/cap', {
     body: { members: MEMBERS, cut_ms: CUT_S * 1000, delay_ms: DELAY_MS, seed: SEED },
   });
 }
 
-export class Partition {
-  /** @param {HTMLElement} box @param {{levels:string[]}} plan @param {Does} does */
-  constructor(box, { levels }, does) {
-    this.levels = levels;
-    this.does = does;
-    this.t = 0;
-    this.frame = 0;
-    this.allowed = false;
-    /** @type {CapLane[]} */ this.lanes = [];
-    this.list = h('div', { class: 'course-lanes' });
-    this.cut = h(
-      'button',
-      { type: 'button', class: 'verb', hidden: true, 'data-verb': 'cut', onclick: () => this.#play() },
-      'Cut n1 off from the others',
-    );
-    this.all = h(
-      'button',
-      { type: 'button', class: 'verb', hidden: true, 'data-verb': 'all', onclick: () => this.#showAll() },
-      'Show all four models',
-    );
-    this.box = h(
-      'div',
-      { class: 'partition' },
-      this.list,
-      h('div', { class: 'verb-list' }, this.cut, this.all),
-    );
-    box.replaceChildren(this.box);
-    new ResizeObserver(() => this.#draw()).observe(this.list);
-  }
+/** @type {import('./course.js').Scene['picture']} */
+export function partition(box, does) {
+  /** @type {Answer|undefined} */ let answer;
+  const choices = LEVELS.map((id) => ({
+    id,
+    label: sentence(id),
+    load: async () => chart((answer ??= await record()), id),
+  }));
+  return new Stepper(box, { choices }, does);
+}
 
-  async open() {
-    try {
-      this.answer = await record();
-    } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
-      return;
+/** @param {Answer} answer @param {string} level */
+function chart(answer, level) {
+  const { recordings, alone } = answer,
+    [recording] = recordings.filter(({ cap }) => cap.level === level),
+    { split_ms: split, end_ms: end, slice_ms: slice } = recording,
+    pause = split - IN_FLIGHT * slice,
+    middle = (split + end) / 2;
+  /** @type {CapLane|undefined} */ let lane;
+  const draw = (/** @type {HTMLElement} */ box, /** @type {number} */ t) => {
+    const width = Math.min(WIDTH_MAX, 0.8 * sizeOf(box).width);
+    if (width <= 0) return;
+    if (lane?.width !== width) {
+      lane = new CapLane(recording, [recording], answer, width, () => {}, 'course');
+      const title = h('b', { text: `${sentence(level)}: requests over time` });
+      box.replaceChildren(h('div', { class: 'partition' }, title, lane.svg, legend(lane.id)));
     }
-    const [{ split_ms: split, slice_ms: slice }] = this.answer.recordings;
-    // Requests of the last moments are already without an answer.
-    this.t = split - IN_FLIGHT * slice;
-    this.#draw();
-    this.cut.hidden = !this.allowed;
-  }
-
-  allow() {
-    this.allowed = true;
-    this.cut.hidden = !this.answer;
-  }
-
-  stop() {
-    cancelAnimationFrame(this.frame);
-  }
-
-  #showAll() {
-    this.levels = this.answer?.recordings.map((recording) => recording.cap.level) ?? [];
-    this.all.hidden = true;
-    this.width = 0;
-    this.#draw();
-  }
-
-  #draw() {
-    const { answer } = this,
-      width = this.list.clientWidth;
-    if (!answer || !width || width === this.width) return;
-    this.width = width;
-    const seek = (/** @type {number} */ t) => {
-      this.stop();
-      this.#seek(t);
-    };
-    const recordings = answer.recordings.filter((recording) => this.levels.includes(recording.cap.level));
-    this.lanes = recordings.map((recording) => new CapLane(recording, recordings, answer, width, seek));
-    this.list.replaceChildren(legend(), ...this.lanes.map((lane) => lane.box));
-    this.#seek(this.t);
-  }
-
-  /** @param {number} t */
-  #seek(t) {
-    const end = this.answer?.recordings[0].end_ms ?? 0;
-    this.t = Math.max(0, Math.min(end, t));
-    for (const lane of this.lanes) lane.moveTo(this.t);
-  }
-
-  #play() {
-    const { split_ms: split, end_ms: end } = /** @type {Recording} */ (this.answer?.recordings[0]);
-    const done = () => {
-      this.all.hidden = this.levels.length === this.answer?.recordings.length;
-      this.does.finish();
-    };
-    this.stop();
-    this.cut.hidden = true;
-    if (calm()) {
-      this.#seek(end);
-      done();
-      return;
-    }
-    const from = split - BEFORE_MS,
-      begun = performance.now();
-    const frame = (/** @type {number} */ now) => {
-      const part = Math.min(1, Math.max(0, now - begun) / PLAY_MS);
-      this.#seek(from + part * (end - from));
-      if (part < 1) this.frame = requestAnimationFrame(frame);
-      else done();
-    };
-    this.frame = requestAnimationFrame(frame);
-  }
-
-  lab() {
-    return `#cap&m=${MEMBERS}&cut=${CUT_S}&d=${DELAY_MS}&seed=${SEED}`;
-  }
+    lane.moveTo(t);
+  };
+  const events = [
+    { t: 0, text: 'Clients read and write at all three nodes.' },
+    { t: pause, text: laneSays(recording, pause, answer) },
+    { t: split, text: `${alone} is cut off.` },
+    { t: middle, text: sideSays(recording, 'others', 'The others', middle / slice) },
+    { t: end, text: sideSays(recording, 'alone', alone, end / slice) },
+  ];
+  return {
+    events,
+    pause,
+    draw,
+    lab: `#cap&m=${MEMBERS}&cut=${CUT_S}&d=${DELAY_MS}&seed=${SEED}`,
+    recordings,
+  };
 }
