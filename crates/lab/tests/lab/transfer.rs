@@ -11,22 +11,41 @@ fn ends(page: &mut Page, rung: &str, kind: &str) {
     );
 }
 
+/// Examples of the page, and the outcomes that their descriptions name.
+const EXAMPLES: &[(&str, &[(&str, &str)])] = &[
+    ("no", &[("none", "$100 are lost"), ("2pc", "no money moved"), ("saga", "Compensated")]),
+    (
+        "death",
+        &[
+            ("none", "$100 are lost"),
+            ("2pc", "Locks were held for 4."),
+            ("saga", "$100 were missing for 4."),
+            ("3pc", "no money moved.\n"),
+            ("2pc-replicated", "no money moved.\n"),
+        ],
+    ),
+    ("partition", &[("2pc", "Transferred. Locks were held"), ("3pc", "but bank 2 aborted")]),
+    ("bank", &[("2pc", "Transferred")]),
+];
+
 #[test]
-fn the_ladder_under_one_crash_and_under_one_partition() {
+fn each_example_ends_as_its_description_says() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#transfer&e=death");
-    ends(&mut page, "none", "bad");
-    for rung in ["2pc", "3pc", "2pc-replicated", "saga", "avoid"] {
-        ends(&mut page, rung, "good");
-    }
-    assert!(page.text("[data-rung='2pc'] .rung-says").contains("Locks were held for"));
-    assert!(page.text("[data-rung='none'] .rung-says").contains("$100 are lost"));
-    page.picture("transfer-death");
-    page.click("[data-scene=partition]");
-    ends(&mut page, "3pc", "bad");
-    assert!(page.text("[data-rung='3pc'] .rung-says").contains("the other aborted"));
+    let mut page = open(&browser, &lab, "#transfer&e=calm");
     ends(&mut page, "2pc", "good");
+    assert_eq!(page.text(".rungs").matches("Transferred.").count(), 6);
+    let loaded = "document.getElementById('transfer').dataset.ready";
+    for (example, outcomes) in EXAMPLES {
+        let before = page.evaluate(loaded);
+        page.click(&format!("[data-scene={example}]"));
+        page.wait_for(example, &format!("{loaded} !== {before}"));
+        for (protocol, outcome) in *outcomes {
+            let says = page.text(&format!("[data-rung='{protocol}'] .rung-says")) + "\n";
+            assert!(says.contains(outcome), "{example}, {protocol}: {says}");
+        }
+        page.picture(&format!("transfer-{example}"));
+    }
     page.assert_clean();
 }
 
@@ -36,8 +55,6 @@ fn a_click_on_a_line_injects_a_fault_and_the_address_keeps_it() {
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#transfer&e=calm");
     ends(&mut page, "2pc", "good");
-    // The click is in the middle of the timeline, long after the transfer, so that the crash affects nothing
-    // else.
     page.click("[data-rung='2pc'] [data-line=b2]");
     page.wait_for("the menu", "document.querySelector('.menu button')");
     page.click(".menu button");

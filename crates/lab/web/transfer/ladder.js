@@ -1,334 +1,347 @@
 // @ts-check
 /**
- * One protocol's transfer: a line for each machine with its messages and locks, and below them the total of
- * all accounts.
+ * One protocol's transfer over time. Each bank is a band with its balance and its lock, the coordinator is a
+ * line between them, and the sum of both accounts is a band below.
  */
 
-import { h, s } from '../shell/dom.js';
+import { duration, sentence } from '../data/words.js';
+import { put, s } from '../shell/dom.js';
+import {
+  TOTAL,
+  accountsOf,
+  hasVotes,
+  isWrong,
+  machineName,
+  messagesOf,
+  outcomeOf,
+  spansOf,
+} from './recording.js';
 
+/** @typedef {import('./recording.js').Recording} Recording @typedef {import('./recording.js').Span} Span */
+/** @typedef {import('./recording.js').Message} Message */
 /**
- * @typedef {{t:number, kind:string, who:string, to:string|null, what:string|null, at:number|null}}
- * RecordingEvent
- * @typedef {{t:number, balances:Record<string, number>, locked:string[]}} RecordingState
- * @typedef {RecordingState & {end:number}} Span
- * @typedef {{protocol:string, machines:[string, 'coordinator'|'bank'][], asked:string|null,
- * events:RecordingEvent[], states:RecordingState[], told:[number, string]|null, messages:number,
- * violations:string[]}} Shown
- * @typedef {{kind:'good'|'bad'|'open', says:string, locked:number, missing:number}} Outcome
- */
-
-/**
- * Size of a lane in pixels, and the length of the recording. `near` is the length of its first part, and
- * `row` the height of a machine. `inject` is called when the user clicks a machine's line.
- * @typedef {{width:number, until:number, asked:number, near?:number, row?:number, inject:Inject}} How
+ * `knots` are pairs of a time and its position, in any unit; the last one is the end of the recording.
+ * `inject` is called when the user clicks a machine's line.
+ * @typedef {{width:number, height:number, knots:number[][], inject?:Inject}} Layout
  * @typedef {(whom:'c'|'b1'|'b2', t:number, at:DOMRect) => void} Inject
  */
+/** A band at one moment. The first text that fits is drawn. @typedef {{kind:string, texts:string[]}} Look */
 
-const ROW = 40,
-  TOP = 14,
-  METER = 26,
-  ALL = 200,
-  ACCOUNTS = 2;
-/** The first part of the recording contains the messages, and gets most of the width. */
-const NEAR_NS = 0.45e9;
-/** Width of the machines' names, and share of the first part; on narrow screens, and on others. */
-const NARROW = { name: 62, near: 0.78 },
-  WIDE = { name: 92, near: 0.66 };
-/** Below this width, names are short. */
-const NARROW_MAX = 560;
-/** Locks that are held for longer are mentioned. */
-const LONG_NS = 1e9;
-/** Approximate width of a letter of a message's name. */
-const LETTER = 5.6;
-/** The same for the text beside the cursor. */
-const READING_LETTER = 8;
-/** Distance between two names in the same direction, and on narrow screens between any two names. */
-const NAME_GAP = 12,
-  NARROW_GAP = 26;
+const BAND = 30,
+  AXIS = 28,
+  TOP = 12;
+/** Width of the names and balances: below `NARROW_MAX`, and above. */
+const GUTTER_NARROW = 80,
+  GUTTER = 116,
+  NARROW_MAX = 560;
+/** Approximate size of a letter. */
+const LETTER = 7.8,
+  LINE = 15;
+/** A message shows its content if there is room for this many letters after its name. */
+const CONTENT_LETTERS = 7;
+/** Minimum distance between the times on the axis. */
+const TICK_GAP = 58;
+/** A longer time without a message in flight is drawn as wide as this. */
+const SILENCE_NS = 22e6;
+/** The replicas of a coordinator exchange heartbeats all the time. They are drawn up to this time. */
+const INTERNAL_NS = 0.15e9;
+/** Part of its way after which a lost message ends. */
+const LOST_AT = 0.8;
+const PADLOCK = 'M-5 -1h10v8h-10zM-3 -1v-3a3 3 0 0 1 6 0v3h-1.4v-3a1.6 1.6 0 0 0 -3.2 0v3z';
 
-/** Sum of all balances that can be read. @param {RecordingState} state */
-function total(state) {
-  return Object.values(state.balances).reduce((all, one) => all + one, 0);
-}
-
-/** True if both banks are running. @param {RecordingState} state */
-function isWhole(state) {
-  return Object.keys(state.balances).length === ACCOUNTS;
+/**
+ * Returns knots that shorten the times without messages.
+ * @param {Message[]} messages @param {number} until
+ */
+export function withoutSilence(messages, until) {
+  const knots = [[0, 0]];
+  const extend = (/** @type {number} */ to, /** @type {number} */ most) => {
+    const [t, x] = knots[knots.length - 1];
+    if (to > t) knots.push([to, x + Math.min(most, to - t)]);
+  };
+  for (const { t, at, isInternal } of [...messages].sort((a, b) => a.t - b.t)) {
+    if (isInternal) continue;
+    extend(t, SILENCE_NS);
+    extend(Math.min(at, until), Infinity);
+  }
+  extend(until, 2 * SILENCE_NS);
+  return knots;
 }
 
 export class Ladder {
-  /** @param {Shown} recording @param {How} how */
-  constructor(recording, how) {
+  /** @param {Recording} recording @param {Layout} layout */
+  constructor(recording, layout) {
+    const { width, height, knots } = layout;
     this.recording = recording;
-    this.how = how;
-    this.near = how.near ?? NEAR_NS;
-    this.row = how.row ?? ROW;
-    this.isNarrow = how.width < NARROW_MAX;
-    this.scale = scaleOf(how, this.near, this.isNarrow ? NARROW : WIDE);
-    const part = (/** @type {string} */ wanted) => recording.machines.filter(([, part]) => part === wanted);
-    this.machines = [...part('coordinator'), ...part('bank')];
-    const rows = this.machines.map(
-      ([id], i) => /** @type {[string, number]} */ ([id, TOP + (i + 0.5) * this.row]),
-    );
-    this.rows = new Map(rows);
-    this.meter = TOP + this.machines.length * this.row + 8;
-    this.height = this.meter + METER + 8;
-    this.outcome = this.judge();
+    this.layout = layout;
+    this.until = knots[knots.length - 1][0];
+    this.scale = scaleOf(knots, width < NARROW_MAX ? GUTTER_NARROW : GUTTER, width - 6);
+    this.spans = spansOf(recording, this.until);
+    this.outcome = outcomeOf(recording, this.until);
+    this.rows = rowsOf(recording, height);
+    /** Signs and names, with the times at which they appear. @type {[number, Element][]} */ this.signs = [];
+    /** Areas that names of messages cover. @type {number[][]} */ this.taken = [];
+    /** Functions that show the balances at the cursor. @type {((span:Span) => void)[]} */ this.readings = [];
     this.cursor = s('path', { class: 'rung-cursor' });
-    this.later = s('rect', { class: 'rung-later', y: 0, height: this.height });
-    this.reading = s('text', { class: 'rung-reading', y: this.meter + METER / 2 + 1 });
-    this.box = h('div', { class: 'rung-box', key: this }, this.draw());
-  }
-
-  /** Returns the vertical position of a machine. @param {string|null} id */
-  y(id) {
-    return this.rows.get(id ?? '') ?? 0;
-  }
-
-  /** Returns the states with their ends. @returns {Span[]} */
-  spans() {
-    const { states } = this.recording;
-    return states.map((state, i) => ({ ...state, end: states[i + 1]?.t ?? this.how.until }));
-  }
-
-  /** Determines the outcome, how long locks were held, and how long money was missing. @returns {Outcome} */
-  judge() {
-    const spans = this.spans(),
-      last = spans[spans.length - 1];
-    const length = (/** @type {(one:Span) => boolean} */ is) =>
-      spans.filter(is).reduce((all, one) => all + one.end - one.t, 0);
-    const isWrong = (/** @type {Span} */ one) => isWhole(one) && !one.locked.length && total(one) !== ALL,
-      locked = length((one) => one.locked.length > 0),
-      missing = isWrong(last) ? Infinity : length(isWrong);
-    const [kind, says] = this.says(last, missing === Infinity, locked);
-    return { kind, says, locked, missing };
-  }
-
-  /**
-   * @param {Span} last @param {boolean} isWrong @param {number} locked @returns {[Outcome['kind'], string]}
-   */
-  says(last, isWrong, locked) {
-    const { recording } = this,
-      off = ALL - total(last);
-    if (recording.violations.some((why) => why.includes('another said')))
-      return ['bad', 'One bank committed, the other aborted.'];
-    if (isWrong && recording.protocol === 'saga' && !recording.told)
-      return ['open', `Not finished: $${off} are in transit.`];
-    if (isWrong) return ['bad', off > 0 ? `$${off} are lost.` : `$${-off} too much.`];
-    if (last.locked.length) return ['open', 'Blocked: the banks still hold their locks.'];
-    const held = locked > LONG_NS ? ` Locks were held for ${(locked / 1e9).toFixed(1)} s.` : '';
-    return ['good', `${last.balances.a === 0 ? 'Transferred.' : 'Aborted: no money moved.'}${held}`];
-  }
-
-  draw() {
-    const { recording, how, height } = this,
-      size = { viewBox: `0 0 ${how.width} ${height}`, width: how.width, height };
-    return s(
+    this.later = s('rect', { class: 'rung-later', y: 0, height: height - AXIS });
+    const ids = recording.machines.map(([id]) => id),
+      lines = [...ids.flatMap((id) => this.#machine(id)), ...this.#sum(), ...this.#messages()];
+    for (const e of recording.events) this.#sign(e);
+    this.box = s(
       'svg',
-      {
-        ...size,
-        class: 'rung-svg',
-        role: 'img',
-        'aria-label': `${recording.protocol}: ${this.outcome.says}`,
-      },
-      ...this.locks(),
-      ...this.machines.flatMap(([id, part]) => this.line(id, part)),
-      ...this.messages(),
-      ...recording.events.flatMap((e) => this.sign(e)),
-      ...this.money(),
+      { key: this, viewBox: `0 0 ${width} ${height}`, class: 'rung-svg', role: 'img' },
+      ...lines,
       this.later,
       this.cursor,
-      this.reading,
+      ...this.#axis(),
+      ...this.signs.map(([, sign]) => sign),
+      ...(layout.inject ? ids.map((id) => this.#target(id)) : []),
     );
-  }
-
-  /** @param {string} id @param {'coordinator'|'bank'} part */
-  name(id, part) {
-    const number = id.slice(1);
-    if (part === 'bank') return `bank ${number}`;
-    const isReplicated = this.machines.filter(([, part]) => part === 'coordinator').length > 1;
-    if (isReplicated) return `log ${number}`;
-    if (this.recording.protocol === 'none') return 'client';
-    return this.isNarrow ? 'coord.' : 'coordinator';
-  }
-
-  /**
-   * A machine's line, which opens the menu of faults. @param {string} id @param {'coordinator'|'bank'} part
-   */
-  line(id, part) {
-    const y = this.y(id),
-      { x, from, to } = this.scale,
-      whom = /** @type {'c'|'b1'|'b2'} */ (part === 'bank' ? id : 'c');
-    const click = (/** @type {MouseEvent} */ e) => {
-      const box = hit.ownerSVGElement.getBoundingClientRect(),
-        t = this.scale.t(((e.clientX - box.left) / box.width) * this.how.width);
-      this.how.inject(whom, t, new DOMRect(e.clientX, e.clientY, 1, 1));
-    };
-    const area = { x: from, y: y - this.row / 2, width: to - from, height: this.row },
-      hit = s('rect', { ...area, class: 'rung-hit', 'data-line': id, onclick: click });
-    const parts = this.times(id).map((time) =>
-      s('path', { d: `M${x(time.from)} ${y}H${x(time.to)}`, class: `rung-line ${time.kind}` }),
-    );
-    return [hit, s('text', { x: 0, y, class: 'rung-name' }, this.name(id, part)), ...parts];
-  }
-
-  /** Returns when a machine was up, down and cut off. @param {string} id */
-  times(id) {
-    const parts = [];
-    let from = 0,
-      isUp = true,
-      isCut = false;
-    const kind = () => (!isUp ? 'down' : isCut ? 'cut' : 'up');
-    for (const e of this.recording.events) {
-      const isOwn = e.who === id && ['crash', 'start', 'cut'].includes(e.kind);
-      if (!isOwn && e.kind !== 'heal') continue;
-      parts.push({ from, to: e.t, kind: kind() });
-      from = e.t;
-      if (e.kind === 'crash' || e.kind === 'start') isUp = e.kind === 'start';
-      else isCut = e.kind === 'cut';
-    }
-    return [...parts, { from, to: this.how.until, kind: kind() }];
-  }
-
-  locks() {
-    const { x } = this.scale;
-    return this.spans().flatMap((span) =>
-      span.locked.map((id) => {
-        const width = Math.max(1, x(span.end) - x(span.t));
-        return s('rect', { x: x(span.t), y: this.y(id) - 9, width, height: 18, class: 'rung-lock' });
-      }),
-    );
-  }
-
-  messages() {
-    const { events } = this.recording,
-      sends = events.filter((e) => e.kind === 'send'),
-      lost = new Set(events.filter((e) => e.kind === 'lost').map((e) => `${e.who}>${e.to}@${e.t}`)),
-      isOwn = (/** @type {RecordingEvent} */ e) => e.who.startsWith('c') && !!e.to?.startsWith('c');
-    /** Position of the last name in each direction. @type {Map<string, number>} */ const named = new Map();
-    // The members of a replicated log exchange heartbeats all the time. Only their first messages are drawn.
-    return sends
-      .filter((e) => !(isOwn(e) && e.t > this.near))
-      .map((e) => this.message(e, isOwn(e), lost.has(`${e.who}>${e.to}@${e.at}`), named));
-  }
-
-  /**
-   * @param {RecordingEvent} e @param {boolean} isOwn @param {boolean} isLost
-   * @param {Map<string, number>} named
-   */
-  message(e, isOwn, isLost, named) {
-    const { x } = this.scale,
-      [x1, x2, y1, y2] = [x(e.t), x(e.at ?? e.t), this.y(e.who), this.y(e.to)],
-      // A lost message ends before it arrives.
-      part = isLost ? 0.72 : 1,
-      [endX, endY] = [x1 + (x2 - x1) * part, y1 + (y2 - y1) * part];
-    const end = isLost
-      ? s('path', { d: cross(endX, endY), class: 'rung-cross' })
-      : s('circle', { cx: x2, cy: y2, r: isOwn ? 1.6 : 2.6 });
-    return s(
-      'g',
-      { class: `rung-message${isOwn ? ' own' : ''}${isLost ? ' gone' : ''}` },
-      s('title', {}, `${e.what} at ${(e.t / 1e6).toFixed(0)} ms${isLost ? ', lost' : ''}`),
-      s('path', { d: `M${x1} ${y1}L${endX} ${endY}` }),
-      end,
-      !isOwn && e.t < this.near && this.label(e.what ?? '', [x1, y1, x2, y2], named),
-    );
-  }
-
-  /**
-   * The name of a message, if it has room. @param {string} text @param {number[]} line
-   * @param {Map<string, number>} named
-   */
-  label(text, [x1, y1, x2, y2], named) {
-    const [dx, dy] = [x2 - x1, y2 - y1],
-      isCrowded = this.isNarrow && this.near === NEAR_NS,
-      way = isCrowded ? '' : `${Math.sign(dy)} ${Math.abs(dy) > this.row}`,
-      isFree = x1 - (named.get(way) ?? -Infinity) >= (isCrowded ? NARROW_GAP : NAME_GAP);
-    if (!isFree || Math.abs(dy) < this.row || Math.hypot(dx, dy) < text.length * LETTER) return null;
-    named.set(way, x1);
-    // A long message is named behind its middle: others leave the coordinator, or a bank, at the same time.
-    const part = Math.abs(dy) <= this.row ? 0.5 : dy > 0 ? 0.62 : 0.56,
-      [x, y] = [x1 + dx * part, y1 + dy * part],
-      angle = (Math.atan2(dy, dx) * 180) / Math.PI;
-    return s('text', { x, y: y - 4, transform: `rotate(${angle} ${x} ${y})` }, text);
-  }
-
-  /** Signs of decisions, crashes and restarts. @param {RecordingEvent} e */
-  sign(e) {
-    const x = this.scale.x(e.t),
-      y = this.y(e.who);
-    if (e.kind === 'crash') return [s('path', { d: cross(x, y, 7), class: 'rung-cross' })];
-    if (e.kind === 'start') return [s('circle', { cx: x, cy: y, r: 5, class: 'rung-start' })];
-    if (e.kind !== 'applied' && !(e.kind === 'decided' && e.who.startsWith('c'))) return [];
-    const parts = [
-      s('title', {}, `${e.kind} ${e.what}`),
-      s('circle', { cx: x, cy: y, r: 8 }),
-      s('text', { x, y: y + 0.5 }, e.what === 'commit' ? '✓' : '✗'),
-    ];
-    return [s('g', { class: `rung-decision ${e.what}` }, ...parts)];
-  }
-
-  /** The total of all accounts that a reader sees. */
-  money() {
-    const y = this.meter,
-      { x } = this.scale;
-    const rect = (/** @type {Span} */ span, /** @type {string} */ kind, from = 0, to = 1) => {
-      const width = Math.max(0.5, x(span.end) - x(span.t)),
-        area = { x: x(span.t), y: y + METER * from, width, height: METER * (to - from) };
-      return s('rect', { ...area, class: `rung-money ${kind}` });
-    };
-    const bars = this.spans().flatMap((span) => {
-      if (!isWhole(span)) return [rect(span, 'hidden')];
-      if (span.locked.length) return [rect(span, 'waits')];
-      const part = 1 - Math.min(1, total(span) / ALL);
-      return total(span) === ALL
-        ? [rect(span, 'whole')]
-        : [rect(span, 'missing', 0, part), rect(span, 'whole', part)];
-    });
-    return [s('text', { x: 0, y: y + METER / 2 + 1, class: 'rung-name' }, 'total'), ...bars];
   }
 
   /** @param {number} t */
   moveTo(t) {
     const x = this.scale.x(t),
-      { width } = this.how,
-      state = this.recording.states.findLast((state) => state.t <= t) ?? this.recording.states[0],
-      says = totalSays(state),
-      isLate = x + says.length * READING_LETTER > width;
-    this.cursor.setAttribute('d', `M${x} 0V${this.height}`);
-    this.later.setAttribute('x', String(x));
-    this.later.setAttribute('width', String(Math.max(0, width - x)));
-    this.reading.setAttribute('x', String(isLate ? x - 6 : x + 6));
-    this.reading.setAttribute('text-anchor', isLate ? 'end' : 'start');
-    this.reading.textContent = says;
+      { width, height } = this.layout,
+      span = this.spans.findLast((one) => one.t <= t) ?? this.spans[0];
+    put(this.cursor, { d: t < this.until && `M${x} 0V${height - AXIS + 6}` });
+    put(this.later, { x, width: Math.max(0, width - x) });
+    put(this.box, { 'aria-label': `At ${duration(t)}, A has $${span.a} and B has $${span.b}.` });
+    for (const [from, sign] of this.signs) put(sign, { 'data-later': from > t });
+    for (const read of this.readings) read(span);
+  }
+
+  /** @param {string} id */
+  #machine(id) {
+    const y = this.rows[id],
+      { x, from } = this.scale,
+      name = sentence(machineName(this.recording, id)),
+      isBank = id.startsWith('b');
+    // A bank's line is the edge of its band that faces the coordinator. It only shows faults.
+    const lines = timesOf(this.recording, id, this.until)
+      .filter(({ kind }) => !isBank || kind !== 'up')
+      .map((time) =>
+        s('path', { d: `M${x(time.from)} ${this.#edge(id)}H${x(time.to)}`, class: `rung-line ${time.kind}` }),
+      );
+    if (!isBank) {
+      const text = from < GUTTER ? name.replace('inator', '.') : name;
+      return [s('text', { x: 0, y, class: 'rung-name', text }), ...lines];
+    }
+    const accounts = accountsOf(this.recording, id);
+    const look = (/** @type {Span} */ span) => {
+      const balance = accounts.map((one) => `${one.toUpperCase()} $${span[one]}`).join(', '),
+        kind = span.down.includes(id) ? 'down' : span.locked.includes(id) ? 'locked' : 'plain',
+        texts = kind === 'plain' ? [balance] : [`${balance}, ${kind}`, kind];
+      return { kind, texts: accounts.length > 1 ? texts : [...texts, `$${span[accounts[0]]}`] };
+    };
+    const balances = accounts.flatMap((one, i) =>
+      this.#reading(y + 22 * i, one, look, (span) => `${one.toUpperCase()} $${span[one]}`),
+    );
+    return [...this.#band(y, name, look), ...balances, ...lines];
+  }
+
+  #sum() {
+    const look = (/** @type {Span} */ span) => {
+      const sum = span.a + span.b,
+        off = sum < TOTAL ? `$${TOTAL - sum} missing` : `$${sum - TOTAL} too much`;
+      if (isWrong(span)) return { kind: 'wrong', texts: [`$${sum} instead of $${TOTAL}`, off, `$${sum}`] };
+      if (span.down.length) return { kind: 'down', texts: ['a bank is down'] };
+      if (span.locked.length) return { kind: 'locked', texts: ['locked: readers wait', 'locked'] };
+      return { kind: 'whole', texts: [`$${sum}`] };
+    };
+    const y = this.rows.sum;
+    return [
+      ...this.#band(y, 'A + B', look),
+      ...this.#reading(y, 'sum', look, ({ a, b, down }) => (down.length ? '?' : `$${a + b}`)),
+    ];
+  }
+
+  /** @param {number} y @param {string} name @param {(span:Span) => Look} look */
+  #band(y, name, look) {
+    const { x } = this.scale,
+      starts = this.spans.filter((span, i) => !i || look(span).texts[0] !== look(this.spans[i - 1]).texts[0]);
+    const parts = starts.map((span, i) => {
+      const { kind, texts } = look(span),
+        left = x(span.t),
+        width = Math.max(1, x(starts[i + 1]?.t ?? this.until) - left - 1),
+        text = texts.find((one) => one.length * LETTER + 6 < width);
+      this.signs.push([span.t, s('text', { x: left + 4, y, text })]);
+      return s('rect', { x: left, y: y - BAND / 2, width, height: BAND, rx: 4, class: `rung-band ${kind}` });
+    });
+    return [s('text', { x: 0, y: y - 13, class: 'rung-name', text: name }), ...parts];
+  }
+
+  /**
+   * A balance at the cursor, with a padlock while it is locked.
+   * @param {number} y @param {string} name @param {(span:Span) => Look} look
+   * @param {(span:Span) => string} says
+   */
+  #reading(y, name, look, says) {
+    const { from } = this.scale,
+      balance = s('text', { x: 0, y: y + 7, 'data-balance': name }),
+      place =
+        from < GUTTER ? `translate(${from - 16} ${y - 14})` : `translate(${from - 20} ${y + 4}) scale(1.4)`,
+      lock = s('path', { d: PADLOCK, class: 'rung-padlock', transform: place });
+    this.readings.push((span) => {
+      const { kind } = look(span);
+      put(balance, { text: says(span), class: `rung-balance ${kind}` });
+      put(lock, { display: kind !== 'locked' && 'none' });
+    });
+    return [balance, lock];
+  }
+
+  /** Returns the height at which messages leave and reach a machine. @param {string} id */
+  #edge(id) {
+    return this.rows[id] + (id === 'b1' ? BAND / 2 : id === 'b2' ? -BAND / 2 : 0);
+  }
+
+  #messages() {
+    const { x } = this.scale,
+      messages = messagesOf(this.recording).filter((one) => !one.isInternal || one.t < INTERNAL_NS);
+    return messages.map((one) => {
+      const [x1, y1] = [x(one.t), this.#edge(one.from)],
+        [dx, dy] = [x(one.at) - x1, this.#edge(one.to) - y1],
+        length = Math.hypot(dx, dy) * (one.isLost ? LOST_AT : 1) * (one.isLost && isAcross(one) ? 0.5 : 1),
+        angle = (Math.atan2(dy, dx) * 180) / Math.PI;
+      if (!one.isInternal) this.#label(one, [x1, y1, dx, dy], angle);
+      const kind = one.isInternal ? 'internal' : one.isLost ? 'gone' : '';
+      return s(
+        'g',
+        { class: `rung-message ${kind}`, transform: `translate(${x1} ${y1}) rotate(${angle})` },
+        s('path', { d: `M0 0H${length}` }),
+        s('path', { d: one.isLost ? cross(length, 0, 4) : `M${length - 8} -4l8 4l-8 4` }),
+      );
+    });
+  }
+
+  /**
+   * Names a message, if there is room.
+   * @param {Message} message @param {number[]} line @param {number} angle
+   */
+  #label(message, [x1, y1, dx, dy], angle) {
+    const { t, at, content } = message,
+      whole = `${message.name} ${content}`.trim(),
+      name = (message.name.length + CONTENT_LETTERS) * LETTER <= dx - 4 ? whole : message.name,
+      size = name.length * LETTER,
+      isLevel = size <= dx - 4,
+      [width, height] = isLevel ? [size, LINE] : [LINE, size * 0.7];
+    if (!isLevel && size > Math.hypot(dx, dy)) return;
+    for (const part of isAcross(message) ? [0.25] : isLevel ? [0.5, 0.25] : [0.5]) {
+      const [x, y] = [x1 + dx * part, y1 + dy * part],
+        overlaps = (/** @type {number[]} */ [ox, oy, ow, oh]) =>
+          2 * Math.abs(x - ox) < width + ow && 2 * Math.abs(y - oy) < height + oh;
+      if (this.taken.some(overlaps)) continue;
+      this.taken.push([x, y, width, height]);
+      const transform = !isLevel && `rotate(${angle} ${x} ${y}) translate(0 ${9 * Math.sign(dy)})`;
+      this.signs.push([t + (at - t) * part, s('text', { x, y, transform, class: 'rung-label', text: name })]);
+      return;
+    }
+  }
+
+  /** Marks a fault or a decision. @param {import('./recording.js').Event} e */
+  #sign({ t, kind, who, what }) {
+    const isDecision = (kind === 'applied' || kind === 'decided') && hasVotes(this.recording),
+      text = isDecision ? `${what}s` : { crash: 'crashes', start: 'restarts', cut: 'cut off' }[kind];
+    if (!text) return;
+    const width = text.length * LETTER + 10,
+      x = Math.min(this.scale.x(t), this.scale.to - width),
+      // On a bank, the sign is at the outer edge of the band.
+      y = this.rows[who] + 1.2 * (this.rows[who] - this.#edge(who));
+    const parts = [
+      s('rect', { x, y: y - 9, width, height: 18, rx: 4 }),
+      s('text', { x: x + width / 2, y, text }),
+    ];
+    this.signs.push([t, s('g', { class: `rung-sign ${isDecision ? what : kind}` }, ...parts)]);
+  }
+
+  /** The axis is dotted where time is compressed. */
+  #axis() {
+    const { x, to } = this.scale,
+      { knots, height } = this.layout,
+      y = height - AXIS + 4,
+      slopes = knots.slice(1).map(([t, at], i) => (at - knots[i][1]) / (t - knots[i][0]));
+    const parts = slopes.map((slope, i) => {
+      const kind = slope < Math.max(...slopes) / 2 ? 'rung-axis compressed' : 'rung-axis';
+      return s('path', { class: kind, d: `M${x(knots[i][0])} ${y}H${x(knots[i + 1][0])}` });
+    });
+    let last = -Infinity;
+    for (const [t] of knots) {
+      const isEnd = t === this.until;
+      if (!isEnd && (x(t) - last < TICK_GAP || to - x(t) < 1.3 * TICK_GAP)) continue;
+      last = x(t);
+      const text = t < 1e9 ? `${Math.round(t / 1e6)} ms` : `${Number((t / 1e9).toFixed(2))} s`;
+      parts.push(
+        s('path', { class: 'rung-axis', d: `M${last} ${y}v5` }),
+        s('text', { class: 'rung-tick', x: last, y: y + 14, 'text-anchor': isEnd ? 'end' : 'middle', text }),
+      );
+    }
+    return parts;
+  }
+
+  /** The area in which a click injects a fault into a machine. @param {string} id */
+  #target(id) {
+    const { from, to, t } = this.scale,
+      whom = id === 'b1' || id === 'b2' ? id : 'c';
+    const onclick = (/** @type {MouseEvent} */ e) => {
+      const { left, width } = /** @type {Element} */ (e.currentTarget).getBoundingClientRect(),
+        at = t(from + ((e.clientX - left) / width) * (to - from));
+      this.layout.inject?.(whom, Math.round(at / 1e6) * 1e6, new DOMRect(e.clientX, e.clientY, 1, 1));
+    };
+    const area = { x: from, y: this.rows[id] - 22, width: to - from, height: 44 };
+    return s('rect', { ...area, class: 'rung-hit', 'data-line': id, onclick });
   }
 }
 
-/** @param {RecordingState} state */
-function totalSays(state) {
-  const off = ALL - total(state);
-  if (!isWhole(state)) return 'a bank is down';
-  if (state.locked.length) return 'locked: readers wait';
-  return off ? `$${ALL - off} instead of $${ALL}` : `$${ALL}`;
+/** True for a message between the banks. @param {Message} message */
+function isAcross({ from, to }) {
+  return from.startsWith('b') && to.startsWith('b');
+}
+
+/** Returns the heights of the machines and of the sum. @param {Recording} recording @param {number} height */
+function rowsOf({ machines }, height) {
+  const sum = height - AXIS - BAND / 2 - 3,
+    [b1, b2] = [TOP + BAND / 2, sum - BAND - 18],
+    coordinators = machines.filter(([, part]) => part === 'coordinator'),
+    middle = machines.length - coordinators.length > 1 ? (b1 + b2) / 2 : b2,
+    /** @type {Record<string, number>} */ rows = { b1, b2, sum };
+  coordinators.forEach(([id], i) => (rows[id] = middle + (i - (coordinators.length - 1) / 2) * 22));
+  return rows;
 }
 
 /**
- * Maps times to pixels and back. The recording up to `near` gets most of the width.
- * @param {How} how @param {number} near @param {{name:number, near:number}} size
+ * Returns when a machine was up, down and cut off.
+ * @param {Recording} recording @param {string} id @param {number} until
  */
-function scaleOf({ width, until }, near, { name, near: share }) {
-  const end = width - 12,
-    bend = name + (end - name) * share;
-  const x = (/** @type {number} */ t) =>
-    t <= near ? name + (t / near) * (bend - name) : bend + ((t - near) / (until - near)) * (end - bend);
-  const t = (/** @type {number} */ at) =>
-    at <= bend
-      ? Math.max(0, ((at - name) / (bend - name)) * near)
-      : near + ((at - bend) / (end - bend)) * (until - near);
-  return { x, t, from: name, to: end };
+function timesOf({ events }, id, until) {
+  const parts = [];
+  let from = 0,
+    isUp = true,
+    isCut = false;
+  const kind = () => (!isUp ? 'down' : isCut ? 'cut' : 'up');
+  for (const e of events) {
+    const isOwn = e.who === id && ['crash', 'start', 'cut'].includes(e.kind);
+    if (!isOwn && e.kind !== 'heal') continue;
+    parts.push({ from, to: e.t, kind: kind() });
+    from = e.t;
+    if (e.kind === 'crash' || e.kind === 'start') isUp = e.kind === 'start';
+    else isCut = e.kind === 'cut';
+  }
+  return [...parts, { from, to: until, kind: kind() }];
 }
 
-/** @param {number} x @param {number} y @param {number} [size] */
-function cross(x, y, size = 5) {
+/** Maps times to positions and back. @param {number[][]} knots @param {number} from @param {number} to */
+function scaleOf(knots, from, to) {
+  const times = knots.map(([t]) => t),
+    places = knots.map(([, x]) => from + (x / knots[knots.length - 1][1]) * (to - from));
+  const linear = (/** @type {number[]} */ xs, /** @type {number[]} */ ys) => (/** @type {number} */ x) => {
+    const i = xs.findIndex((one) => one > x);
+    if (i <= 0) return ys[i ? ys.length - 1 : 0];
+    return ys[i - 1] + ((x - xs[i - 1]) / (xs[i] - xs[i - 1])) * (ys[i] - ys[i - 1]);
+  };
+  return { x: linear(times, places), t: linear(places, times), from, to };
+}
+
+/** @param {number} x @param {number} y @param {number} size */
+function cross(x, y, size) {
   return `M${x - size} ${y - size}L${x + size} ${y + size}M${x - size} ${y + size}L${x + size} ${y - size}`;
 }

@@ -2,10 +2,10 @@
 /**
  * $100 from bank 1 to bank 2, with every commit protocol under the same faults. The address contains the
  * faults.
- * @typedef {{at:number, kind:'crash'|'start'|'cut'|'heal', whom:'c'|'b1'|'b2'}} Fault
  */
 
-import { Ladder } from './ladder.js';
+import { Ladder, withoutSilence } from './ladder.js';
+import { APPROACHES, HAPPENS, messagesOf, transferAddress } from './recording.js';
 import { request } from '../data/request.js';
 import { partsOf, unpack } from '../data/script.js';
 import { sentence } from '../data/words.js';
@@ -13,17 +13,21 @@ import { calm, h, onWidth, put, update } from '../shell/dom.js';
 import { showMenu } from '../shell/menu.js';
 import { pushAddress } from '../shell/past.js';
 
-/** @typedef {import('./ladder.js').Shown} Shown */
+/** @typedef {import('./recording.js').Recording} Shown @typedef {import('./recording.js').Fault} Fault */
 /** @typedef {{messages:number, delays:number, syncs:number}} Cost */
 
 const MS = 1e6;
 /** Length of the recording. */
 const UNTIL = 10e9;
+/** A narrower lane is scaled down. */
+const WIDTH_MIN = 460;
+/** Heights of a lane, and of each machine in it. */
+const LANE = 170,
+  MACHINE = 44;
 /** Playing time of the recording, in milliseconds. */
 const PLAY_MS = 9000;
 
 const WHO = { c: 'the coordinator', b1: 'bank 1', b2: 'bank 2' };
-const HAPPENS = { crash: 'crashes', start: 'restarts', cut: 'is cut off', heal: 'the network heals' };
 
 /** Examples. @type {{id:string, title:string, about:string, refused:boolean, injected:Fault[]}[]} */
 const SCENES = [
@@ -49,8 +53,8 @@ const SCENES = [
     id: 'death',
     title: 'The coordinator crashes after the votes',
     about:
-      'Both banks have voted yes. In two-phase commit they may not decide alone, so they keep their ' +
-      'locks until the coordinator is back. The other protocols continue.',
+      'In two-phase commit, the banks keep their locks until the coordinator is back. The saga stalls ' +
+      'too, with $100 missing. Three-phase commit and the replicated coordinator abort without it.',
     refused: false,
     injected: [
       { at: 70 * MS, kind: 'crash', whom: 'c' },
@@ -72,7 +76,7 @@ const SCENES = [
   {
     id: 'bank',
     title: 'Bank 2 crashes and restarts',
-    about: 'Bank 2 remembers its vote after the restart, because it had synced the vote before it sent it.',
+    about: 'In two-phase commit, bank 2 commits after its restart: it had synced its vote before it sent it.',
     refused: false,
     injected: [
       { at: 90 * MS, kind: 'crash', whom: 'b2' },
@@ -85,18 +89,8 @@ const ABOUT =
   'The banks are independent systems, without a common clock, disk or owner. All protocols get the same ' +
   'transfer and the same faults. Click a machine’s line to inject a fault there.';
 
-/** Names and ideas, in the order of the page. @type {Record<string, [string, string]>} */
-const PROTOCOLS = {
-  none: ['No protocol', 'take the money here, then add it there'],
-  '2pc': ['Two-phase commit', 'all participants vote, then the coordinator decides'],
-  '3pc': ['Three-phase commit', 'one more phase, so that the banks can decide without the coordinator'],
-  '2pc-replicated': ['Replicated coordinator', 'two-phase commit with a coordinator on three machines'],
-  saga: ['Saga', 'one step after the other, each with a compensation that undoes it'],
-  avoid: ['One partition', 'both accounts in one replicated log, so that one entry is enough'],
-};
-
 const COSTS =
-  'Messages, delays and syncs are counted without faults, until the client has its answer. The other ' +
+  'Messages are counted without faults, and so are the delays and syncs before the answer. The other ' +
   'figures are measured in the run above.';
 
 export class Transfer {
@@ -133,7 +127,7 @@ export class Transfer {
     });
     this.list = h('ul', { class: 'fault-list' });
     this.lanes = h('div', { class: 'rungs' });
-    this.costs = h('div', { class: 'wide' });
+    this.costs = h('div', { class: 'wide', tabindex: 0 });
     onWidth(box, () => this.draw());
   }
 
@@ -185,6 +179,7 @@ export class Transfer {
       this.answer = answer;
       this.t = t;
       this.draw();
+      this.box.dataset.ready = String(asked);
     } catch (error) {
       this.does.complain(/** @type {Error} */ (error).message);
     }
@@ -194,8 +189,7 @@ export class Transfer {
   change(injected) {
     this.injected = injected.sort((a, b) => a.at - b.at);
     this.scene = null;
-    const faults = this.injected.map((one) => `${Math.round(one.at / MS)}:${one.kind}:${one.whom}`);
-    pushAddress(`#transfer&${this.refused ? 'no&' : ''}x=${faults.join(',')}`);
+    pushAddress(transferAddress(this.injected, this.refused));
     this.load(UNTIL);
   }
 
@@ -227,13 +221,17 @@ export class Transfer {
     const { answer } = this;
     if (!answer) return;
     if (!this.box.firstChild) this.box.append(...this.skeleton());
-    const width = this.lanes.clientWidth || this.box.clientWidth,
+    const width = Math.max(WIDTH_MIN, this.lanes.clientWidth),
       all = new Map(answer.recordings.map((one) => [one.recording.protocol, one])),
-      shown = Object.keys(PROTOCOLS).flatMap((id) => all.get(id) ?? []);
+      shown = Object.keys(APPROACHES).flatMap((id) => all.get(id) ?? []);
     const inject = (/** @type {Fault['whom']} */ whom, /** @type {number} */ t, /** @type {DOMRect} */ at) =>
-      this.menu(whom, t, at);
-    const how = { width, until: UNTIL, asked: answer.asked_at, inject };
-    this.ladders = shown.map(({ recording }) => new Ladder(recording, how));
+      faultMenu(whom, t, at, (fault) => this.change([...this.injected, fault]));
+    const messages = shown.flatMap(({ recording }) => withoutRetries(recording)),
+      knots = withoutSilence(messages, UNTIL);
+    this.ladders = shown.map(({ recording }) => {
+      const height = LANE + MACHINE * recording.machines.length;
+      return new Ladder(recording, { width, height, knots, inject });
+    });
     const { from, to } = this.ladders[0].scale;
     put(this.slider, { min: from, max: to, step: 1 });
     put(this.about, { text: this.scene?.about ?? ABOUT });
@@ -242,7 +240,6 @@ export class Transfer {
     update(this.list, ...this.faults());
     update(this.lanes, ...this.ladders.map(lane));
     update(this.costs, this.table(shown));
-    this.box.dataset.ready = String(this.asked);
     this.seek(this.t);
   }
 
@@ -270,23 +267,10 @@ export class Transfer {
     });
   }
 
-  /** @param {Fault['whom']} whom @param {number} t @param {DOMRect} at */
-  menu(whom, t, at) {
-    const add = (/** @type {Fault['kind']} */ kind) => () =>
-      this.change([...this.injected, { at: Math.round(t / MS) * MS, kind, whom }]);
-    const who = WHO[whom];
-    showMenu(`${sentence(who)} at ${(t / 1e9).toFixed(2)} s`, at, [
-      { label: 'Crash', does: add('crash'), note: 'it loses everything that was not synced' },
-      { label: 'Restart', does: add('start') },
-      { label: 'Cut off', does: add('cut'), note: 'it keeps running, but reaches no other machine' },
-      { label: 'Heal the network', does: add('heal') },
-    ]);
-  }
-
   /** @param {{recording:Shown, cost:Cost}[]} shown */
   table(shown) {
     const head = [
-      '',
+      'approach',
       'messages',
       'delays',
       'syncs',
@@ -301,7 +285,7 @@ export class Transfer {
           ? `${recording.told[1]} after ${span(recording.told[0] - (this.answer?.asked_at ?? 0))}`
           : 'none';
       const cells = [cost.messages, cost.delays, cost.syncs, answer, span(locked), span(missing), says];
-      const name = h('th', { scope: 'row', text: PROTOCOLS[recording.protocol][0] });
+      const name = h('th', { scope: 'row', text: APPROACHES[recording.protocol][0] });
       return h('tr', {}, name, ...cells.map((text) => h('td', { text: String(text) })));
     });
     return h(
@@ -314,9 +298,30 @@ export class Transfer {
   }
 }
 
+/**
+ * Offers the faults of a machine at a moment.
+ * @param {Fault['whom']} whom @param {number} t @param {DOMRect} at @param {(fault:Fault) => void} inject
+ */
+export function faultMenu(whom, t, at, inject) {
+  const add = (/** @type {Fault['kind']} */ kind) => () => inject({ at: t, kind, whom });
+  showMenu(`${sentence(WHO[whom])} at ${span(t)}`, at, [
+    { label: 'Crash', does: add('crash'), note: 'it loses everything that was not synced' },
+    { label: 'Restart', does: add('start') },
+    { label: 'Cut off', does: add('cut'), note: 'it keeps running, but reaches no other machine' },
+    { label: 'Heal the network', does: add('heal') },
+  ]);
+}
+
+/** Returns the first and the last of equal messages. Only they get room on the axis. @param {Shown} run */
+function withoutRetries(run) {
+  const messages = messagesOf(run),
+    keys = messages.map(({ from, to, name }) => `${from} ${to} ${name}`);
+  return messages.filter((_, i) => i === keys.indexOf(keys[i]) || i === keys.lastIndexOf(keys[i]));
+}
+
 /** @param {Ladder} ladder */
 function lane({ recording, outcome, box }) {
-  const [name, idea] = PROTOCOLS[recording.protocol],
+  const [name, idea] = APPROACHES[recording.protocol],
     data = { 'data-rung': recording.protocol, 'data-end': outcome.kind };
   const head = h(
     'div',
