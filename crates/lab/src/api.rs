@@ -82,6 +82,7 @@ impl Api {
                 verdicts::judged_text(body, self.clock).map(|view| Answer::json(&view))
             }
             ("POST", "/api/history/run") => self.run_history(body),
+            ("POST", "/api/history/contradiction") => self.contradiction(body),
             (_, path) if path.starts_with("/api/live") || path.starts_with("/api/history/live") => {
                 Err((StatusCode::NOT_FOUND, NO_LIVE.into()))
             }
@@ -123,6 +124,13 @@ impl Api {
         }
         let body = trace.window(window.from, window.to);
         Ok(Answer { status: StatusCode::OK, kind: "application/json", body })
+    }
+
+    /// Returns the time of an answer in a run that contradicts linearizability. The body is the run's hash.
+    fn contradiction(&self, body: &[u8]) -> Result<Answer, Refused> {
+        let trace = self.runs.by_hash(&String::from_utf8_lossy(body)).ok_or_else(no_run)?;
+        let time = trace.history().map_or(Ok(None), |history| verdicts::contradicted_at(history, self.clock));
+        Ok(Answer::json(&time?))
     }
 
     /// Checks the history of a simulation run.

@@ -64,6 +64,17 @@ pub(crate) fn judgement(
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 
+/// Returns the time of the last answer among the operations that contradict linearizability, if any do.
+///
+/// # Errors
+/// As [`judged`].
+pub(crate) fn contradicted_at(history: &History, clock: Clock) -> Result<Option<u64>, Refused> {
+    let findings = judgement(history, Some(Consistency::Linearizable), clock)?.findings;
+    let Some(Answer::No(reason)) = findings.first().map(|finding| &finding.answer) else { return Ok(None) };
+    let ends = reason.operations.iter().filter_map(|index| history.operations[index.0].returned?.time);
+    Ok(ends.map(|Nanos(time)| time).max())
+}
+
 /// Truncates a history at a time. Operations that return later are pending.
 pub(crate) fn until(history: &History, t: u64) -> History {
     let by_then = |moment: &Moment| moment.time.is_none_or(|Nanos(time)| time <= t);

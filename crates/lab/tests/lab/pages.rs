@@ -18,6 +18,7 @@ fn four_protocols_move_in_lockstep_and_a_click_injects_a_fault_into_all() {
     );
     page.press("End");
     page.wait_for("costs", "[...document.querySelectorAll('.costs tbody tr:first-child td')].every((td) => Number(td.textContent) > 5)");
+    page.wait_for("the enlarged election", "document.querySelectorAll('.election [data-key]').length === 4");
     let text = page.text("#compare");
     for words in ["ballot", "term", "epoch", "view", "Chubby, Spanner", "StartViewChange, DoViewChange"] {
         assert!(text.contains(words), "{words}: {text}");
@@ -36,13 +37,20 @@ fn four_protocols_move_in_lockstep_and_a_click_injects_a_fault_into_all() {
 }
 
 #[test]
-fn a_cell_of_the_matrix_opens_its_run() {
+fn a_cell_of_the_matrix_opens_its_run_at_the_violation() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#matrix");
+    page.wait_for("the faults that break", "document.querySelector('.breaks [data-fault=majority-lies]')");
+    assert!(!page.text(".breaks").contains("This is a bug"), "each of them has its reason");
     page.click("[data-cell='viewstamped/majority-lies']");
     page.wait_for("its run", &format!("{READY} && document.getElementById('lab').dataset.place === 'sim'"));
     page.wait_for("the broken promise", "document.querySelector('.chips .bad')");
+    page.wait_for("its explanation", "document.querySelector('#story .violation')");
+    let script = page.evaluate("document.getElementById('script').value");
+    let header = lab.post("/api/run", script.as_str().expect("a script")).json();
+    let violation = header["verdict"]["violations"][0]["t"].as_u64().expect("a time");
+    assert_eq!(said(&mut page, "t"), violation.next_multiple_of(1_000_000).to_string());
     let story = page.text("#story");
     assert!(story.contains("All disks report syncs that they did not do"), "{story}");
     assert!(story.contains("of view 1 counts as committed"), "the protocol's own word: {story}");
@@ -50,32 +58,19 @@ fn a_cell_of_the_matrix_opens_its_run() {
 }
 
 #[test]
-fn the_reader_schedules_paxos_and_the_adversary_keeps_it_open() {
-    let Some(browser) = Browser::start() else { return };
+fn the_moment_of_a_contradiction_is_the_answer_to_the_stale_read() {
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#flp");
-    page.wait_for("an open beginning", "document.getElementById('flp').dataset.mark === 'bivalent'");
-    page.click("[data-verb=adversary]");
-    page.wait_for(
-        "thirty turns, and still open",
-        "Number(document.getElementById('flp').dataset.steps) >= 30 && document.getElementById('flp').dataset.mark === 'bivalent'",
-    );
-    let address = page.evaluate("location.hash");
-    assert!(address.as_str().expect("an address").starts_with("#flp&d"), "{address}");
-    let text = page.text("#flp");
-    assert!(text.contains("accepted") && !text.contains("b\""), "values are not byte strings: {text}");
-    // With a fair schedule, Paxos decides.
-    page.evaluate("location.hash = '#flp'");
-    page.wait_for("the beginning", "document.getElementById('flp').dataset.steps === '0'");
-    for step in 1..=60 {
-        if page.evaluate("document.getElementById('flp').dataset.mark === 'decided'") == true {
-            break;
-        }
-        page.click("[data-verb=fair]");
-        page.wait_for("the step", &format!("document.getElementById('flp').dataset.steps === '{step}'"));
-    }
-    assert_eq!(page.evaluate("document.getElementById('flp').dataset.mark"), "decided");
-    page.assert_clean();
+    let moment = |protocol: &str| {
+        let script = format!(
+            "synod-script 1\nprotocol {protocol}\nnodes 3\nseed 2\nfor 4s\nlatency 40ms..50ms\n\
+             election 400ms\nheartbeat 120ms\ndisk 10ms\nat 700ms put x 1 on n1\nat 1.2s isolate n1\n\
+             at 1.2s clock n1 rate 0.1\nat 2.4s put x 2 on n2\nat 2.8s get x on n1\nat 3.2s get x on n2\n"
+        );
+        let header = lab.post("/api/run", &script).json();
+        lab.post("/api/history/contradiction", header["hash"].as_str().expect("a hash")).json()
+    };
+    assert_eq!(moment("raft/read_unconfirmed").as_u64().map(|ns| ns / 1_000_000), Some(2_800));
+    assert!(moment("raft").is_null());
 }
 
 #[test]

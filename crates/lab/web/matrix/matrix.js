@@ -19,20 +19,88 @@ import { withOwnEpochs } from '../data/words.js';
  * @typedef {{nodes:number, seeds:number, until:number, cells:Cell[]}} Matrix
  */
 
+/**
+ * Faults that the protocols cannot tolerate: the consequence, and the assumption that the fault breaks.
+ * @type {Record<string, [string, string]>}
+ */
+const BREAKS = {
+  'majority-lies': [
+    'Disks that lie lose committed writes',
+    'A write counts as committed when a majority has synced it. Here the copies were only in memory.',
+  ],
+  'older-copy-unseen': [
+    'A restored disk loses committed writes',
+    'Two majorities may share only one node. If that node forgets a write, the next leader lacks it.',
+  ],
+  'lease-broken': [
+    'A slow clock causes stale reads',
+    `A leader with a lease answers reads alone. It trusts its clock to end the lease before the next
+      election.`,
+  ],
+  'majority-down': [
+    'Too many crashes stop all writes',
+    'Every write needs a majority. The remaining nodes wait, and lose no committed data.',
+  ],
+  'majority-cut-off': [
+    'Too many cut links stop all writes',
+    'No group of nodes is a majority. If the groups continued alone, their logs would differ.',
+  ],
+};
+const MS = 1e6;
+
 /** Draws the page, once. @param {HTMLElement} box @param {(why:string) => void} complain */
 export async function drawMatrix(box, complain) {
   if (box.firstChild) return;
   /** @type {Matrix} */ const matrix = await request('matrix/matrix.json');
+  const faultsOf = (/** @type {(cell:Cell) => unknown} */ is) => matrix.cells.filter(is).map((c) => c.fault),
+    broken = new Set([...faultsOf((cell) => cell.unsafe_runs), ...faultsOf((cell) => cell.stalled_runs)]),
+    tolerated = [...new Set(faultsOf((cell) => !broken.has(cell.fault)))];
   update(
     box,
     h(
       'header',
       { class: 'page-head' },
       h('p', { class: 'eyebrow', text: 'Faults' }),
-      h('h1', { text: 'Every protocol under every fault' }),
+      h('h1', { text: `${broken.size} faults that break consensus, and ${tolerated.length} that do not` }),
       h('p', { text: about(matrix) }),
     ),
-    h('section', { class: 'tables' }, h('div', { class: 'wide' }, table(matrix, complain)), ...lessons()),
+    h(
+      'section',
+      { class: 'tables' },
+      h('div', { class: 'breaks' }, ...[...broken].map((fault) => card(matrix, fault, complain))),
+      ...lessons(),
+      h('h2', { text: 'Tolerated faults' }),
+      h('div', { class: 'wide' }, table(matrix, tolerated, complain)),
+      command(),
+    ),
+  );
+}
+
+/**
+ * A fault that breaks a guarantee, with the reason and the cell of each protocol.
+ * @param {Matrix} matrix @param {string} fault @param {(why:string) => void} complain
+ */
+function card(matrix, fault, complain) {
+  const cells = matrix.cells.filter((cell) => cell.fault === fault),
+    isUnsafe = cells.some((cell) => cell.unsafe_runs),
+    [title, why] = BREAKS[fault] ?? [fault, 'The protocols should tolerate this fault. This is a bug.'];
+  const rows = cells.flatMap((cell) => [
+    h('dt', { text: aboutProtocol(cell.protocol)?.name ?? cell.protocol }),
+    h('dd', {}, button(matrix, cell, complain)),
+  ]);
+  return h(
+    'article',
+    { class: isUnsafe ? 'unsafe' : 'stalled', 'data-fault': fault },
+    h(
+      'p',
+      { class: 'quiet-text' },
+      `Breaks ${isUnsafe ? 'safety' : 'progress'} · `,
+      h('code', { text: fault }),
+    ),
+    h('h2', { text: title }),
+    h('p', { text: aboutFault(fault) }),
+    h('p', {}, h('strong', { text: 'Why: ' }), why),
+    h('dl', {}, ...rows),
   );
 }
 
@@ -42,15 +110,14 @@ function about({ cells, seeds, nodes }) {
     cells.reduce((all, cell) => all + cell[key], 0).toLocaleString('en');
   return (
     `Each cell stands for ${seeds} random runs with ${nodes} nodes and one kind of fault: ${sum('runs')} ` +
-    `runs and ${sum('faults')} faults in total. The protocols must tolerate all faults except those in the ` +
-    'last rows, which affect a majority of the nodes. Click a cell to see one of its runs.'
+    `runs and ${sum('faults')} faults in total. A protocol fails when a fault breaks one of its ` +
+    'assumptions. Click a cell to open a run at the moment of its violation.'
   );
 }
 
-/** @param {Matrix} matrix @param {(why:string) => void} complain */
-function table(matrix, complain) {
+/** @param {Matrix} matrix @param {string[]} faults @param {(why:string) => void} complain */
+function table(matrix, faults, complain) {
   const { cells } = matrix,
-    faults = [...new Set(cells.map((cell) => cell.fault))],
     protocols = [...new Set(cells.map((cell) => cell.protocol))];
   const head = ['Fault', ...protocols.map((p) => aboutProtocol(p)?.name ?? p)];
   const rows = faults.map((fault) => {
@@ -77,14 +144,17 @@ function lessons() {
     const href = simAddress({ script, t: steps[0].t });
     return h('li', {}, h('a', { href, 'data-lesson': protocol, text: title }), h('span', { text: rule }));
   });
-  const command = h('code', { text: 'synod sim matrix' }),
-    guide = installation && h('a', { href: installation, text: 'How to install Synod' });
   return [
-    h('p', { class: 'quiet-text' }, 'To run the matrix on your machine: ', command, '. ', guide),
     h('h2', { text: 'Protocols without one of their rules' }),
-    h('p', { text: 'Each of these runs loses data because the protocol lacks one rule.' }),
+    h('p', { text: 'Each of these runs violates a guarantee because the protocol lacks one rule.' }),
     h('ul', { class: 'lessons' }, ...items),
   ];
+}
+
+function command() {
+  const code = h('code', { text: 'synod sim matrix' }),
+    guide = installation && h('a', { href: installation, text: 'How to install Synod' });
+  return h('p', { class: 'quiet-text' }, 'To run the matrix on your machine: ', code, '. ', guide);
 }
 
 /** The result of a cell: its class, its sign, its text. @param {Cell} cell */
@@ -127,6 +197,10 @@ async function open({ nodes, until }, { protocol, fault, example }) {
   const body = { protocol, fault, seed: example?.seed ?? 0, nodes, until },
     script = await request('/api/swarm', { body }),
     { header } = await Trace.run(script),
-    t = header.verdict?.violations?.[0]?.t ?? example?.violation.t ?? null;
-  location.hash = simAddress({ script, fault, t });
+    t =
+      header.verdict.violations[0]?.t ?? (await request('/api/history/contradiction', { body: header.hash }));
+  // An address has whole milliseconds. The violation must not lie after its moment.
+  location.hash = simAddress({ script, fault, t: t === null ? null : Math.ceil(t / MS) * MS });
+  // On a phone the window scrolls, and would keep the position of the cell.
+  scrollTo(0, 0);
 }

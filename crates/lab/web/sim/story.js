@@ -94,7 +94,7 @@ export class Story {
     if (protocol === SINGLE) parts.push(...this.#oneValue(trace));
     else if (protocol === EVENTUAL) parts.push(...replicas());
     else if (lesson) parts.push(...this.#lesson(trace, lesson));
-    else if (isBroken || about.fault) parts.push(...this.#fault(trace, about));
+    else if (isBroken || about.fault) parts.push(...this.#fault(trace, about, v.t));
     else parts.push(...this.#head(trace, e, phase, about));
     if (e && isRun && !isBroken && !recorded) parts.push(this.#question(trace, v, e, phase, guess));
     if (about.forkable) parts.push(this.#verbs(v, PROPOSALS[protocol]));
@@ -136,9 +136,9 @@ export class Story {
 
   /**
    * Explains a run that violates a guarantee, or that the fault matrix has opened. @param {any} trace
-   * @param {About} about
+   * @param {About} about @param {number} now
    */
-  #fault(trace, about) {
+  #fault(trace, about, now) {
     const { verdict, script, protocol } = trace.header,
       first = verdict?.violations?.[0],
       isLinearizable = verdict?.linearizable !== 'no';
@@ -152,8 +152,10 @@ export class Story {
       : verdict.live === false
         ? 'No committed data is lost. But without a majority, no new write can commit.'
         : 'All guarantees hold in this run.';
+    // The verdict has no time for a stale read. The matrix opens the run at that moment.
+    const end = first?.t ?? (about.fault && !isLinearizable ? now : Infinity);
     const steps = timed(script)
-      .filter((line) => line.t <= (first?.t ?? Infinity))
+      .filter((line) => line.t <= end)
       .slice(-CAUSES_MAX)
       .map((line) => ({ t: line.t, label: line.what, isBad: false }));
     if (first) {
@@ -164,6 +166,7 @@ export class Story {
       this.#eyebrow(trace, about.title),
       h('h1', { text: title }),
       about.fault && h('p', { class: 'rule', text: aboutFault(about.fault) }),
+      first && h('p', {}, h('strong', { text: steps.at(-1)?.label })),
       h('p', { text }),
       !isLinearizable &&
         h('p', {
