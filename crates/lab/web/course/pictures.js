@@ -1,7 +1,6 @@
 // @ts-check
-/** Pictures of most scenes: a run, a history or a transfer. */
+/** Pictures of most scenes: a run or a history. */
 
-import { Bank } from './bank.js';
 import { History } from './history.js';
 import { Run } from './run.js';
 
@@ -11,5 +10,3 @@ import { Run } from './run.js';
 export const run = (plan) => (box, does) => new Run(box, plan, does);
 /** @param {import('./history.js').Plan} plan @returns {Make} */
 export const history = (plan) => (box, does) => new History(box, plan, does);
-/** @param {import('./bank.js').Plan} plan @returns {Make} */
-export const bank = (plan) => (box, does) => new Bank(box, plan, does);
