@@ -35,7 +35,7 @@ const playground =
         anyTime: true,
         topics: ['commits'],
         click: crashOrRestart,
-        verbs: (v, first) => [...verbs(v, first), { label: 'Wait' }],
+        verbs: (v) => [...verbs(v), { label: 'Wait' }],
         until: (trace, now) => {
           const t = broken(trace);
           return t === null ? null : Math.max(t, now);

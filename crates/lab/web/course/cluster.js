@@ -70,7 +70,7 @@ function layoutOf(/** @type {HTMLElement} */ box, /** @type {number} */ count) {
   const scale = Math.max(SCALE_MIN, Math.min(box.clientWidth / ROOM.width, box.clientHeight / ROOM.height)),
     width = box.clientWidth / scale,
     height = box.clientHeight / scale,
-    r = Math.max(25, Math.min(50, height / (count > 3 ? 14 : 2.8 * count), width / 10));
+    r = Math.round(Math.max(25, Math.min(50, height / (count > 3 ? 14 : 2.8 * count), width / 10)));
   const reach = Math.min(width / 2 - Math.max(r + 20, 66), height * (count < 3 ? 0.6 : 0.75)),
     top = r + 52,
     lowest = -Math.cos((Math.floor(count / 2) * 2 * Math.PI) / count),
@@ -124,19 +124,21 @@ function role(n, protocol, count, v, at, { r, points, width }) {
 }
 
 /**
- * Draws each message as an arrow with a label. Of labels that would overlap, only the newest is drawn.
+ * Draws each message as an arrow with a label. Of labels that would overlap, a late or new one is drawn.
  * @param {View} v @param {Notes['label']} labelOf @param {(id:string) => Point} at @param {number} r
  */
 function messages(v, labelOf, at, r) {
-  /** @type {(Point & {width:number})[]} */ const taken = [];
+  /** @type {(Point & {width:number, height:number})[]} */ const taken = [];
   const arrows = [],
     labels = [];
-  for (const m of v.messages.toSorted((a, b) => Number(a.dying) - Number(b.dying) || b.sent - a.sent)) {
+  const isLate = (/** @type {MessageView} */ m) => m.end !== null && m.end < v.t,
+    rank = (/** @type {MessageView} */ m) => (m.dying ? 2 : isLate(m) ? 0 : 1);
+  for (const m of v.messages.toSorted((a, b) => rank(a) - rank(b) || b.sent - a.sent)) {
     const lines = labelOf(m);
     if (!lines || !at(m.from) || !at(m.to) || m.from === m.to) continue;
     const [from, to] = lane(at(m.from), at(m.to), r + 15, r + 15, LANE),
       kind = { class: `run-message ${m.kind}${m.dying ? ' lost' : ''}` },
-      shown = m.dying ? [lines[0], '✗ lost'] : lines,
+      shown = m.dying ? [lines[0], '✗ lost'] : isLate(m) ? [lines[0], 'delayed'] : lines,
       width = Math.max(...shown.map((line) => line.length)) * LETTER + 14,
       height = shown.length * 14 + 7;
     // The label covers neither the nodes nor the tip of its arrow.
@@ -144,9 +146,10 @@ function messages(v, labelOf, at, r) {
       place = between(from, to, clear + (1 - 2 * clear) * (m.dying ? 0.1 : m.progress));
     arrows.push(s('g', kind, arrow(from, m.dying ? between(from, to, 0.5) : to)));
     const covers = (/** @type {typeof taken[0]} */ other) =>
-      Math.abs(other.x - place.x) < (other.width + width) / 2 && Math.abs(other.y - place.y) < height;
+      Math.abs(other.x - place.x) < (other.width + width) / 2 &&
+      Math.abs(other.y - place.y) < (other.height + height) / 2;
     if (taken.some(covers)) continue;
-    taken.push({ ...place, width });
+    taken.push({ ...place, width, height });
     labels.push(
       s(
         'g',

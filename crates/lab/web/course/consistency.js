@@ -42,13 +42,10 @@ function arrival(trace) {
   return trace.events().find((e) => e.k === 'state' && e.n === 'n2' && e.s.last > 0)?.t ?? trace.until;
 }
 
-/**
- * Returns three ways in which the next heartbeats of n1 fail to arrive.
- * @param {import('./run.js').View} v @param {Trace} trace
- */
-function silences(v, trace) {
-  const next = trace.events().filter((e) => e.k === 'send' && e.from === 'n1' && e.t >= v.t),
-    delays = next.slice(0, 2).map((e) => `delay m${e.m} 900ms`);
+/** Returns three ways in which the heartbeats of n1 fail to arrive. @param {import('./run.js').View} v */
+function silences(v) {
+  // Later messages on the same connection wait behind a delayed one.
+  const delays = v.messages.filter((m) => m.from === 'n1').map((m) => `delay m${m.m} 900ms`);
   return [
     { label: 'Split the network', line: 'isolate n1' },
     { label: 'Delay messages', line: delays.join('; ') },
@@ -117,7 +114,7 @@ export const CONSENSUS = {
         at: 1.235,
         topics: ['heartbeats', 'election'],
         verbs: silences,
-        until: elected,
+        until: (trace, t) => elected(trace, t) ?? trace.until,
       }),
       holds: (trace, t) => leaderOf(view(trace, elected(trace, t) ?? t))?.id !== 'n1',
       why: (trace, t) => [

@@ -30,7 +30,7 @@ import { Logs } from './logs.js';
  * @property {(n:NodeView) => string} [inside] text in the nodes; the default is their term
  * @property {boolean} [logs] shows all logs, aligned by index
  * @property {(id:string, v:View) => Verb|string} [click] effect of a click on a node, or why there is none
- * @property {(v:View, first:Trace) => Verb[]} [verbs] buttons for other actions
+ * @property {(v:View) => Verb[]} [verbs] buttons for other actions
  * @property {number} [turn] seconds that play after an action without the expected effect
  * @property {(trace:Trace, t:number) => number|null} until moment at which the effect of an action at `t`
  *   can be seen; null if the action did not do what the reader was asked to do
@@ -148,7 +148,7 @@ export class Run {
 
   #verbs() {
     const v = this.#actionView();
-    return (v && this.first && this.plan.verbs?.(v, this.first)) ?? [];
+    return (v && this.plan.verbs?.(v)) ?? [];
   }
 
   /** Returns the effect of a click on a node, or why there is none. @param {string} id */

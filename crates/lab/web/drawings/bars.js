@@ -189,7 +189,7 @@ export class Bars {
       return [s('text', { x, y }, s('tspan', call, called(o)), s('tspan', { ...answer, dx: 7 }, heard(o)))];
     const [first, second] = this.words(o);
     return [
-      s('text', { x: x - 2, y: y - 7, ...call }, first),
+      s('text', { x: x - 2, y: y - 7, ...call }, `${first} `),
       s('text', { x: x - 2, y: y + 7, ...answer }, second),
     ];
   }

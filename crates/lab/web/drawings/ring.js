@@ -380,7 +380,8 @@ export class Ring {
       classes = ['node', role, part, this.selected === n.id && 'selected', n.syncing && 'syncing'];
     put(parts.g, {
       class: classes.filter(Boolean).join(' '),
-      'aria-label':
+      // The visible text is the name, so that voice control can use it.
+      'aria-description':
         `${n.id}: ${said}, ${word} ${epochNumber(n.epoch)}, ${n.last} entries, ${n.committed} committed. ` +
         (n.integrity ? `Disk: ${n.integrity}. ` : '') +
         `Enter: ${this.does.nodeVerb(n.id)}.${this.inside ? '' : ' M: menu.'}`,

@@ -28,7 +28,7 @@ export class Inspector {
       onclick: () => does.menu(this.id, this.more.getBoundingClientRect()),
     });
     this.waits = h('p', { class: 'waits' });
-    this.timer = h('div', { class: 'meter', role: 'img' }, h('div'));
+    this.timer = h('div', { class: 'meter', 'aria-hidden': 'true' }, h('div'));
     this.timerText = h('p', { class: 'meter-text' });
     this.log = h('tbody');
     this.fields = h('dl', { class: 'fields' });
