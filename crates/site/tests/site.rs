@@ -219,7 +219,7 @@ fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
     println!(
         "first picture after {first:.0} ms, next one {next:.0} ms after a click, {frames} frames a second"
     );
-    page.wait_for("the new leader", "document.querySelector('.landing-start').hidden === false");
+    page.wait_for("the new leader", "document.getElementById('learn').dataset.state === 'why'");
     page.assert_clean();
 }
 
@@ -257,7 +257,7 @@ fn every_view_of_the_site_opens() {
         ("verdicts&e=late", "#verdicts[data-judged]"),
         ("cap&m=3&cut=1", "#cap[data-refused]"),
         ("transfer&e=death", "#transfer [data-rung='2pc']"),
-        ("flp", "#flp[data-mark=bivalent]"),
+        ("flp", "#flp [data-step][data-mark=bivalent]"),
         ("learn/6", "#learn .node.leader"),
         ("learn/11", "#learn [href='install.html']"),
         ("live", "#story [href='install.html']"),
@@ -270,6 +270,21 @@ fn every_view_of_the_site_opens() {
         assert_eq!(toast, "", "{address}");
         page.picture(&format!("site-{}", address.replace(['/', '&', '='], "-")));
     }
+    page.assert_clean();
+}
+
+#[test]
+#[ignore = "needs the built site"]
+fn the_chapter_draws_all_its_figures() {
+    let Some((_host, _browser, mut page)) = open() else { return };
+    page.evaluate("location.hash = 'chapter'");
+    let figures = page.wait_for("the text", "document.querySelectorAll('.chapter-reason').length");
+    // Each figure has a timeout of its own.
+    for count in 1..=figures.as_u64().expect("a number") {
+        let explained = "document.querySelectorAll('.chapter-reason:not(:empty)').length";
+        page.wait_for("the next figure", &format!("{explained} >= {count}"));
+    }
+    assert_eq!(page.text("#toast"), "");
     page.assert_clean();
 }
 

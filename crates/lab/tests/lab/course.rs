@@ -1,41 +1,49 @@
 //! The course: played from start to end on three screens, by keyboard and by mouse.
 
 use crate::host::Served;
-use crate::page::{hold, with_puppet};
+use crate::page::with_puppet;
 use serde_json::json;
 use synod_browser::{Browser, Page};
 
 /// All parts of the course in order, and what the reader does in each after the prediction.
-const PARTS: &[(&str, &[&str])] = &[
+pub(crate) const PARTS: &[(&str, &[&str])] = &[
     ("", &[".node.leader"]),
-    ("learn/1", &["[data-node=n2]"]),
+    ("learn/1", &[]),
+    ("learn/1/2", &["[data-node=n2]"]),
+    ("learn/1/3", &["[data-line^=delay]", "[data-line^=isolate]", "[data-line^=crash]"]),
     ("learn/2", &["drag"]),
     ("learn/3", &[".history > .verb"]),
     ("learn/3/2", &[".history > .verb"]),
     ("learn/3/3", &[".history > .verb"]),
     ("learn/3/4", &["[data-model=causal]"]),
-    ("learn/4", &["[data-verb=cut]"]),
+    ("learn/4", &["[data-verb=answer]", "[data-verb=resume]"]),
+    ("learn/4/2", &["[data-verb=eventual]"]),
     ("learn/5", &[".node.leader"]),
     ("learn/5/2", &[".node.leader"]),
     ("learn/5/3", &[".history > .verb"]),
     ("learn/6", &["[data-line='put x 5 on n1']"]),
     ("learn/6/2", &["[data-node=n3]"]),
     ("learn/6/3", &["[data-line=heal]"]),
-    ("learn/7", &["broken", ".run-verbs .verb"]),
-    ("learn/7/2", &["broken", ".run-verbs .verb"]),
-    ("learn/7/3", &["broken", ".run-verbs .verb"]),
-    ("learn/8", &[]),
-    ("learn/8/2", &["[data-node=n2]"]),
-    ("learn/8/3", &[".node.leader"]),
-    ("learn/8/4", &[".node.leader"]),
+    ("learn/7", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
+    ("learn/7/2", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
+    ("learn/7/3", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
+    ("learn/8", &["[data-verb=play]"]),
+    ("learn/8/2", &["[data-verb=play]"]),
+    ("learn/8/3", &["[data-verb=play]"]),
+    ("learn/8/4", &["[data-verb=play]"]),
+    ("learn/8/5", &["[data-verb=play]"]),
+    ("learn/8/6", &["[data-verb=play]"]),
+    ("learn/8/7", &[]),
     ("learn/9", &["[data-verb=adversary]"]),
+    ("learn/9/2", &["[data-verb=timely]"]),
     ("learn/10", &["[data-verb=play]"]),
     ("learn/10/2", &["[data-verb=play]"]),
     ("learn/10/3", &["[data-verb=play]"]),
     ("learn/10/4", &["[data-verb=play]"]),
     ("learn/10/5", &["[data-verb=play]"]),
     ("learn/10/6", &["[data-verb=play]"]),
-    ("learn/10/7", &[]),
+    ("learn/10/7", &["[data-verb=play]"]),
+    ("learn/10/8", &[]),
     ("learn/11", &[]),
     ("challenge/lost-write", &[]),
     (
@@ -44,7 +52,7 @@ const PARTS: &[(&str, &[&str])] = &[
     ),
     ("challenge/two-leaders", &[]),
     ("challenge/two-leaders/2", &["[data-node=n2]", "[data-node=n2]", "[data-line*='timeout n3']"]),
-    ("challenge/undecided", &["[data-verb=adversary]", "[data-verb=adversary]", "[data-verb=adversary]"]),
+    ("challenge/undecided", &["undecided"]),
     ("challenge/stale-read", &[]),
     (
         "challenge/stale-read/2",
@@ -58,7 +66,7 @@ const PARTS: &[(&str, &[&str])] = &[
 
 /// Input device of the reader.
 #[derive(Clone, Copy, PartialEq)]
-enum Hand {
+pub(crate) enum Hand {
     Mouse,
     Keyboard,
 }
@@ -66,13 +74,13 @@ enum Hand {
 /// Moment of a run, number of moves as the network, or text of a scene without either.
 const PROGRESS: &str = "(document.querySelector('#learn .run')?.dataset.t ?? \
     document.querySelector('#learn .score')?.dataset.moves ?? document.getElementById('learn').textContent)";
-const IS_EXPLAINED: &str =
+pub(crate) const IS_EXPLAINED: &str =
     "document.getElementById('learn').dataset.state === 'why' && document.querySelector('.reason p')";
 /// Maximum number of keys to reach an element.
 const KEYS_MAX: usize = 40;
 
 /// Opens a part of the course, with animations off: runs jump to their end.
-fn open(browser: &Browser, lab: &Served, width: u32, height: u32, place: &str) -> Page {
+pub(crate) fn open(browser: &Browser, lab: &Served, width: u32, height: u32, place: &str) -> Page {
     let mut page = browser.page(width, height);
     page.prefer("prefers-reduced-motion", "reduce");
     page.open(&format!("{}#{place}", lab.url));
@@ -80,7 +88,7 @@ fn open(browser: &Browser, lab: &Served, width: u32, height: u32, place: &str) -
     page
 }
 
-fn wait_for_part(page: &mut Page, place: &str) {
+pub(crate) fn wait_for_part(page: &mut Page, place: &str) {
     page.wait_for(place, &format!("document.getElementById('learn').dataset.ready.slice(1) === '{place}'"));
 }
 
@@ -101,7 +109,7 @@ fn focus(page: &mut Page, selector: &str) {
     panic!("no key leads to {selector}: {}", page.evaluate("document.activeElement.outerHTML.slice(0, 200)"));
 }
 
-fn activate(page: &mut Page, hand: Hand, selector: &str) {
+pub(crate) fn activate(page: &mut Page, hand: Hand, selector: &str) {
     let own = format!("#learn {selector}");
     let is_visible = "checkVisibility({ visibilityProperty: true })";
     page.wait_for(selector, &format!("document.querySelector({})?.{is_visible}", json!(own)));
@@ -117,7 +125,7 @@ fn activate(page: &mut Page, hand: Hand, selector: &str) {
 }
 
 /// Moves the stale read to the left, until it begins during the write.
-fn drag(page: &mut Page, hand: Hand) {
+pub(crate) fn drag(page: &mut Page, hand: Hand) {
     const WRITE: &str = "#learn [data-op='0']";
     const STALE_READ: &str = "#learn [data-op='2']";
     if hand == Hand::Keyboard {
@@ -139,12 +147,11 @@ fn drag(page: &mut Page, hand: Hand) {
 
 fn act(page: &mut Page, hand: Hand, action: &str) {
     let before = page.evaluate(PROGRESS);
+    if action == "undecided" {
+        return crate::flp::stay_undecided(page);
+    }
     if action == "drag" {
         return drag(page, hand);
-    }
-    if action == "broken" {
-        let says = "document.querySelector('#learn .run-says').textContent.startsWith('Broken: ')";
-        return drop(page.wait_for("the broken promise", says));
     }
     let Some(fault) = action.strip_prefix("fault ") else {
         activate(page, hand, action);
@@ -157,7 +164,7 @@ fn act(page: &mut Page, hand: Hand, action: &str) {
     activate(page, hand, ".fault-form .verb");
 }
 
-/// Returns the elements that are not within the window, and the pictures that are wider than their box, after
+/// Returns the elements that are not within the window, and the pictures that exceed their box, after
 /// the page has been drawn for it.
 const OUTSIDE: &str = "new Promise((done) => requestAnimationFrame(() => setTimeout(() => { \
     const beyond = document.documentElement.scrollWidth - innerWidth; \
@@ -168,19 +175,32 @@ const OUTSIDE: &str = "new Promise((done) => requestAnimationFrame(() => setTime
     }); \
     const cut = [...document.querySelectorAll('#learn :is(.wide, .bar-view)')] \
         .filter((el) => el.scrollWidth > el.clientWidth + 12); \
-    const found = [...outside, ...cut].map((el) => el.outerHTML.slice(0, 120)); \
+    const high = [...document.querySelectorAll('#learn .figure')] \
+        .filter((el) => el.scrollHeight > el.clientHeight + 12); \
+    const found = [...outside, ...cut, ...high].map((el) => el.outerHTML.slice(0, 120)); \
     done([beyond > 0 && `${beyond} px too wide`, ...found].filter(Boolean).join('; ')) })))";
+
+/// True if all answers and a good part of the picture are visible without scrolling.
+const ANSWERS_ARE_IN_SIGHT: &str = "(() => { \
+    const box = (name) => document.querySelector(`#learn .${name}`).getBoundingClientRect(); \
+    const [question, figure] = [box('question'), box('figure')]; \
+    return question.bottom <= box('step-foot').top + 1 \
+        && (question.right < figure.left || question.top > figure.top + Math.min(280, figure.height)) })()";
 
 /// Answers the question of a part, does what it asks for, and waits for the reason.
 fn play(page: &mut Page, hand: Hand, place: &str, actions: &[&str]) {
     if page.evaluate("document.querySelector('#learn .question') !== null") == true {
+        assert_eq!(page.evaluate(ANSWERS_ARE_IN_SIGHT), true, "{place}");
         activate(page, hand, ".question .answer");
     }
     for action in actions {
         act(page, hand, action);
     }
-    let is_over =
-        if place.is_empty() { "!document.querySelector('.landing-start').hidden" } else { IS_EXPLAINED };
+    let is_over = if place.is_empty() {
+        "document.querySelector('#learn[data-state=why]') !== null"
+    } else {
+        IS_EXPLAINED
+    };
     page.wait_for(&format!("the reason in {place}"), is_over);
 }
 
@@ -230,21 +250,6 @@ fn play_the_course(width: u32, height: u32, hand: Hand) {
 }
 
 #[test]
-fn a_partition_can_be_started_once_its_recording_has_arrived() {
-    let Some(browser) = Browser::start() else { return };
-    let lab = Served::start();
-    let mut page = open(&browser, &lab, 1440, 900, "");
-    hold(&mut page, "/api/cap");
-    page.evaluate("location.hash = 'learn/4'");
-    activate(&mut page, Hand::Mouse, ".question .answer");
-    assert_eq!(page.evaluate("document.querySelector('#learn [data-verb=cut]').hidden"), true);
-    page.evaluate("release()");
-    activate(&mut page, Hand::Mouse, "[data-verb=cut]");
-    page.wait_for("the reason", IS_EXPLAINED);
-    page.assert_clean();
-}
-
-#[test]
 fn one_blocked_bank_does_not_reach_the_goal_of_two() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
@@ -283,6 +288,7 @@ fn the_last_step_kills_the_process_of_a_live_leader() {
     activate(&mut page, Hand::Mouse, ".question .answer");
     activate(&mut page, Hand::Mouse, ".node.leader");
     page.wait_for("the reason", IS_EXPLAINED);
+    page.picture("for-real");
     let reason = page.text("#learn .reason");
     assert!(reason.contains("the others had a new leader"), "{reason}");
     page.assert_clean();
@@ -316,102 +322,58 @@ fn the_last_step_kills_no_process_whose_end_shows_no_election() {
 }
 
 #[test]
-fn a_result_of_paxos_that_is_called_fixed_is_the_one_that_is_decided() {
-    let Some(browser) = Browser::start() else { return };
-    let lab = Served::start();
-    let mut page = open(&browser, &lab, 1440, 900, "learn/9");
-    activate(&mut page, Hand::Keyboard, ".question .answer");
-    let mut moves = 0;
-    for step in "d1 d2 d3 d4 d8 w1 d6 d9 d12 d13 d15".split(' ') {
-        if step == "w1" {
-            activate(&mut page, Hand::Keyboard, "[data-player=n1] .wake");
-            page.wait_for("the new ballot", "document.querySelectorAll('#learn .letter').length === 7");
-            continue;
-        }
-        activate(&mut page, Hand::Keyboard, &format!("[data-step={step}]"));
-        moves += 1;
-        page.wait_for(step, &format!("{PROGRESS} === '{moves}'"));
-        let score = page.text("#learn .score");
-        assert!(!score.contains("only 0"), "after {step}: {score}");
-    }
-    wait_for_text(&mut page, ".score", "decided: 1");
-    page.assert_clean();
-}
-
-#[test]
-fn a_search_that_reached_its_limit_is_not_shown_as_a_fixed_result() {
-    let Some(browser) = Browser::start() else { return };
-    let lab = Served::start();
-    let mut page = open(&browser, &lab, 1440, 900, "learn/9");
-    page.evaluate(
-        "const plain = fetch; \
-         window.fetch = async (...all) => new Response((await (await plain(...all)).text()) \
-             .replaceAll('bivalent', 'unknown'), { headers: { 'content-type': 'application/json' } }); 0",
-    );
-    activate(&mut page, Hand::Keyboard, ".question .answer");
-    activate(&mut page, Hand::Keyboard, "[data-step=d1]");
-    wait_for_text(&mut page, ".score", "It is not known");
-    let label = page.evaluate("document.querySelector('#learn .letter').ariaLabel");
-    assert!(label.as_str().is_some_and(|label| label.ends_with("might fix the result")), "{label}");
-    page.assert_clean();
-}
-
-/// Moves the time control of a run to a moment in nanoseconds, or to its end.
-fn seek(page: &mut Page, moment: &str) {
-    page.evaluate(&format!(
-        "(slider => {{ slider.value = {moment}; slider.dispatchEvent(new Event('input')) }})\
-         (document.querySelector('#learn .run-time input'))"
-    ));
-}
-
-#[test]
 fn an_early_click_has_the_result_that_the_words_describe() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1440, 900, "learn/5/2");
+    let mut page = open(&browser, &lab, 1440, 900, "learn/1/2");
     activate(&mut page, Hand::Mouse, ".question .answer");
-    // n1 still leads here. The words are about the crash of its successor.
-    seek(&mut page, "1.45e9");
-    activate(&mut page, Hand::Mouse, "[data-node=n1]");
-    wait_for_text(&mut page, ".todo", "n1 does not lead");
-    assert_eq!(page.evaluate("document.querySelector('#learn .reason').hidden"), true);
+    // The write is not done here yet. The words are about a read after it.
+    page.press(",");
+    page.press(",");
+    wait_for_text(&mut page, ".run-client", "no answer");
+    activate(&mut page, Hand::Mouse, "[data-node=n2]");
+    page.wait_for("the reason", IS_EXPLAINED);
+    wait_for_text(&mut page, ".run-client", "“done”");
     page.assert_clean();
 }
 
 #[test]
-fn the_reason_appears_after_a_pause_and_after_a_jump_to_the_end() {
+fn each_event_of_a_write_shows_its_messages_and_the_count_towards_a_majority() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    for resumes in [true, false] {
-        let mut page = open(&browser, &lab, 1440, 900, "learn/5");
-        activate(&mut page, Hand::Mouse, ".question .answer");
-        page.prefer("prefers-reduced-motion", "no-preference");
-        // The page pauses itself as soon as it plays, however slow this machine is.
-        page.evaluate(
-            "const play = document.querySelector('#learn .run-play'); \
-             new MutationObserver((_, observer) => { \
-                 if (play.textContent !== 'Pause') return; \
-                 observer.disconnect(); play.click(); window.isPaused = true; \
-             }).observe(play, { childList: true, characterData: true, subtree: true })",
-        );
-        activate(&mut page, Hand::Mouse, ".node.leader");
-        page.wait_for("the pause", "window.isPaused");
-        match resumes {
-            true => activate(&mut page, Hand::Mouse, ".run-play"),
-            false => seek(&mut page, "slider.max"),
-        }
-        page.wait_for("the reason", IS_EXPLAINED);
-        page.assert_clean();
+    let mut page = open(&browser, &lab, 1440, 900, "learn/6");
+    play(&mut page, Hand::Mouse, "learn/6", &[".run-verbs .verb"]);
+    for (caption, drawn) in [
+        ("so n1 commits it", ["“done”", "2/3 for x=5"]),
+        ("n2 acknowledges", ["I have entry 3", "1/3 for x=5"]),
+        ("n1 sends x = 5 to n2 and n3", ["AppendEntriesx=5", "no answer"]),
+    ] {
+        wait_for_text(&mut page, ".run-says", caption);
+        let picture = page.text("#learn .run-notes");
+        assert!(drawn.iter().all(|text| picture.contains(text)), "{caption}: {picture}");
+        assert!(!picture.contains("heartbeat"), "{caption}: {picture}");
+        page.press(",");
     }
+    page.assert_clean();
 }
 
 #[test]
-fn the_landing_view_does_not_call_a_crashed_node_a_follower() {
+fn the_landing_view_keeps_running_and_restarts_a_crashed_node() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1440, 900, "");
-    play(&mut page, Hand::Mouse, "", &[".node.leader"]);
+    let mut page = browser.page(800, 700);
+    page.open(&lab.url);
+    wait_for_part(&mut page, "");
+    // The key skips to the next event, so that the test does not wait for the animation.
+    let skip_to = |page: &mut Page, condition: &str| {
+        let skip = "document.body.dispatchEvent(new KeyboardEvent('keydown', { key: '.', bubbles: true }))";
+        page.wait_for(condition, &format!("!!({condition}) || !({skip} || true)"));
+    };
+    skip_to(&mut page, &format!("{PROGRESS} > 4e9"));
     activate(&mut page, Hand::Keyboard, "[data-node=n1]");
-    wait_for_text(&mut page, ".landing-todo", "n1 has crashed");
+    page.wait_for("the crash", "document.querySelector('#learn .node.crashed') !== null");
+    skip_to(&mut page, "document.querySelector('.landing-todo').textContent.includes('x = 1 survived')");
+    activate(&mut page, Hand::Keyboard, "[data-node=n1]");
+    page.wait_for("the restart", "document.querySelector('#learn .follower[data-node=n1]') !== null");
     page.assert_clean();
 }
