@@ -139,8 +139,9 @@ fn the_lab_leads_back_to_the_saved_progress() {
     activate(&mut page, Hand::Keyboard, ".answer");
     page.press("ArrowRight");
     wait_for_part(&mut page, "learn/1/2");
-    let mut page = browser.page(1366, 768);
-    page.open(&format!("{}#matrix", lab.url));
+    page.evaluate("location.hash = 'matrix'");
+    page.wait_for("the matrix", "document.querySelector('#matrix [data-cell]') !== null");
+    page.reload();
     page.wait_for("the lab", "document.getElementById('lab').dataset.ready");
     assert_eq!(visible(&mut page, "main"), 1);
     page.click("#place-course");
