@@ -1,5 +1,5 @@
 // @ts-check
-/** Steps 5 to 9: how nodes agree on a leader and on a log. Scripts name times in the run's own seconds. */
+/** Steps 5 to 7: how nodes agree on a leader and on a log. Scripts name times in the run's own seconds. */
 
 import { lessonOf } from '../data/lessons.js';
 import { THREE_NODES, threeNodes, withProtocol } from '../data/script.js';

@@ -1,5 +1,5 @@
 // @ts-check
-/** Steps 1 to 4: what readers of several copies see. Scripts name times in the run's own seconds. */
+/** Steps 1 to 3: what readers of several copies see. Scripts name times in the run's own seconds. */
 
 import { EXAMPLES, SECOND } from '../data/histories.js';
 import { THREE_NODES } from '../data/script.js';
@@ -190,8 +190,8 @@ for (const o of CACHE.operations) {
 /** @type {Step} */
 export const WEAKER = {
   title: 'Weaker models: sequential, causal, eventual',
-  words: `A **consistency model** says which answers a store may give. Weaker models answer faster, and during
-      a network partition, but readers may see old data.`,
+  words: `A **consistency model** says which answers a store may give. Weaker models answer faster, some even
+      during a network partition, but readers may see old data.`,
   scenes: [
     {
       title: 'Sequential',
@@ -296,7 +296,7 @@ export const WEAKER = {
       ],
     },
   ],
-  cost: `The weaker the model, the more the program has to handle: old data, conflicts, answers without
-    questions.`,
+  cost: `The weaker the model, the more the program has to handle: old data, conflicts, and replies that
+    appear before their posts.`,
   uses: 'Causal: comments and chats. Eventual: DNS, caches, social feeds.',
 };
