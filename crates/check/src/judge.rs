@@ -1,11 +1,9 @@
 //! Checks a history against all consistency models of its object.
 
-use std::fmt;
-
 use serde_json::Value;
 
 use crate::Error;
-use crate::answer::anomaly::{self, Family, Rules};
+use crate::answer::anomaly;
 use crate::answer::explain::counted;
 use crate::answer::{Answer, Reason, explain};
 use crate::coordination;
@@ -13,116 +11,41 @@ use crate::history::{History, Outcome};
 use crate::model::{Bank, Counter, Election, Etcd, KeyValue, Lock, Model, Sequence, Set};
 use crate::search::linearizable::{self, Contradiction, Limits, Report, Verdict};
 use crate::search::sequential;
-use crate::transactions::append::{Dependencies, Isolation, Level};
+use crate::transactions::append::{self, Dependencies};
 use crate::transactions::guarantees::{self, Guarantee};
 use crate::transactions::observed::Observed;
 use crate::transactions::serial::{self, Wanted};
-use crate::transactions::{ambiguous, causal, minimise};
+use crate::transactions::{Isolation, ambiguous, causal, minimise, weak};
 
+mod anomalies;
+pub(crate) mod answers;
+mod consistency;
+mod convergence;
 mod object;
 
+pub use anomalies::Anomalies;
+pub use consistency::Consistency;
 pub use object::Object;
 
 /// Estimated memory in bytes that every check needs for each operation, beside the history itself.
 const WORKING_BYTES: usize = 300;
 
+/// Number of configurations for each operation in a brief search for a linearization.
+const BRIEF_CONFIGURATIONS: u64 = 100;
+
 /// Reason of the verdict "unknown" for a history in which no operation succeeded.
 pub const NOTHING_SUCCEEDED: &str = "no operation succeeded, so nothing was tested";
 
-/// A consistency model. `docs/checking.md` defines each one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
-pub enum Consistency {
-    Linearizable,
-    Sequential,
-    CausalConvergence,
-    CausalMemory,
-    Causal,
-    ReadYourWrites,
-    MonotonicReads,
-    MonotonicWrites,
-    WritesFollowReads,
-    Eventual,
-    StrictSerializable,
-    StrongSessionSerializable,
-    Serializable,
-    StrongSessionSnapshotIsolation,
-    SnapshotIsolation,
-    ReadCommitted,
-    Conservation,
-    Coordination,
-}
-
-const MODELS: [(Consistency, &str); 18] = [
-    (Consistency::Linearizable, "linearizable"),
-    (Consistency::Sequential, "sequential"),
-    (Consistency::CausalConvergence, "causal-convergence"),
-    (Consistency::CausalMemory, "causal-memory"),
-    (Consistency::Causal, "causal"),
-    (Consistency::ReadYourWrites, "read-your-writes"),
-    (Consistency::MonotonicReads, "monotonic-reads"),
-    (Consistency::MonotonicWrites, "monotonic-writes"),
-    (Consistency::WritesFollowReads, "writes-follow-reads"),
-    (Consistency::Eventual, "eventual"),
-    (Consistency::StrictSerializable, "strict-serializable"),
-    (Consistency::StrongSessionSerializable, "strong-session-serializable"),
-    (Consistency::Serializable, "serializable"),
-    (Consistency::StrongSessionSnapshotIsolation, "strong-session-snapshot-isolation"),
-    (Consistency::SnapshotIsolation, "snapshot-isolation"),
-    (Consistency::ReadCommitted, "read-committed"),
-    (Consistency::Conservation, "conservation"),
-    (Consistency::Coordination, "coordination"),
-];
-
-impl Consistency {
-    /// Returns the model with this name.
-    pub fn named(name: &str) -> Option<Consistency> {
-        MODELS.iter().find(|(_, other)| *other == name).map(|(model, _)| *model)
-    }
-
-    /// Returns the name, such as `strict-serializable`.
-    pub fn name(self) -> &'static str {
-        MODELS.iter().find(|(model, _)| *model == self).map_or("", |(_, name)| name)
-    }
-
-    /// Returns the names of all models.
-    pub fn names() -> impl Iterator<Item = &'static str> {
-        MODELS.iter().map(|(_, name)| *name)
-    }
-
-    /// Models that this one implies directly.
-    fn implies(self) -> &'static [Consistency] {
-        use Consistency::*;
-        match self {
-            Linearizable => &[Sequential, Eventual],
-            Sequential => &[CausalConvergence, CausalMemory],
-            CausalConvergence => &[Causal],
-            CausalMemory => &[Causal, ReadYourWrites, MonotonicReads],
-            Causal => &[MonotonicWrites, WritesFollowReads],
-            StrictSerializable => &[StrongSessionSerializable],
-            StrongSessionSerializable => &[Serializable, StrongSessionSnapshotIsolation],
-            Serializable => &[SnapshotIsolation],
-            StrongSessionSnapshotIsolation => &[SnapshotIsolation, CausalConvergence],
-            SnapshotIsolation => &[ReadCommitted],
-            _ => &[],
-        }
-    }
-
-    /// True if the model depends on the times of operations.
-    fn needs_time(self) -> bool {
-        matches!(self, Consistency::Linearizable | Consistency::StrictSerializable | Consistency::Eventual)
-    }
-
-    /// True if this model implies `other` or is the same.
-    pub fn is_at_least(self, other: Consistency) -> bool {
-        self == other || self.implies().iter().any(|weaker| weaker.is_at_least(other))
-    }
-}
-
-impl fmt::Display for Consistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
+/// The models to decide for a history.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Question {
+    /// Object of the history. `None`: [`Object::of`] infers it.
+    pub object: Option<Object>,
+    /// The only model to decide beside the required one. `None`: all models of the object.
+    pub model: Option<Consistency>,
+    /// The model that is decided first. `None`: `model`, or else the strongest one of the object. For a test
+    /// of a set or a counter with final reads, it is eventual consistency.
+    pub required: Option<Consistency>,
 }
 
 /// Result for one model.
@@ -138,6 +61,22 @@ pub struct Finding {
     pub explanation: String,
 }
 
+impl Finding {
+    fn unknown(model: Consistency, why: &str) -> Finding {
+        Finding { model, answer: Answer::Unknown(why.into()), follows_from: None, explanation: String::new() }
+    }
+
+    /// Returns the result for another model if this one implies it.
+    fn decides(&self, model: Consistency) -> Option<Finding> {
+        let answer = match &self.answer {
+            Answer::Yes(_) if self.model.is_at_least(model) => Answer::yes(format!("it is {}", self.model)),
+            Answer::No(_) if model.is_at_least(self.model) => self.answer.clone(),
+            _ => return None,
+        };
+        Some(Finding { model, answer, follows_from: Some(self.model), explanation: self.explanation.clone() })
+    }
+}
+
 /// Results for a history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Judgement {
@@ -151,9 +90,23 @@ pub struct Judgement {
     pub events: usize,
     /// One entry per checked model, strongest first.
     pub findings: Vec<Finding>,
+    /// The model that the history has to satisfy; see [`Question::required`].
+    pub required: Consistency,
+    /// Numbers of anomalies, after [`Judgement::count_anomalies`].
+    pub anomalies: Option<Anomalies>,
 }
 
 impl Judgement {
+    /// Returns the result for the required model.
+    pub fn verdict(&self) -> Option<&Finding> {
+        self.of(self.required)
+    }
+
+    /// Returns the violation that reports explain: of the required model, or else of the strongest one.
+    pub fn explained(&self) -> Option<&Finding> {
+        self.verdict().into_iter().chain(&self.findings).find(|finding| finding.answer.is_no())
+    }
+
     /// Returns the result for a model, found directly or by implication.
     pub fn of(&self, model: Consistency) -> Option<&Finding> {
         let exact = self.findings.iter().find(|finding| finding.model == model);
@@ -164,8 +117,10 @@ impl Judgement {
 
     /// Returns the models that hold and are not implied by another one that holds.
     pub fn strongest(&self) -> Vec<Consistency> {
-        let holds = |finding: &&Finding| finding.answer.is_yes() && finding.follows_from.is_none();
-        self.findings.iter().filter(holds).map(|finding| finding.model).collect()
+        let holding = || self.findings.iter().filter(|found| found.answer.is_yes()).map(|found| found.model);
+        holding()
+            .filter(|model| !holding().any(|other| other != *model && other.is_at_least(*model)))
+            .collect()
     }
 
     /// Turns every "yes" into "unknown", because the history shows too little of the system. Violations stay.
@@ -207,6 +162,24 @@ pub fn judge(
     limits: &Limits,
     stop: &mut dyn FnMut() -> bool,
 ) -> Result<Judgement, Error> {
+    decide(history, Question { object, model, required: None }, limits, stop, None)
+}
+
+/// Checks a history like [`judge`], and begins with the required model.
+///
+/// `progress` receives the judgement so far before each further model. Some algorithms call `stop` rarely, so
+/// a caller with a hard deadline runs this function on a thread, and uses the last judgement that it got.
+///
+/// # Errors
+///
+/// As [`judge`].
+pub fn decide(
+    history: &History,
+    Question { object, model, required }: Question,
+    limits: &Limits,
+    stop: &mut dyn FnMut() -> bool,
+    mut progress: Option<&mut dyn FnMut(Judgement)>,
+) -> Result<Judgement, Error> {
     let named = &history.header.object;
     if object.is_none() && !named.is_empty() && Object::named(named).is_none() {
         return Err(Error::Malformed { line: 1, problem: Object::unknown(named) });
@@ -214,67 +187,129 @@ pub fn judge(
     let object = object.unwrap_or_else(|| Object::of(history));
     object.check_header(&history.header).map_err(|problem| Error::Malformed { line: 1, problem })?;
     let real_time = history.header.more.get("real-time") != Some(&Value::Bool(false));
-    let wanted: Vec<Consistency> = match model {
-        Some(model) => vec![model],
-        None => object.ladder().iter().filter(|model| real_time || !model.needs_time()).copied().collect(),
+    let mut judge = Judge {
+        history,
+        object,
+        limits: *limits,
+        stop,
+        real_time,
+        impossible: answers::first_impossible(history, object),
+        observed: None,
+        dependencies: None,
+        checked: Vec::new(),
     };
-    let mut judge = Judge { history, object, limits, stop, real_time, observed: None, dependencies: None };
-    let mut findings: Vec<Finding> = Vec::new();
-    for model in wanted {
-        let stronger =
-            findings.iter().find(|finding| finding.answer.is_yes() && finding.model.is_at_least(model));
-        let finding = match stronger {
-            Some(stronger) => Finding {
-                model,
-                answer: Answer::yes(format!("it is {}", stronger.model)),
-                follows_from: Some(stronger.model),
-                explanation: String::new(),
-            },
-            None => judge.finding(model)?,
-        };
-        findings.push(finding);
-    }
-    if let (Some(model), [Finding { answer: Answer::Unknown(_), .. }]) = (model, &findings[..])
-        && let Some(implied) = judge.implied(model)?
-    {
-        findings = vec![implied];
-    }
-    refute_the_stronger(&mut findings);
-    let succeeded = history.operations.iter().filter(|found| matches!(found.outcome, Outcome::Ok(_))).count();
-    let (operations, events) = (history.operations.len(), history.events());
-    let mut judgement = Judgement { object, operations, succeeded, events, findings };
-    if succeeded == 0 {
-        judgement.mark_inconclusive(NOTHING_SUCCEEDED);
-    }
-    Ok(judgement)
-}
-
-/// Turns "unknown" into "no" for each model that implies a violated one.
-fn refute_the_stronger(findings: &mut [Finding]) {
-    for index in 0..findings.len() {
-        let model = findings[index].model;
-        if !matches!(findings[index].answer, Answer::Unknown(_)) {
-            continue;
+    let mut wanted = model.map_or_else(|| judge.ladder(), |model| vec![model]);
+    let required = required.or(model).unwrap_or_else(|| {
+        if !(real_time && convergence::is_intended(history, object)) {
+            return wanted[0];
         }
-        let weaker =
-            findings.iter().find(|other| other.answer.is_no() && model.is_at_least(other.model)).cloned();
-        if let Some(weaker) = weaker {
-            findings[index] = Finding { model, follows_from: Some(weaker.model), ..weaker };
+        // With many stale reads this search takes all the time, and nobody has asked for it.
+        wanted.retain(|model| *model != Consistency::Sequential);
+        Consistency::Eventual
+    });
+    if !wanted.contains(&required) {
+        let weaker = wanted.iter().position(|other| required.is_at_least(*other));
+        wanted.insert(weaker.unwrap_or(wanted.len()), required);
+    }
+    if Consistency::Sequential.is_at_least(required) && wanted[0] == Consistency::Linearizable {
+        judge.try_linearizable()?;
+    }
+    judge.settle(required)?;
+    for model in &wanted {
+        if judge.known(*model).is_none() {
+            if let Some(progress) = &mut progress {
+                progress(judge.judgement(&wanted, required));
+            }
+            judge.settle(*model)?;
         }
     }
+    Ok(judge.judgement(&wanted, required))
 }
 
 struct Judge<'a, 'b> {
     history: &'a History,
     object: Object,
-    limits: &'a Limits,
+    limits: Limits,
     stop: &'b mut dyn FnMut() -> bool,
     real_time: bool,
+    /// An answer that violates every model.
+    impossible: Option<Reason>,
     observed: Option<Result<Observed, String>>,
     dependencies: Option<Result<Dependencies<'a>, String>>,
+    /// Results of the models that were checked directly.
+    checked: Vec<Finding>,
 }
 
-impl<'a> Judge<'a, '_> {
+impl Judge<'_, '_> {
+    /// Returns the models of the object that the history can show, strongest first.
+    fn ladder(&self) -> Vec<Consistency> {
+        self.object.ladder().iter().filter(|model| self.real_time || !model.needs_time()).copied().collect()
+    }
+
+    fn judgement(&self, wanted: &[Consistency], required: Consistency) -> Judgement {
+        let operations = &self.history.operations;
+        let finding = |model: &Consistency| {
+            self.known(*model).unwrap_or_else(|| Finding::unknown(*model, linearizable::STOPPED))
+        };
+        let mut judgement = Judgement {
+            object: self.object,
+            operations: operations.len(),
+            succeeded: operations.iter().filter(|found| matches!(found.outcome, Outcome::Ok(_))).count(),
+            events: self.history.events(),
+            findings: wanted.iter().map(finding).collect(),
+            required,
+            anomalies: None,
+        };
+        if judgement.succeeded == 0 {
+            judgement.mark_inconclusive(NOTHING_SUCCEEDED);
+        }
+        judgement
+    }
+
+    /// Returns the result for a model if it was checked, or follows from one that was.
+    fn known(&self, model: Consistency) -> Option<Finding> {
+        let own = self.checked.iter().find(|finding| finding.model == model);
+        if own.is_some_and(|own| !matches!(own.answer, Answer::Unknown(_))) || self.needs_final_reads(model) {
+            return own.cloned();
+        }
+        self.checked.iter().find_map(|other| other.decides(model)).or_else(|| own.cloned())
+    }
+
+    /// True if no other model proves this one. Additions that nobody reads are linearizable even if all are
+    /// lost.
+    fn needs_final_reads(&self, model: Consistency) -> bool {
+        model == Consistency::Eventual && convergence::applies(self.history, self.object)
+    }
+
+    /// Checks a model. While it is undecided, checks the models that may decide it, from the weakest.
+    fn settle(&mut self, model: Consistency) -> Result<(), Error> {
+        let mut others = if self.needs_final_reads(model) { Vec::new() } else { self.ladder() };
+        others.retain(|other| other.is_at_least(model) || model.is_indirect() && model.is_at_least(*other));
+        others.push(model);
+        for other in others.into_iter().rev() {
+            if self.known(model).is_some_and(|known| !matches!(known.answer, Answer::Unknown(_))) {
+                break;
+            }
+            if self.known(other).is_none() {
+                let finding = self.finding(other)?;
+                self.checked.push(finding);
+            }
+        }
+        Ok(())
+    }
+
+    /// Searches briefly for a linearization. It proves sequential consistency, and is far easier to find.
+    fn try_linearizable(&mut self) -> Result<(), Error> {
+        let limits = self.limits;
+        let brief =
+            limits.configurations_max.min(self.history.operations.len() as u64 * BRIEF_CONFIGURATIONS);
+        self.limits = Limits { configurations_max: brief, minimise_configurations_max: 0, ..limits };
+        let finding = self.finding(Consistency::Linearizable)?;
+        self.limits = limits;
+        self.checked.extend(finding.answer.is_yes().then_some(finding));
+        Ok(())
+    }
+
     fn finding(&mut self, model: Consistency) -> Result<Finding, Error> {
         let (mut answer, explanation) = self.answer(model)?;
         if let (Answer::No(reason), None) = (&mut answer, &explanation) {
@@ -288,48 +323,20 @@ impl<'a> Judge<'a, '_> {
         Ok(Finding { model, answer, follows_from: None, explanation })
     }
 
-    /// Proves a model by a stronger one. `None` if no stronger one holds.
-    fn implied(&mut self, model: Consistency) -> Result<Option<Finding>, Error> {
-        let real_time = self.real_time;
-        let is_stronger = |other: &&Consistency| {
-            **other != model && other.is_at_least(model) && (real_time || !other.needs_time())
-        };
-        for other in self.object.ladder().iter().rev().filter(is_stronger) {
-            if self.answer(*other)?.0.is_yes() {
-                let answer = Answer::yes(format!("it is {other}"));
-                let explanation = String::new();
-                return Ok(Some(Finding { model, answer, follows_from: Some(*other), explanation }));
-            }
-        }
-        Ok(None)
-    }
-
     /// Names the anomaly of a violation among reads and writes, and describes it.
     fn name(&self, model: Consistency, reason: &mut Reason) {
-        use Consistency::*;
         let has_reads_and_writes =
             matches!(self.object, Object::Register | Object::Kv | Object::RwRegister | Object::ListAppend);
-        let (sessions, real_time, family) = match model {
-            Linearizable | StrictSerializable => (true, true, Family::Serial),
-            Sequential | StrongSessionSerializable => (true, false, Family::Serial),
-            Serializable => (false, false, Family::Serial),
-            StrongSessionSnapshotIsolation => (true, false, Family::Snapshot),
-            SnapshotIsolation => (false, false, Family::Snapshot),
-            CausalConvergence | CausalMemory | Causal | ReadYourWrites | MonotonicReads => {
-                (true, false, Family::Causal)
-            }
-            ReadCommitted => (false, false, Family::Committed),
-            MonotonicWrites | WritesFollowReads | Eventual | Conservation | Coordination => return,
-        };
+        let Some(rules) = model.rules() else { return };
         let is_transactional =
-            matches!(self.object, Object::RwRegister | Object::ListAppend) && family != Family::Causal;
+            matches!(self.object, Object::RwRegister | Object::ListAppend) && model.level().is_some();
         if !has_reads_and_writes || reason.anomaly.is_some() {
             return;
         }
-        let found = anomaly::find(self.history, &reason.operations, Rules { sessions, real_time, family });
+        let found = anomaly::find(self.history, &reason.operations, rules);
         if let Some(found) = found {
             (reason.anomaly, reason.words) = (Some(found.name), found.words);
-        } else if let Some(class) = anomaly::class(&reason.links).filter(|_| is_transactional) {
+        } else if let Some(class) = anomaly::class(&reason.links, rules.family).filter(|_| is_transactional) {
             reason.anomaly = Some(class);
             reason.words = format!("{} ({class}).", reason.words.trim_end_matches('.'));
         }
@@ -341,6 +348,9 @@ impl<'a> Judge<'a, '_> {
         if self.history.operations.is_empty() {
             return plain(Answer::Unknown("the history has no operations".into()));
         }
+        if let Some(reason) = &self.impossible {
+            return plain(Answer::No(reason.clone()));
+        }
         let needed = self.history.operations.len().saturating_mul(WORKING_BYTES);
         if needed > self.limits.bytes_max {
             return plain(Answer::Unknown(linearizable::OUT_OF_MEMORY.into()));
@@ -350,7 +360,16 @@ impl<'a> Judge<'a, '_> {
         }
         match (self.object, model) {
             (Object::Watch, Coordination) => plain(coordination::decide(self.history)?),
-            (Object::Watch, _) => plain(Answer::Unknown(format!("{model} does not apply to a watch"))),
+            (Object::UniqueIds, Uniqueness) => plain(answers::uniqueness(self.history)?),
+            (Object::Echo, Echo) => plain(answers::echo(self.history)?),
+            (Object::Watch | Object::UniqueIds | Object::Echo, _) => plain(self.inapplicable(model)),
+            (Object::ListAppend | Object::RwRegister, _) if model.is_indirect() => plain(Answer::Unknown(
+                "this level has no check of its own, and no stronger or weaker level decides it".into(),
+            )),
+            _ if self.needs_final_reads(model) => plain(convergence::decide(self.history, self.object)?),
+            (Object::Set, Eventual) => {
+                plain(Answer::Unknown("convergence is only checked for `add` and `read`".into()))
+            }
             (Object::ListAppend, _) => plain(self.list_append(model)),
             (_, Linearizable) => self.linearizable(),
             (Object::RwRegister, Sequential) => plain(self.rw_register(StrongSessionSerializable)),
@@ -360,8 +379,12 @@ impl<'a> Judge<'a, '_> {
                 plain(guarantees::eventual(self.history))
             }
             (Object::Register | Object::Kv | Object::RwRegister, _) => plain(self.rw_register(model)),
-            _ => plain(Answer::Unknown(format!("{model} does not apply to a {}", self.object.name()))),
+            _ => plain(self.inapplicable(model)),
         }
+    }
+
+    fn inapplicable(&self, model: Consistency) -> Answer {
+        Answer::Unknown(format!("{model} does not apply to {}", self.object.noun()))
     }
 
     fn observed(&mut self) -> Result<&Observed, String> {
@@ -369,48 +392,45 @@ impl<'a> Judge<'a, '_> {
     }
 
     fn rw_register(&mut self, model: Consistency) -> Answer {
-        let (history, limits) = (self.history, self.limits);
+        let (history, limits) = (self.history, &{ self.limits });
         let why = self.observed().err();
         let stop = &mut *self.stop;
         match (&mut self.observed, why) {
             (Some(Ok(observed)), _) => {
                 let answer = observed_answer(history, observed, model, limits, stop);
                 let few = minimise::attempt(limits);
-                let sessions = !matches!(
-                    model,
-                    Consistency::Serializable | Consistency::SnapshotIsolation | Consistency::ReadCommitted
-                );
-                minimise::observed(history, observed, sessions, answer, &mut |part| {
+                let sessions = model.level().is_none_or(|level| level.sessions);
+                minimise::observed(history, observed, sessions, answer, stop, &mut |part, stop| {
                     observed_answer(history, part, model, &few, stop)
                 })
             }
             (_, why) => {
                 let why = why.unwrap_or_default();
-                ambiguous::decide(history, &why, &mut |observed| {
+                let answer = ambiguous::decide(history, &why, &mut |observed| {
                     observed_answer(history, observed, model, limits, stop)
-                })
-                .unwrap_or(Answer::Unknown(why))
+                });
+                // A dirty read may be of a failed write with the same value, which no choice considers.
+                let is_dirty = model.level().is_some_and(|level| level.kind == Isolation::ReadUncommitted);
+                let is_cycle = |answer: &Answer| matches!(answer, Answer::No(no) if !no.links.is_empty());
+                answer.filter(|answer| !(is_dirty && is_cycle(answer))).unwrap_or(Answer::Unknown(why))
             }
         }
     }
 
     fn list_append(&mut self, model: Consistency) -> Answer {
-        use Consistency::*;
-        let (real_time, sessions, kind) = match model {
-            StrictSerializable | Linearizable => (true, true, Isolation::Serializable),
-            StrongSessionSerializable | Sequential => (false, true, Isolation::Serializable),
-            Serializable => (false, false, Isolation::Serializable),
-            StrongSessionSnapshotIsolation => (false, true, Isolation::Snapshot),
-            SnapshotIsolation => (false, false, Isolation::Snapshot),
-            ReadCommitted => (false, false, Isolation::ReadCommitted),
-            other => return Answer::Unknown(format!("{other} is not supported for list-append")),
+        let Some(level) = model.level() else {
+            return Answer::Unknown(format!("{model} is not supported for list-append"));
         };
-        let (history, level) = (self.history, Level { real_time, sessions, kind });
-        let answer = match self.dependencies.get_or_insert_with(|| Dependencies::of(history)) {
-            Ok(dependencies) => dependencies.decide(level),
-            Err(why) => return Answer::Unknown(why.clone()),
-        };
-        minimise::appends(history, answer, level)
+        let mut answer =
+            |history: &History, dependencies: &Result<Dependencies<'_>, String>| match dependencies {
+                Ok(dependencies) => minimise::appends(history, dependencies.decide(level), level, self.stop),
+                Err(why) => Answer::Unknown(why.clone()),
+            };
+        if level.kind == Isolation::ReadUncommitted {
+            let clean = append::without_dirty_reads(self.history);
+            return answer(&clean, &Dependencies::of(&clean));
+        }
+        answer(self.history, self.dependencies.get_or_insert_with(|| Dependencies::of(self.history)))
     }
 
     fn linearizable(&mut self) -> Result<(Answer, Option<String>), Error> {
@@ -426,7 +446,7 @@ impl<'a> Judge<'a, '_> {
             Object::Lock => self.check(&Lock::fenced(history)),
             Object::Election => self.check(&Election),
             Object::Bank => self.check(&Bank::of(history)?),
-            Object::ListAppend | Object::RwRegister | Object::Watch => {
+            Object::ListAppend | Object::RwRegister | Object::Watch | Object::UniqueIds | Object::Echo => {
                 return self.answer(Consistency::StrictSerializable);
             }
         }?;
@@ -450,7 +470,7 @@ impl<'a> Judge<'a, '_> {
     }
 
     fn check<M: Model>(&mut self, model: &M) -> Result<Report, Error> {
-        linearizable::check(model, self.history, self.limits, self.stop)
+        linearizable::check(model, self.history, &self.limits, self.stop)
     }
 
     fn sequential(&mut self) -> Result<Answer, Error> {
@@ -475,14 +495,14 @@ impl<'a> Judge<'a, '_> {
             Object::Lock => self.search(&Lock::fenced(history)),
             Object::Election => self.search(&Election),
             Object::Bank => self.search(&Bank::of(history)?),
-            Object::ListAppend | Object::RwRegister | Object::Watch => {
+            Object::ListAppend | Object::RwRegister | Object::Watch | Object::UniqueIds | Object::Echo => {
                 Ok(self.list_append(Consistency::Sequential))
             }
         }
     }
 
     fn search<M: Model>(&mut self, model: &M) -> Result<Answer, Error> {
-        sequential::decide(model, self.history, self.limits, self.stop)
+        sequential::decide(model, self.history, &self.limits, self.stop)
     }
 }
 
@@ -495,9 +515,15 @@ fn observed_answer(
     stop: &mut dyn FnMut() -> bool,
 ) -> Answer {
     use Consistency::*;
-    let mut order = |observed: &Observed, real_time: bool, snapshots: bool| {
-        serial::decide(history, observed, Wanted { real_time, snapshots }, limits, stop)
-    };
+    if let Some(level) = model.level() {
+        let without_sessions = (!level.sessions).then(|| serial::without_sessions(observed));
+        let observed = without_sessions.as_ref().unwrap_or(observed);
+        if level.kind < Isolation::Snapshot {
+            return weak::decide(history, observed, level);
+        }
+        let wanted = Wanted { real_time: level.real_time, snapshots: level.kind == Isolation::Snapshot };
+        return serial::decide(history, observed, wanted, limits, stop);
+    }
     match model {
         CausalConvergence => causal::convergent(history, observed, limits.bytes_max, stop),
         CausalMemory => causal::memory(history, observed, limits.bytes_max, stop),
@@ -511,12 +537,6 @@ fn observed_answer(
         MonotonicReads => guarantees::decide(history, observed, Guarantee::MonotonicReads),
         MonotonicWrites => guarantees::decide(history, observed, Guarantee::MonotonicWrites),
         WritesFollowReads => guarantees::decide(history, observed, Guarantee::WritesFollowReads),
-        StrictSerializable => order(observed, true, false),
-        Sequential | StrongSessionSerializable => order(observed, false, false),
-        StrongSessionSnapshotIsolation => order(observed, false, true),
-        ReadCommitted => serial::read_committed(history, &serial::without_sessions(observed)),
-        Serializable => order(&serial::without_sessions(observed), false, false),
-        SnapshotIsolation => order(&serial::without_sessions(observed), false, true),
         other => Answer::Unknown(format!("{other} does not apply to single reads and writes")),
     }
 }

@@ -11,7 +11,8 @@
 //! - `search`: linearizability and sequential consistency of any object;
 //! - `transactions`: isolation levels, causal consistency, session guarantees;
 //! - `coordination`: watches, leases and locks;
-//! - [`judge`]: all models of an object; [`report`]: a judgement as text, JSON, JUnit or HTML; [`stream`].
+//! - [`judge`]: all models of an object, also those that need no order;
+//! - [`report`]: a judgement as text, JSON, JUnit or HTML; [`stream`].
 //!
 //! Not implemented: fast algorithms for sets that have both removals and whole-set reads, and causal models
 //! for list-append.

@@ -24,7 +24,7 @@ use crate::answer::explain::named;
 use crate::history::exact;
 use crate::history::format::{BYTE_ORDER_MARK, Event, ReadLimits, not_json, read_header};
 use crate::history::{Header, History, Moment, Operation, Outcome};
-use crate::judge::Object;
+use crate::judge::{Object, answers};
 use crate::model::{Bank, Counter, Election, Etcd, KeyValue, Lock, Sequence, Set};
 
 mod typed;
@@ -218,9 +218,12 @@ fn watcher(header: &Header, limits: FollowLimits) -> Result<Watcher, String> {
         Object::ListAppend | Object::RwRegister => {
             return Err("transactions cannot be followed; judge the complete history instead".into());
         }
+        Object::UniqueIds | Object::Echo => {
+            return Err(format!("{} cannot be followed; judge the complete history instead", object.noun()));
+        }
         Object::Watch => return Err("watches cannot be followed; judge the complete history instead".into()),
     };
-    Ok(Watcher::new(objects, divides, limits))
+    Ok(Watcher::new(object, objects, divides, limits))
 }
 
 /// An event that waits for the outcomes of earlier operations. A return has an operation id and a line.
@@ -254,6 +257,7 @@ struct Part {
 }
 
 struct Watcher {
+    object: Object,
     objects: Box<dyn Objects>,
     divides: bool,
     limits: FollowLimits,
@@ -270,8 +274,9 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn new(objects: Box<dyn Objects>, divides: bool, limits: FollowLimits) -> Watcher {
+    fn new(object: Object, objects: Box<dyn Objects>, divides: bool, limits: FollowLimits) -> Watcher {
         Watcher {
+            object,
             objects,
             divides,
             limits,
@@ -296,7 +301,7 @@ impl Watcher {
                 let call = request.call(|name| name.into());
                 // Decodes the call early, so that an unsupported operation is reported at its own line.
                 self.objects.validate_call(&call)?;
-                let invoked = Moment { order: line, time: None };
+                let invoked = Moment { order: line, time: None, line: None };
                 let operation = Operation {
                     id,
                     client: client.into(),
@@ -317,7 +322,11 @@ impl Watcher {
                     return Err(format!("operation {id} returns, but it is not open"));
                 };
                 operation.outcome = outcome;
-                self.objects.validate(&operation)?;
+                match answers::impossible(self.object, &operation) {
+                    None => self.objects.validate(&operation)?,
+                    Some(_) if matches!(self.standing, Standing::No { .. }) => {}
+                    Some((_, words)) => self.decide(Standing::No { line, words }),
+                }
                 if self.standing != Standing::Yes {
                     return Ok(());
                 }
@@ -516,7 +525,8 @@ mod tests {
     fn after_the_final_verdict_completed_operations_use_no_memory() {
         let header = Header::new("register");
         let history = History { header, operations: Vec::new(), notes: Vec::new() };
-        let mut watcher = Watcher::new(Typed::boxed(KeyValue::of(&history)), true, FollowLimits::default());
+        let mut watcher =
+            Watcher::new(Object::Kv, Typed::boxed(KeyValue::of(&history)), true, FollowLimits::default());
         let mut tell = |line: u64, event: &str| {
             let (_, event) = Event::parse(event, true).expect("an event");
             watcher.event(line, event)

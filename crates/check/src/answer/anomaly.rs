@@ -14,19 +14,28 @@ use std::collections::{HashMap, VecDeque};
 
 use serde_json::Value;
 
-use super::explain::{at, client, cut, key_name, numbered};
+use super::explain::{at, client, cut, key_name, lines, numbered};
 use super::{Dependency, Link};
 use crate::history::{History, Operation, OperationIndex, Outcome};
 
 /// Maximum number of operations in which an anomaly is searched.
 const OPERATIONS_MAX: usize = 16;
 
+/// Name of the anomaly in which a transaction sees only some writes of another one.
+pub(crate) const FRACTURED_READ: &str = "fractured read";
+
 /// Kind of consistency model, from the weakest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Family {
+    /// Read uncommitted.
+    Uncommitted,
+    /// Read your writes. It only forbids one kind of stale read.
+    OwnWrites,
+    /// Monotonic reads. It only forbids another kind.
+    OwnReads,
     /// Read committed.
     Committed,
-    /// Causal consistency and session guarantees.
+    /// Causal consistency and read atomic.
     Causal,
     /// Snapshot isolation.
     Snapshot,
@@ -55,6 +64,9 @@ type Rule<'a> = fn(&Few<'a>) -> Option<Anomaly>;
 /// Finds an anomaly among a few operations. `None` if no rule applies.
 pub(crate) fn find<'a>(history: &'a History, operations: &[OperationIndex], rules: Rules) -> Option<Anomaly> {
     let few = Few::of(history, operations, rules)?;
+    if matches!(rules.family, Family::OwnWrites | Family::OwnReads) {
+        return few.late_read();
+    }
     // Each rule applies to this family of models and to the stronger ones.
     let in_order: [(Family, Rule<'a>); 6] = [
         (Family::Committed, Few::unwritten),
@@ -68,8 +80,8 @@ pub(crate) fn find<'a>(history: &'a History, operations: &[OperationIndex], rule
 }
 
 /// Returns the class of a dependency cycle (Adya 1999, with the suffixes of Elle). `None` if one of its
-/// constraints is not a direct dependency.
-pub(crate) fn class(cycle: &[Link]) -> Option<&'static str> {
+/// constraints is not a direct dependency, or if the models of the family allow such cycles.
+pub(crate) fn class(cycle: &[Link], family: Family) -> Option<&'static str> {
     let count = |kind: Dependency| cycle.iter().filter(|link| link.dependency == kind).count();
     let pairs = || cycle.iter().zip(cycle.iter().cycle().skip(1));
     let is_cycle = !cycle.is_empty() && pairs().all(|(one, next)| one.to == next.from);
@@ -78,14 +90,16 @@ pub(crate) fn class(cycle: &[Link]) -> Option<&'static str> {
     }
     let is_anti = |link: &Link| link.dependency == Dependency::ReadWrite;
     let has_adjacent = pairs().any(|(one, next)| is_anti(one) && is_anti(next));
-    let names = match (count(Dependency::ReadWrite), count(Dependency::WriteRead)) {
-        (0, 0) => ["G0", "G0-process", "G0-realtime"],
-        (0, _) => ["G1c", "G1c-process", "G1c-realtime"],
-        (1, _) => ["G-single", "G-single-process", "G-single-realtime"],
-        _ if !has_adjacent => ["G-nonadjacent", "G-nonadjacent-process", "G-nonadjacent-realtime"],
-        _ => ["G2-item", "G2-item-process", "G2-item-realtime"],
+    let (weakest, names) = match (count(Dependency::ReadWrite), count(Dependency::WriteRead)) {
+        (0, 0) => (Family::Uncommitted, ["G0", "G0-process", "G0-realtime"]),
+        (0, _) => (Family::Committed, ["G1c", "G1c-process", "G1c-realtime"]),
+        (1, _) => (Family::Snapshot, ["G-single", "G-single-process", "G-single-realtime"]),
+        _ if !has_adjacent => {
+            (Family::Snapshot, ["G-nonadjacent", "G-nonadjacent-process", "G-nonadjacent-realtime"])
+        }
+        _ => (Family::Serial, ["G2-item", "G2-item-process", "G2-item-realtime"]),
     };
-    Some(match (count(Dependency::RealTime), count(Dependency::Session)) {
+    (weakest <= family).then_some(match (count(Dependency::RealTime), count(Dependency::Session)) {
         (0, 0) => names[0],
         (0, _) => names[1],
         _ => names[2],
@@ -146,6 +160,7 @@ enum Step<'a> {
 struct Few<'a> {
     history: &'a History,
     members: Vec<Member<'a>>,
+    family: Family,
     /// True if writes append to lists.
     appends: bool,
     /// `steps[from][to]`: the first must come before the second.
@@ -220,7 +235,7 @@ impl<'a> Few<'a> {
             members.push(Member { operation, reads: reads.collect(), writes });
             appends |= has_appends;
         }
-        let mut few = Few { history, members, appends, steps: Vec::new() };
+        let mut few = Few { history, members, family: rules.family, appends, steps: Vec::new() };
         if !appends {
             few.find_sources(operations)?;
         }
@@ -365,7 +380,9 @@ impl<'a> Few<'a> {
             let reader = client(member.operation);
             Some(match failed {
                 Some(failed) => {
-                    let writer = client(&self.history.operations[failed]);
+                    let failed = &self.history.operations[failed];
+                    let place = lines(failed).map_or(String::new(), |lines| format!(" ({lines})"));
+                    let writer = client(failed) + &place;
                     Anomaly {
                         name: "aborted read (G1a)",
                         words: format!(
@@ -439,7 +456,13 @@ impl<'a> Few<'a> {
     fn late_read(&self) -> Option<Anomaly> {
         let missed = self.pairs().filter_map(|(reader, writer)| {
             let (read, newer) = self.missed(reader, writer)?;
-            Some((self.path(writer, reader)?, read, newer))
+            let path = self.path(writer, reader)?;
+            let is_forbidden = match (self.family, self.steps[writer][path[1]]?) {
+                (Family::OwnWrites, step) => path.len() == 2 && matches!(step, Step::Session),
+                (Family::OwnReads, step) => matches!(step, Step::Saw(key) if key == read.key),
+                _ => true,
+            };
+            is_forbidden.then_some((path, read, newer))
         });
         let (path, read, newer) = missed.min_by_key(|(path, ..)| path.len())?;
         let (writer, reader) = (path[0], *path.last()?);

@@ -39,14 +39,6 @@ fn anomaly(name: &'static str, words: String) -> Option<Anomaly> {
     Some(Anomaly { name, words: sentence(name, &words) })
 }
 
-/// Returns the answer of an operation that succeeded.
-fn answer(operation: &Operation) -> Option<&Value> {
-    match &operation.outcome {
-        Outcome::Ok(reply) => reply.value.as_ref(),
-        Outcome::Fail { .. } | Outcome::Unknown { .. } => None,
-    }
-}
-
 /// True if the first operation returned before the second was invoked.
 fn precedes(first: &Operation, second: &Operation) -> bool {
     matches!(first.outcome, Outcome::Ok(_))
@@ -73,7 +65,7 @@ impl<'a> Few<'a> {
                 && match (&operation.outcome, &operation.call.value) {
                     (Outcome::Fail { .. }, _) => false,
                     (_, Some(removed)) => removed == value,
-                    (Outcome::Ok(_), None) => answer(operation) == Some(value),
+                    (Outcome::Ok(_), None) => operation.answer() == Some(value),
                     (Outcome::Unknown { .. }, None) => true,
                 }
         };
@@ -86,7 +78,7 @@ impl<'a> Few<'a> {
 
     /// Describes an impossible answer of a take.
     fn taken(&self, take: &'a Operation) -> Option<Anomaly> {
-        let value = answer(take)?;
+        let value = take.answer()?;
         if value.is_null() {
             return self.empty(take);
         }
@@ -105,7 +97,7 @@ impl<'a> Few<'a> {
         if puts.len() > 1 {
             return None;
         }
-        let again = self.takes().find(|other| !std::ptr::eq(*other, take) && answer(other) == Some(value));
+        let again = self.takes().find(|other| !std::ptr::eq(*other, take) && other.answer() == Some(value));
         if let Some(other) = again {
             let words =
                 format!("{taker} and {} both took out {shown}, which was put in once.", client(other));
@@ -146,9 +138,12 @@ impl<'a> Few<'a> {
     }
 
     /// Returns the reads of the whole set, with the values that they returned.
-    fn reads(&self) -> impl Iterator<Item = (&'a Operation, &'a Vec<Value>)> {
+    fn reads(&self) -> impl Iterator<Item = (&'a Operation, &'a [Value])> {
         let reads = self.all.iter().copied().filter(|found| &*found.call.op == "read");
-        reads.filter_map(|read| Some((read, answer(read)?.as_array()?)))
+        reads.filter_map(|read| match read.answer()? {
+            Value::Null => Some((read, &[][..])),
+            other => Some((read, other.as_array()?.as_slice())),
+        })
     }
 
     /// Describes an impossible answer of a read of a whole set.
@@ -161,7 +156,7 @@ impl<'a> Few<'a> {
         for other in earlier {
             let (missing, verb) = match &*other.call.op {
                 "add" => (other.call.value.as_ref().filter(stays), "added"),
-                _ => (answer(other)?.as_array()?.iter().find(stays), "read"),
+                _ => (other.answer()?.as_array()?.iter().find(stays), "read"),
             };
             if let Some(missing) = missing {
                 let (shown, by) = (cut(&missing.to_string()), client(other));

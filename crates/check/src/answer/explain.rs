@@ -7,16 +7,16 @@ use serde_json::Value;
 use super::{Dependency, Link, Reason};
 use crate::history::{History, Operation, OperationIndex, Outcome, exact};
 
-/// Maximum number of operations in a diagram. The latest ones are kept.
+/// Maximum number of operations in a diagram. The earlier ones are listed below it.
 const BARS_MAX: usize = 24;
 /// Maximum width of the time axis in columns.
 const COLUMNS_MAX: usize = 64;
-/// Maximum length of a call or an answer in characters; longer ones are shortened.
+/// Maximum length of a call or an answer in characters; longer ones are repeated below a diagram.
 const TEXT_CHARS_MAX: usize = 44;
 /// Maximum length of a transaction in characters.
 const TRANSACTION_CHARS_MAX: usize = 72;
-/// Maximum number of ordering constraints listed.
-const LINKS_MAX: usize = 12;
+/// Maximum number of operations, and of ordering constraints, that are listed. The JSON report has all.
+pub(crate) const LISTED_MAX: usize = 200;
 
 /// Explains the violation of a model: the sentence, the operations, and the constraints between them if the
 /// sentence has not told them.
@@ -55,9 +55,48 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Names an operation by its id and client.
+/// Names an operation by its client and its line, or its id if it has no line.
 pub(crate) fn numbered(operation: &Operation) -> String {
-    format!("operation {} of {}", operation.id, client(operation))
+    match operation.invoked.line {
+        Some(line) => format!("{} in line {line}", client(operation)),
+        None => format!("operation {} of {}", operation.id, client(operation)),
+    }
+}
+
+/// Formats the lines of an operation's invocation and return. `None` if it was not read from lines.
+pub(crate) fn lines(operation: &Operation) -> Option<String> {
+    let first = operation.invoked.line?;
+    Some(match operation.returned.and_then(|returned| returned.line).filter(|last| *last != first) {
+        Some(last) => format!("lines {first}-{last}"),
+        None => format!("line {first}"),
+    })
+}
+
+/// Describes an operation with its place, and with all of its request and its answer.
+pub(crate) fn in_full(operation: &Operation) -> String {
+    let place = lines(operation).unwrap_or_else(|| format!("operation {}", operation.id));
+    let text =
+        format!("{place}, {}: {} {}", client(operation), whole_request(operation), whole_answer(operation));
+    shortened(text.trim_end(), usize::MAX)
+}
+
+/// True if [`request`] or [`answer`] omits something.
+fn is_shortened(operation: &Operation) -> bool {
+    request(operation) != exact::plain(&whole_request(operation))
+        || answer(operation) != exact::plain(&whole_answer(operation))
+}
+
+fn whole_answer(operation: &Operation) -> String {
+    let Outcome::Ok(reply) = &operation.outcome else { return answer(operation) };
+    let mut text = match &reply.value {
+        _ if read_values(operation).is_some() => String::new(),
+        Some(value) => format!("-> {value}"),
+        None => "ok".to_owned(),
+    };
+    text.extend(reply.more.get("revision").map(|revision| format!(" at revision {revision}")));
+    let others = reply.more.iter().filter(|(field, _)| *field != "revision");
+    others.for_each(|(field, value)| text += &format!(", {field} {value}"));
+    text
 }
 
 /// Formats the value of a key: `x = 3`, or `3` for an object without keys.
@@ -86,10 +125,16 @@ pub(crate) fn named(operation: &Operation) -> String {
 
 /// Describes what an operation requested. For a transaction that succeeded, this includes what it read.
 pub(crate) fn request(operation: &Operation) -> String {
-    let Some(requested) = operation.call.more.get("ops") else { return cut(&operation.call.to_string()) };
+    let is_transaction = operation.call.more.contains_key("ops");
+    shortened(&whole_request(operation), if is_transaction { TRANSACTION_CHARS_MAX } else { TEXT_CHARS_MAX })
+}
+
+fn whole_request(operation: &Operation) -> String {
+    let Some(requested) = transaction(operation) else { return operation.call.to_string() };
     let read = read_values(operation);
     let micro = |op: &Value| {
-        let key = key_name(op[1].as_str().unwrap_or_default());
+        let key = op[1].as_str().unwrap_or_default();
+        let key = if key.len() > TEXT_CHARS_MAX { key.to_owned() } else { key_name(key) };
         match op[0].as_str().unwrap_or_default() {
             "r" if read.is_some() => format!("read {key} = {}", op[2]),
             "r" => format!("read {key}"),
@@ -99,13 +144,18 @@ pub(crate) fn request(operation: &Operation) -> String {
         }
     };
     let all: Vec<String> = read.unwrap_or(requested).as_array().into_iter().flatten().map(micro).collect();
-    shortened(&all.join(", "), TRANSACTION_CHARS_MAX)
+    all.join(", ")
+}
+
+/// Returns the requested operations of a transaction.
+fn transaction(operation: &Operation) -> Option<&Value> {
+    operation.call.more.get("ops").filter(|_| &*operation.call.op == "txn")
 }
 
 /// Returns the operations of a transaction with the values that it read. An answer without a value means that
 /// the call has them.
 fn read_values(operation: &Operation) -> Option<&Value> {
-    let requested = operation.call.more.get("ops")?;
+    let requested = transaction(operation)?;
     match &operation.outcome {
         Outcome::Ok(reply) => Some(reply.value.as_ref().unwrap_or(requested)),
         Outcome::Fail { .. } | Outcome::Unknown { .. } => None,
@@ -113,13 +163,13 @@ fn read_values(operation: &Operation) -> Option<&Value> {
 }
 
 fn because(text: &mut String, history: &History, links: &[Link]) {
-    for (number, link) in links.iter().take(LINKS_MAX).enumerate() {
+    for (number, link) in links.iter().take(LISTED_MAX).enumerate() {
         let [from, to] = [link.from, link.to].map(|index| named(&history.operations[index.0]));
         writeln!(text, "  {}. {from} before {to}: {}.", number + 1, link.why)
             .expect("a String takes all text");
     }
-    if links.len() > LINKS_MAX {
-        writeln!(text, "  … and {} more.", links.len() - LINKS_MAX).expect("a String takes all text");
+    if links.len() > LISTED_MAX {
+        writeln!(text, "  … and {} more.", links.len() - LISTED_MAX).expect("a String takes all text");
     }
     if !links.is_empty() {
         text.push('\n');
@@ -160,7 +210,8 @@ pub(crate) fn picture(
     let mut drawn: Vec<OperationIndex> = contradiction.to_vec();
     drawn.sort_unstable();
     let omitted = drawn.len().saturating_sub(BARS_MAX);
-    drawn.drain(..omitted);
+    let mut listed: Vec<OperationIndex> = drawn.drain(..omitted).collect();
+    listed.extend(drawn.iter().filter(|index| is_shortened(&operations[index.0])));
 
     // Only the order of events matters, so each drawn event gets its own column.
     let mut events: Vec<u64> = drawn.iter().map(|index| operations[index.0].invoked.order).collect();
@@ -170,6 +221,9 @@ pub(crate) fn picture(
     let column = |event: u64| events.partition_point(|other| *other < event) * spacing;
     let width = events.len() * spacing;
 
+    let place =
+        |index: &OperationIndex| lines(&operations[index.0]).map_or(String::new(), |lines| lines + "  ");
+    let place_width = drawn.iter().map(|index| place(index).len()).max().unwrap_or(0);
     let rows: Vec<(String, String, String)> = drawn
         .iter()
         .map(|index| {
@@ -188,7 +242,7 @@ pub(crate) fn picture(
                     bar.push_str(&"┄".repeat(width - column(operation.invoked.order)));
                 }
             }
-            let call = format!("{}: {}", client(operation), request(operation));
+            let call = format!("{:place_width$}{}: {}", place(index), client(operation), request(operation));
             (call, answer(operation), bar)
         })
         .collect();
@@ -201,6 +255,20 @@ pub(crate) fn picture(
         let remark = if Some(*index) == blocked { "  <- fits nowhere" } else { "" };
         let line = format!("    {call:call_width$}  {answer:answer_width$}  {bar}{remark}");
         writeln!(text, "{}", line.trim_end()).expect("a String takes all text");
+    }
+    list(text, history, &listed);
+}
+
+/// Lists the operations that a diagram has shortened or omitted.
+fn list(text: &mut String, history: &History, operations: &[OperationIndex]) {
+    let omitted = operations.len().saturating_sub(LISTED_MAX);
+    if omitted > 0 {
+        *text += &format!("\n  The last {LISTED_MAX} in full (the JSON report names all):\n");
+    } else if !operations.is_empty() {
+        *text += "\n  In full:\n";
+    }
+    for index in &operations[omitted..] {
+        *text += &format!("    {}\n", in_full(&history.operations[index.0]));
     }
 }
 

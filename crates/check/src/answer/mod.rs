@@ -46,9 +46,18 @@ pub struct Reason {
 }
 
 impl Reason {
+    /// Creates the evidence of an anomaly that needs all of these operations. The name precedes the words.
+    pub(crate) fn named(name: &'static str, operations: &[usize], words: &str) -> Reason {
+        let mut operations: Vec<OperationIndex> = operations.iter().copied().map(OperationIndex).collect();
+        operations.sort_unstable();
+        operations.dedup();
+        let words = anomaly::sentence(name, words);
+        Reason { operations, minimal: true, links: Vec::new(), words, anomaly: Some(name) }
+    }
+
     /// True if `words` explain everything, so that reports need not list `links`.
     pub(crate) fn is_told(&self) -> bool {
-        self.anomaly.is_some_and(|name| !name.starts_with('G'))
+        self.anomaly.is_some_and(|name| !name.starts_with('G') && name != anomaly::FRACTURED_READ)
     }
 }
 

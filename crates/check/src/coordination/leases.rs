@@ -40,7 +40,7 @@ pub(super) fn on_time(log: &Log<'_>, seen: &Seen<'_>, held: &[Held<'_>]) -> Resu
                 seconds(relied - by),
                 lock.lease
             );
-            return Err(violation([lock.operation, renewal, witness], words));
+            return Err(violation("early expiry", [lock.operation, renewal, witness], words));
         }
         let Some(due) = times.due(log, lease.renewed, lease.ttl) else { continue };
         let until = lock.until.unwrap_or(seen.end());
@@ -53,7 +53,7 @@ pub(super) fn on_time(log: &Log<'_>, seen: &Seen<'_>, held: &[Held<'_>]) -> Resu
                 seconds(existed_at - due),
                 lock.lease
             );
-            return Err(violation([lock.operation, witness], words));
+            return Err(violation("late expiry", [lock.operation, witness], words));
         }
     }
     Ok(expired)
@@ -68,7 +68,7 @@ fn refusals(log: &Log<'_>) -> Result<(), Reason> {
         {
             let early = seconds(relied - returned);
             let words = format!("The lease {name} was reported as ended {early} before its time.");
-            return Err(violation([renewal, *operation], words));
+            return Err(violation("early expiry", [renewal, *operation], words));
         }
     }
     Ok(())

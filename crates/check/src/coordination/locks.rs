@@ -5,8 +5,8 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 
 use super::log::{Event, Log, Write};
-use super::violation;
 use super::watches::{Changes, Seen};
+use super::{lost_event, violation};
 use crate::answer::Reason;
 
 /// A lock that a client has held.
@@ -33,7 +33,7 @@ pub(super) fn revisions_in_order(log: &Log<'_>) -> Result<(), Reason> {
     for (at, write) in (0..).zip(&log.writes) {
         if let Some(other) = unique.insert(write.revision, write.operation) {
             let words = format!("Two writes have the same revision {}.", write.revision);
-            return Err(violation([other, write.operation], words));
+            return Err(violation("duplicate revision", [other, write.operation], words));
         }
         let operation = &log.history.operations[write.operation];
         events.push((operation.invoked.order, false, at));
@@ -55,7 +55,7 @@ pub(super) fn revisions_in_order(log: &Log<'_>) -> Result<(), Reason> {
                 "A write has revision {}, but an earlier one already had revision {}.",
                 write.revision, earlier.revision
             );
-            return Err(violation([earlier.operation, write.operation], words));
+            return Err(violation("reordered revisions", [earlier.operation, write.operation], words));
         }
         if latest.is_none_or(|latest| latest.revision < write.revision) {
             latest = Some(write);
@@ -83,9 +83,7 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
         let write = writes.get(&revision).map(|at| &log.writes[*at]);
         match write {
             Some(write) if !has_made(&write.changes, &changes.events, &present) => {
-                let words =
-                    format!("A client received other changes of revision {revision} than were written.");
-                return Err(violation([write.operation, changes.operation], words));
+                return Err(difference(log, write, changes, &present));
             }
             Some(_) => {}
             None => explain_unacknowledged(log, changes, &present, &mut applied)?,
@@ -115,7 +113,7 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
                     "{second} acquired {} with token {revision} while {first} held it with token {}.",
                     event.key, held[at].token
                 );
-                return Err(violation([held[at].operation, acquire.operation], words));
+                return Err(violation("two lock holders", [held[at].operation, acquire.operation], words));
             }
             present.insert(event.key, Some(held.len()));
             held.push(Held {
@@ -147,6 +145,18 @@ fn has_made(written: &HashMap<&str, &Value>, events: &[Event<'_>], present: &Pre
         && events.iter().filter(|event| is_change(event.key, event.value)).count() == expected
 }
 
+/// Describes events that are not the changes of their write.
+fn difference(log: &Log<'_>, write: &Write<'_>, changes: &Changes<'_>, present: &Present<'_>) -> Reason {
+    let revision = write.revision;
+    let made = write.changes.iter().filter(|(key, value)| !value.is_null() || present.contains_key(*key));
+    let lost = made.filter(|(key, _)| changes.events.iter().all(|event| event.key != **key));
+    if let Some((key, value)) = lost.min_by_key(|(key, _)| **key) {
+        return lost_event(log, &Event { revision, key, value }, write.operation, changes.operation);
+    }
+    let words = format!("A client received other changes of revision {revision} than were written.");
+    violation("different events", [write.operation, changes.operation], words)
+}
+
 /// Checks a revision that no answer names. If it puts a value of a recorded client, it must be the whole of a
 /// write of unknown outcome, which takes effect only once.
 fn explain_unacknowledged(
@@ -170,7 +180,11 @@ fn explain_unacknowledged(
             "A client received revision {}, whose write has failed, or has another revision or content.",
             events[0].revision
         );
-        return Err(violation(sources.iter().map(|source| source.operation).chain([*operation]), words));
+        return Err(violation(
+            "unexpected event",
+            sources.iter().map(|source| source.operation).chain([*operation]),
+            words,
+        ));
     };
     // If different writes fit, each of them may be needed for a later revision.
     if fitting.all(|other| other.unknown == source.unknown) {

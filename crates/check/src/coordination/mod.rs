@@ -55,10 +55,18 @@ fn check(log: &Log<'_>) -> Result<Answer, Reason> {
     )))
 }
 
+/// Describes a change that the operation `witness` shows, and that the answer of `watch` lacks.
+fn lost_event(log: &Log<'_>, event: &log::Event<'_>, witness: usize, watch: usize) -> Reason {
+    let (client, change) = (log.client(watch), if event.value.is_null() { "deletion" } else { "put" });
+    let words =
+        format!("{client} received revision {} without the {change} of {}.", event.revision, event.key);
+    Reason::named("lost event", &[witness, watch], &words)
+}
+
 /// Creates the evidence of a violation.
-fn violation(operations: impl IntoIterator<Item = usize>, words: String) -> Reason {
+fn violation(name: &'static str, operations: impl IntoIterator<Item = usize>, words: String) -> Reason {
     let mut operations: Vec<OperationIndex> = operations.into_iter().map(OperationIndex).collect();
     operations.sort_unstable();
     operations.dedup();
-    Reason { operations, minimal: true, words, ..Reason::default() }
+    Reason { operations, minimal: true, words, anomaly: Some(name), ..Reason::default() }
 }

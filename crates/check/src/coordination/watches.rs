@@ -5,7 +5,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
 use super::log::{Event, Log};
-use super::violation;
+use super::{lost_event, violation};
 use crate::answer::Reason;
 
 /// Changes of one revision, as the first client received them.
@@ -92,7 +92,7 @@ pub(super) fn received<'a>(log: &Log<'a>) -> Result<Seen<'a>, Reason> {
             }
         };
         for together in responses.iter().flat_map(|response| response.chunk_by(is_together)) {
-            take(&mut seen, at, watch.operation, together)?;
+            take(log, &mut seen, at, watch.operation, together)?;
         }
     }
     all_received(log, &seen)?;
@@ -104,33 +104,46 @@ fn is_together(a: &Event<'_>, b: &Event<'_>) -> bool {
 }
 
 /// Handles the changes of one revision in one response.
-fn take<'a>(seen: &mut Seen<'a>, at: usize, operation: usize, together: &[Event<'a>]) -> Result<(), Reason> {
+fn take<'a>(
+    log: &Log<'_>,
+    seen: &mut Seen<'a>,
+    at: usize,
+    operation: usize,
+    together: &[Event<'a>],
+) -> Result<(), Reason> {
     let (revision, stretch) = (together[0].revision, &mut seen.stretches[at]);
     let client = stretch.client;
     if revision < stretch.next {
         let Some((last, earlier)) = stretch.received.last().copied() else {
             let words =
                 format!("{client} received revision {revision}, but watches from {} on.", stretch.from);
-            return Err(violation([operation], words));
+            return Err(violation("unexpected event", [operation], words));
         };
         let words = match last == revision {
             true => format!("{client} received revision {revision} twice, or in two parts."),
             false => format!("{client} received revision {revision} after revision {last}."),
         };
-        return Err(violation([earlier, operation], words));
+        return Err(violation("repeated or reordered event", [earlier, operation], words));
     }
     match seen.changes.entry(revision) {
         Entry::Vacant(entry) => {
             let mut keys = HashSet::new();
             if let Some(Event { key, .. }) = together.iter().find(|event| !keys.insert(event.key)) {
                 let words = format!("{client} received two changes of {key} in revision {revision}.");
-                return Err(violation([operation], words));
+                return Err(violation("repeated or reordered event", [operation], words));
             }
             entry.insert(Changes { operation, events: together.to_vec() });
         }
         Entry::Occupied(entry) if entry.get().events != together => {
+            let (first, second) = ((entry.get().operation, &entry.get().events[..]), (operation, together));
+            for ((witness, all), (watch, some)) in [(first, second), (second, first)] {
+                if let Some(event) = all.iter().find(|event| some.iter().all(|other| other.key != event.key))
+                {
+                    return Err(lost_event(log, event, witness, watch));
+                }
+            }
             let words = format!("{client} received other changes of revision {revision} than others.");
-            return Err(violation([entry.get().operation, operation], words));
+            return Err(violation("different events", [entry.get().operation, operation], words));
         }
         Entry::Occupied(_) => {}
     }
@@ -155,7 +168,7 @@ fn all_received(log: &Log<'_>, seen: &Seen<'_>) -> Result<(), Reason> {
             let words = format!("{} received revision {next}, but not revision {revision}.", stretch.client);
             let write = log.writes.iter().find(|write| write.revision == *revision);
             let witness = write.map_or_else(|| seen.changes[revision].operation, |write| write.operation);
-            return Err(violation([witness, *operation], words));
+            return Err(violation("lost event", [witness, *operation], words));
         }
     }
     Ok(())

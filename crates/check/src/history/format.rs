@@ -151,6 +151,7 @@ impl History {
         let mut reader = Reader { recorder: Recorder::new(header), elsewhere: HashMap::new() };
         let (number, input) = (lines.number, lines.input);
         blocks::each_event(input, number, limits, &mut |line, parsed| {
+            reader.recorder.line = line;
             let outcome = parsed.and_then(|(time, event)| reader.event(time, event));
             limits.check(line, reader.recorder.history().operations.len(), reader.recorder.bytes())?;
             outcome.map_err(|problem| Error::Malformed { line, problem })

@@ -5,6 +5,7 @@
 //! times: that claims the fewest ordering constraints.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
@@ -23,12 +24,20 @@ mod memory;
 pub struct Nanos(pub u64);
 
 /// Position of an event in the history, and its time if known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 pub struct Moment {
     /// Position among all events, counted from 0. Determines the real-time order.
     pub order: u64,
     /// Time by the recorder's clock. `None` if the source has no times.
     pub time: Option<Nanos>,
+    /// Line of the event in its file, counted from 1. Comparisons ignore it: it depends on the format.
+    pub line: Option<NonZeroU64>,
+}
+
+impl PartialEq for Moment {
+    fn eq(&self, other: &Moment) -> bool {
+        (self.order, self.time) == (other.order, other.time)
+    }
 }
 
 /// First line of a history.
@@ -61,6 +70,11 @@ impl Header {
             about: None,
             more: Map::new(),
         }
+    }
+
+    /// True if the history was imported from one of Jepsen's formats.
+    pub(crate) fn is_of_jepsen(&self) -> bool {
+        self.source.as_deref() == Some("jepsen")
     }
 }
 
@@ -135,7 +149,16 @@ impl fmt::Display for Call {
                 }
                 Ok(())
             }
+        }?;
+        for field in ["amount", "from", "to", "end", "token", "lease"] {
+            match self.more.get(field) {
+                Some(value) if field == "amount" => write!(f, " {value}")?,
+                Some(Value::String(name)) => write!(f, " {field} {name}")?,
+                Some(value) => write!(f, " {field} {value}")?,
+                None => {}
+            }
         }
+        Ok(())
     }
 }
 
@@ -219,6 +242,16 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
+impl Operation {
+    /// Returns the value of the answer if the operation succeeded with one.
+    pub(crate) fn answer(&self) -> Option<&Value> {
+        match &self.outcome {
+            Outcome::Ok(reply) => reply.value.as_ref(),
+            Outcome::Fail { .. } | Outcome::Unknown { .. } => None,
+        }
+    }
+}
+
 /// Index of an operation in [`History::operations`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationIndex(pub usize);
@@ -252,6 +285,15 @@ impl History {
     pub fn events(&self) -> usize {
         let returns = self.operations.iter().filter(|operation| operation.returned.is_some()).count();
         self.operations.len() + returns + self.notes.len()
+    }
+
+    /// Gives the operations of a [`Recorder`] the lines that they have in the output of [`History::write`].
+    /// Explanations then show these lines.
+    pub fn number_lines(&mut self) {
+        for Operation { invoked, returned, .. } in &mut self.operations {
+            // The header is line 1.
+            returned.iter_mut().chain([invoked]).for_each(|at| at.line = NonZeroU64::new(at.order + 2));
+        }
     }
 
     /// Estimated memory of the history in bytes.
@@ -297,13 +339,15 @@ pub struct Recorder {
     /// Estimated memory of the history.
     bytes: usize,
     latest: Option<Nanos>,
+    /// Line of the input that the next events are from; 0 if there is none.
+    pub(crate) line: u64,
 }
 
 impl Recorder {
     /// Creates a recorder with an empty history.
     pub fn new(header: Header) -> Recorder {
         let history = History { header, operations: Vec::new(), notes: Vec::new() };
-        Recorder { history, names: FxHashSet::default(), events: 0, bytes: 0, latest: None }
+        Recorder { history, names: FxHashSet::default(), events: 0, bytes: 0, latest: None, line: 0 }
     }
 
     /// Records an invocation. Call this before sending the request.
@@ -408,6 +452,6 @@ impl Recorder {
         self.events += 1;
         let time = time.map(|time| self.latest.map_or(time, |latest| latest.max(time)));
         self.latest = time.or(self.latest);
-        Moment { order, time }
+        Moment { order, time, line: NonZeroU64::new(self.line) }
     }
 }

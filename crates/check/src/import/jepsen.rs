@@ -17,7 +17,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// are skipped.
 ///
 /// - Supported functions: `:read`, `:write`, `:cas`, `:add`, `:remove`, `:broadcast`, `:enqueue`, `:dequeue`,
-///   `:acquire`, `:release`, `:transfer` and `:txn`; with a `:key` also `:get`, `:put` and `:append`.
+///   `:acquire`, `:release`, `:transfer`, `:txn`, `:echo` and `:generate`; with a `:key` also `:get`, `:put`
+///   and `:append`.
+/// - `:final? true` marks a final read.
 /// - If `:f` is missing and the value is a transaction, the function is `:txn`.
 /// - An operation without `:process` counts as a client of its own. Its return must follow its invocation.
 /// - If transactions have no invocations at all, as in Elle's examples, their real-time order is unknown.
@@ -128,6 +130,7 @@ pub(super) fn event(line: u64, mut form: Edn, unnamed: Option<&mut Unnamed>) -> 
         key: form.take("key").map(|key| key.name()),
         value: form.take("value").unwrap_or(Edn::Nil),
         error: form.take("error").map(|error| error.name()),
+        is_final: form.take("final?") == Some(Edn::Bool(true)),
     })
 }
 

@@ -78,6 +78,7 @@ fn event(line: u64, text: &str) -> Result<Option<Event>, String> {
         kind: columns.kind.to_owned(),
         function: columns.function.map(str::to_owned),
         key: None,
+        is_final: false,
         value,
         error: columns.error.map(str::to_owned),
     }))

@@ -8,14 +8,13 @@ use super::edn::Edn;
 use super::sessions::requested;
 use crate::Error;
 use crate::history::{Call, Handle, Header, History, Nanos, Operation, Outcome, Recorder, Reply};
-use crate::model::UNKNOWN_BALANCES;
 
 /// The process that injects faults.
 const NEMESIS: &str = "nemesis";
 /// Functions whose invocation has no argument.
 const WITHOUT_ARGUMENT: [&str; 4] = ["read", "dequeue", "acquire", "release"];
 /// Supported functions of events without a separate `:key`.
-const FUNCTIONS: [&str; 12] = [
+const FUNCTIONS: [&str; 14] = [
     "read",
     "write",
     "cas",
@@ -28,7 +27,11 @@ const FUNCTIONS: [&str; 12] = [
     "release",
     "transfer",
     "txn",
+    "echo",
+    "generate",
 ];
+/// Functions of the workload `kafka`.
+const OF_KAFKA: [&str; 4] = ["send", "poll", "assign", "subscribe"];
 /// Error texts of a compare-and-set whose comparison failed.
 const COMPARISON_FAILED: [&str; 4] = ["precondition-failed", "did-not-match", "not-equal", "cas-failed"];
 /// Errors of a read or a compare-and-set that found no value.
@@ -51,6 +54,8 @@ pub(super) struct Event {
     pub(super) key: Option<String>,
     pub(super) value: Edn,
     pub(super) error: Option<String>,
+    /// True for a read after the system had time to converge.
+    pub(super) is_final: bool,
 }
 
 /// Meaning of a failed compare-and-set that has no error text; it depends on the notation.
@@ -148,6 +153,15 @@ impl Operations {
 
     /// Processes the next event.
     pub(super) fn event(&mut self, event: Event) -> Result<(), Error> {
+        if let Some(function) = event.function.as_deref().filter(|function| OF_KAFKA.contains(function))
+            && event.process != NEMESIS
+        {
+            let problem = format!(
+                ":{function} belongs to the workload `kafka`, which Synod cannot judge; use the verdict in \
+                 the results.edn of that run"
+            );
+            return Err(Error::Malformed { line: event.line, problem });
+        }
         if self.keys == Keys::Open {
             match keys(&event) {
                 Keys::Open => {
@@ -179,10 +193,6 @@ impl Operations {
             let keys = if self.waiting.iter().any(asks) { Keys::Each } else { Keys::None };
             self.release(keys)?;
         }
-        let is_bank = self.recorder.history().operations.iter().any(|found| &*found.call.op == "transfer");
-        if is_bank {
-            self.recorder.header_mut().initial = UNKNOWN_BALANCES.into();
-        }
         let mut history = self.recorder.finish();
         keep_observed_absences(&mut history);
         Ok(history)
@@ -201,6 +211,7 @@ impl Operations {
 
     fn take(&mut self, event: Event) -> Result<(), Error> {
         let line = event.line;
+        self.recorder.line = line;
         self.record(event).map_err(|problem| Error::Malformed { line, problem })
     }
 
@@ -244,6 +255,7 @@ impl Operations {
                 ));
             }
             let handle = self.recorder.invoke_at(event.time, &event.process, None, call);
+            self.mark(&handle, &function, event.is_final);
             self.open.insert(event.process, Open { handle, function, key, value, line: event.line });
             return Ok(());
         }
@@ -266,25 +278,49 @@ impl Operations {
                 open.line
             ));
         }
-        let reason = event.error.or_else(|| {
+        let outcome = match event.kind.as_str() {
+            "ok" => Outcome::Ok(reply(&function, beside, &open.value, &value)?),
+            kind => self.failure(&open, kind, event.error, &value)?,
+        };
+        self.mark(&open.handle, &function, event.is_final);
+        self.recorder.complete_at(event.time, open.handle, outcome);
+        Ok(())
+    }
+
+    /// Records what an event tells about its test: a final read, or that the object is a set.
+    fn mark(&mut self, handle: &Handle, function: &str, is_final: bool) {
+        if is_final {
+            self.recorder.operation_mut(handle).call.more.insert("final".to_owned(), true.into());
+        }
+        if function == "broadcast" {
+            "set".clone_into(&mut self.recorder.header_mut().object);
+        }
+    }
+
+    /// Converts a return that is not `:ok`.
+    fn failure(
+        &self,
+        open: &Open,
+        kind: &str,
+        error: Option<String>,
+        value: &Edn,
+    ) -> Result<Outcome, String> {
+        let is_cas = open.function == "cas";
+        let reason = error.or_else(|| {
             // The reason may be in place of the value.
-            let is_word =
-                matches!(value, Edn::Keyword(_) | Edn::Symbol(_) | Edn::Text(_)) || function == "cas";
-            (is_word && value != Edn::Nil && value != open.value).then(|| value.name())
+            let is_word = matches!(value, Edn::Keyword(_) | Edn::Symbol(_) | Edn::Text(_)) || is_cas;
+            (is_word && *value != Edn::Nil && *value != open.value).then(|| value.name())
         });
         let compared = match &reason {
             Some(reason) => COMPARISON_FAILED.iter().any(|words| reason.contains(words)),
             None => self.bare_failure == BareFailure::OfComparison,
         };
-        let outcome = match event.kind.as_str() {
-            "ok" => Outcome::Ok(reply(&function, beside, &open.value, &value)?),
-            "fail" if function == "cas" && compared => Outcome::Ok(Reply::value(false)),
-            "fail" => Outcome::Fail { error: reason },
-            "info" => Outcome::Unknown { error: reason },
-            other => return Err(format!("expected :invoke, :ok, :fail or :info, found :{other}")),
-        };
-        self.recorder.complete_at(event.time, open.handle, outcome);
-        Ok(())
+        match kind {
+            "fail" if is_cas && compared => Ok(Outcome::Ok(Reply::value(false))),
+            "fail" => Ok(Outcome::Fail { error: reason }),
+            "info" => Ok(Outcome::Unknown { error: reason }),
+            other => Err(format!("expected :invoke, :ok, :fail or :info, found :{other}")),
+        }
     }
 
     /// Records a transaction of which the history only has the return. Its invocation is unknown, and with it
@@ -398,7 +434,7 @@ fn keys(event: &Event) -> Keys {
     }
     let function = event.function.as_deref().unwrap_or("txn");
     match pair(&event.value) {
-        _ if event.key.is_some() => Keys::None,
+        _ if event.key.is_some() || function == "echo" => Keys::None,
         None => Keys::None,
         Some((_, Edn::Nil)) if WITHOUT_ARGUMENT.contains(&function) => Keys::Each,
         Some((_, inner)) if function == "cas" && !matches!(inner, Edn::Sequence(_)) => Keys::None,
@@ -420,7 +456,8 @@ fn call(function: &str, has_key: bool, value: &Edn) -> Result<Call, String> {
             with_value(function)
         }
         other if has_key => Err(format!("expected :get, :put or :append under :f, found :{other}")),
-        "read" | "dequeue" | "acquire" | "release" => Ok(Call::new(function)),
+        "read" | "dequeue" | "acquire" | "release" | "generate" => Ok(Call::new(function)),
+        "echo" => Ok(Call { value: Some(value.json()), ..Call::new(function) }),
         "write" | "add" | "remove" | "enqueue" => with_value(function),
         "broadcast" => with_value("add"),
         "cas" => match value {
@@ -450,7 +487,9 @@ fn call(function: &str, has_key: bool, value: &Edn) -> Result<Call, String> {
 fn reply(function: &str, has_key: bool, asked: &Edn, value: &Edn) -> Result<Reply, String> {
     Ok(match function {
         "get" if has_key => Reply::value(text(value)?),
-        "read" | "dequeue" => Reply::value(value.json()),
+        "read" | "dequeue" | "generate" => Reply::value(value.json()),
+        // Maelstrom records the whole body of the reply.
+        "echo" => Reply::value(value.field("echo").unwrap_or(value).json()),
         "cas" => Reply::value(*value != Edn::Bool(false)),
         "write" | "enqueue" if matches!((asked, value), (Edn::Integer(a), Edn::Integer(b)) if a != b) => {
             return Err(format!(
@@ -461,7 +500,13 @@ fn reply(function: &str, has_key: bool, asked: &Edn, value: &Edn) -> Result<Repl
         }
         // Most clients repeat the value of the invocation. That is not a fencing token.
         "acquire" if matches!(value, Edn::Integer(_)) && value != asked => Reply::value(value.json()),
-        "txn" => Reply::value(transaction(value)?),
+        // The system may answer with anything in place of an operation. The checks report that.
+        "txn" => match value {
+            Edn::Sequence(ops) => {
+                Reply::value(ops.iter().map(|op| micro(op).unwrap_or_else(|_| op.json())).collect::<Value>())
+            }
+            other => Reply::value(transaction(other)?),
+        },
         _ => Reply::none(),
     })
 }

@@ -34,6 +34,7 @@ pub fn plume(input: impl BufRead, limits: ReadLimits) -> Result<History, Error> 
     let mut sessions = Sessions::default();
     let mut lines = Lines::new(input, limits);
     while let Some((text, _)) = lines.next()? {
+        sessions.line += 1;
         let text = text.trim();
         if !text.is_empty() && !text.starts_with('#') {
             let outcome = line(&mut sessions, text);

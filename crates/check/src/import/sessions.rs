@@ -20,8 +20,8 @@ const TRANSACTION_BYTES: usize = 1_200;
 /// Estimated memory of a read or write in bytes.
 const MICRO_BYTES: usize = 200;
 
-/// A transaction: its session, its micro-operations, and true if it committed.
-type Transaction = (String, Vec<Value>, bool);
+/// A transaction: its session, its micro-operations, true if it committed, and its first and last line.
+type Transaction = (String, Vec<Value>, bool, [u64; 2]);
 
 /// Collects reads and writes by session and transaction.
 #[derive(Default)]
@@ -36,6 +36,8 @@ pub(super) struct Sessions {
     zeroed: FxHashSet<String>,
     reads_null: bool,
     reads_and_writes: usize,
+    /// Line of the input that is being read; 0 if the format has no lines.
+    pub(super) line: u64,
 }
 
 impl Sessions {
@@ -59,6 +61,7 @@ impl Sessions {
         let at = self.transaction(session, transaction);
         let function = if writes { "w" } else { "r" };
         self.transactions[at].1.push(json!([function, key, value]));
+        self.transactions[at].3[1] = self.line;
     }
 
     /// Returns the index of a transaction, adding it if it is new.
@@ -73,7 +76,7 @@ impl Sessions {
         let next = self.transactions.len();
         let at = *self.known.entry(name.clone()).or_insert(next);
         if at == next {
-            self.transactions.push((session.to_owned(), Vec::new(), true));
+            self.transactions.push((session.to_owned(), Vec::new(), true, [self.line; 2]));
         }
         self.latest = Some((name, at));
         at
@@ -90,7 +93,7 @@ impl Sessions {
         if self.zeroed.is_empty() || self.reads_null {
             return;
         }
-        for operation in self.transactions.iter_mut().flat_map(|(_, operations, _)| operations) {
+        for operation in self.transactions.iter_mut().flat_map(|(_, operations, ..)| operations) {
             if operation[2] == 0 && !operation[1].as_str().is_some_and(|key| self.zeroed.contains(key)) {
                 operation[2] = Value::Null;
             }
@@ -118,7 +121,7 @@ impl Sessions {
             Some(progress) => interleaved(self.transactions, progress),
             None => self.transactions,
         };
-        for (session, mut operations, committed) in transactions {
+        for (session, mut operations, committed, [first, last]) in transactions {
             let nothing =
                 operations.iter_mut().map(|operation| &mut operation[2]).filter(|value| value.is_null());
             nothing.for_each(|value| value.clone_from(&initial));
@@ -132,11 +135,13 @@ impl Sessions {
             };
             let mut call = Call::new("txn");
             call.more.insert("ops".to_owned(), asked);
+            recorder.line = first;
             let handle = recorder.invoke_at(None, &session, None, call);
             let outcome = match committed {
                 true => Outcome::Ok(reply),
                 false => Outcome::fail("aborted"),
             };
+            recorder.line = last;
             recorder.complete_at(None, handle, outcome);
         }
         recorder.finish()

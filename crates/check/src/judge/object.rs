@@ -23,9 +23,11 @@ pub enum Object {
     RwRegister,
     Bank,
     Watch,
+    UniqueIds,
+    Echo,
 }
 
-const OBJECTS: [(Object, &str); 14] = [
+const OBJECTS: [(Object, &str); 16] = [
     (Object::Register, "register"),
     (Object::Kv, "kv"),
     (Object::Etcd, "etcd"),
@@ -40,6 +42,8 @@ const OBJECTS: [(Object, &str); 14] = [
     (Object::RwRegister, "rw-register"),
     (Object::Bank, "bank"),
     (Object::Watch, "watch"),
+    (Object::UniqueIds, "unique-ids"),
+    (Object::Echo, "echo"),
 ];
 
 impl Object {
@@ -51,6 +55,15 @@ impl Object {
     /// Returns the name, such as `rw-register`.
     pub fn name(self) -> &'static str {
         OBJECTS.iter().find(|(object, _)| *object == self).map_or("", |(_, name)| name)
+    }
+
+    /// Returns the object for use in a sentence, such as `a queue`.
+    pub(crate) fn noun(self) -> String {
+        match self {
+            Object::UniqueIds => "a generator of unique ids".to_owned(),
+            Object::Echo => "an echo service".to_owned(),
+            other => format!("a {}", other.name()),
+        }
     }
 
     /// Returns the names of all objects.
@@ -92,7 +105,9 @@ impl Object {
                 false => Object::RwRegister,
             };
         }
-        let kinds: [(&[&str], Object); 5] = [
+        let kinds: [(&[&str], Object); 7] = [
+            (&["generate"], Object::UniqueIds),
+            (&["echo"], Object::Echo),
             (&["transfer"], Object::Bank),
             (&["enqueue", "dequeue"], Object::Queue),
             (&["push", "pop"], Object::Stack),
@@ -110,7 +125,8 @@ impl Object {
             };
         }
         if has(&["add", "increment", "decrement", "inc", "dec"]) {
-            let sets = answers(&"read", Value::is_array);
+            let is_empty = answers(&"read", Value::is_null) && !answers(&"read", Value::is_number);
+            let sets = answers(&"read", Value::is_array) || is_empty && has(&["add"]);
             return if sets || !(has(&["read"]) || answers(&"add", Value::is_number)) {
                 Object::Set
             } else {
@@ -178,22 +194,33 @@ impl Object {
                 StrictSerializable,
                 StrongSessionSerializable,
                 Serializable,
+                StrongSnapshotIsolation,
                 StrongSessionSnapshotIsolation,
                 SnapshotIsolation,
+                ReadAtomic,
+                MonotonicAtomicView,
                 ReadCommitted,
+                ReadUncommitted,
             ],
             Object::RwRegister => &[
                 StrictSerializable,
                 StrongSessionSerializable,
                 Serializable,
+                StrongSnapshotIsolation,
                 StrongSessionSnapshotIsolation,
                 SnapshotIsolation,
                 CausalConvergence,
                 Causal,
+                ReadAtomic,
+                MonotonicAtomicView,
                 ReadCommitted,
+                ReadUncommitted,
             ],
             Object::Bank => &[Linearizable, Sequential, Conservation],
             Object::Watch => &[Coordination],
+            Object::UniqueIds => &[Uniqueness],
+            Object::Echo => &[Echo],
+            Object::Set | Object::Counter => &[Linearizable, Sequential, Eventual],
             _ => &[Linearizable, Sequential],
         }
     }

@@ -6,7 +6,7 @@ use super::{Entry, Model, Shortcut, boolean, integer, shortcuts, unknown};
 use crate::history::{Call, History, Reply};
 
 /// Value of a header's `initial` if the recorder did not know the balances, as in Jepsen's histories.
-pub(crate) const UNKNOWN_BALANCES: &str = "unknown";
+const UNKNOWN_BALANCES: &str = "unknown";
 
 /// Accounts with their balances, sorted. An account that is missing has 0.
 pub(super) type Balances = Vec<(String, i64)>;
@@ -87,6 +87,7 @@ impl Bank {
             |problem: String| crate::Error::Malformed { line: 1, problem: format!("`initial`: {problem}") };
         let covered = history.header.more.get("overdraft") == Some(&Value::Bool(false));
         let initial = match &history.header.initial {
+            Value::Null if history.header.is_of_jepsen() => None,
             Value::Null => Some(Vec::new()),
             Value::String(unknown) if unknown == UNKNOWN_BALANCES => None,
             other => Some(balances(other).map_err(malformed)?),
@@ -99,6 +100,11 @@ impl Bank {
             ));
         }
         Ok(Bank { initial, covered })
+    }
+
+    /// True if a transfer that exceeds the balance must be refused.
+    pub(super) fn is_covered(&self) -> bool {
+        self.covered
     }
 }
 
@@ -183,7 +189,7 @@ impl Model for Bank {
     }
 
     fn shortcut(&self, entries: &[Entry<Self>], stop: &mut dyn FnMut() -> bool) -> Shortcut {
-        shortcuts::balances::order(self, entries, stop).map_or(Shortcut::None, Shortcut::Order)
+        shortcuts::balances::decide(self, entries, stop)
     }
 
     fn state_bytes(&self, state: &Self::State) -> usize {

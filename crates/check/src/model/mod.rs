@@ -18,7 +18,6 @@ mod sequence;
 mod set;
 mod shortcuts;
 
-pub(crate) use bank::UNKNOWN_BALANCES;
 pub use bank::{Bank, BankAnswer, BankOp};
 pub use counter::{Counter, CounterOp};
 pub use election::{Election, ElectionAnswer, ElectionOp, Leadership};
@@ -65,6 +64,9 @@ pub enum Shortcut {
     Contradiction(Vec<u32>),
     /// Not linearizable: these operations contradict each other in this history, for the given reason.
     Few(Vec<u32>, String),
+    /// Not linearizable: these operations show the anomaly with this name and description. The last one fits
+    /// nowhere. Fewer may suffice.
+    Anomaly(Vec<u32>, &'static str, String),
     /// Not linearizable: the history up to the return of this operation has no order.
     Stuck(u32),
 }

@@ -103,6 +103,7 @@ impl Model for Set {
                 }
                 SetAnswer::All(values)
             }
+            (SetOp::Read(_), Some(Value::Null)) => SetAnswer::All(Vec::new()),
             (SetOp::Read(_), other) => {
                 let found = other.as_ref().map_or("none".to_owned(), Value::to_string);
                 return Err(format!("the answer to `read` is an array of values, found {found}"));

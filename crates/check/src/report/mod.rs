@@ -18,7 +18,7 @@ const ORDER_MAX: usize = 100_000;
 pub fn text(judgement: &Judgement) -> String {
     let Judgement { object, operations, events, .. } = judgement;
     let (operations, events) = (counted(*operations as u64, "operation"), counted(*events as u64, "event"));
-    let mut text = format!("{operations} on a {}, from {events}\n", object.name());
+    let mut text = format!("{operations} on {}, from {events}\n", object.noun());
     let width = judgement.findings.iter().map(|finding| finding.model.name().len()).max().unwrap_or(0);
     for finding in &judgement.findings {
         let (mark, words) = match &finding.answer {
@@ -40,15 +40,13 @@ pub fn text(judgement: &Judgement) -> String {
         let names: Vec<&str> = strongest.iter().map(|model| model.name()).collect();
         writeln!(text, "\nStrongest that hold: {}.", names.join(", ")).expect("memory");
     }
-    if let Some(failed) = first_failure(judgement) {
+    if let Some(anomalies) = &judgement.anomalies {
+        writeln!(text, "\n{anomalies}").expect("memory");
+    }
+    if let Some(failed) = judgement.explained() {
         writeln!(text, "\nWhy it is not {}:\n{}", failed.model, failed.explanation).expect("memory");
     }
     text
-}
-
-/// Returns the strongest violated model that has its own explanation.
-pub fn first_failure(judgement: &Judgement) -> Option<&Finding> {
-    judgement.findings.iter().find(|finding| finding.answer.is_no() && !finding.explanation.is_empty())
 }
 
 /// Converts a judgement to JSON. Operations are identified by their `id` in the history.
@@ -74,6 +72,8 @@ pub fn json(history: &History, judgement: &Judgement) -> Value {
                 value["words"] = reason.words.as_str().into();
                 value["anomaly"] = reason.anomaly.into();
                 value["operations"] = ids(&reason.operations);
+                let line = |index: &OperationIndex| history.operations[index.0].invoked.line.map(u64::from);
+                value["lines"] = reason.operations.iter().map(line).collect();
                 value["minimal"] = reason.minimal.into();
                 let id = |index: OperationIndex| history.operations[index.0].id;
                 let link = |link: &Link| {
@@ -95,7 +95,14 @@ pub fn json(history: &History, judgement: &Judgement) -> Value {
         value
     };
     let strongest: Vec<&str> = judgement.strongest().iter().map(|model| model.name()).collect();
+    let anomalies = judgement.anomalies.as_ref().map(|found| {
+        let mut value = json!({"model": found.model.name(), "complete": found.is_complete});
+        found.kinds.iter().for_each(|(name, count)| value["kinds"][*name] = (*count).into());
+        value
+    });
     json!({
+        "required": judgement.required.name(),
+        "anomalies": anomalies.unwrap_or_default(),
         "object": judgement.object.name(),
         "operations": judgement.operations,
         "succeeded": judgement.succeeded,
@@ -148,6 +155,20 @@ pub fn junit(judgement: &Judgement, name: &str, required: &[crate::judge::Consis
         )
         .expect("memory");
     }
+    suite(name, [count, failures, errors, skipped], &cases)
+}
+
+/// Formats a JUnit report with one error, for a check that ended before it had a judgement.
+pub fn junit_undecided(name: &str, why: &str) -> String {
+    let (class, error) = (escaped(name), format!("<error message=\"unknown: {}\"/>", escaped(why)));
+    suite(
+        name,
+        [1, 0, 1, 0],
+        &format!("  <testcase classname=\"{class}\" name=\"check\">{error}</testcase>\n"),
+    )
+}
+
+fn suite(name: &str, [count, failures, errors, skipped]: [u32; 4], cases: &str) -> String {
     format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{}\" tests=\"{count}\" failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\">\n{cases}</testsuite>\n",
         escaped(name)
@@ -155,7 +176,7 @@ pub fn junit(judgement: &Judgement, name: &str, required: &[crate::judge::Consis
 }
 
 /// Escapes a text for XML and HTML.
-pub(crate) fn escaped(text: &str) -> String {
+pub fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

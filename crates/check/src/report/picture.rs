@@ -5,16 +5,16 @@
 //! transactions is drawn as a list with arrows. Labels never overlap: each gets the room that it needs.
 
 use super::escaped;
-use crate::answer::explain::{answer, counted, cut, request, returned};
+use crate::answer::explain::{LISTED_MAX, answer, counted, cut, in_full, request, returned};
 use crate::answer::{Answer, Reason};
 use crate::history::{History, Operation, OperationIndex};
-use crate::judge::{Finding, Judgement};
+use crate::judge::Judgement;
 
 /// Maximum number of operations drawn.
 const DRAWN_MAX: usize = 40;
 /// Maximum number of notes drawn.
 const NOTES_MAX: usize = 12;
-/// Maximum length of a cycle that is drawn, and of the list of reasons.
+/// Maximum length of a cycle that is drawn.
 const CYCLE_MAX: usize = 12;
 /// Width of a character in the labels in pixels, rounded up.
 const CHARACTER_WIDTH: f64 = 7.5;
@@ -26,6 +26,10 @@ const WIDTH_MIN: f64 = 900.0;
 /// Maximum length of a sentence in characters.
 const SENTENCE_CHARS_MAX: usize = 1_000;
 
+/// Maximum size of the list of operations, and of the list of reasons, in bytes. Then [`MORE`] ends it.
+const LIST_BYTES_MAX: usize = 50_000;
+const MORE: &str = "<li>The rest is too long for this page. The text report has it.\n";
+
 const STYLE: &str = "\
 :root{--back:#fbfaf7;--text:#22262b;--faint:#8a8f98;--line:#d8d5cd;--bar:#c9d7ea;--bad:#c2410c;--badback:#fbe3d3;--good:#15803d}
 @media(prefers-color-scheme:dark){:root{--back:#15181c;--text:#e6e4de;--faint:#858b95;--line:#33383f;--bar:#2d4059;--bad:#fb923c;--badback:#4a2a14;--good:#4ade80}}
@@ -35,7 +39,8 @@ table{border-collapse:collapse}td{padding:.15rem .8rem .15rem 0;vertical-align:t
 svg{display:block;width:100%;height:auto;margin:1rem 0}svg text{fill:var(--text);font:12px system-ui,sans-serif}
 .faint text,text.faint{fill:var(--faint)}.lane{stroke:var(--line)}.note{stroke:var(--faint);stroke-dasharray:3 3}
 .bar{fill:var(--bar);stroke:var(--faint)}.own .bar{fill:var(--badback);stroke:var(--bad)}.open .bar{stroke-dasharray:4 3}
-.arrow{stroke:var(--bad);fill:none}.head{fill:var(--bad)}li{margin:.2rem 0}code{font-size:.92em}";
+.arrow{stroke:var(--bad);fill:none}.head{fill:var(--bad)}li{margin:.2rem 0}
+code{font-size:.92em;overflow-wrap:anywhere}";
 
 /// Formats a judgement as an HTML page of bounded size.
 ///
@@ -47,11 +52,23 @@ svg{display:block;width:100%;height:auto;margin:1rem 0}svg text{fill:var(--text)
 /// # Ok::<(), synod_check::Error>(())
 /// ```
 pub fn html(history: &History, judgement: &Judgement, title: &str) -> String {
+    page(title, &evidence(history, judgement))
+}
+
+/// Puts HTML into a page that has a heading and the styles of [`evidence`].
+pub fn page(title: &str, body: &str) -> String {
+    format!(
+        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\n<title>{0}</title>\n<style>{STYLE}</style>\n<h1>{0}</h1>\n{body}</html>\n",
+        escaped(&cut(title))
+    )
+}
+
+/// Formats the verdicts and the explanation of a judgement as HTML for a [`page`].
+pub fn evidence(history: &History, judgement: &Judgement) -> String {
     let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\n<title>{0}</title>\n<style>{STYLE}</style>\n<h1>{0}</h1>\n<p>{1} on a {2}.</p>\n<table>\n",
-        escaped(&cut(title)),
+        "<p>{} on {}.</p>\n<table>\n",
         counted(judgement.operations as u64, "operation"),
-        judgement.object.name()
+        judgement.object.noun()
     );
     for finding in &judgement.findings {
         let (class, words) = match &finding.answer {
@@ -63,8 +80,10 @@ pub fn html(history: &History, judgement: &Judgement, title: &str) -> String {
         add(&mut page, format!("<tr><td>{model}<td class=\"{class}\">{class}<td>{}\n", sentence(words)));
     }
     page.push_str("</table>\n");
-    let own = |finding: &&Finding| finding.answer.is_no() && finding.follows_from.is_none();
-    if let Some(finding) = judgement.findings.iter().find(own)
+    if let Some(anomalies) = &judgement.anomalies {
+        add(&mut page, format!("<p>{}</p>\n", escaped(&anomalies.to_string())));
+    }
+    if let Some(finding) = judgement.explained()
         && let Answer::No(reason) = &finding.answer
     {
         add(
@@ -75,11 +94,11 @@ pub fn html(history: &History, judgement: &Judgement, title: &str) -> String {
             page.push_str(&cycle(history, reason));
         }
         page.push_str(&timeline(history, &reason.operations));
+        page.push_str(&listed(history, &reason.operations));
         if !reason.is_told() {
             page.push_str(&because(history, reason));
         }
     }
-    page.push_str("</html>\n");
     page
 }
 
@@ -107,9 +126,27 @@ fn width_of(label: &str) -> f64 {
     label.chars().count() as f64 * CHARACTER_WIDTH
 }
 
+/// Lists operations in full, with their lines.
+fn listed(history: &History, operations: &[OperationIndex]) -> String {
+    let mut list = String::from("<ul>\n");
+    for index in operations {
+        let item = format!("<li><code>{}</code>\n", escaped(&in_full(&history.operations[index.0])));
+        if list.len() + item.len() > LIST_BYTES_MAX {
+            list.push_str(MORE);
+            break;
+        }
+        list.push_str(&item);
+    }
+    list + "</ul>\n"
+}
+
 fn because(history: &History, reason: &Reason) -> String {
     let mut list = String::from("<ol>\n");
-    for link in reason.links.iter().take(CYCLE_MAX) {
+    for link in reason.links.iter().take(LISTED_MAX) {
+        if list.len() > LIST_BYTES_MAX {
+            list.push_str(MORE);
+            break;
+        }
         let name = |index: OperationIndex| {
             let operation = &history.operations[index.0];
             format!("<code>{}</code> of {}", escaped(&label(operation)), escaped(&cut(&operation.client)))

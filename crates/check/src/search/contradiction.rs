@@ -12,8 +12,11 @@ pub(super) fn explain(history: &History, no: &mut Contradiction, words: Option<S
     let rules = Rules { sessions: true, real_time: true, family: Family::Serial };
     let found =
         || anomaly::find(history, &no.operations, rules).or_else(|| elements::find(history, &no.operations));
+    let is_cut_short = !no.minimal && words.is_none();
     let (anomaly, words) = match words {
-        Some(words) => (None, Some(words)),
+        Some(words) => {
+            (no.anomaly, Some(no.anomaly.map(|name| anomaly::sentence(name, &words)).unwrap_or(words)))
+        }
         None => found().map_or((None, None), |found| (Some(found.name), Some(found.words))),
     };
     let is_told = words.is_some();
@@ -29,7 +32,7 @@ pub(super) fn explain(history: &History, no: &mut Contradiction, words: Option<S
             cut(&no.states.join(", or "))
         ));
     }
-    if !no.minimal {
+    if is_cut_short {
         text.push_str("\nA smaller contradiction may exist: the limit for the search was reached.\n");
     }
     (no.anomaly, no.explanation) = (anomaly, text);

@@ -230,7 +230,9 @@ fn verdict(
             Some(Decided::Short(kept, blocked)) => {
                 return Verdict::No(short_contradiction(history, part, &kept, blocked, limits, budget));
             }
-            Some(Decided::Few(kept, words)) => return Verdict::No(few(history, part, &kept, &words)),
+            Some(Decided::Few(kept, name, words)) => {
+                return Verdict::No(few(history, part, &kept, name, &words));
+            }
             last => decided.push(last),
         }
     }
@@ -273,18 +275,25 @@ fn verdict(
 }
 
 /// Builds a contradiction from answers that exclude each other.
-fn few(history: &History, part: &Part<'_>, kept: &[u32], words: &str) -> Contradiction {
+fn few(
+    history: &History,
+    part: &Part<'_>,
+    kept: &[u32],
+    anomaly: Option<&'static str>,
+    words: &str,
+) -> Contradiction {
     let mut operations = part.indices(kept);
+    let blocked = anomaly.and(operations.last().copied());
     operations.sort_unstable();
     let last = operations.iter().max_by_key(|index| history.operations[index.0].returned.map(|at| at.order));
     let mut contradiction = Contradiction {
         part: part.name.clone(),
-        blocked: *last.expect("a contradiction has operations"),
+        blocked: blocked.or(last.copied()).expect("a contradiction has operations"),
         operations,
-        minimal: true,
+        minimal: anomaly.is_none(),
         prefix: None,
         states: Vec::new(),
-        anomaly: None,
+        anomaly,
         explanation: String::new(),
     };
     contradiction::explain(history, &mut contradiction, Some(words.to_owned()));

@@ -45,8 +45,9 @@ pub(super) enum Decided {
     /// Not linearizable according to the model's own algorithm: these entries have no order. The second field
     /// is the index in this list of the entry at whose return they stop having one.
     Short(Vec<u32>, u32),
-    /// Not linearizable: these entries contradict each other, for the given reason.
-    Few(Vec<u32>, String),
+    /// Not linearizable: these entries contradict each other, for the given reason. [`Shortcut::Anomaly`] has
+    /// a name too.
+    Few(Vec<u32>, Option<&'static str>, String),
     /// Not linearizable: the search found no order. The second field describes the states at the end of the
     /// longest prefix that has one.
     Impossible(Furthest, Vec<String>),
@@ -236,7 +237,8 @@ fn decide_within(entries: &dyn Operations, budget: &mut Budget<'_>) -> Decided {
                 return Decided::Short(kept, blocked);
             }
         }
-        Shortcut::Few(kept, words) => return Decided::Few(kept, words),
+        Shortcut::Few(kept, words) => return Decided::Few(kept, None, words),
+        Shortcut::Anomaly(kept, name, words) => return Decided::Few(kept, Some(name), words),
         Shortcut::Stuck(blocked) => return Decided::Short((0..entries.count() as u32).collect(), blocked),
         Shortcut::None => {}
     }

@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::graph::Graph;
 use super::observed::{Micro, Observed, Read, Transaction, micros};
 use crate::answer::explain::{at, client, key_name, numbered};
-use crate::answer::{Answer, Dependency, Link, Reason, anomaly};
+use crate::answer::{Answer, Dependency, Link, Reason};
 use crate::history::{History, Operation, OperationIndex, Outcome};
 use crate::model::NEVER;
 use rustc_hash::FxHashMap;
@@ -48,7 +48,7 @@ struct Older {
 /// Checks one session guarantee.
 pub(crate) fn decide(history: &History, observed: &Observed, guarantee: Guarantee) -> Answer {
     let misses_own_write = observed.internal.as_ref().filter(|_| guarantee == Guarantee::ReadYourWrites);
-    if let Some(found) = observed.impossible.as_ref().or(misses_own_write) {
+    if let Some(found) = observed.unwritten().or(misses_own_write) {
         return Answer::No(found.clone());
     }
     let mut chains: Vec<Vec<u32>> = vec![Vec::new(); observed.chains];
@@ -104,7 +104,7 @@ fn shown(observed: &Observed, chain: &[u32], guarantee: Guarantee) -> Result<Vec
     let mut read: HashMap<u32, u32> = HashMap::new();
     for node in chain {
         let transaction = &observed.transactions[*node as usize];
-        for Read { key, from } in &transaction.reads {
+        for Read { key, from } in transaction.each_read() {
             let there = match guarantee {
                 Guarantee::ReadYourWrites => wrote.get(key).copied(),
                 Guarantee::MonotonicReads => read.get(key).copied(),
@@ -233,16 +233,7 @@ pub(crate) fn eventual(history: &History) -> Answer {
             let initial = **value == history.header.initial;
             if !initial && written.get(&(*key, *value)) != Some(&true) {
                 let words = format!("{} read {}, which nobody wrote.", client(operation), at(key, value));
-                let operations = vec![OperationIndex(*index)];
-                let (name, minimal) = ("garbage read", true);
-                let words = anomaly::sentence(name, &words);
-                return Answer::No(Reason {
-                    operations,
-                    minimal,
-                    words,
-                    anomaly: Some(name),
-                    ..Reason::default()
-                });
+                return Answer::No(Reason::named("garbage read", &[*index], &words));
             }
             if operation.invoked.order > quiet_from {
                 last.insert((key, session), (value, *index));
@@ -314,7 +305,8 @@ pub(crate) fn conservation(history: &History) -> Answer {
             Some((expected, by)) if expected != total => {
                 let operations = by.into_iter().chain([index]).map(OperationIndex).collect();
                 let words = format!("The balances sum up to {expected} and then to {total}.");
-                return Answer::No(Reason { operations, minimal: true, words, ..Reason::default() });
+                let anomaly = Some("wrong total");
+                return Answer::No(Reason { operations, minimal: true, words, anomaly, ..Reason::default() });
             }
             Some(_) => {}
         }

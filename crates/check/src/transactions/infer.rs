@@ -340,6 +340,15 @@ pub(crate) fn reason(history: &History, observed: &Observed, cycle: &[u32], infe
     operations.sort_unstable();
     operations.dedup();
     let words = anomaly::cycle(operations.len());
+    // An inferred constraint depends on a third transaction.
+    for (from, to) in own.iter().zip(own.iter().cycle().skip(1)) {
+        operations.extend(inferred.get(&(*from, *to)).and_then(|because| match because {
+            Because::Arbitration { reader, .. } => Some(operation(*reader)),
+            Because::Replaced { from, .. } => from.map(operation),
+        }));
+    }
+    operations.sort_unstable();
+    operations.dedup();
     Reason { operations, links, words, ..Reason::default() }
 }
 

@@ -9,13 +9,11 @@
 //! Reports may omit what the remaining transactions show of the removed ones, such as elements of lists. The
 //! history keeps it.
 
-use serde_json::Value;
-
-use super::append::{Dependencies, Level};
-use super::infer;
+use super::append::{Dependencies, retain_elements};
 use super::observed::Observed;
+use super::{Level, infer};
 use crate::answer::{Answer, Link, Reason};
-use crate::history::{History, OperationIndex, Outcome};
+use crate::history::{History, OperationIndex};
 use crate::search::limits::Limits;
 
 /// Budget for all attempts, in vector clock entries or operations.
@@ -25,6 +23,12 @@ const WORK_EACH: usize = 1_000;
 /// Maximum number of configurations in the search of one attempt. If it runs out, the attempt counts as
 /// having found an order.
 const ATTEMPT_CONFIGURATIONS_MAX: u64 = 20_000;
+
+/// Returns true if the minimization has to end.
+type Stop<'a> = &'a mut dyn FnMut() -> bool;
+
+/// Returns true if some transactions violate the model, and `None` if it cannot decide.
+type Attempt<'a> = dyn FnMut(&[u32], Stop<'_>) -> Option<bool> + 'a;
 
 /// Limits of one attempt.
 pub(crate) fn attempt(limits: &Limits) -> Limits {
@@ -38,7 +42,8 @@ pub(crate) fn observed(
     observed: &Observed,
     sessions: bool,
     found: Answer,
-    answer: &mut dyn FnMut(&Observed) -> Answer,
+    stop: Stop<'_>,
+    answer: &mut dyn FnMut(&Observed, Stop<'_>) -> Answer,
 ) -> Answer {
     let found = match found {
         Answer::No(reason) if !reason.minimal => reason,
@@ -51,15 +56,17 @@ pub(crate) fn observed(
     let named =
         all.iter().copied().filter(|index| of_reason.binary_search(&operation(index)).is_ok()).collect();
     let mut last: Option<Reason> = None;
-    let kept =
-        minimise(named, all.clone(), observed.chains, &mut |kept| match answer(&observed.part(kept)) {
-            Answer::No(reason) => {
-                last = Some(reason);
-                Some(true)
-            }
-            Answer::Yes(_) => Some(false),
-            Answer::Unknown(_) => None,
-        });
+    let kept = minimise(named, all.clone(), observed.chains, stop, &mut |kept, stop| match answer(
+        &observed.part(kept),
+        stop,
+    ) {
+        Answer::No(reason) => {
+            last = Some(reason);
+            Some(true)
+        }
+        Answer::Yes(_) => Some(false),
+        Answer::Unknown(_) => None,
+    });
     let (Some((kept, minimal)), Some(mut reason)) = (kept, last) else { return Answer::No(found) };
     let part = observed.part(&kept);
     if reason.links.is_empty() {
@@ -72,7 +79,7 @@ pub(crate) fn observed(
 }
 
 /// Minimizes a violation in a list-append history.
-pub(crate) fn appends(history: &History, found: Answer, level: Level) -> Answer {
+pub(crate) fn appends(history: &History, found: Answer, level: Level, stop: Stop<'_>) -> Answer {
     let found = match found {
         Answer::No(reason) if !reason.minimal => reason,
         other => return other,
@@ -80,7 +87,7 @@ pub(crate) fn appends(history: &History, found: Answer, level: Level) -> Answer 
     let all: Vec<u32> = (0..history.operations.len() as u32).collect();
     let named = found.operations.iter().map(|index| index.0 as u32).collect();
     let mut last: Option<Reason> = None;
-    let kept = minimise(named, all, 8, &mut |kept| {
+    let kept = minimise(named, all, 8, stop, &mut |kept, _| {
         let part = part(history, kept);
         match Dependencies::of(&part).map(|dependencies| dependencies.decide(level)) {
             Ok(Answer::No(mut reason)) => {
@@ -104,28 +111,8 @@ pub(crate) fn appends(history: &History, found: Answer, level: Level) -> Answer 
 
 /// Builds a history of some operations, without the elements that the others appended.
 fn part(history: &History, kept: &[u32]) -> History {
-    let mut operations: Vec<_> =
-        kept.iter().map(|index| history.operations[*index as usize].clone()).collect();
-    let mut appended: Vec<(String, String)> = Vec::new();
-    let fields = |op: &Value| Some((op.get(0)?.as_str()?.to_owned(), op.get(1)?.to_string()));
-    for operation in &operations {
-        for op in operation.call.more.get("ops").and_then(Value::as_array).into_iter().flatten() {
-            if let Some((_, key)) = fields(op).filter(|(function, _)| function == "append") {
-                appended.push((key, op[2].to_string()));
-            }
-        }
-    }
-    appended.sort_unstable();
-    for operation in &mut operations {
-        let Outcome::Ok(reply) = &mut operation.outcome else { continue };
-        for op in reply.value.as_mut().and_then(Value::as_array_mut).into_iter().flatten() {
-            let Some((_, key)) = fields(op).filter(|(function, _)| function == "r") else { continue };
-            if let Some(Value::Array(list)) = op.get_mut(2) {
-                list.retain(|element| appended.binary_search(&(key.clone(), element.to_string())).is_ok());
-            }
-        }
-    }
-    History { header: history.header.clone(), operations, notes: Vec::new() }
+    let operations: Vec<_> = kept.iter().map(|index| &history.operations[*index as usize]).collect();
+    retain_elements(history, &operations, |writer| writer.is_some())
 }
 
 /// Finds a minimal set of transactions that violates the model, and true if each was shown to be necessary.
@@ -136,14 +123,15 @@ fn minimise(
     named: Vec<u32>,
     all: Vec<u32>,
     width: usize,
-    contradicts: &mut dyn FnMut(&[u32]) -> Option<bool>,
+    stop: Stop<'_>,
+    contradicts: &mut Attempt<'_>,
 ) -> Option<(Vec<u32>, bool)> {
     let (mut left, mut unsure) = (WORK_MAX, false);
     let mut attempt = |kept: &[u32]| {
         let work = kept.len().saturating_mul(width) + WORK_EACH;
-        let affordable = work <= left;
+        let affordable = work <= left && !stop();
         left = left.saturating_sub(work);
-        let found = affordable.then(|| contradicts(kept))?;
+        let found = affordable.then(|| contradicts(kept, stop))?;
         unsure |= found.is_none();
         Some(found.unwrap_or(false))
     };

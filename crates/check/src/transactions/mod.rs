@@ -15,3 +15,37 @@ mod polygraph;
 pub(crate) mod serial;
 #[cfg(test)]
 mod tests;
+pub(crate) mod weak;
+
+/// An isolation level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Level {
+    pub(crate) real_time: bool,
+    pub(crate) sessions: bool,
+    pub(crate) kind: Isolation,
+}
+
+/// Kind of isolation, from the weakest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Isolation {
+    ReadUncommitted,
+    ReadCommitted,
+    MonotonicAtomicView,
+    ReadAtomic,
+    Snapshot,
+    Serializable,
+}
+
+impl Isolation {
+    /// Describes a history that has this isolation.
+    fn words(self) -> &'static str {
+        match self {
+            Isolation::ReadUncommitted => "the reads show no cycle of writes",
+            Isolation::ReadCommitted => "neither dirty writes nor dirty reads",
+            Isolation::MonotonicAtomicView => "after one write of a transaction, readers see all its writes",
+            Isolation::ReadAtomic => "readers see all writes of a transaction, or none",
+            Isolation::Snapshot => "no cycle without two adjacent anti-dependencies",
+            Isolation::Serializable => "the dependencies have no cycle",
+        }
+    }
+}

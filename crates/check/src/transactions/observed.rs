@@ -14,8 +14,8 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
+use crate::answer::Reason;
 use crate::answer::explain::{at, client};
-use crate::answer::{Reason, anomaly};
 use crate::history::{History, Operation, OperationIndex, Outcome};
 use crate::model::NEVER;
 use rustc_hash::FxHashMap;
@@ -37,6 +37,26 @@ pub(crate) struct Transaction {
     pub(crate) reads: Vec<Read>,
     /// Keys that the transaction wrote.
     pub(crate) writes: Vec<u32>,
+    /// The reads with their duplicates. Empty if there are no duplicates.
+    pub(crate) repeating: Vec<Read>,
+}
+
+impl Transaction {
+    /// Returns the reads with their duplicates. A repeated read is stale if a newer one came in between.
+    pub(crate) fn each_read(&self) -> &[Read] {
+        if self.repeating.is_empty() { &self.reads } else { &self.repeating }
+    }
+
+    fn add_read(&mut self, read: Read) {
+        if !self.reads.contains(&read) {
+            self.reads.push(read);
+        } else if self.repeating.is_empty() {
+            self.repeating.clone_from(&self.reads);
+        }
+        if !self.repeating.is_empty() {
+            self.repeating.push(read);
+        }
+    }
 }
 
 /// A read of another transaction's write, or of the initial value (`from` is `None`).
@@ -53,8 +73,10 @@ pub(crate) struct Observed {
     pub(crate) transactions: Vec<Transaction>,
     pub(crate) keys: Vec<String>,
     pub(crate) chains: usize,
-    /// A read that violates every model: of a value that was never written, or whose writer failed.
+    /// A read that violates every model: of a value that was never written, or only later by its reader.
     pub(crate) impossible: Option<Reason>,
+    /// A read of a value whose writer failed.
+    pub(crate) aborted: Option<Reason>,
     /// A read of a value that its writer overwrote in the same transaction.
     pub(crate) intermediate: Option<Reason>,
     /// A transaction that does not see its own writes.
@@ -200,8 +222,10 @@ impl Observed {
                 transaction.previous = self.transactions[previous as usize].previous;
             }
             transaction.previous = transaction.previous.map(|previous| number[&previous]);
-            transaction.reads.retain(|read| read.from.is_none_or(|from| number.contains_key(&from)));
-            transaction.reads.iter_mut().for_each(|read| read.from = read.from.map(|from| number[&from]));
+            for reads in [&mut transaction.reads, &mut transaction.repeating] {
+                reads.retain(|read| read.from.is_none_or(|from| number.contains_key(&from)));
+                reads.iter_mut().for_each(|read| read.from = read.from.map(|from| number[&from]));
+            }
             transaction
         });
         let mut part = Observed {
@@ -209,6 +233,7 @@ impl Observed {
             keys: self.keys.clone(),
             chains: 0,
             impossible: None,
+            aborted: None,
             intermediate: None,
             internal: None,
         };
@@ -221,9 +246,14 @@ impl Observed {
         part
     }
 
-    /// Returns an anomaly that every transactional model forbids, if there is one.
+    /// Returns a read of a value that never took effect, if there is one.
+    pub(crate) fn unwritten(&self) -> Option<&Reason> {
+        self.impossible.as_ref().or(self.aborted.as_ref())
+    }
+
+    /// Returns an anomaly that read committed and all stronger levels forbid, if there is one.
     pub(crate) fn broken(&self) -> Option<&Reason> {
-        self.impossible.as_ref().or(self.internal.as_ref()).or(self.intermediate.as_ref())
+        self.unwritten().or(self.internal.as_ref()).or(self.intermediate.as_ref())
     }
 
     /// Returns the pairs of transactions that are ordered by sessions or reads.
@@ -402,6 +432,7 @@ impl<'a> Builder<'a> {
             keys: std::mem::take(&mut self.keys),
             chains: 0,
             impossible: None,
+            aborted: None,
             intermediate: None,
             internal: None,
         };
@@ -434,9 +465,7 @@ impl<'a> Builder<'a> {
         let place_of = |writes: &[u32], key: u32| writes.iter().position(|written| *written == key);
         let who = |operation: usize| client(&self.history.operations[operation]);
         let reason = |name: &'static str, other: Option<usize>, words: String| {
-            let operations = other.into_iter().chain([index]).map(OperationIndex).collect();
-            let words = anomaly::sentence(name, &format!("{} {words}", who(index)));
-            Some(Reason { operations, minimal: true, words, anomaly: Some(name), ..Reason::default() })
+            Some(Reason::named(name, &[other.unwrap_or(index), index], &format!("{} {words}", who(index))))
         };
         for (place, micro) in micros.iter().enumerate() {
             let (name, value) = match micro {
@@ -479,7 +508,7 @@ impl<'a> Builder<'a> {
                         who(other)
                     );
                     let found = || reason("aborted read (G1a)", Some(other), words);
-                    observed.impossible = observed.impossible.take().or_else(found);
+                    observed.aborted = observed.aborted.take().or_else(found);
                     continue;
                 }
                 Some(writer) if writer.operation == index => {
@@ -501,10 +530,7 @@ impl<'a> Builder<'a> {
                     Some(number[writer.operation])
                 }
             };
-            let read = Read { key, from };
-            if !transaction.reads.contains(&read) {
-                transaction.reads.push(read);
-            }
+            transaction.add_read(Read { key, from });
         }
     }
 }
@@ -542,6 +568,7 @@ impl Session {
             ret,
             reads: Vec::new(),
             writes: Vec::new(),
+            repeating: Vec::new(),
         }
     }
 }

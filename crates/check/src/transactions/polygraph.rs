@@ -50,7 +50,7 @@ pub(super) fn decide(
     bytes_max: usize,
     stop: &mut dyn FnMut() -> bool,
 ) -> Decided {
-    let moments = if wanted.real_time && !wanted.snapshots { real_time(observed) } else { (0, Vec::new()) };
+    let moments = if wanted.real_time { real_time(observed) } else { (0, Vec::new()) };
     let events = Events { snapshots: wanted.snapshots, transactions: observed.transactions.len() as u32 };
     let nodes = events.count() + moments.0;
     let pairs = pairs(observed);
@@ -135,6 +135,11 @@ impl Events {
     /// Returns the edges that follow from sessions, reads and real time.
     fn known(self, observed: &Observed, readers: &ReadersOf, moments: Vec<(u32, u32)>) -> Vec<Edge> {
         let mut edges = moments;
+        let point = |node: u32| node.checked_sub(self.transactions).map(|point| point + self.count() as u32);
+        for (from, to) in &mut edges {
+            (*from, *to) =
+                (point(*from).unwrap_or(self.commit(*from)), point(*to).unwrap_or(self.begin(*to)));
+        }
         if self.snapshots {
             edges.extend((0..self.transactions).map(|node| (self.begin(node), self.commit(node))));
         }
@@ -331,13 +336,15 @@ impl Polygraph<'_> {
                 begun[index as usize] = at;
                 let follows = transaction.previous.is_none_or(|previous| committed[previous as usize] > 0);
                 let reads = transaction.reads.iter().all(|read| latest[read.key as usize] == read.from);
-                let in_time = !wanted.real_time || transaction.ret >= latest_invoke;
                 latest_invoke = latest_invoke.max(transaction.invoke);
-                if !(follows && reads && in_time) {
+                if !(follows && reads) {
                     return Decided::TooLarge;
                 }
             }
             if node == self.events.commit(index) {
+                if wanted.real_time && transaction.ret < latest_invoke {
+                    return Decided::TooLarge;
+                }
                 committed[index as usize] = at;
                 for key in &transaction.writes {
                     let replaced = latest[*key as usize].replace(index);

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use super::causal::initial_reason;
 use super::graph::Graph;
-use super::infer::{Because, Inferred, Pass, Readers, Rules, Writers, pass, reason};
+use super::infer::{Inferred, Pass, Readers, Rules, Writers, pass, reason};
 use super::observed::Observed;
 use super::polygraph::{self, Decided};
 use crate::answer::{Answer, Reason};
@@ -463,40 +463,4 @@ pub(crate) fn without_sessions(observed: &Observed) -> Observed {
         (transaction.chain, transaction.place, transaction.previous) = (index, 0, None);
     }
     observed
-}
-
-/// Checks read committed, for values written once (Biswas and Enea; AWDIT, PLDI 2025).
-///
-/// No transaction may read from a failed one, or a value that its writer overwrote. If a transaction read
-/// from t2 and later read x from t1, and t2 also wrote x, then t2 comes before t1.
-pub(crate) fn read_committed(history: &History, observed: &Observed) -> Answer {
-    if let Some(found) = observed.broken() {
-        return Answer::No(found.clone());
-    }
-    let mut inferred = Inferred::default();
-    for (index, transaction) in (0..).zip(&observed.transactions) {
-        let mut seen: Vec<u32> = Vec::new();
-        for read in &transaction.reads {
-            if let Some(from) = read.from {
-                for other in seen.iter().filter(|other| **other != from) {
-                    if observed.transactions[*other as usize].writes.contains(&read.key) {
-                        let because = Because::Arbitration { reader: index, key: read.key };
-                        inferred.entry((*other, from)).or_insert(because);
-                    }
-                }
-                if !seen.contains(&from) {
-                    seen.push(from);
-                }
-            } else if let Some(other) =
-                seen.iter().find(|other| observed.transactions[**other as usize].writes.contains(&read.key))
-            {
-                return Answer::No(initial_reason(history, observed, *other, index, read.key));
-            }
-        }
-    }
-    let edges = observed.causes().chain(inferred.keys().copied());
-    match Graph::new(observed.transactions.len(), edges).cycle() {
-        Some(cycle) => Answer::No(reason(history, observed, &cycle, &inferred)),
-        None => Answer::yes("nobody read what was not committed, and commits fit one order"),
-    }
 }

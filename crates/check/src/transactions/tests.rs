@@ -89,6 +89,7 @@ fn transactions(random: &mut Random, overlap: bool) -> Observed {
             operation: OperationIndex(index as usize),
             chain: index,
             place: 0,
+            repeating: Vec::new(),
             previous: (!overlap && index > 0 && random.below(3) == 0).then(|| random.below(index)),
             invoke,
             ret: if random.below(5) == 0 { NEVER } else { invoke + 1 + u64::from(random.below(4)) * 2 },
@@ -106,6 +107,7 @@ fn observed(transactions: Vec<Transaction>, keys: u32) -> Observed {
         transactions,
         keys: (0..keys).map(|key| key.to_string()).collect(),
         impossible: None,
+        aborted: None,
         intermediate: None,
         internal: None,
     }
@@ -113,7 +115,7 @@ fn observed(transactions: Vec<Transaction>, keys: u32) -> Observed {
 
 #[test]
 fn orders_exist_exactly_if_the_search_finds_one() {
-    for (real_time, snapshots) in [(false, false), (true, false), (false, true)] {
+    for (real_time, snapshots) in [(false, false), (true, false), (false, true), (true, true)] {
         let wanted = Wanted { real_time, snapshots };
         let (mut yes, mut no) = (0, 0);
         for seed in 1..6_000u64 {
@@ -171,6 +173,7 @@ fn mostly_writes(random: &mut Random) -> Observed {
             operation: OperationIndex(index as usize),
             chain: index,
             place: 0,
+            repeating: Vec::new(),
             previous: None,
             invoke: u64::from(index) * 2,
             ret: u64::from(index) * 2 + 1,
@@ -219,6 +222,7 @@ fn a_contradiction_without_any_forced_pair_has_only_its_own_transactions() {
         operation: OperationIndex(index as usize),
         chain: index,
         place: 0,
+        repeating: Vec::new(),
         previous: None,
         invoke: u64::from(index) * 2,
         ret: u64::from(index) * 2 + 1,

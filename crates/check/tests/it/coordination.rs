@@ -89,7 +89,7 @@ fn the_documented_example_satisfies_coordination() {
 fn each_violation_of_coordination_is_found() {
     let deletion = r#"[5,"lock",null]"#;
     // Replacements in the correct history, and the expected reason.
-    let cases: [(&[(&str, &str)], &str); 12] = [
+    let cases: [(&[(&str, &str)], &str); 13] = [
         (&[(r#"[[4,"x",null]],[[5,"#, r#"[[5,"#)], "a received revision 5, but not revision 4"),
         (&[(r#"[[[6,"lock","b1"]],"#, r#"[[[5,"lock",null]],[[6,"lock","b1"]],"#)], "revision 5 twice"),
         (
@@ -101,6 +101,7 @@ fn each_violation_of_coordination_is_found() {
         ),
         (&[(r#"[3,"x",1],[3,"y",2]]]"#, r#"[3,"x",1]],[[3,"y",2]]]"#)], "in two parts"),
         (&[(r#"[3,"y",2]],[[4"#, r#"[3,"y",9]],[[4"#)], "other changes of revision 3 than others"),
+        (&[(r#",[3,"y",2]],[[4"#, "],[[4")], "received revision 3 without the put of y"),
         (&[(r#""ops":[["x",1],["y",2]"#, r#""ops":[["x",1],["y",3]"#)], "than were written"),
         (&[(r#""value":6"#, r#""value":4"#)], "same revision 4"),
         (&[(r#""value":7"#, r#""value":5"#)], "an earlier one already had revision 6"),

@@ -126,7 +126,7 @@ fn anomalies_of_transactions_on_lists() {
         ),
     ]);
     let (.., listed) = explained(&three, Serializable);
-    assert!(listed.contains("  3. operation"), "a cycle without a sentence of its own is listed: {listed}");
+    assert!(listed.contains("  3. client"), "a cycle without a sentence of its own is listed: {listed}");
 }
 
 /// Writes sequential operations in Jepsen's log format.
@@ -187,9 +187,9 @@ fn an_explanation_has_the_sentence_and_the_operations_and_nothing_else() {
     let expected = "\
 Lost update: client 1 and client 2 both read key 0 = 4, and both then wrote it (5 and 10). One of them must fail.
 
-    client 0: write key 0 = 4                     ├───┤
-    client 1: read key 0 = 4, write key 0 = 5             ├───┤
-    client 2: read key 0 = 4, write key 0 = 10                    ├───┤
+    line 1     client 0: write key 0 = 4                     ├───┤
+    lines 2-3  client 1: read key 0 = 4, write key 0 = 5             ├───┤
+    lines 4-5  client 2: read key 0 = 4, write key 0 = 10                    ├───┤
 
 ";
     assert_eq!(explanation, expected);
@@ -198,10 +198,48 @@ Lost update: client 1 and client 2 both read key 0 = 4, and both then wrote it (
     let expected = "\
 Stale read: bob read null after alice had written 1.
 
-    alice: write = 1  ok       ├───┤
-    bob: read         -> null          ├───┤  <- fits nowhere
+    lines 1-2  alice: write = 1  ok       ├───┤
+    lines 3-4  bob: read         -> null          ├───┤  <- fits nowhere
 ";
     assert_eq!(explanation, expected);
+}
+
+#[test]
+fn the_anomaly_is_one_that_snapshot_isolation_forbids() {
+    let text = transactions(&[
+        ("0", ":ok", "[[:append x 1]]"),
+        ("1", ":ok", "[[:r x [1]] [:r y []] [:append y 1]]"),
+        ("2", ":ok", "[[:r x []] [:append y 2]]"),
+    ]);
+    assert_eq!(explained(&text, Consistency::SnapshotIsolation).0, Some("G-single"));
+}
+
+#[test]
+fn the_middle_of_a_long_transaction_is_shown() {
+    let others = "[:r first []] [:r second []] [:r third []]";
+    let text = transactions(&[
+        ("0", ":ok", &format!("[{others} [:r x []] [:append y 777] {others}]")),
+        ("1", ":ok", &format!("[{others} [:r y []] [:append x 888] {others}]")),
+    ]);
+    let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("a history");
+    let judgement = judge(&history, None, None, &Limits::default(), &mut || false).expect("transactions");
+    for shown in [report::text(&judgement), picture::html(&history, &judgement, "skew")] {
+        assert!(shown.contains("append 777 to y") && shown.contains("lines 3-4"), "{shown}");
+    }
+}
+
+#[test]
+fn anomalies_are_counted_by_kind() {
+    let read = |value| ("1", "read", "nil", value);
+    let text = log(&[("0", "write", "1", "1"), read("nil"), read("1"), read("9"), read("nil"), read("1")]);
+    let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("a history");
+    let mut judgement = judge(&history, None, None, &Limits::default(), &mut || false).expect("a register");
+    judgement.count_anomalies(&history, &Limits::default(), &mut || false);
+    let counted = &report::json(&history, &judgement)["anomalies"];
+    assert_eq!(counted["kinds"], serde_json::json!({"stale read": 2, "garbage read": 1}));
+    assert_eq!(counted["complete"], true);
+    judgement.count_anomalies(&history, &Limits::default(), &mut || true);
+    assert!(report::text(&judgement).contains("There may be more."));
 }
 
 /// Positions and estimated widths of the texts in a drawing, by their vertical position.

@@ -270,6 +270,9 @@ impl Counts {
                     "{}",
                     shown(history)
                 );
+                let name = reason.anomaly.unwrap_or_default();
+                let is_allowed = name.contains("G2-item") && model.name().contains("snapshot");
+                assert!(!is_allowed, "{model} allows {name}\n{}", shown(history));
                 self.minimal += u64::from(reason.minimal);
             }
             // Appends that were never read have no known order, so snapshot isolation can remain undecided.
@@ -373,6 +376,11 @@ fn campaign(seeds: std::ops::Range<u64>, append: bool) {
             Consistency::StrongSessionSnapshotIsolation,
             exists(&txns, wanted(true, false, true)),
         );
+        counts.compare(
+            &history,
+            Consistency::StrongSnapshotIsolation,
+            exists(&txns, wanted(true, true, true)),
+        );
         counts.compare(&history, Consistency::SnapshotIsolation, exists(&txns, wanted(false, false, true)));
     }
     counts.check(100);
@@ -464,6 +472,52 @@ fn weaker_levels_follow_from_stronger_ones() {
             }
         }
     }
+}
+
+/// True if a transaction can read what it did, if each read sees the writes of some `earlier` transactions.
+/// `follows` tells if the set of one read may follow that of the previous read.
+fn has_views(txn: &Txn, earlier: &[&Txn], follows: fn(Bits, Bits) -> bool) -> bool {
+    let last_write = |ops: &[(char, usize, Value)], key: usize| {
+        ops.iter().rfind(|op| op.0 == 'w' && op.1 == key).map(|op| op.2.clone())
+    };
+    let all = 0..1 << earlier.len();
+    let mut views: Vec<Bits> = all.clone().collect();
+    for (place, (_, key, value)) in txn.ops.iter().enumerate().filter(|(_, op)| op.0 == 'r' && txn.known) {
+        let fits = |view: &Bits| {
+            let mut visible = (0..earlier.len()).rev().filter(|at| view & 1 << at != 0);
+            let other = visible.find_map(|at| last_write(&earlier[at].ops, *key));
+            last_write(&txn.ops[..place], *key).or(other).unwrap_or_default() == *value
+        };
+        views =
+            all.clone().filter(fits).filter(|view| views.iter().any(|last| follows(*last, *view))).collect();
+    }
+    !views.is_empty()
+}
+
+fn has_commit_order(rest: &[&Txn], earlier: &[&Txn], follows: fn(Bits, Bits) -> bool) -> bool {
+    rest.is_empty()
+        || (0..rest.len()).filter(|at| has_views(rest[*at], earlier, follows)).any(|at| {
+            has_commit_order(
+                &[&rest[..at], &rest[at + 1..]].concat(),
+                &[earlier, &[rest[at]]].concat(),
+                follows,
+            )
+        })
+}
+
+#[test]
+fn weak_levels_of_registers_are_those_of_brute_force() {
+    let mut counts = Counts::default();
+    for seed in 300_000..304_000 {
+        let random = &mut Random(seed);
+        let (mut history, mut txns) = transactions(random, 4, false, false);
+        scramble(random, &mut history, &mut txns, false);
+        let holds = |follows| has_commit_order(&txns.iter().collect::<Vec<_>>(), &[], follows);
+        counts.compare(&history, Consistency::ReadCommitted, holds(|_, _| true));
+        counts.compare(&history, Consistency::MonotonicAtomicView, holds(|last, next| last & !next == 0));
+        counts.compare(&history, Consistency::ReadAtomic, holds(|last, next| last == next));
+    }
+    counts.check(100);
 }
 
 /// A set of operations as bits.
@@ -668,7 +722,7 @@ fn anomalies_by_name() {
         ("a", json!([["append", "x", 1], ["r", "y", [2]]])),
         ("b", json!([["append", "y", 2], ["r", "x", [1]]])),
     ]);
-    assert_eq!(strongest(&circular), "none");
+    assert_eq!(strongest(&circular), "read-uncommitted");
 }
 
 /// Sessions that read and write a few registers in a store with snapshot isolation.

@@ -624,6 +624,55 @@ fn a_bank_with_many_transfers_of_unknown_outcome_needs_no_search() {
 }
 
 #[test]
+fn banks_with_stale_reads_agree_with_brute_force() {
+    let (known, header) = bank(3, 2);
+    let unknown = Header { initial: "unknown".into(), ..Header::new("bank") };
+    let unknown = Bank::of(&Recorder::new(unknown).finish()).expect("a bank");
+    let mut counts = Counts::default();
+    for seed in 0..3_000 {
+        let (random, call) = (&mut Random(seed), &|random: &mut Random, _| bank_call(random, 3, 2));
+        let mut history = simulated(&known, header.clone(), random, (3, 10), true, call, &bank_answer);
+        corrupt(random, &mut history, &|_| header.initial.clone());
+        agree(&known, &history, &mut counts);
+        agree(&unknown, &history, &mut counts);
+    }
+    assert!(counts.yes > 300 && counts.no > 300, "{} yes, {} no", counts.yes, counts.no);
+}
+
+#[test]
+fn a_bank_with_refused_transfers_needs_no_search_and_a_stale_read_has_short_evidence() {
+    let (model, header) = bank(6, 100);
+    let limits = Limits { configurations_max: 1, ..Limits::default() };
+    for seed in 0..4 {
+        let call = &|random: &mut Random, _| bank_call(random, 6, 40);
+        let mut history =
+            simulated(&model, header.clone(), &mut Random(seed), (9, 3_000), false, call, &bank_answer);
+        history
+            .operations
+            .iter_mut()
+            .step_by(150)
+            .for_each(|lost| lost.outcome = Outcome::unknown("timeout"));
+        let verdict = check(&model, &history, &limits, &mut || false).expect("a bank").verdict;
+        let Verdict::Yes(witness) = &verdict else { panic!("seed {seed}: {verdict}") };
+        verify(&model, &history, witness).expect("a linearization");
+
+        let unknown = Header { initial: "unknown".into(), ..Header::new("bank") };
+        let unknown = Bank::of(&Recorder::new(unknown).finish()).expect("a bank");
+        assert!(check(&unknown, &history, &limits, &mut || false).expect("a bank").verdict.is_yes());
+
+        let read = |from: usize| {
+            (from..3_000).find(|at| &*history.operations[*at].call.op == "read").expect("a read")
+        };
+        let (old, stale) = (read(1_960), read(2_000));
+        history.operations[stale].outcome = history.operations[old].outcome.clone();
+        let verdict = check(&model, &history, &limits, &mut || false).expect("a bank").verdict;
+        let Verdict::No(no) = &verdict else { panic!("seed {seed}: {verdict}") };
+        assert!(no.operations.len() <= 30, "{}", no.explanation);
+        assert_eq!((no.anomaly, no.blocked.0), (Some("stale read"), stale), "{}", no.explanation);
+    }
+}
+
+#[test]
 fn impossible_answers_of_locks_elections_and_banks_are_named() {
     let history = |object: &str, lines: &str| {
         let text = format!("{{\"synod-history\":1,\"object\":\"{object}\"}}\n{lines}");

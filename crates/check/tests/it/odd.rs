@@ -291,9 +291,9 @@ fn transactions_in_jepsens_format() {
         (&[x1, txn("1", "[[:r :x nil]]", "[[:r :x [7]]]")], Violated),
         (&[x1, txn("1", "[[:append :x 1]]", "[[:append :x 1]]")], Open("twice")),
         // An answer that lacks a requested operation.
-        (&[txn("0", "[[:append :x 1] [:r :x nil]]", "[[:r :x []]]")], Open("does not contain it")),
-        (&[txn("0", "[[:w :x 1]]", "[]")], Open("does not contain it")),
-        (&[txn("0", "[[:w :x 1]]", "[[:w :x 2]]")], Open("does not contain it")),
+        (&[txn("0", "[[:append :x 1] [:r :x nil]]", "[[:r :x []]]")], Violated),
+        (&[txn("0", "[[:w :x 1]]", "[]")], Violated),
+        (&[txn("0", "[[:w :x 1]]", "[[:w :x 2]]")], Violated),
         (&[txn("0", "[[:write :x 1]]", "[[:w :x 1]]"), txn("1", "[[:read :x]]", "[[:read :x 1]]")], Holds),
         (&[txn("0", "[[:w :x 1]]", "[[:w :x 1]]"), txn("1", "[[:r :x nil]]", "[[:r :x 2]]")], Violated),
         (&[txn("0", "[[:r :x nil] [:w :x 1]]", "[[:r :x 1] [:w :x 1]]")], Violated),
@@ -820,7 +820,7 @@ fn our_own_lines() {
                     r#","value":[["r","x",[]]]"#,
                 )],
             ),
-            Open("does not contain it"),
+            Violated,
         ),
         (ours(lists, &[txn("a", r#""op":"txn","ops":[["append","x",1]]"#, "")]), Open("reads filled in")),
         (
@@ -1008,14 +1008,13 @@ fn no_model_holds_if_no_operation_succeeded() {
 }
 
 #[test]
-fn an_answer_that_lacks_or_moves_a_requested_read_proves_nothing() {
+fn an_answer_that_lacks_or_moves_a_requested_read_is_a_violation() {
     let txn = |asked, answered| [("0", "txn", asked, ":ok", answered)];
-    let lacks = Open("does not contain it");
     in_both(&[
-        (&txn("[[:append :x 1] [:r :x nil]]", "[[:append :x 1]]"), lacks),
-        (&txn("[[:append :x 1] [:r :x nil]]", "[[:append :x 1] [:r :y []]]"), lacks),
-        (&txn("[[:append :x 1] [:r :x nil]]", "[[:r :x []] [:append :x 1]]"), lacks),
-        (&txn("[[:w :x 1] [:r :x nil]]", "[[:r :x nil] [:w :x 1]]"), lacks),
+        (&txn("[[:append :x 1] [:r :x nil]]", "[[:append :x 1]]"), Violated),
+        (&txn("[[:append :x 1] [:r :x nil]]", "[[:append :x 1] [:r :y []]]"), Violated),
+        (&txn("[[:append :x 1] [:r :x nil]]", "[[:r :x []] [:append :x 1]]"), Violated),
+        (&txn("[[:w :x 1] [:r :x nil]]", "[[:r :x nil] [:w :x 1]]"), Violated),
     ]);
 }
 
@@ -1072,8 +1071,8 @@ fn returns_that_repeat_or_contradict_their_invocations() {
         (&[("1", "write", smile, ":ok", smile), ("2", "read", "nil", ":ok", frown)], Violated),
         (&[("1", "write", smile, ":ok", smile), ("2", "read", "nil", ":ok", "\"\u{1F600}\"")], Holds),
         (&[("1", "txn", "[[:r 1 nil]]", ":ok", "[[:r 1 []]]")], Holds),
-        (&[("1", "txn", "[[:r 1 nil]]", ":ok", "[[:append 1 1]]")], Open("not requested")),
-        (&[("1", "txn", "[[:w 1 1] [:w 1 2]]", ":ok", "[[:w 1 2] [:w 1 1]]")], Open("at that place")),
+        (&[("1", "txn", "[[:r 1 nil]]", ":ok", "[[:append 1 1]]")], Violated),
+        (&[("1", "txn", "[[:w 1 1] [:w 1 2]]", ":ok", "[[:w 1 2] [:w 1 1]]")], Violated),
     ]);
 }
 

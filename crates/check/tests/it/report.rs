@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use synod_check::history::{Call, Header, History, Nanos, Outcome, Recorder, Reply};
-use synod_check::judge::{Consistency, judge};
+use synod_check::judge::{Consistency, Judgement, Question, decide, judge};
 use synod_check::linearizable::Limits;
 use synod_check::{picture, report};
 
-fn judged(history: &History) -> synod_check::judge::Judgement {
+fn judged(history: &History) -> Judgement {
     judge(history, None, None, &Limits::default(), &mut || false).expect("known operations")
 }
 
@@ -115,4 +115,31 @@ fn the_size_of_a_page_is_bounded() {
     assert!(judgement.findings[0].answer.is_no());
     let page = picture::html(&history, &judgement, &value);
     assert!(page.len() < 200_000, "{} bytes", page.len());
+}
+
+#[test]
+fn the_required_model_is_decided_first_and_explained() {
+    for (required, explained) in [
+        (Consistency::SnapshotIsolation, "Why it is not strict-serializable"),
+        (Consistency::Serializable, "Why it is not serializable:\nWrite skew"),
+    ] {
+        let (question, mut steps) =
+            (Question { required: Some(required), ..Question::default() }, Vec::new());
+        let progress = &mut |judgement: Judgement| steps.push(judgement);
+        let last =
+            decide(&skew(), question, &Limits::default(), &mut || false, Some(progress)).expect("lists");
+        let decided = steps[0].findings.iter().filter(|found| found.answer.is_yes() || found.answer.is_no());
+        assert!(decided.filter(|found| found.follows_from.is_none()).map(|found| found.model).eq([required]));
+        assert!(report::text(&last).contains(explained), "{}", report::text(&last));
+    }
+}
+
+#[test]
+fn a_recorded_history_gets_the_lines_of_its_file() {
+    let mut history = stale(3);
+    let read =
+        History::read(crate::common::shown(&history).as_bytes(), Default::default()).expect("a history");
+    history.number_lines();
+    assert_eq!(judged(&history), judged(&read));
+    assert!(report::text(&judged(&history)).contains("lines 8-9  reader"));
 }

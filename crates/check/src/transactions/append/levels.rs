@@ -1,12 +1,13 @@
 //! Decides isolation levels on the dependency graph, and explains its cycles.
 
-use super::{CONFLICT, Dependencies, Edge, Isolation, Level, REAL_TIME, RW, SESSION, THROUGH, WR, WW};
-use crate::answer::explain::key_name;
+use super::{CONFLICT, Dependencies, Edge, REAL_TIME, RW, SESSION, THROUGH, WR, WW};
+use crate::answer::explain::{key_name, returned};
 use crate::answer::{Answer, Dependency, Link, Reason, anomaly};
 use crate::history::OperationIndex;
 use crate::model::sort_by_time;
 use crate::transactions::acyclic::{Constraints, Solved, solve};
 use crate::transactions::graph::Graph;
+use crate::transactions::{Isolation, Level};
 
 /// Maximum number of pairs of appends to one list that no read shows.
 const UNSEEN_PAIRS_MAX: usize = 1_000_000;
@@ -18,11 +19,17 @@ const SOLVER_BYTES_MAX: usize = 512 << 20;
 impl Dependencies<'_> {
     /// Checks one isolation level.
     pub(crate) fn decide(&self, level: Level) -> Answer {
-        if let Some(found) = &self.broken {
+        let is_dirty = level.kind == Isolation::ReadUncommitted;
+        if let Some(found) = self.broken.as_ref().or(self.intermediate.as_ref().filter(|_| !is_dirty)) {
             return Answer::No(found.clone());
         }
-        let mut kinds = WW | WR;
-        if level.kind != Isolation::ReadCommitted {
+        if matches!(level.kind, Isolation::ReadAtomic | Isolation::MonotonicAtomicView)
+            && let Some(found) = self.fractured_read(level.kind)
+        {
+            return Answer::No(found);
+        }
+        let mut kinds = if is_dirty { WW } else { WW | WR };
+        if level.kind >= Isolation::Snapshot {
             kinds |= RW | THROUGH;
         }
         match &self.overlap {
@@ -44,8 +51,8 @@ impl Dependencies<'_> {
                 let order: Vec<OperationIndex> =
                     order.iter().filter_map(|node| self.operations.get(*node as usize)).copied().collect();
                 match level.kind {
-                    Isolation::Serializable => Answer::ordered(order, "the dependencies have no cycle"),
-                    _ => Answer::yes("neither dirty writes nor dirty reads"),
+                    Isolation::Serializable => Answer::ordered(order, level.kind.words()),
+                    _ => Answer::yes(level.kind.words()),
                 }
             }
             Err(()) => {
@@ -78,7 +85,7 @@ impl Dependencies<'_> {
         };
         let serial = self.edges.iter().filter(|edge| edge.kind & kinds != 0).map(|edge| (edge.from, edge.to));
         if self.unseen.is_empty() || Graph::new(self.nodes, serial).sorted().is_ok() {
-            return Answer::yes("no cycle without two adjacent anti-dependencies");
+            return Answer::yes(Isolation::Snapshot.words());
         }
         let mut place = vec![0; self.nodes * 2];
         (0u32..).zip(&order).for_each(|(at, node)| place[*node as usize] = at);
@@ -95,7 +102,7 @@ impl Dependencies<'_> {
             Graph::new(self.nodes * 2, doubled.iter().copied().chain(unseen)).sorted().is_ok()
         };
         if orders.iter().any(fits) {
-            return Answer::yes("no cycle without two adjacent anti-dependencies");
+            return Answer::yes(Isolation::Snapshot.words());
         }
         self.order_unseen(&order, &doubled)
     }
@@ -127,7 +134,7 @@ impl Dependencies<'_> {
             left == 0
         };
         match solve(order, doubled.iter().copied(), &constraints, SOLVER_BYTES_MAX, &mut stop) {
-            Solved::Order(_) => Answer::yes("no cycle without two adjacent anti-dependencies"),
+            Solved::Order(_) => Answer::yes(Isolation::Snapshot.words()),
             Solved::Spent(_) => unknown(),
             Solved::Impossible(_) => {
                 let mut all: Vec<u32> = self.unseen.iter().flatten().copied().collect();
@@ -162,7 +169,13 @@ impl Dependencies<'_> {
         let direct = |edge: &&Edge| {
             edge.kind & kinds != 0 && edge.from == from && (edge.to == to || self.leads_through(edge, to))
         };
-        let edge = self.edges.iter().filter(direct).min_by_key(|edge| edge.kind);
+        // Snapshot isolation allows adjacent anti-dependencies, so its cycles rest on the other kinds.
+        let is_weak = |edge: &&Edge| edge.kind == RW && kinds & CONFLICT != 0;
+        let [first, second] =
+            [from, to].map(|node| &self.history.operations[self.operations[node as usize].0]);
+        let precedes = kinds & REAL_TIME != 0 && returned(first).is_some_and(|at| at < second.invoked.order);
+        let edge = self.edges.iter().filter(direct).min_by_key(|edge| (is_weak(edge), edge.kind));
+        let edge = edge.filter(|edge| !(precedes && is_weak(edge)));
         let returned =
             || (Dependency::RealTime, "the first returned before the second was invoked".to_owned());
         let Some(edge) = edge else { return returned() };
@@ -171,9 +184,10 @@ impl Dependencies<'_> {
             WW => (Dependency::WriteWrite, format!("the second appended to {key} after the first")),
             WR => (Dependency::WriteRead, format!("the second read what the first appended to {key}")),
             RW => (Dependency::ReadWrite, format!("the first read {key} without what the second appended")),
-            CONFLICT => {
-                (Dependency::Inferred, format!("the first read {key} without what the second appended"))
-            }
+            CONFLICT => (
+                Dependency::WriteWrite,
+                format!("both appended to {key}, and the first did not see the second"),
+            ),
             SESSION => (Dependency::Session, "both are of one session, in this order".to_owned()),
             _ => returned(),
         }

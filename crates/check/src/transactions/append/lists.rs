@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::history::{Operation, Outcome};
+use crate::history::{History, Operation, Outcome};
 use crate::transactions::observed::says_what_was_asked;
 use rustc_hash::FxHashMap;
 
@@ -15,6 +15,7 @@ pub(super) enum Micro<'a> {
 }
 
 /// Operations of all transactions, concatenated.
+#[derive(Default)]
 pub(super) struct Parsed<'a> {
     pub(super) micros: Vec<Micro<'a>>,
     /// Start index of each transaction's operations, and the end of the last.
@@ -133,4 +134,41 @@ pub(super) fn micros<'a>(
         }
     }
     Ok(())
+}
+
+/// Returns a history of some operations, whose reads have only some elements. `keeps` receives the one of
+/// these operations that appended an element.
+pub(crate) fn retain_elements(
+    history: &History,
+    operations: &[&Operation],
+    keeps: fn(Option<&Operation>) -> bool,
+) -> History {
+    let name = |key: &Value, element: &Value| format!("{key} {element}");
+    let mut writers: FxHashMap<String, usize> = FxHashMap::default();
+    for (index, operation) in operations.iter().enumerate() {
+        let ops = operation.call.more.get("ops").and_then(Value::as_array).into_iter().flatten();
+        for op in ops.filter(|op| op[0] == "append") {
+            writers.insert(name(&op[1], &op[2]), index);
+        }
+    }
+    let mut changed: Vec<Operation> = operations.iter().copied().cloned().collect();
+    for operation in &mut changed {
+        let Outcome::Ok(reply) = &mut operation.outcome else { continue };
+        for op in reply.value.as_mut().and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some([function, key, Value::Array(list)]) = op.as_array_mut().map(Vec::as_mut_slice)
+                && *function == "r"
+            {
+                list.retain(|element| keeps(writers.get(&name(key, element)).map(|at| operations[*at])));
+            }
+        }
+    }
+    History { header: history.header.clone(), operations: changed, notes: Vec::new() }
+}
+
+/// Returns a history whose reads lack the elements of all transactions that may have aborted.
+pub(crate) fn without_dirty_reads(history: &History) -> History {
+    let all: Vec<&Operation> = history.operations.iter().collect();
+    retain_elements(history, &all, |writer| {
+        writer.is_none_or(|found| matches!(found.outcome, Outcome::Ok(_)))
+    })
 }

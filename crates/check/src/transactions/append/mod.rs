@@ -10,8 +10,11 @@
 //!
 //! A history has an isolation level if its dependency graph has no forbidden cycle:
 //!
+//! - read uncommitted: no cycle of ww (G0);
 //! - read committed: no cycle of ww and wr (G0, G1c), and no reads of failed (G1a) or unfinished (G1b)
 //!   transactions;
+//! - read atomic: also, a transaction that saw one element of another one misses none. For a monotonic atomic
+//!   view, only its later reads count;
 //! - snapshot isolation: no cycle without two adjacent rw (Cerone and Gotsman, 2018);
 //! - serializable: no cycle. *Strong session* levels include the order of each session, and strict
 //!   serializability includes real time.
@@ -34,6 +37,8 @@ use crate::model::NEVER;
 use lists::{List, Micro, Parsed, UNSEEN, micros};
 use rustc_hash::FxHashMap;
 
+pub(crate) use lists::{retain_elements, without_dirty_reads};
+
 const WW: u8 = 1;
 const WR: u8 = 2;
 const RW: u8 = 4;
@@ -46,21 +51,6 @@ const THROUGH: u8 = 32;
 /// without the other's append. Under snapshot isolation their commits conflict, so that transaction comes
 /// first.
 const CONFLICT: u8 = 64;
-
-/// An isolation level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Level {
-    pub(crate) real_time: bool,
-    pub(crate) sessions: bool,
-    pub(crate) kind: Isolation,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Isolation {
-    ReadCommitted,
-    Snapshot,
-    Serializable,
-}
 
 #[derive(Clone, Copy)]
 struct Edge {
@@ -82,6 +72,10 @@ pub(crate) struct Dependencies<'a> {
     unseen: Vec<Vec<u32>>,
     /// An anomaly that every isolation level forbids.
     broken: Option<Reason>,
+    /// A read of some, but not all appends of a transaction to one list. Read uncommitted allows it.
+    intermediate: Option<Reason>,
+    parsed: Parsed<'a>,
+    lists: Vec<List<'a>>,
     /// See [`overlap`].
     overlap: Option<String>,
 }
@@ -117,10 +111,13 @@ impl<'a> Dependencies<'a> {
             keys: names,
             unseen: Vec::new(),
             broken: None,
+            intermediate: None,
+            parsed: Parsed::default(),
+            lists: Vec::new(),
             overlap: overlap(history),
         };
         found.build(&parsed, &mut lists);
-        Ok(found)
+        Ok(Dependencies { parsed, lists, ..found })
     }
 
     fn build(&mut self, parsed: &Parsed<'a>, lists: &mut [List<'a>]) {

@@ -4,16 +4,18 @@ use serde_json::Value;
 
 use super::Dependencies;
 use super::lists::{List, Micro, Parsed, UNSEEN};
+use crate::answer::Reason;
+use crate::answer::anomaly::FRACTURED_READ;
 use crate::answer::explain::{client, key_name};
-use crate::answer::{Reason, anomaly};
-use crate::history::{OperationIndex, Outcome};
+use crate::history::Outcome;
+use crate::transactions::Isolation;
 
 impl<'a> Dependencies<'a> {
     /// Returns the longest version of each list as indices of its elements. Records anomalies that every
     /// level forbids.
     pub(super) fn versions(&mut self, parsed: &Parsed<'a>, lists: &mut [List<'a>]) -> Vec<Vec<u32>> {
         let mut longest: Vec<(&[Value], u32)> = vec![(&[], 0); self.keys.len()];
-        let mut external: Vec<(u32, u32, &'a [Value])> = Vec::with_capacity(parsed.micros.len());
+        let mut reads: Vec<(u32, u32, &'a [Value], usize)> = Vec::with_capacity(parsed.micros.len());
         for (index, micros) in (0..).zip(parsed.each()) {
             for (place, micro) in micros.iter().enumerate() {
                 let Micro::Read(key, list) = micro else { continue };
@@ -38,8 +40,7 @@ impl<'a> Dependencies<'a> {
                     self.note(&[index], "internal inconsistency", &words);
                     continue;
                 }
-                let list = &list[..list.len() - own.len()];
-                external.push((index, *key, list));
+                reads.push((index, *key, list, list.len() - own.len()));
                 let whole = &mut longest[*key as usize];
                 if list.len() > whole.0.len() {
                     *whole = (list, index);
@@ -51,12 +52,12 @@ impl<'a> Dependencies<'a> {
             versions.push(self.version(key, version, *by, &mut lists[key]));
             self.keeps_order(key, *by, &lists[key]);
         }
-        for (index, key, list) in external {
+        for (index, key, list, of_others) in reads {
             let appended = parsed.of(index).iter().filter_map(|micro| match micro {
                 Micro::Append(other, at) if *other == key => Some(&lists[key as usize].all[*at as usize]),
                 _ => None,
             });
-            if let Some(own) = appended.into_iter().find(|own| (own.position as usize) < list.len()) {
+            if let Some(own) = appended.into_iter().find(|own| (own.position as usize) < of_others) {
                 let (reader, element, key) =
                     (self.client(index), own.element, key_name(self.keys[key as usize]));
                 let words = format!("{reader} read {element} in {key} before it appended it itself.");
@@ -73,9 +74,9 @@ impl<'a> Dependencies<'a> {
                 self.note(&[by, index], "incompatible orders", &words);
             }
             let version = &versions[key as usize];
-            let Some(at) = list.len().checked_sub(1).and_then(|last| version.get(last)) else { continue };
+            let Some(at) = of_others.checked_sub(1).and_then(|last| version.get(last)) else { continue };
             let known = &lists[key as usize].all[*at as usize];
-            if !known.last && known.operation != index {
+            if !known.last && known.operation != index && self.intermediate.is_none() {
                 let words = format!(
                     "{} read {} up to {}, but {} appended more to it in the same transaction.",
                     self.client(index),
@@ -83,7 +84,8 @@ impl<'a> Dependencies<'a> {
                     known.element,
                     self.client(known.operation)
                 );
-                self.note(&[known.operation, index], "intermediate read (G1b)", &words);
+                let both = [known.operation as usize, index as usize];
+                self.intermediate = Some(Reason::named("intermediate read (G1b)", &both, &words));
             }
         }
         versions
@@ -139,6 +141,47 @@ impl<'a> Dependencies<'a> {
         }
     }
 
+    /// Finds a transaction that saw one element of another transaction, and missed a second one.
+    pub(super) fn fractured_read(&self, kind: Isolation) -> Option<Reason> {
+        for (reader, micros) in (0..).zip(self.parsed.each()) {
+            for (place, micro) in micros.iter().enumerate() {
+                let Micro::Read(key, elements) = micro else { continue };
+                let reads = if kind == Isolation::ReadAtomic { micros } else { &micros[place..] };
+                let list = &self.lists[*key as usize];
+                for at in elements.iter().zip(0..).filter_map(|(element, likely)| list.find(element, likely))
+                {
+                    let (writer, seen) = (list.all[at as usize].operation, list.all[at as usize].element);
+                    let Some((other, missed)) = self.missed(writer, reads).filter(|_| writer != reader)
+                    else {
+                        continue;
+                    };
+                    let words = format!(
+                        "{} saw the {seen} that {} appended to {}, but read {} without its {missed}.",
+                        self.client(reader),
+                        self.client(writer),
+                        key_name(self.keys[*key as usize]),
+                        key_name(self.keys[other as usize])
+                    );
+                    return Some(Reason::named(FRACTURED_READ, &[writer as usize, reader as usize], &words));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns a key and an element of a transaction that one of the reads lacks.
+    fn missed(&self, writer: u32, reads: &[Micro<'a>]) -> Option<(u32, &'a Value)> {
+        self.parsed.of(writer).iter().find_map(|micro| {
+            let Micro::Append(key, at) = micro else { return None };
+            let appended = &self.lists[*key as usize].all[*at as usize];
+            let lacks = |read: &Micro<'a>| match read {
+                Micro::Read(other, list) => other == key && list.len() <= appended.position as usize,
+                Micro::Append(..) => false,
+            };
+            reads.iter().any(lacks).then_some((*key, appended.element))
+        })
+    }
+
     fn client(&self, operation: u32) -> String {
         client(&self.history.operations[operation as usize])
     }
@@ -146,13 +189,8 @@ impl<'a> Dependencies<'a> {
     /// Records an anomaly with its name in lower case. Only the first one is kept.
     fn note(&mut self, operations: &[u32], name: &'static str, words: &str) {
         if self.broken.is_none() {
-            let mut operations: Vec<_> =
-                operations.iter().map(|index| OperationIndex(*index as usize)).collect();
-            operations.sort_unstable();
-            operations.dedup();
-            let words = anomaly::sentence(name, words);
-            self.broken =
-                Some(Reason { operations, minimal: true, words, anomaly: Some(name), ..Reason::default() });
+            let operations: Vec<usize> = operations.iter().map(|index| *index as usize).collect();
+            self.broken = Some(Reason::named(name, &operations, words));
         }
     }
 }
