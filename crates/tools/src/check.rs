@@ -7,10 +7,12 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use synod_check::answer::Answer;
 use synod_check::history::History;
-use synod_check::judge::{Consistency, Judgement, NOTHING_SUCCEEDED, Object, judge};
+use synod_check::judge::{self, Consistency, Judgement, NOTHING_SUCCEEDED, Object, Question};
 use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
 use synod_check::report::{self, counted};
 use synod_check::stream::{FollowLimits, Follower, Standing};
@@ -36,7 +38,8 @@ may be compressed with gzip or zstd. Models: docs/checking.md.
 
 Exit codes:
   0  the required model holds: --require, or else --model, or else the
-     strongest model of the object
+     strongest model of the object (eventual for a set or a counter with final
+     reads)
   1  it does not hold
   2  undecided: a limit of time or memory was reached, or the history shows too
      little, for example because no operation succeeded
@@ -55,6 +58,15 @@ pub const UNUSABLE: u8 = 3;
 /// Polling interval of a followed file.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Time after `--time` in which a check can still end by itself. Then its last result is reported.
+const STOP_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Counting anomalies ends after `--time` divided by this.
+const COUNTING_DIVISOR: u32 = 20;
+
+/// Stack of the thread that reads and judges, as large as that of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
 /// Options of `synod check`.
 #[derive(Args, Debug)]
 pub struct Check {
@@ -70,7 +82,7 @@ pub struct Check {
     #[command(flatten)]
     pub judging: Judging,
     /// Check linearizability while the file grows, in bounded memory
-    #[arg(long, conflicts_with_all = ["model", "object", "require", "json", "junit", "html"])]
+    #[arg(long, conflicts_with_all = ["model", "object", "require", "json", "junit", "html", "time"])]
     pub follow: bool,
     /// Time without new lines after which --follow ends [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "follow")]
@@ -78,9 +90,9 @@ pub struct Check {
 }
 
 /// Requirements, limits and reports of a check.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Judging {
-    /// Model that determines the exit code
+    /// Model that is decided first and determines the exit code
     #[arg(long, value_name = "MODEL")]
     pub require: Option<String>,
     /// Print the result as JSON
@@ -92,7 +104,7 @@ pub struct Judging {
     /// HTML file for an explanation with a diagram
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Time limit of the check
+    /// Time limit for reading the history and checking all its models
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub time: Duration,
     /// Memory limit of the history and its check, in MiB
@@ -124,43 +136,103 @@ fn open(path: &Path) -> Result<Box<dyn BufRead>, String> {
     Ok(Box::new(BufReader::with_capacity(1 << 20, file)))
 }
 
+/// Latest result of the thread that reads and judges.
+enum Progress {
+    /// Reason why no model was decided.
+    Undecided(String),
+    Judged {
+        history: Arc<History>,
+        format: String,
+        judgement: Judgement,
+        started: Instant,
+    },
+}
+
+/// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time`.
 fn check(options: &Check) -> Result<u8, String> {
-    let shown = options.file.display().to_string();
+    let (judging, began) = (&options.judging, Instant::now());
     let model = named(options.model.as_deref(), "model", Consistency::named, Consistency::names)?;
     let object = named(options.object.as_deref(), "object", Object::named, Object::names)?;
     // Reports a mistake in the flags before a long file is read.
-    required(&options.judging)?;
-    let input = unpack::unpacked(open(&options.file)?, unpack::UNPACKED_BYTES_MAX);
-    let input = input.map_err(|error| format!("{shown}: {error}"))?;
-    let limits = ReadLimits { bytes_max: options.judging.memory_bytes(), ..ReadLimits::default() };
-    let (history, format) = match import::any(input, limits) {
-        Ok(read) => read,
-        Err(Error::TooLarge { line, limit: BYTES_MAX, .. }) => {
-            return Ok(too_large(&format!("{shown}: line {line}"), &options.judging, model));
-        }
-        Err(error) => return Err(format!("{shown}: {error}")),
+    let required = required(judging)?.or(model);
+    let subject = Subject { shown: options.file.display().to_string(), object, model, ..Subject::default() };
+    let (sender, results) = channel();
+    let work = {
+        let (file, subject, judging) = (options.file.clone(), subject.clone(), judging.clone());
+        move || read_and_judge(&file, &subject, &judging, began, &sender)
     };
-    let format = Some(format!("{format:?}").to_lowercase());
-    let subject = Subject { shown, format, object, model, inconclusive: None };
-    let judged = judge_and_tell(&history, &subject, &options.judging);
-    // The program ends now. Freeing a long history piece by piece would only delay that.
-    std::mem::forget(history);
-    judged
+    let worker = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
+    let worker = worker.map_err(|error| format!("Cannot start a thread: {error}."))?;
+    let mut latest = Progress::Undecided(format!("{STOPPED} while reading"));
+    loop {
+        match results.recv_timeout(judging.time.saturating_add(STOP_TIMEOUT).saturating_sub(began.elapsed()))
+        {
+            Ok(progress) => latest = progress,
+            Err(RecvTimeoutError::Timeout) => break,
+            Err(RecvTimeoutError::Disconnected) => {
+                worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                break;
+            }
+        }
+    }
+    match latest {
+        Progress::Undecided(why) => {
+            undecided(&subject.shown, &naming_limits(&why, judging), judging, required)
+        }
+        Progress::Judged { history, format, judgement, started } => {
+            let subject = Subject { format: Some(format), ..subject };
+            let decision = conclude(&history, judgement, &subject, judging, started)?;
+            // The program ends now. Freeing a long history piece by piece would only delay that.
+            std::mem::forget(history);
+            Ok(decision.tell(judging))
+        }
+    }
 }
 
-/// Tells that a history does not fit into the memory limit, and returns the exit code.
-fn too_large(place: &str, judging: &Judging, model: Option<Consistency>) -> u8 {
-    let words =
-        format!("the memory limit of `--memory-mib {}` was reached while reading", judging.memory_mib);
+fn read_and_judge(
+    file: &Path,
+    subject: &Subject,
+    judging: &Judging,
+    began: Instant,
+    results: &Sender<Progress>,
+) -> Result<(), String> {
+    // Ignore send errors: the receiver has stopped waiting.
+    let send = |progress| drop(results.send(progress));
+    let input = unpack::unpacked(open(file)?, unpack::UNPACKED_BYTES_MAX);
+    let input = input.map_err(|error| format!("{}: {error}", subject.shown))?;
+    let limits = ReadLimits { bytes_max: judging.memory_bytes(), ..ReadLimits::default() };
+    let (history, format) = match import::any(input, limits) {
+        Ok((history, format)) => (Arc::new(history), format!("{format:?}").to_lowercase()),
+        Err(Error::TooLarge { line, limit: BYTES_MAX, .. }) => {
+            send(Progress::Undecided(format!("line {line}: {OUT_OF_MEMORY} while reading")));
+            return Ok(());
+        }
+        Err(error) => return Err(format!("{}: {error}", subject.shown)),
+    };
+    send(Progress::Undecided(format!("{STOPPED} before the first verdict")));
+    let started = Instant::now();
+    let mut progress = |judgement| {
+        send(Progress::Judged { history: history.clone(), format: format.clone(), judgement, started })
+    };
+    judged(&history, subject, judging, began, &mut progress).map(progress)
+}
+
+/// Tells that a limit was reached before there was a judgement, and returns the exit code.
+fn undecided(shown: &str, why: &str, judging: &Judging, required: Option<Consistency>) -> Result<u8, String> {
+    // The reports of an earlier run must not stay.
+    write(judging.html.as_deref(), || {
+        picture::page(shown, &format!("<p>unknown: {}", report::escaped(why)))
+    })?;
+    write(judging.junit.as_deref(), || report::junit_undecided(shown, why))?;
     if judging.json {
-        say(&format!("{}\n", serde_json::json!({"unknown": format!("{place}: {words}"), "exit": UNKNOWN})));
-        return UNKNOWN;
+        say(&format!("{}\n", serde_json::json!({"unknown": format!("{shown}: {why}"), "exit": UNKNOWN})));
+        return Ok(UNKNOWN);
     }
-    say(&format!("{place}: {words}\n"));
-    if let Some(bar) = required(judging).ok().flatten().or(model) {
-        say(&format!("unknown: {bar} was required\n"));
+    say(&format!("{shown}: {why}\n"));
+    if let Some(required) = required {
+        say(&format!("unknown: {required} was required\n"));
     }
-    UNKNOWN
+    Ok(UNKNOWN)
 }
 
 fn required(judging: &Judging) -> Result<Option<Consistency>, String> {
@@ -168,7 +240,7 @@ fn required(judging: &Judging) -> Result<Option<Consistency>, String> {
 }
 
 /// Description of a history, and what to decide about it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Subject {
     /// Name of the history in reports.
     pub shown: String,
@@ -182,65 +254,113 @@ pub struct Subject {
     pub inconclusive: Option<String>,
 }
 
+/// A judgement with its exit code and its reports.
+pub struct Decision {
+    /// Verdicts for all models.
+    pub judgement: Judgement,
+    /// Exit code.
+    pub code: u8,
+    /// Report for `--json`.
+    pub json: serde_json::Value,
+    /// Report for people.
+    pub text: String,
+}
+
+impl Decision {
+    /// Prints the report, and returns the exit code.
+    fn tell(self, judging: &Judging) -> u8 {
+        say(&if judging.json { format!("{}\n", self.json) } else { self.text });
+        self.code
+    }
+}
+
 /// Judges a history, prints and writes the judgement, and returns the exit code.
 pub(crate) fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> Result<u8, String> {
-    let Subject { shown, format, object, model, inconclusive } = asked;
-    let required = required(judging)?;
+    Ok(decide(history, asked, judging)?.tell(judging))
+}
+
+/// Judges a history, and writes the files of `--junit` and `--html`.
+pub(crate) fn decide(history: &History, asked: &Subject, judging: &Judging) -> Result<Decision, String> {
+    let began = Instant::now();
+    conclude(history, judged(history, asked, judging, began, &mut drop)?, asked, judging, began)
+}
+
+/// Decides the models and counts the anomalies. `progress` receives the judgement before each further step.
+fn judged(
+    history: &History,
+    asked: &Subject,
+    judging: &Judging,
+    began: Instant,
+    progress: &mut dyn FnMut(Judgement),
+) -> Result<Judgement, String> {
+    let question = Question { object: asked.object, model: asked.model, required: required(judging)? };
     if history.operations.is_empty() {
-        return Err(nothing(shown, history.events() as u64));
+        return Err(nothing(&asked.shown, history.events() as u64));
     }
-    let bytes_max = judging.memory_bytes().saturating_sub(history.bytes());
-    let limits = Limits { bytes_max, ..Limits::default() };
-    let started = Instant::now();
-    let deadline = started + judging.time;
-    let mut stop = || Instant::now() >= deadline;
-    let judged = |model, stop: &mut dyn FnMut() -> bool| {
-        let judged = judge(history, *object, model, &limits, stop);
-        let mut judgement = judged.map_err(|error| format!("{shown}: {error}"))?;
-        if let Some(why) = inconclusive {
-            judgement.mark_inconclusive(why);
+    let limits =
+        Limits { bytes_max: judging.memory_bytes().saturating_sub(history.bytes()), ..Limits::default() };
+    let until = |end: Duration| move || began.elapsed() >= end;
+    // The anomalies of the required model are counted before the other models can use up the time.
+    let mut anomalies: Option<judge::Anomalies> = None;
+    let mut count = |judgement: &mut Judgement, progress: &mut dyn FnMut(Judgement)| {
+        if anomalies.is_none() && judgement.verdict().is_some_and(|finding| finding.answer.is_no()) {
+            progress(judgement.clone());
+            let end = judging.time.min(began.elapsed() + judging.time / COUNTING_DIVISOR);
+            judgement.count_anomalies(history, &limits, &mut until(end));
+            anomalies = judgement.anomalies.take();
         }
-        Ok::<_, String>(naming_limits(judgement, judging))
+        judgement.anomalies.clone_from(&anomalies);
     };
-    let judgement = judged(*model, &mut stop)?;
-    let bar = required.or(*model).or_else(|| judgement.findings.first().map(|finding| finding.model));
-    // The required model may not be part of the judgement. Then it is decided separately.
-    let extra = match bar.filter(|bar| judgement.of(*bar).is_none()) {
-        Some(bar) => Some(judged(Some(bar), &mut stop)?),
-        None => None,
+    let mut step = |mut judgement: Judgement| {
+        count(&mut judgement, progress);
+        progress(judgement);
     };
-    let took = started.elapsed();
-    let code = code(&extra, &judgement, bar);
-    write_files(judging, history, &judgement, extra.as_ref(), shown, bar)?;
-    if judging.json {
-        let mut json = report::json(history, &judgement);
-        json["file"] = shown.as_str().into();
-        json["format"] = format.as_deref().into();
-        json["millis"] = (took.as_secs_f64() * 1e3).into();
-        json["required"] = bar.map(|bar| bar.name()).into();
-        json["exit"] = code.into();
-        say(&format!("{json}\n"));
-    } else {
-        say(&format!("{shown}: {}", report::text(&judgement)));
-        if let Some(bar) = bar {
-            let verdict = ["valid", "invalid", "unknown"][usize::from(code)];
-            let millis = took.as_secs_f64() * 1e3;
-            say(&format!("{verdict}: {bar} was required ({millis:.1} ms after reading)\n"));
+    let judgement = judge::decide(history, question, &limits, &mut until(judging.time), Some(&mut step));
+    let mut judgement = judgement.map_err(|error| format!("{}: {error}", asked.shown))?;
+    count(&mut judgement, progress);
+    Ok(judgement)
+}
+
+/// Creates the reports of a judgement, and writes those that are files.
+fn conclude(
+    history: &History,
+    mut judgement: Judgement,
+    Subject { shown, format, inconclusive, .. }: &Subject,
+    judging: &Judging,
+    started: Instant,
+) -> Result<Decision, String> {
+    let (millis, required) = (started.elapsed().as_secs_f64() * 1e3, judgement.required);
+    if let Some(why) = inconclusive {
+        judgement.mark_inconclusive(why);
+    }
+    for finding in &mut judgement.findings {
+        if let Answer::Unknown(why) = &mut finding.answer {
+            *why = naming_limits(why, judging);
         }
     }
-    Ok(code)
+    let (code, verdict) = match judgement.verdict().map(|finding| &finding.answer) {
+        Some(Answer::Yes(_)) => (VALID, "valid"),
+        Some(Answer::No(_)) => (INVALID, "invalid"),
+        Some(Answer::Unknown(_)) | None => (UNKNOWN, "unknown"),
+    };
+    write(judging.html.as_deref(), || picture::html(history, &judgement, shown))?;
+    write(judging.junit.as_deref(), || report::junit(&judgement, shown, &[required]))?;
+    let mut json = report::json(history, &judgement);
+    json["file"] = shown.as_str().into();
+    json["format"] = format.as_deref().into();
+    json["millis"] = millis.into();
+    json["exit"] = code.into();
+    let models = report::text(&judgement);
+    let text =
+        format!("{shown}: {models}{verdict}: {required} was required ({millis:.1} ms after reading)\n");
+    Ok(Decision { judgement, code, json, text })
 }
 
 /// Names the option of each limit that stopped a check.
-fn naming_limits(mut judgement: Judgement, judging: &Judging) -> Judgement {
+fn naming_limits(why: &str, judging: &Judging) -> String {
     let time = format!("the {:?} of `--time` ran out", judging.time);
     let memory = format!("the memory limit of `--memory-mib {}` was reached", judging.memory_mib);
-    for finding in &mut judgement.findings {
-        if let Answer::Unknown(why) = &mut finding.answer {
-            *why = why.replace(STOPPED, &time).replace(OUT_OF_MEMORY, &memory);
-        }
-    }
-    judgement
+    why.replace(STOPPED, &time).replace(OUT_OF_MEMORY, &memory)
 }
 
 /// Error for a history without operations, which would satisfy every model.
@@ -251,15 +371,6 @@ fn nothing(shown: &str, events: u64) -> String {
 /// Prints, and ignores errors: a closed pipe (`| head`) does not change the verdict.
 fn say(text: &str) {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
-}
-
-fn code(extra: &Option<Judgement>, judgement: &Judgement, bar: Option<Consistency>) -> u8 {
-    let of = |bar: Consistency| extra.as_ref().and_then(|extra| extra.of(bar)).or_else(|| judgement.of(bar));
-    match bar.and_then(of).map(|finding| &finding.answer) {
-        Some(Answer::Yes(_)) => VALID,
-        Some(Answer::No(_)) => INVALID,
-        Some(Answer::Unknown(_)) | None => UNKNOWN,
-    }
 }
 
 fn named<T, N: Iterator<Item = &'static str>>(
@@ -274,26 +385,10 @@ fn named<T, N: Iterator<Item = &'static str>>(
     of(name).map(Some).ok_or_else(known)
 }
 
-fn write_files(
-    options: &Judging,
-    history: &History,
-    judgement: &Judgement,
-    extra: Option<&Judgement>,
-    shown: &str,
-    required: Option<Consistency>,
-) -> Result<(), String> {
-    let write = |path: &Path, text: String| {
-        std::fs::write(path, text).map_err(|error| format!("Cannot write {}: {error}.", path.display()))
-    };
-    if let Some(path) = &options.html {
-        write(path, picture::html(history, judgement, shown))?;
-    }
-    if let Some(path) = &options.junit {
-        let required: Vec<Consistency> = required.into_iter().collect();
-        // The report must agree with the exit code.
-        write(path, report::junit(extra.unwrap_or(judgement), shown, &required))?;
-    }
-    Ok(())
+/// Writes a report if its option is set.
+fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, text()).map_err(|error| format!("Cannot write {}: {error}.", path.display()))
 }
 
 /// Converts a line of a followed file to text.

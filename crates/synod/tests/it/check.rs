@@ -303,3 +303,28 @@ fn a_history_without_a_successful_operation_is_undecided() {
         assert!(code == 2 && said.contains("no operation succeeded"), "{arguments:?}: {code}: {said}");
     }
 }
+
+#[test]
+fn the_time_limit_ends_a_check_whose_input_never_ends() {
+    let folder = Folder::new("silent");
+    let mut child = Command::new(env!("CARGO_BIN_EXE_synod"))
+        .args(["check", "-", "--time", "100ms", "--junit", &folder.holding("out.xml", "an earlier report")])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("synod runs");
+    let _open = child.stdin.take();
+    let output = child.wait_with_output().expect("synod ends");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("of `--time` ran out while reading"));
+    assert!(folder.read("out.xml").contains("errors=\"1\""));
+}
+
+#[test]
+fn an_impossible_answer_is_a_violation_also_when_following() {
+    let text = history("[1,1]").replace("register", "set").replace("write", "add");
+    for (arguments, words) in [(&["-"][..], "1 × duplicate element"), (&["-", "--follow"], "line 6")] {
+        let (code, said, _) = check_with(arguments, &text);
+        assert!(code == 1 && said.contains("1 twice") && said.contains(words), "{code}: {said}");
+    }
+}
