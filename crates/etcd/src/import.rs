@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::layout::{Record, Stamp, Version, attached_key, current_key, version_key};
+use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Code, Error, Refusal};
@@ -69,6 +70,28 @@ impl<M: OrderedMap> Store<M> {
         }
         self.map.put(version_key(key, Stamp { main: revision.0, sub }), Record::TOMBSTONE);
         self.meta.revision = self.meta.revision.max(revision.0);
+        Ok(())
+    }
+
+    /// Adds a revision of another store that has changed no key.
+    pub fn import_revision(&mut self, revision: Revision) {
+        self.meta.revision = self.meta.revision.max(revision.0);
+    }
+
+    /// Adds the users and roles of another store, with the hashes of their passwords. `revision` is the
+    /// number of their changes.
+    ///
+    /// # Errors
+    /// A refusal if this store cannot hold a user or a role. The store must then be dropped.
+    pub fn import_auth(
+        &mut self,
+        (users, roles): (Vec<User>, Vec<Role>),
+        is_enabled: bool,
+        revision: u64,
+    ) -> Result<(), Error<M::Error>> {
+        for (key, value) in self.auth.import((users, roles), is_enabled, revision)? {
+            self.map.put(key, value.unwrap_or_default());
+        }
         Ok(())
     }
 

@@ -459,8 +459,11 @@ fn a_salvaged_replica_continues_alone_with_unused_dots() {
     let (contents, why) = log_of(0, 1).salvage(&mut old.disk).expect("it is readable");
     assert_eq!((why, contents.highest), (None, NodeId(3)));
     let mut disk = MemoryDisk::default();
-    log_of(7, 1).create(contents.clone(), 5, &mut disk).expect("it is written");
-    assert!(log_of(7, 1).create(contents, 5, &mut disk.clone()).is_err(), "a log is never overwritten");
+    log_of(7, 1).create(contents.clone(), &[NodeId(1)], 5, &mut disk).expect("it is written");
+    assert!(
+        log_of(7, 1).create(contents, &[NodeId(1)], 5, &mut disk.clone()).is_err(),
+        "a log is never overwritten"
+    );
     let mut settings = WeakNodeConfig { blank: Blank::Lost, ..config(1) };
     settings.replica.cluster = weak::ClusterId(7);
     let mut new = Host::<Causal>::running(disk.crash(|_| 0), settings);

@@ -76,8 +76,8 @@ pub use machine::{DigestTask, PersistError, StateMachine, Stored};
 pub use peer::{PeerMessage, RangeAnswer, RangeReply, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use replica::{
     Bootstrap, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
-    ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone, salvage,
-    skip_member_ids,
+    ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone,
+    found_together, salvage, skip_member_ids,
 };
 pub use scrub::LogScrub;
 pub use transfer::{InvalidPart, Part, StagingStep};

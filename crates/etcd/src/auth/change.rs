@@ -5,7 +5,8 @@ use prost::Message;
 
 use super::{Auth, ROLES, ROOT, USERS, has_role, stored_key};
 use crate::layout::AUTH;
-use crate::proto::authpb::{Permission, Role, User};
+use crate::proto::authpb::permission::Type;
+use crate::proto::authpb::{Permission, Role, Settings, User};
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::refusal::{Code, Refusal};
 
@@ -88,6 +89,43 @@ impl Auth {
         if has_changed {
             self.settings.revision = self.revision() + 1;
             writes.push(self.stored_settings());
+        }
+        Ok(writes)
+    }
+
+    /// Takes over the users and roles of etcd, and returns what to store.
+    pub(crate) fn import(
+        &mut self,
+        (users, roles): (Vec<User>, Vec<Role>),
+        enabled: bool,
+        revision: u64,
+    ) -> Result<Writes, Refusal> {
+        // Only a forged revision could overflow later.
+        self.settings = Settings { enabled, revision: revision.min(u64::MAX / 2), since: 0 };
+        let mut writes = vec![self.stored_settings()];
+        for Role { name, key_permission, .. } in roles {
+            let text = imported_name(&name, Refusal::ROLE_EMPTY)?;
+            check_count(self.roles.len(), NAMES_MAX, "roles")?;
+            let mut role = Role { name, ..Role::default() };
+            for mut permission in key_permission {
+                // etcd can have several permissions for one range, which add up.
+                let same = role.key_permission.iter().find(|has| has.has_same_subject(&permission));
+                if same.is_some_and(|has| has.perm_type != permission.perm_type) {
+                    permission.perm_type = Type::Readwrite.into();
+                }
+                grant_permission(&mut role, permission)?;
+            }
+            writes.push(stored(ROLES, &text, &role));
+            self.roles.insert(text, role);
+        }
+        for mut user in users {
+            let name = imported_name(&user.name, Refusal::USER_EMPTY)?;
+            check_count(self.users.len(), NAMES_MAX, "users")?;
+            user.roles.sort();
+            user.roles.dedup();
+            user.since = 0;
+            writes.push(stored(USERS, &name, &user));
+            self.users.insert(name, user);
         }
         Ok(writes)
     }
@@ -192,6 +230,12 @@ fn revoke_permission(role: &mut Role, permission: &Permission) -> Result<(), Ref
 
 fn stored(kind: u8, name: &str, record: &impl Message) -> (Bytes, Option<Bytes>) {
     (stored_key(kind, name), Some(record.encode_to_vec().into()))
+}
+
+fn imported_name(name: &[u8], empty: Refusal) -> Result<String, Refusal> {
+    let name = std::str::from_utf8(name)
+        .map_err(|_| Refusal::new(Code::InvalidArgument, "the name of a user or role is not UTF-8"))?;
+    check_name(name, empty).map(|()| name.to_owned())
 }
 
 fn check_name(name: &str, empty: Refusal) -> Result<(), Refusal> {

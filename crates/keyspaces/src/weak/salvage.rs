@@ -1,4 +1,4 @@
-//! Continuation of a weak keyspace in a new cluster of one member, from a backup or from a surviving member.
+//! Continuation of a weak keyspace in a new cluster, from a backup or from a surviving member.
 //!
 //! Objects keep their dots and timestamps. The new cluster must therefore not use an origin of the old one:
 //! its first member skips incarnations, and the host reserves the member ids up to [`Contents::highest`].
@@ -67,7 +67,7 @@ impl WeakLog {
         Ok((replica.contents(), why))
     }
 
-    /// Writes the log of a complete replica that is the keyspace's only member, durably. `disk` must be
+    /// Writes the log of a complete replica, durably. All `members` need the same contents. `disk` must be
     /// empty. `salt` is as in [`WeakNodeConfig`](super::WeakNodeConfig). Returns the log's incarnation.
     ///
     /// # Errors
@@ -75,6 +75,7 @@ impl WeakLog {
     pub fn create(
         &self,
         contents: Contents,
+        members: &[NodeId],
         salt: u64,
         disk: &mut impl Disk,
     ) -> Result<Incarnation, StartError> {
@@ -93,7 +94,7 @@ impl WeakLog {
         let checkpoint = Record::Everything {
             origin: Origin { node: self.identity.node, since: incarnation },
             is_joining: false,
-            roster: Roster::of([self.identity.node]),
+            roster: Roster::of(members.iter().copied()),
             seen,
             clock,
             objects,

@@ -120,10 +120,26 @@ pub fn found_alone<S: StateMachine>(
     member: (NodeId, Bytes),
 ) -> Result<(), S::Error> {
     let (id, context) = member;
+    metadata.membership = protocol.alone(&metadata.point(), founders, id, context);
+    found(machine, metadata)
+}
+
+/// Like [`found_alone`], for a cluster whose members are the founders in its charter.
+///
+/// Each of them must start with a copy of this state. They are then like members that have installed the same
+/// snapshot, and have promised nothing.
+///
+/// # Errors
+/// Errors of the state machine.
+pub fn found_together<S: StateMachine>(machine: &mut S, metadata: Metadata) -> Result<(), S::Error> {
+    // Epochs begin again, because those of Viewstamped Replication also number the memberships.
+    found(machine, Metadata { epoch: Epoch(1), membership: Bytes::new(), ..metadata })
+}
+
+fn found<S: StateMachine>(machine: &mut S, mut metadata: Metadata) -> Result<(), S::Error> {
     // The rows belong to lost members, and to starts that this member will number again.
     metadata.dedup = DedupTable::default();
     metadata.comparison = Comparison::default();
-    metadata.membership = protocol.alone(&metadata.point(), founders, id, context);
     machine.lease_owners(&mut |owner| owner.leases().forget_term());
     let start = LogStart { base: Some(metadata.point()), installed: metadata.applied, ..LogStart::default() };
     machine.commit(Stored { replicated: metadata.encode(), own: start.encode() })?;

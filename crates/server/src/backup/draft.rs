@@ -1,4 +1,4 @@
-//! Data directory of a new cluster's only member. It is prepared without a running member.
+//! Data directory of a new cluster's member. It is prepared without a running member.
 
 use crate::engine::InFiles;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,14 @@ use synod_service::Machine;
 use synod_service::backup::{RevisionBump, Skip};
 use synod_storage::key::DirectoryKey;
 use synod_storage::state::{FileMap, StateOptions};
-use synod_storage::{sync_directory, sync_parents, write_identity};
+use synod_storage::{create_private, sync_directory, sync_parents, write_identity};
 
+/// Files that are not copied: they identify the old directory, or hold no part of the log.
+const OWN_FILES: [&str; 6] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "new", "retired"];
+/// Beginning of the names of removed segments, which are not copied either.
+const SPARE: &[u8] = b"spare";
+/// End of the temporary name.
+pub(super) const UNFINISHED: &str = ".unfinished";
 /// Interval at which a state that is being stored is asked to continue.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -35,7 +41,7 @@ impl Draft {
         if to.exists() {
             return Err(refused("already exists: choose a new directory".to_owned()));
         }
-        let work = PathBuf::from(format!("{}.unfinished", to.display()));
+        let work = PathBuf::from(format!("{}{UNFINISHED}", to.display()));
         // A draft is never locked. This may even be the directory that is being recovered.
         if work.join("LOCK").exists() {
             let why = format!("{} is a member's data directory: choose another name", work.display());
@@ -73,12 +79,20 @@ impl Draft {
                 fs::remove_dir_all(&log)?;
             }
             fs::create_dir(&log)?;
-            write_identity(&self.work, identity)?;
+            write_identity(&self.work, identity)
+        };
+        finish().map_err(self.failed("the new directory cannot be completed"))?;
+        self.rename()
+    }
+
+    /// Gives the directory its name, durably.
+    pub(super) fn rename(self) -> Result<(), Error> {
+        let rename = || {
             fs::rename(&self.work, &self.to)?;
             sync_directory(parent(&self.to))?;
             sync_parents(parent(&self.to))
         };
-        finish().map_err(self.failed("the new directory cannot be completed"))
+        rename().map_err(self.failed("the new directory cannot be completed"))
     }
 }
 
@@ -87,6 +101,26 @@ impl Drop for Draft {
         // After a successful end there is nothing under this name.
         let _ = fs::remove_dir_all(&self.work);
     }
+}
+
+/// Copies a directory recursively, except for [`OWN_FILES`] and removed segments.
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    create_private(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (name, target) = (entry.file_name(), to.join(entry.file_name()));
+        if OWN_FILES.iter().any(|own| name == *own) || name.as_encoded_bytes().starts_with(SPARE) {
+            continue;
+        }
+        match entry.file_type()?.is_dir() {
+            true => copy(&entry.path(), &target)?,
+            false => {
+                fs::copy(entry.path(), &target)?;
+                fs::File::open(&target)?.sync_all()?;
+            }
+        }
+    }
+    sync_directory(to)
 }
 
 /// Returns the directory that contains a path.

@@ -8,13 +8,15 @@
 //! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | revision, `_`, sub-revision |
 //! | `lease` | id | a lease |
 //! | `authUsers`, `authRoles` | name | a user or a role |
+//! | `auth` | `authEnabled`, `authRevision` | a byte; an integer |
+//! | `members` | id | a member, in JSON |
 //!
 //! Integers in keys, and revisions, are big-endian. The other buckets describe the old cluster, not its data.
 
 use super::bolt::{Database, Pairs};
 use super::draft::{Persisted, open_map, skip};
 use super::format::damaged;
-use super::new_cluster::NewDirectory;
+use super::new_cluster::{Founders, NewDirectory};
 use bytes::Buf;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -30,7 +32,7 @@ use synod_replica::LogProtocol;
 use synod_replica::identity::Digits;
 use synod_replica::map::{AnyMap, MemoryState};
 use synod_runtime::Error;
-use synod_runtime::config::{MemberAddress, PROTOCOLS};
+use synod_runtime::config::PROTOCOLS;
 use synod_service::Machine;
 use synod_service::backup::{self, RevisionBump};
 
@@ -59,15 +61,21 @@ pub struct RestoredEtcd {
     pub keys: u64,
     /// SHA-256 hash of the database in the snapshot, in hexadecimal.
     pub hash: String,
-    /// Parts of the snapshot that were not restored, one sentence each.
-    pub left: Vec<String>,
+    /// Number of users.
+    pub users: usize,
+    /// Number of roles.
+    pub roles: usize,
+    /// True if clients must log in.
+    pub is_auth_enabled: bool,
+    /// Names of the old cluster's members, as far as the snapshot has them.
+    pub old_members: Vec<String>,
 }
 
-/// Creates a new cluster from a snapshot of etcd 3.4 to 3.6, as written by `etcdctl snapshot save`: the data
-/// directory `to` of its first member.
+/// Creates a new cluster from a snapshot of etcd 3.4 to 3.6, as written by `etcdctl snapshot save`.
+/// [`Founders`] describes the new directory `to`.
 ///
 /// All keys have the same revisions, versions and history as in etcd, so watches and transactions of clients
-/// continue. `protocol` is one of [`PROTOCOLS`]. Further members join as usual. Revisions after the snapshot
+/// continue. Users and roles are kept. `protocol` is one of [`PROTOCOLS`]. Revisions after the snapshot
 /// repeat unless there is a `bump`.
 ///
 /// # Errors
@@ -76,7 +84,7 @@ pub struct RestoredEtcd {
 pub fn restore_etcd_snapshot(
     file: &Path,
     to: &Path,
-    member: &MemberAddress,
+    founders: Founders<'_>,
     cluster: &str,
     protocol: &str,
     bump: Option<RevisionBump>,
@@ -90,14 +98,17 @@ pub fn restore_etcd_snapshot(
     let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
     let (bytes, hash) = verify(&mut input).map_err(bad)?;
 
-    let new = NewDirectory::begin(to, member, Some(cluster))?;
-    let (store, persisted, rest) = import_into(&new, file, (&input, bytes))?;
+    let new = NewDirectory::begin(to, founders, cluster, protocol)?;
+    let (store, persisted) = import_into(&new, file, (&input, bytes))?;
     let (snapshot_revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
+    let auth = store.auth();
+    let (users, roles, is_auth_enabled) = (auth.users().len(), auth.roles().len(), auth.is_enabled());
+    let old_members = member_names(&input, bytes).map_err(|why| bad(damaged(&why)))?;
     let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
-    let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(cluster), skip(bump)?)
+    let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(), skip(bump)?)
         .map_err(|error| new.failed(error.to_string()))?;
     let revision = machine.store().revision().0.unsigned_abs();
-    new.finish(machine, &persisted, &identity)?;
+    new.finish(machine, &persisted, &[], &identity)?;
     let charter = identity.charter;
     Ok(RestoredEtcd {
         cluster_id: format!("{:x}", charter.cluster.0),
@@ -107,7 +118,10 @@ pub fn restore_etcd_snapshot(
         snapshot_revision,
         keys,
         hash: hash.to_string(),
-        left: rest.described(),
+        users,
+        roles,
+        is_auth_enabled,
+        old_members,
     })
 }
 
@@ -117,14 +131,14 @@ pub(super) fn import_into(
     new: &NewDirectory,
     file: &Path,
     (input, bytes): (&File, u64),
-) -> Result<(Store<AnyMap>, Persisted, Rest), Error> {
+) -> Result<(Store<AnyMap>, Persisted), Error> {
     let (map, persisted) = open_map(new.state()).map_err(|why| new.failed(why))?;
     let mut store = Store::open(map).map_err(|error| new.failed(error.to_string()))?;
-    let rest = import(input, bytes, &mut store).map_err(|error| match error {
+    import(input, bytes, &mut store).map_err(|error| match error {
         ImportError::File(why) => Error::Snapshot { path: file.to_owned(), why },
         ImportError::Store(why) => new.failed(why),
     })?;
-    Ok((store, persisted, rest))
+    Ok((store, persisted))
 }
 
 /// True if these bytes are a database of etcd that can be restored. They are a snapshot without its hash.
@@ -133,24 +147,14 @@ pub(crate) fn is_etcd_database(bytes: &[u8]) -> bool {
     store.is_ok_and(|mut store| import(Cursor::new(bytes), bytes.len() as u64, &mut store).is_ok())
 }
 
-/// Parts of a snapshot of etcd that the store does not take over.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rest {
-    users: u64,
-    roles: u64,
-}
-
-impl Rest {
-    fn described(self) -> Vec<String> {
-        let Rest { users, roles } = self;
-        let mut lines = Vec::new();
-        if users + roles > 0 {
-            lines.push(format!(
-                "Not restored: users ({users}) and roles ({roles}). Clients need no password now."
-            ));
-        }
-        lines
+fn member_names(input: &File, bytes: u64) -> Result<Vec<String>, String> {
+    let mut database = Database::open(input, bytes)?;
+    let (mut members, mut names) = (database.bucket(b"members")?, Vec::new());
+    while let Some(pair) = members.next_pair()? {
+        let member: serde_json::Value = serde_json::from_slice(&pair.value).unwrap_or_default();
+        names.extend(member["name"].as_str().map(str::to_owned));
     }
+    Ok(names)
 }
 
 /// Reason for the end of an import. The subject of a message about the file is the file.
@@ -188,25 +192,49 @@ pub(super) fn verify(file: &mut File) -> Result<(u64, Digits), String> {
     }
 }
 
-/// Imports the keys of a database of etcd, with their whole history, into an empty store, and commits them.
+/// Imports the leases, keys, history and users of a database of etcd into an empty store, and commits them.
 /// `bytes` is the length of the database.
-fn import<F: Read + Seek>(database: F, bytes: u64, store: &mut Store<AnyMap>) -> Result<Rest, ImportError> {
+fn import<F: Read + Seek>(database: F, bytes: u64, store: &mut Store<AnyMap>) -> Result<(), ImportError> {
     let file = |why: String| ImportError::File(damaged(&why));
     let mut database = Database::open(database, bytes).map_err(file)?;
     let compacted = compacted(&mut database.bucket(b"meta").map_err(file)?).map_err(file)?;
     import_leases(&mut database.bucket(b"lease").map_err(file)?, store)?;
     import_keys(&mut database.bucket(b"key").map_err(file)?, store)?;
     store.finish_import(compacted.map(Revision)).map_err(stored)?;
+    let users = records(&mut database, b"authUsers").map_err(file)?;
+    let roles = records(&mut database, b"authRoles").map_err(file)?;
+    let (is_enabled, revision) = auth_settings(&mut database.bucket(b"auth").map_err(file)?).map_err(file)?;
+    store.import_auth((users, roles), is_enabled, revision).map_err(stored)?;
     store.commit().map_err(stored)?;
-    let mut count = |bucket: &[u8]| -> Result<u64, ImportError> {
-        let mut pairs = database.bucket(bucket).map_err(file)?;
-        let mut count = 0;
-        while pairs.next_pair().map_err(file)?.is_some() {
-            count += 1;
+    Ok(())
+}
+
+/// Decodes all values of a bucket.
+fn records<F: Read + Seek, R: Message + Default>(
+    database: &mut Database<F>,
+    bucket: &[u8],
+) -> Result<Vec<R>, String> {
+    let (mut pairs, mut records) = (database.bucket(bucket)?, Vec::new());
+    while let Some(pair) = pairs.next_pair()? {
+        records.push(R::decode(&pair.value[..]).map_err(|error| error.to_string())?);
+    }
+    Ok(records)
+}
+
+/// Returns true if authentication is enabled, and the revision of users and roles.
+fn auth_settings<F: Read + Seek>(pairs: &mut Pairs<'_, F>) -> Result<(bool, u64), String> {
+    let (mut is_enabled, mut revision) = (false, 0);
+    while let Some(pair) = pairs.next_pair()? {
+        match (&pair.key[..], &pair.value[..]) {
+            (b"authEnabled", [flag @ (0 | 1)]) => is_enabled = *flag == 1,
+            (b"authRevision", mut number) if number.len() == 8 => revision = number.get_u64(),
+            (b"authEnabled" | b"authRevision", _) => {
+                return Err("a setting of authentication is invalid".to_owned());
+            }
+            _ => {}
         }
-        Ok(count)
-    };
-    Ok(Rest { users: count(b"authUsers")?, roles: count(b"authRoles")? })
+    }
+    Ok((is_enabled, revision))
 }
 
 /// A lease, with its time to live in seconds.
@@ -241,6 +269,11 @@ fn import_keys<F: Read + Seek>(
         let (revision, sub) = read_revision(position).ok_or_else(|| file("a change has no revision"))?;
         if last.replace((revision, sub)).is_some_and(|last| last >= (revision, sub)) {
             return Err(file("its changes are out of order"));
+        }
+        // `etcdutl snapshot restore --bump-revision` leaves such a record, and compactions keep it.
+        if kind.is_empty() && pair.value.is_empty() {
+            store.import_revision(Revision(revision));
+            continue;
         }
         uncommitted += pair.value.len();
         let put = KeyValue::decode(pair.value).map_err(|error| file(&error.to_string()))?;

@@ -1,58 +1,74 @@
-//! Data directory of a new cluster's first member, with the state from a backup.
+//! Data directories of a new cluster's founding members, with the state from a backup.
 
-use super::draft::{Draft, Persisted, close_state};
+use super::draft::{Draft, Persisted, UNFINISHED, close_state, copy};
 use crate::config::Config;
 use std::path::{Path, PathBuf};
 use synod_keyspaces::Keyspace;
 use synod_protocols::weak::Contents;
-use synod_replica::ClusterId;
 use synod_replica::identity::{Admission, Identity, MemberRecord};
+use synod_replica::{ClusterId, LogProtocol};
 use synod_runtime::config::MemberAddress;
 use synod_runtime::runtime::weak;
 use synod_runtime::{Error, keys};
 use synod_service::Machine;
-use synod_service::backup::{FIRST_MEMBER, NewCluster};
+use synod_service::backup::NewCluster;
 use synod_storage::create_private;
 
-/// A new cluster's data directory, until it is complete. Dropping it removes the directory.
+/// Founding members of a restored cluster.
+#[derive(Clone, Copy, Debug)]
+pub enum Founders<'a> {
+    /// One member. The new directory is its data directory.
+    One(&'a MemberAddress),
+    /// All members. The new directory contains a data directory with the name of each.
+    All(&'a [MemberAddress]),
+}
+
+/// A new cluster's directory, until it is complete. Dropping it removes the directory.
 pub(super) struct NewDirectory {
-    draft: Draft,
-    id: ClusterId,
-    /// Name and addresses of the first member.
-    record: MemberRecord,
+    /// Data directories, in the order of the cluster's members.
+    drafts: Vec<Draft>,
+    /// The directory around them, with [`Founders::All`]. It makes all of them appear at once.
+    outer: Option<Draft>,
+    cluster: NewCluster,
+    /// State of the first member.
     state: PathBuf,
 }
 
 impl NewDirectory {
-    /// Begins the data directory `to`, which must not exist. `cluster` is the name of the cluster, if it is
-    /// known already.
+    /// Begins the directory `to`, which must not exist. `name` is the name of the cluster.
     pub(super) fn begin(
         to: &Path,
-        member: &MemberAddress,
-        cluster: Option<&str>,
+        founders: Founders<'_>,
+        name: &str,
+        protocol: LogProtocol,
     ) -> Result<NewDirectory, Error> {
+        let members = match founders {
+            Founders::One(member) => std::slice::from_ref(member),
+            Founders::All(members) => members,
+        };
         let config = Config {
-            cluster: cluster.unwrap_or("synod").to_owned(),
-            name: member.name.clone(),
-            members: vec![member.clone()],
+            cluster: name.to_owned(),
+            name: members.first().map(|member| member.name.clone()).unwrap_or_default(),
+            members: members.to_vec(),
+            protocol: protocol.name().to_owned(),
             ..Config::default()
         };
         config.validate().map_err(Error::Config)?;
-        let draft = Draft::begin(to)?;
-        create_private(draft.path()).map_err(draft.failed("cannot be created"))?;
-        let record = MemberRecord {
-            name: member.name.clone(),
-            peers: member.peers.clone(),
-            clients: member.clients.clone(),
-            admission: Admission::Key(draft.create_key()?.public()),
-        };
+        let outer = matches!(founders, Founders::All(_)).then(|| Draft::begin(to)).transpose()?;
+        let (mut drafts, mut records) = (Vec::new(), Vec::new());
+        for MemberAddress { name, peers, clients } in config.members {
+            let draft = match &outer {
+                Some(outer) => Draft::begin(&outer.path().join(directory_name(&name)?))?,
+                None => Draft::begin(to)?,
+            };
+            create_private(draft.path()).map_err(draft.failed("cannot be created"))?;
+            let admission = Admission::Key(draft.create_key()?.public());
+            records.push(MemberRecord { name, peers, clients, admission });
+            drafts.push(draft);
+        }
         let id = keys::random().map_err(|error| Error::System { what: "random numbers", error })?;
-        Ok(NewDirectory { state: draft.path().join("state"), draft, id: ClusterId::from_random(id), record })
-    }
-
-    /// Stores the contents of a causal or eventual keyspace.
-    pub(super) fn add_keyspace(&self, space: &Keyspace, contents: Contents) -> Result<(), Error> {
-        weak::create_log(self.draft.path(), (self.id, FIRST_MEMBER), space, contents)
+        let cluster = NewCluster { id: ClusterId::from_random(id), name: config.cluster, members: records };
+        Ok(NewDirectory { state: drafts[0].path().join("state"), drafts, outer, cluster })
     }
 
     /// Directory for the state.
@@ -69,19 +85,40 @@ impl NewDirectory {
         }
     }
 
-    /// Returns the description of the cluster, which gets this name.
-    pub(super) fn cluster(&self, name: &str) -> NewCluster {
-        NewCluster { id: self.id, name: name.to_owned(), member: self.record.clone() }
+    /// Returns the description of the cluster.
+    pub(super) fn cluster(&self) -> NewCluster {
+        self.cluster.clone()
     }
 
-    /// Completes the directory, durably. The state is that of a founded cluster.
+    /// Completes the directory, durably. The state is that of a founded cluster. `keyspaces` are the causal
+    /// and eventual ones.
     pub(super) fn finish(
         self,
         machine: Machine,
         persisted: &Persisted,
-        identity: &Identity,
+        keyspaces: &[(Keyspace, Contents)],
+        first: &Identity,
     ) -> Result<(), Error> {
         close_state(machine, persisted).map_err(|why| self.failed(why))?;
-        self.draft.finish(identity)
+        for draft in &self.drafts[1..] {
+            copy(&self.state, &draft.path().join("state"))
+                .map_err(draft.failed("the state cannot be copied"))?;
+        }
+        let members = first.charter.founders();
+        for (draft, &member) in self.drafts.into_iter().zip(&members) {
+            for (space, contents) in keyspaces {
+                weak::create_log(draft.path(), (self.cluster.id, member), &members, space, contents.clone())?;
+            }
+            draft.finish(&Identity { member, ..first.clone() })?;
+        }
+        self.outer.map_or(Ok(()), Draft::rename)
     }
+}
+
+/// Checks that a member's name can be the name of its directory.
+fn directory_name(name: &str) -> Result<&str, Error> {
+    if Path::new(name).file_name().is_some_and(|last| last == name) && !name.ends_with(UNFINISHED) {
+        return Ok(name);
+    }
+    Err(Error::Config(vec![format!("{name:?} cannot be the name of a directory: rename this member")]))
 }

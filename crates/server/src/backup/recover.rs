@@ -1,9 +1,9 @@
 //! Disaster recovery: creates a cluster of one from a member's data directory, after the cluster has lost its
 //! majority.
 
-use super::draft::{Draft, close_state, open_state, parent, skip};
+use super::draft::{Draft, close_state, copy, open_state, parent, skip};
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 use synod_keyspaces::Secret;
 use synod_protocols::log::{Epoch, Index};
 use synod_replica::identity::{Digits, Identity};
@@ -12,12 +12,7 @@ use synod_runtime::Error;
 use synod_runtime::keys::random_number;
 use synod_runtime::runtime::weak::recover_logs;
 use synod_service::backup::{self, RevisionBump};
-use synod_storage::{FileDisk, create_private, hold, sync_directory};
-
-/// Files that are not copied: they identify the old directory, or hold no part of the log.
-const OWN_FILES: [&str; 6] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "new", "retired"];
-/// Beginning of the names of removed segments, which are not copied either.
-const SPARE: &[u8] = b"spare";
+use synod_storage::{FileDisk, hold};
 
 /// Remaining data of a cluster, found in one member's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,24 +123,4 @@ fn apply_all(
         incomplete,
     };
     Ok((identity, remains))
-}
-
-/// Copies a directory recursively, except for [`OWN_FILES`] and removed segments.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    create_private(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let (name, target) = (entry.file_name(), to.join(entry.file_name()));
-        if OWN_FILES.iter().any(|own| name == *own) || name.as_encoded_bytes().starts_with(SPARE) {
-            continue;
-        }
-        match entry.file_type()?.is_dir() {
-            true => copy(&entry.path(), &target)?,
-            false => {
-                fs::copy(entry.path(), &target)?;
-                fs::File::open(&target)?.sync_all()?;
-            }
-        }
-    }
-    sync_directory(to)
 }

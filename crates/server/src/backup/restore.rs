@@ -4,17 +4,18 @@ use super::bolt::Database;
 use super::draft::{parent, skip};
 use super::etcd::{HASH_BYTES, import_into, verify};
 use super::format::{Header, OwnParts, damaged, read_keyspaces};
-use super::new_cluster::NewDirectory;
+use super::new_cluster::{Founders, NewDirectory};
 use std::fs::File;
 use std::path::Path;
 use synod_keyspaces::processes::{OfflineError, Unfinished};
+use synod_protocols::NodeId;
 use synod_replica::LogProtocol;
 use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_replica::model::ModelError;
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_service::Machine;
-use synod_service::backup::{self, FIRST_MEMBER, FoundingError, RevisionBump};
+use synod_service::backup::{self, FoundingError, RevisionBump};
 use tempfile::TempDir;
 
 /// Beginning of the name of a trial restore's temporary directory.
@@ -79,10 +80,11 @@ pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
             why: format!("a trial restore cannot be written ({error}): set TMPDIR to a writable directory"),
         })?;
     let member = MemberAddress { name: "n1".to_owned(), peers: "127.0.0.1:2380".to_owned(), clients: None };
-    restore_snapshot(file, &trial.path().join("data"), &member, None, None).map(|restored| restored.snapshot)
+    restore_snapshot(file, &trial.path().join("data"), Founders::One(&member), None, None)
+        .map(|restored| restored.snapshot)
 }
 
-/// Creates a new cluster from a snapshot: the data directory `to` of its first member.
+/// Creates a new cluster from a snapshot. [`Founders`] describes the new directory `to`.
 ///
 /// The cluster gets a new random id. Members, databases and other clusters do not take it for the old one.
 /// Its name is that of the old one unless `cluster` gives another. Further members join as usual.
@@ -94,7 +96,7 @@ pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
 pub fn restore_snapshot(
     file: &Path,
     to: &Path,
-    member: &MemberAddress,
+    founders: Founders<'_>,
     cluster: Option<&str>,
     bump: Option<RevisionBump>,
 ) -> Result<Restored, Error> {
@@ -104,8 +106,8 @@ pub fn restore_snapshot(
     let Some(protocol) = LogProtocol::named(&old.protocol) else {
         return Err(bad(format!("has the protocol {:?}, which this version does not know", old.protocol)));
     };
-    let new = NewDirectory::begin(to, member, cluster)?;
-    let (store, persisted, _) = import_into(&new, file, (&input, bytes))?;
+    let new = NewDirectory::begin(to, founders, cluster.unwrap_or(&old.name), protocol)?;
+    let (store, persisted) = import_into(&new, file, (&input, bytes))?;
     let (revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
     if (revision, keys) != (info.revision, info.keys) {
         return Err(bad(damaged(&format!(
@@ -129,19 +131,19 @@ pub fn restore_snapshot(
         _ => new.failed(error.to_string()),
     };
     let mut machine = Machine::open(map).map_err(|error| failed(error.into()))?;
-    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, FIRST_MEMBER);
+    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, NodeId(0));
+    let mut weak = Vec::new();
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
         let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
         let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
         highest = highest.max(contents.highest);
-        new.add_keyspace(space, contents)?;
+        weak.push((space.clone(), contents));
     }
-    let cluster = new.cluster(cluster.unwrap_or(&old.name));
     let (identity, unfinished) =
-        backup::restore(protocol, &mut machine, (&old, metadata), highest, cluster, skip(bump)?)
+        backup::restore(protocol, &mut machine, (&old, metadata), highest, new.cluster(), skip(bump)?)
             .map_err(failed)?;
     let revision = machine.store().revision().0.unsigned_abs();
-    new.finish(machine, &persisted, &identity)?;
+    new.finish(machine, &persisted, &weak, &identity)?;
     let cluster_id = format!("{:x}", identity.charter.cluster.0);
     Ok(Restored {
         snapshot: info,

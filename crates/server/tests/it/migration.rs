@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_server::{Error, RestoredEtcd, restore_etcd_snapshot};
+use synod_server::{Error, Founders, RestoredEtcd, restore_etcd_snapshot};
 
 const SAMPLE: &[u8] = include_bytes!("etcd/sample.snapshot");
 /// All keys of the sample at two revisions, as etcd returned them. The first is that of its last compaction.
@@ -18,6 +18,7 @@ const RECORDED: [(i64, &[u8]); 2] =
 
 on_every_protocol! {
     a_snapshot_of_etcd_becomes_a_cluster_with_the_same_revisions;
+    any_majority_of_the_imported_members_has_the_data;
 }
 
 /// Starts a cluster of one member from a snapshot of etcd.
@@ -25,9 +26,15 @@ fn restored(protocol: &str, file: &Path) -> (Cluster, RestoredEtcd) {
     let mut cluster = Cluster::stopped(1);
     let config = &mut cluster.configs[0];
     config.protocol = protocol.to_owned();
-    let restored =
-        restore_etcd_snapshot(file, &config.data_dir, &config.members[0], &config.cluster, protocol, None)
-            .expect("it is restored");
+    let restored = restore_etcd_snapshot(
+        file,
+        &config.data_dir,
+        Founders::One(&config.members[0]),
+        &config.cluster,
+        protocol,
+        None,
+    )
+    .expect("it is restored");
     cluster.up(0);
     (cluster, restored)
 }
@@ -45,7 +52,7 @@ fn a_snapshot_of_etcd_becomes_a_cluster_with_the_same_revisions(protocol: &str) 
     fs::write(&file, SAMPLE).expect("written");
     let (mut cluster, restored) = restored(protocol, &file);
     assert_eq!((restored.revision, restored.protocol.as_str()), (62, protocol));
-    assert!(restored.left[0].contains("users (2) and roles (1)"), "{:?}", restored.left);
+    assert_eq!((restored.users, restored.roles, restored.is_auth_enabled), (2, 1, false));
 
     let endpoint = cluster.endpoint(0);
     for (revision, recorded) in RECORDED {
@@ -77,6 +84,92 @@ fn a_snapshot_of_etcd_becomes_a_cluster_with_the_same_revisions(protocol: &str) 
     let [_, (revision, recorded)] = RECORDED;
     let expected = pb::RangeResponse::decode(recorded).expect("a response");
     assert_eq!(keys(&endpoint, revision).expect("the history is kept").kvs, expected.kvs);
+}
+
+fn any_majority_of_the_imported_members_has_the_data(protocol: &str) {
+    let mut cluster = Cluster::stopped(3);
+    let [file, to] = ["etcd.snapshot", "all"].map(|name| cluster.directory.path().join(name));
+    fs::write(&file, SAMPLE).expect("written");
+    restore_etcd_snapshot(&file, &to, Founders::All(&cluster.configs[0].members), "synod", protocol, None)
+        .expect("it is restored");
+    for config in &mut cluster.configs {
+        (config.protocol, config.data_dir) = (protocol.to_owned(), to.join(&config.name));
+    }
+    cluster.up(1);
+    cluster.up(2);
+    put_surely(&cluster.endpoint(1), "later", "1");
+    cluster.down(1);
+    cluster.up(0);
+    assert_eq!(get_surely(&cluster.endpoint(0), "later").as_deref(), Some("1"));
+    for member in [0, 2] {
+        assert_eq!(get_surely(&cluster.endpoint(member), "k25").as_deref(), Some("created again"));
+    }
+}
+
+#[test]
+fn the_name_of_a_member_cannot_leave_the_new_directory() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [file, to] = ["etcd.snapshot", "all"].map(|name| directory.path().join(name));
+    fs::write(&file, SAMPLE).expect("written");
+    for name in ["../n2", "..", "n1/", "n1.unfinished", "n1"] {
+        let members = ["n1=a:1".to_owned(), format!("{name}=b:1")].map(|text| text.parse().expect("valid"));
+        let refused = restore_etcd_snapshot(&file, &to, Founders::All(&members), "synod", "raft", None);
+        assert!(matches!(refused, Err(Error::Config(_))), "{name}: {refused:?}");
+        assert_eq!(fs::read_dir(&directory).expect("a directory").count(), 1, "nothing else is left");
+    }
+}
+
+/// `etcd/bumped.sh` has recorded the snapshot.
+#[test]
+fn users_and_a_raised_revision_are_imported() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/etcd/bumped.snapshot");
+    let (cluster, restored) = restored("raft", &file);
+    assert_eq!((restored.revision, restored.keys, restored.old_members), (1004, 1, vec!["n1".to_owned()]));
+    let endpoint = cluster.endpoint(0);
+    let ask = |path: &str, headers: &[(&str, &str)], body: &str| {
+        until(path, || {
+            crate::client::exchange(&endpoint, "POST", path, headers, body)
+                .filter(|answer| answer.status < 500)
+        })
+    };
+    let log_in = |password: &str| {
+        ask("/v3/auth/authenticate", &[], &format!(r#"{{"name":"app","password":"{password}"}}"#)).json()
+    };
+    assert!(log_in("wrong")["token"].is_null());
+    let (login, key) = (log_in("secret"), r#"{"key":"YQ=="}"#);
+    let token = [("authorization", login["token"].as_str().expect("a token"))];
+    assert_eq!(ask("/v3/kv/range", &token, key).json()["kvs"][0]["mod_revision"], "1004");
+    assert_eq!(ask("/v3/kv/put", &token, key).status, 403);
+    assert_ne!(ask("/v3/kv/range", &[], key).status, 200);
+}
+
+#[test]
+fn unusual_snapshots_have_the_same_keys_and_revision() {
+    let Some(etcd) = Etcd::start("http", &["--max-request-bytes=10000000"]) else { return };
+    let (endpoint, directory) = (&etcd.endpoint, tempfile::tempdir().expect("a directory"));
+    let compare = |case: &str| {
+        let file = directory.path().join(case);
+        save(endpoint, &file);
+        let (cluster, _) = restored("raft", &file);
+        let [old, new] = [endpoint, &cluster.endpoint(0)].map(|endpoint| {
+            let all = until("all keys are read", || keys(endpoint, 0).ok());
+            (all.header.expect("a header").revision, all.kvs)
+        });
+        assert!(old == new, "{case}");
+    };
+    compare("empty");
+    ["a", "b"].iter().for_each(|key| put_surely(endpoint, key, "1"));
+    let delete = pb::DeleteRangeRequest { key: "a".into(), ..Default::default() };
+    call::<_, ()>(endpoint, "/etcdserverpb.KV/DeleteRange", &delete, TIMEOUT).expect("deleted");
+    let compaction = pb::CompactionRequest { revision: 4, physical: true };
+    call::<_, ()>(endpoint, "/etcdserverpb.KV/Compact", &compaction, TIMEOUT).expect("compacted");
+    compare("compacted at a deletion");
+    let grant = pb::LeaseGrantRequest { id: -5, ttl: 9_000_000_000 };
+    call::<_, ()>(endpoint, "/etcdserverpb.Lease/LeaseGrant", &grant, TIMEOUT).expect("granted");
+    let put =
+        pb::PutRequest { key: "k".into(), value: vec![1; 8_000_000].into(), lease: -5, ..Default::default() };
+    until("a large put", || call::<_, ()>(endpoint, "/etcdserverpb.KV/Put", &put, TIMEOUT).ok());
+    compare("a large value with a negative lease");
 }
 
 #[test]
@@ -173,12 +266,12 @@ fn damaged_and_foreign_files_are_refused() {
         (Vec::new(), "etcdctl snapshot save"),
     ] {
         fs::write(&file, bytes).expect("written");
-        let error =
-            restore_etcd_snapshot(&file, &to, member, "synod", "raft", None).expect_err("it is damaged");
+        let error = restore_etcd_snapshot(&file, &to, Founders::One(member), "synod", "raft", None)
+            .expect_err("it is damaged");
         assert!(matches!(&error, Error::Snapshot { why, .. } if why.contains(expected)), "{error}");
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "nothing else is left");
     }
     fs::write(&file, SAMPLE).expect("written");
-    let unknown = restore_etcd_snapshot(&file, &to, member, "synod", "paxakos", None);
+    let unknown = restore_etcd_snapshot(&file, &to, Founders::One(member), "synod", "paxakos", None);
     assert!(matches!(&unknown, Err(Error::Config(_))), "{unknown:?}");
 }

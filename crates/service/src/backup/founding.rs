@@ -1,22 +1,22 @@
-//! Clusters of one member that continue with the data of a lost cluster.
+//! Clusters that continue with the data of a lost cluster.
 //!
 //! Each function stores the new state, and begins to make it durable with the ticket [`Salvaged::TICKET`].
 //! When that is complete, the host gives the directory an empty log and the returned identity. After an error
-//! it must drop the state.
+//! it must drop the state. Every further founder in the charter gets a copy of the state.
 
 use super::lost_history::{Skip, skip_cluster_ids};
 use crate::Machine;
 use synod_keyspaces::Secret;
 use synod_keyspaces::processes::{OfflineError, Unfinished};
 use synod_protocols::NodeId;
-use synod_protocols::log::{Epoch, Index, LogLimits, Timing};
+use synod_protocols::log::{Index, LogLimits, Timing};
 use synod_replica::identity::{Admission, Charter, Digits, Identity, LogState, MemberRecord};
 use synod_replica::map::MapError;
 use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::model::ModelError;
 use synod_replica::{
     Bootstrap, ClusterId, Disk, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError,
-    StateMachine, Stored, found_alone, salvage, skip_member_ids,
+    StateMachine, Stored, found_alone, found_together, salvage, skip_member_ids,
 };
 
 /// Id of the first member of a restored cluster.
@@ -29,8 +29,8 @@ pub struct NewCluster {
     pub id: ClusterId,
     /// Name of the cluster.
     pub name: String,
-    /// Name, addresses and key of its first member.
-    pub member: MemberRecord,
+    /// Name, addresses and key of each founding member. At least one.
+    pub members: Vec<MemberRecord>,
 }
 
 /// Reason why a cluster cannot be restored or recovered.
@@ -59,8 +59,8 @@ pub enum FoundingError {
     Log(StartError),
 }
 
-/// Founds a cluster from a backup of the cluster `old`. Returns the identity of its member, and the work of
-/// the old cluster that does not continue.
+/// Founds a cluster from a backup of the cluster `old`. Returns the identity of its first member, and the
+/// work of the old cluster that does not continue.
 ///
 /// `machine` has the contents of the backup, and `metadata` its log position. `highest` is the highest member
 /// id that its causal and eventual keyspaces know. They may have heard of a new member before the log.
@@ -80,12 +80,17 @@ pub fn restore(
     metadata.applied = applied;
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
     skip.revisions(machine)?;
+    let [only] = &new.members[..] else {
+        found_together(machine, metadata)?;
+        // Such a membership cannot reserve ids, so the founders begin after those that are used.
+        return Ok((first_member(protocol, NodeId(highest.0.saturating_add(1)), new), unfinished));
+    };
     skip_member_ids(protocol, &mut metadata, &old.founders(), highest.max(FIRST_MEMBER));
-    found_alone(protocol, machine, metadata, &old.founders(), (FIRST_MEMBER, new.member.to_context()))?;
-    Ok((sole_member(protocol, FIRST_MEMBER, new), unfinished))
+    found_alone(protocol, machine, metadata, &old.founders(), (FIRST_MEMBER, only.to_context()))?;
+    Ok((first_member(protocol, FIRST_MEMBER, new), unfinished))
 }
 
-/// Founds a cluster from a store that was imported from etcd. Returns the identity of its member.
+/// Founds a cluster from a store that was imported from etcd. Returns the identity of its first member.
 ///
 /// # Errors
 /// [`FoundingError`].
@@ -97,9 +102,8 @@ pub fn restore_etcd(
 ) -> Result<Identity, FoundingError> {
     skip.revisions(machine)?;
     // The state counts as the first entry of the new cluster's log.
-    let metadata = Metadata { applied: Index(1), epoch: Epoch(1), ..Metadata::default() };
-    found_alone(protocol, machine, metadata, &[FIRST_MEMBER], (FIRST_MEMBER, new.member.to_context()))?;
-    Ok(sole_member(protocol, FIRST_MEMBER, new))
+    found_together(machine, Metadata { applied: Index(1), ..Metadata::default() })?;
+    Ok(first_member(protocol, FIRST_MEMBER, new))
 }
 
 /// Founds a cluster from the state and the whole log of the stopped member `old`, see [`salvage`]. The
@@ -130,8 +134,8 @@ pub fn recover(
         StartError::Blank => FoundingError::Blank,
         other => FoundingError::Log(other),
     })?;
-    let new = NewCluster { id: old.charter.cluster, name: old.charter.name.clone(), member };
-    Ok((sole_member(protocol, old.member, new), salvaged))
+    let new = NewCluster { id: old.charter.cluster, name: old.charter.name.clone(), members: vec![member] };
+    Ok((first_member(protocol, old.member, new), salvaged))
 }
 
 /// Returns the configuration with which a member's log is read.
@@ -157,8 +161,10 @@ fn config_of(identity: &Identity) -> ReplicaConfig {
     }
 }
 
-fn sole_member(protocol: LogProtocol, member: NodeId, new: NewCluster) -> Identity {
-    let (protocol, founders) = (protocol.name().to_owned(), vec![(member, new.member)]);
+/// Returns the identity of the first founder. The ids of the others follow its own.
+fn first_member(protocol: LogProtocol, member: NodeId, new: NewCluster) -> Identity {
+    let (protocol, founders) =
+        (protocol.name().to_owned(), (member.0..).map(NodeId).zip(new.members).collect());
     let charter = Charter { cluster: new.id, name: new.name, protocol, founders };
     Identity { charter, member, members: Vec::new(), log: LogState::Salvaged }
 }

@@ -14,10 +14,11 @@ use synod_protocols::weak::Contents;
 use synod_replica::ClusterId;
 use synod_storage::{FileDisk, sync_directory};
 
-/// Writes the log of a complete replica into a data directory, durably.
+/// Writes the log of a complete replica into a data directory, durably. All `members` get the same contents.
 pub fn create_log(
     data_dir: &Path,
     (cluster, member): (ClusterId, NodeId),
+    members: &[NodeId],
     space: &Keyspace,
     contents: Contents,
 ) -> Result<(), Error> {
@@ -29,7 +30,7 @@ pub fn create_log(
     };
     fs::create_dir_all(&directory).map_err(|error| failed(&error))?;
     let log = WeakLog::new(cluster, space, member);
-    let created = log.create(contents, random_number()?, &mut FileDisk::open(directory.clone()));
+    let created = log.create(contents, members, random_number()?, &mut FileDisk::open(directory.clone()));
     let incarnation = created.map_err(|error| failed(&error))?;
     let note = || {
         sync_directory(&directory)?;
@@ -70,7 +71,7 @@ pub fn recover_logs(
                 contents.objects.len()
             )
         }));
-        create_log(data_dir, (cluster, member), space, contents)?;
+        create_log(data_dir, (cluster, member), &[member], space, contents)?;
     }
     if_present(fs::remove_dir_all(&old)).map_err(|error| failed(&error))?;
     Ok(incomplete)

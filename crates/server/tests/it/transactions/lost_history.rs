@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_server::{RevisionBump, new_token, recover, restore_snapshot};
+use synod_server::{Founders, RevisionBump, new_token, recover, restore_snapshot};
 
 on_every_protocol! {
     recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token;
@@ -186,7 +186,8 @@ fn restorations_of_the_same_snapshot_repeat_no_saga_and_no_revision() {
         let config = &mut cluster.configs[0];
         config.data_dir = cluster.directory.path().join(name);
         let bump = Some(RevisionBump::Clock);
-        restore_snapshot(&file, &config.data_dir, &config.members[0], None, bump).expect("it is restored");
+        restore_snapshot(&file, &config.data_dir, Founders::One(&config.members[0]), None, bump)
+            .expect("it is restored");
         cluster.up(0);
         let saga = order(here, false);
         wait_until_done(here, &saga);

@@ -128,7 +128,8 @@ impl World<'_> {
         let map = SimMap::new();
         let mut machine = backup.import(&map)?;
         let member = record(0, Admission::Key(SPARE_KEY));
-        let new = NewCluster { id: ClusterId(rng.next()), name: "restored".to_owned(), member };
+        let new =
+            NewCluster { id: ClusterId(rng.next()), name: "restored".to_owned(), members: vec![member] };
         let old = (&backup.charter, backup.metadata.clone());
         let (identity, _) = decisions::restore(self.protocol, &mut machine, old, NodeId(0), new, skip)?;
         backup.compare(&machine, skip.bump.is_none())?;
