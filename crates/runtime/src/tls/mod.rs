@@ -11,6 +11,7 @@
 //! | `peers.rs`, `secret.rs` | connections between members, with certificates or with a shared secret |
 //! | `client.rs`, `outgoing.rs` | the dialling side, for this program's clients and for members |
 //! | `stream.rs` | a connection, with or without TLS |
+//! | `unsupported.rs` | messages about certificates that `rustls` cannot use |
 
 #[cfg(feature = "tls-client")]
 mod client;
@@ -25,15 +26,17 @@ mod port;
 mod reload;
 mod secret;
 mod stream;
+mod unsupported;
 
 #[cfg(feature = "tls-client")]
 pub use client::{Client, ClientFiles, Identity, Protocol, dial};
-pub use options::Security;
+pub use options::{Security, TlsVersion};
 pub(crate) use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};
 pub use stream::Stream;
 #[cfg(feature = "tls-client")]
 pub use synod_http::client::refusal;
+pub use unsupported::explain;
 
 use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;

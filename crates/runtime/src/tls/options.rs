@@ -1,7 +1,12 @@
 //! TLS options of a port, and their validation.
 
+use super::provider;
+use rustls::crypto::CryptoProvider;
+use rustls::version::{TLS12, TLS13};
+use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 use serde::Deserialize;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// TLS options of a port, with the names of etcd's configuration file. The files are in PEM format. A member
 /// notices changes of their content.
@@ -24,6 +29,24 @@ pub struct Security {
     pub allowed_cn: Vec<String>,
     /// Accepts only certificates for one of these host names or IP addresses. Default: all.
     pub allowed_hostname: Vec<String>,
+    /// Accepts only these cipher suites with TLS 1.2, by their names at IANA. Default: all that are
+    /// supported.
+    pub cipher_suites: Vec<String>,
+    /// Oldest accepted version. Default `TLS1.2`.
+    pub tls_min_version: Option<TlsVersion>,
+    /// Newest accepted version. Default `TLS1.3`.
+    pub tls_max_version: Option<TlsVersion>,
+}
+
+/// A version of TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    #[serde(rename = "TLS1.2")]
+    Tls12,
+    /// TLS 1.3.
+    #[serde(rename = "TLS1.3")]
+    Tls13,
 }
 
 impl Security {
@@ -47,10 +70,39 @@ impl Security {
                 !self.allowed_cn.is_empty() && !self.allowed_hostname.is_empty(),
                 "allowed-cn and allowed-hostname exclude each other: set only one of them",
             ),
+            (self.versions().is_empty(), "tls-min-version is above tls-max-version: correct one of them"),
+            (
+                !provider().cipher_suites.iter().any(|suite| self.lists(suite)),
+                "none of cipher-suites is supported: add one with ECDHE, and with GCM or CHACHA20",
+            ),
         ];
         // One line is enough: the first problem often causes the others.
         problems
             .extend(found.iter().find(|(is_wrong, _)| *is_wrong).map(|(_, why)| format!("{option}: {why}")));
+    }
+
+    /// Returns the cryptography with the accepted cipher suites. As in Go, those of TLS 1.3 are fixed.
+    pub(super) fn provider(&self) -> Arc<CryptoProvider> {
+        let mut provider = provider();
+        Arc::make_mut(&mut provider)
+            .cipher_suites
+            .retain(|suite| suite.tls13().is_some() || self.lists(suite));
+        provider
+    }
+
+    /// Returns the accepted versions.
+    pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
+        use TlsVersion::{Tls12, Tls13};
+        let accepted = self.tls_min_version.unwrap_or(Tls12)..=self.tls_max_version.unwrap_or(Tls13);
+        let all = [(Tls13, &TLS13), (Tls12, &TLS12)].into_iter();
+        all.filter_map(|(version, known)| accepted.contains(&version).then_some(known)).collect()
+    }
+
+    fn lists(&self, suite: &SupportedCipherSuite) -> bool {
+        let name = suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_");
+        // Go also has names without the hash.
+        let names = [name.replace("POLY1305_SHA256", "POLY1305"), name];
+        self.cipher_suites.is_empty() || self.cipher_suites.iter().any(|listed| names.contains(listed))
     }
 }
 

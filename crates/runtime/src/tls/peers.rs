@@ -75,8 +75,8 @@ fn dialling(security: &Security) -> Result<ClientConfig, TlsError> {
         verifier = verifier.with_crls(revocation_lists(path)?).allow_unknown_revocation_status();
     }
     let inner = verifier.build().map_err(|error| TlsError(error.to_string()))?;
-    ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
+    ClientConfig::builder_with_provider(security.provider())
+        .with_protocol_versions(&security.versions())
         .map_err(|error| TlsError(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PeerVerifier {

@@ -5,6 +5,7 @@ use super::files::{authorities, certificates, key, revocation_lists};
 use super::options::Security;
 use super::provider;
 use super::reload::Reloading;
+use super::unsupported::{P521, VERSION_1, has_p521_key, is_version_1};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
@@ -86,8 +87,8 @@ pub(super) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
     let (Some(cert_file), Some(key_file)) = (&security.cert_file, &security.key_file) else {
         return Err(TlsError("cert-file and key-file are not set".to_owned()));
     };
-    let builder = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
+    let builder = ServerConfig::builder_with_provider(security.provider())
+        .with_protocol_versions(&security.versions())
         .map_err(|error| TlsError(error.to_string()))?;
     let builder = match verifier(security)? {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
@@ -102,6 +103,11 @@ pub(super) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
 
 /// Describes a certificate and a key that cannot be used together.
 pub(super) fn unusable(cert_file: &Path, key_file: &Path, error: &Error) -> TlsError {
+    match certificates(cert_file).unwrap_or_default().first() {
+        Some(own) if has_p521_key(own) => return TlsError(format!("{}: {P521}", cert_file.display())),
+        Some(own) if is_version_1(own) => return TlsError(format!("{}: {VERSION_1}", cert_file.display())),
+        _ => {}
+    }
     TlsError(format!(
         "{} and {} cannot be used together: {error}. Use the key for which the certificate was issued",
         cert_file.display(),
@@ -122,6 +128,9 @@ fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, 
     let mut builder =
         WebPkiClientVerifier::builder_with_provider(Arc::new(authorities(trusted)?), provider());
     let mut authorities = certificates(trusted)?;
+    if authorities.iter().any(has_p521_key) {
+        tracing::warn!("an authority in {} cannot be used, because {P521}", trusted.display());
+    }
     if let Some(path) = &security.crl_file {
         let lists = revocation_lists(path)?;
         authorities.retain(|authority| !is_revoked(authority, &lists));

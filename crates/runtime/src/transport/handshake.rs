@@ -179,7 +179,7 @@ fn failed(error: io::Error) -> Refused {
         Some(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
             Refused::Because("it has another secret, or no allowed name in its certificate".to_owned())
         }
-        Some(error) => Refused::Because(format!("the TLS handshake failed: {error}")),
+        Some(error) => Refused::Because(format!("the TLS handshake failed: {}", crate::tls::explain(error))),
         None => Refused::Unreachable,
     }
 }

@@ -54,6 +54,7 @@ pub(super) async fn begin(
         Ok(Err(error)) => {
             // Other errors come from clients that only test the port.
             if let Some(why) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+                let why = tls::explain(why);
                 member.log_once(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
             }
             None
