@@ -1,12 +1,7 @@
-//! Prometheus' text format (version 0.0.4), and histograms of durations.
+//! Prometheus' text format (version 0.0.4).
 
-use std::cell::Cell;
 use std::fmt::{Display, Write};
-use std::time::Duration;
-
-/// Number of buckets with an upper bound. The first bound is 1 ms, and each one doubles it, up to 8.192 s.
-/// etcd's histograms of disk operations have the same bounds.
-const BOUNDS: usize = 14;
+pub use synod_storage::Histogram;
 
 /// Type of a metric.
 #[derive(Clone, Copy, Debug)]
@@ -46,17 +41,19 @@ impl Metrics {
     /// Adds a histogram, in seconds.
     pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.describe(name, MetricType::Histogram, help);
+        self.histogram_samples(name, &[], histogram);
+    }
+
+    /// Adds a histogram with labels to the current metric.
+    pub fn histogram_samples(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
         let mut count = 0;
-        for (i, bucket) in histogram.buckets.iter().enumerate() {
-            count += bucket.get();
-            let bound = match i < BOUNDS {
-                true => Duration::from_millis(1 << i).as_secs_f64().to_string(),
-                false => "+Inf".to_owned(),
-            };
-            self.sample(&format!("{name}_bucket"), &[("le", &bound)], count);
+        for (bound, durations) in histogram.buckets() {
+            count += durations;
+            let bound = bound.map_or_else(|| "+Inf".to_owned(), |bound| bound.as_secs_f64().to_string());
+            self.sample(&format!("{name}_bucket"), &[labels, &[("le", &bound)]].concat(), count);
         }
-        self.sample(&format!("{name}_sum"), &[], histogram.sum.get().as_secs_f64());
-        self.sample(&format!("{name}_count"), &[], count);
+        self.sample(&format!("{name}_sum"), labels, histogram.sum().as_secs_f64());
+        self.sample(&format!("{name}_count"), labels, count);
     }
 
     /// Begins a metric. All its [samples](Metrics::sample) must follow before the next one begins.
@@ -84,27 +81,10 @@ impl Metrics {
     }
 }
 
-/// Numbers of durations by length.
-#[derive(Debug, Default)]
-pub struct Histogram {
-    /// Number of durations in each bucket. The last bucket has no upper bound.
-    buckets: [Cell<u64>; BOUNDS + 1],
-    sum: Cell<Duration>,
-}
-
-impl Histogram {
-    /// Counts a duration.
-    pub(crate) fn observe(&self, duration: Duration) {
-        let is_within = |bound: &usize| duration <= Duration::from_millis(1 << *bound);
-        let bucket = &self.buckets[(0..BOUNDS).find(is_within).unwrap_or(BOUNDS)];
-        bucket.set(bucket.get() + 1);
-        self.sum.set(self.sum.get() + duration);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn buckets_count_all_durations_up_to_their_bound() {

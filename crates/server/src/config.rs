@@ -2,10 +2,12 @@
 
 mod retention;
 mod units;
+mod url;
 
 pub use retention::CompactionMode;
 pub(crate) use retention::Retention;
 pub use units::{parse_duration, parse_size};
+pub use url::Url;
 
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -44,6 +46,11 @@ pub struct Config {
     /// Listen address for clients, `host:port`. Default: this member's `clients` address in `members`, or
     /// else `127.0.0.1:2379`.
     pub listen_clients: Option<String>,
+    /// Several listen addresses for clients, in place of `listen_clients`. Each uses TLS if its scheme says
+    /// so. Clients are told the scheme of the first. Default none.
+    pub listen_client_urls: Vec<Url>,
+    /// Further listen addresses, which serve only metrics and health checks. Default none.
+    pub listen_metrics_urls: Vec<Url>,
     /// Listen address for peers, `host:port`. Default: this member's `peers` address in `members`.
     pub listen_peers: Option<String>,
     /// TLS of the client port, and of connections to other clusters, services and databases. Default none.
@@ -53,6 +60,10 @@ pub struct Config {
     /// File with a secret that all members share, instead of certificates for the connections between them.
     /// Default none.
     pub peer_secret_file: Option<PathBuf>,
+    /// True if peers on other machines may connect without certificates or a secret. Only `synod etcd` sets
+    /// it, for peer URLs with `http://`. Default off.
+    #[serde(skip)]
+    pub allows_plain_peers: bool,
     /// Interval between heartbeats of an idle leader. Default 50 ms.
     #[serde(deserialize_with = "duration")]
     pub heartbeat: Duration,
@@ -147,6 +158,13 @@ pub struct Config {
     /// to 1 TiB. Default 128 MiB.
     #[serde(deserialize_with = "size")]
     pub state_index_quota: u64,
+    /// Directory for scheduled backups. Default none: no scheduled backups.
+    pub backup_dir: Option<PathBuf>,
+    /// Time between two scheduled backups, from 1 s to 30 days. Default 1 h.
+    #[serde(deserialize_with = "duration")]
+    pub backup_interval: Duration,
+    /// Number of scheduled backups that this member keeps, from 1 to 10,000. Default 24.
+    pub backup_keep: usize,
     /// Allowed origins: web pages that may send requests to this member, such as `https://example.org`.
     /// Default none.
     pub allow_origin: Vec<String>,
@@ -181,10 +199,13 @@ impl Default for Config {
             protocol: shared.protocol,
             start: shared.start,
             listen_clients: None,
+            listen_client_urls: Vec::new(),
+            listen_metrics_urls: Vec::new(),
             listen_peers: shared.listen_peers,
             client_transport_security: Security::default(),
             peer_transport_security: shared.peer_transport_security,
             peer_secret_file: shared.peer_secret_file,
+            allows_plain_peers: shared.allows_plain_peers,
             heartbeat: shared.heartbeat,
             election_timeout: shared.election_timeout,
             request_timeout: shared.request_timeout,
@@ -213,6 +234,9 @@ impl Default for Config {
             leases_max: 1_000_000,
             auth_quota: 64 << 20,
             state_index_quota: 128 << 20,
+            backup_dir: None,
+            backup_interval: Duration::from_secs(3600),
+            backup_keep: 24,
             allow_origin: Vec::new(),
             fault_injection: false,
             flight_recorder: shared.flight_recorder,
@@ -231,6 +255,7 @@ impl Config {
         if let Some(address) = &self.listen_clients {
             check_listen("listen-clients", address, &mut problems);
         }
+        self.check_urls(&mut problems);
         self.check_limits(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);
         let origins = self
@@ -240,6 +265,22 @@ impl Config {
             .map(|error| error.to_string());
         problems.extend(origins.map(|why| format!("allow-origin: {why}")));
         if problems.is_empty() { Ok(()) } else { Err(problems) }
+    }
+
+    fn check_urls(&self, problems: &mut Vec<String>) {
+        if self.listen_clients.is_some() && !self.listen_client_urls.is_empty() {
+            problems.push("listen-clients and listen-client-urls exclude each other: remove one".to_owned());
+        }
+        let urls: Vec<&Url> = self.listen_client_urls.iter().chain(&self.listen_metrics_urls).collect();
+        for (place, url) in urls.iter().enumerate() {
+            if url.has_tls && self.client_transport_security.cert_file.is_none() {
+                problems.push(format!("{url} needs a certificate: set cert-file and key-file"));
+            }
+            if !url.address.ends_with(":0") && urls[..place].iter().any(|other| other.address == url.address)
+            {
+                problems.push(format!("{url} has the address of another URL: give each a port of its own"));
+            }
+        }
     }
 
     fn check_limits(&self, problems: &mut Vec<String>) {
@@ -256,6 +297,7 @@ impl Config {
         }
         for (option, time, hours) in [
             ("version-retention", self.version_retention, 720),
+            ("backup-interval", self.backup_interval, 720),
             ("outcome-retention", self.outcome_retention, 8_760),
         ] {
             if !(Duration::from_secs(1)..=Duration::from_secs(hours * 3600)).contains(&time) {
@@ -270,6 +312,7 @@ impl Config {
         within("client-connections-max", self.client_connections_max as u64, 1, 1 << 20);
         within("client-streams-max", u64::from(self.client_streams_max), 1, 1 << 20);
         within("state-buffer", self.state_buffer, 128 << 20, 4 << 30);
+        within("backup-keep", self.backup_keep as u64, 1, 10_000);
         within("leases-max", self.leases_max as u64, 1, 1 << 30);
         within("auth-quota", self.auth_quota, 1 << 20, 1 << 30);
         within("state-index-quota", self.state_index_quota, 1 << 20, 1 << 40);
@@ -290,6 +333,7 @@ impl Config {
             listen_peers: self.listen_peers.clone(),
             peer_transport_security: self.peer_transport_security.clone(),
             peer_secret_file: self.peer_secret_file.clone(),
+            allows_plain_peers: self.allows_plain_peers,
             heartbeat: self.heartbeat,
             election_timeout: self.election_timeout,
             request_timeout: self.request_timeout,
@@ -324,12 +368,25 @@ impl Config {
     /// Returns `https` if the client port uses TLS, otherwise `http`. The other members have the same scheme.
     #[doc(hidden)]
     pub fn client_scheme(&self) -> &'static str {
-        if self.client_transport_security.cert_file.is_some() { "https" } else { "http" }
+        self.client_urls()[0].scheme()
     }
 
-    /// Returns the listen address for clients.
+    /// Returns all listen addresses for clients: at least one.
+    pub(crate) fn client_urls(&self) -> Vec<Url> {
+        if !self.listen_client_urls.is_empty() {
+            return self.listen_client_urls.clone();
+        }
+        let has_tls = self.client_transport_security.cert_file.is_some();
+        vec![Url { has_tls, address: self.client_address().to_owned() }]
+    }
+
+    /// Returns the first listen address for clients.
     pub fn client_address(&self) -> &str {
-        self.listen_clients.as_deref().or_else(|| self.me()?.clients.as_deref()).unwrap_or("127.0.0.1:2379")
+        let first = self.listen_client_urls.first().map(|url| url.address.as_str());
+        first
+            .or(self.listen_clients.as_deref())
+            .or_else(|| self.me()?.clients.as_deref())
+            .unwrap_or("127.0.0.1:2379")
     }
 
     /// Returns the client address that the member tells clients and other clusters: its address in `members`,

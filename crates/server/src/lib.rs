@@ -17,10 +17,11 @@ mod verify;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
-    Remains, Restored, RestoredEtcd, SnapshotInfo, recover, restore_etcd_snapshot, restore_snapshot,
-    verify_snapshot,
+    Founders, Remains, Restored, RestoredEtcd, SnapshotInfo, recover, restore_etcd_snapshot,
+    restore_snapshot, verify_snapshot,
 };
-pub use config::{CompactionMode, Config, parse_duration, parse_size};
+pub use config::{CompactionMode, Config, Url, parse_duration, parse_size};
+pub use etcd::api::VERSION as ETCD_VERSION;
 pub use etcd::{Access, PERMISSIONS, basic_authorization};
 pub use server::Server;
 pub use synod_protocols::NodeId;
@@ -29,11 +30,13 @@ pub use synod_replica::disk_space::Reserve;
 pub use synod_runtime::Error;
 pub use synod_runtime::config::{
     InvalidValue, MEMBERS_MAX, MemberAddress, NAME_BYTES_MAX, PROTOCOLS, REQUEST_BYTES_MAX_MAX, Start,
+    is_wildcard,
 };
 pub use synod_runtime::keys::new_token;
 pub use synod_runtime::os::{clock, local_addresses};
 pub use synod_runtime::runtime::{MemberInfo, Stop};
 pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, RevisionBump};
+pub use synod_storage::has_etcd_data;
 pub use synod_storage::state::Verified;
 pub use verify::verify_directory;

@@ -1,15 +1,19 @@
-//! The client port of a member with etcd's API. It serves gRPC and HTTP/1.1.
+//! The ports of a member with etcd's API. Those for clients serve gRPC and HTTP/1.1.
 
 mod secure;
 
-use crate::config::Config;
+use crate::config::{Config, Url};
 use crate::etcd::{EtcdService, Member, api};
-use crate::http;
+use crate::http::{self, Audience};
 use crate::transactions::Transactions;
-use crate::transport::{Caller, ClientConnection};
+use crate::transport::{Caller, ClientConnection, Metered};
+use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use synod_replica::Readiness;
 use synod_runtime::Error;
 use synod_runtime::os::close_when_silent;
 use synod_runtime::runtime::{Listener, Waits, is_public, listen};
@@ -28,58 +32,91 @@ const ADMISSION_WAIT: Duration = Duration::from_millis(800);
 const CLIENT_IDLE: Duration = Duration::from_secs(30);
 /// Interval between keep-alives to a client.
 const CLIENT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which a starting member checks if it can serve clients.
+const READY_POLL: Duration = Duration::from_millis(20);
 
-/// The client port, before it is opened.
-pub(crate) struct ClientPort {
+/// The ports for clients and for monitoring, before they are opened.
+pub(crate) struct ClientPorts {
     /// Runs when the member has started, before the first client is accepted.
     pub(crate) on_start: fn(&Rc<Member>),
+    /// Set when the member can serve clients for the first time.
+    pub(crate) has_been_ready: Arc<AtomicBool>,
 }
 
-/// The open client port, and its TLS configuration if it uses TLS.
+/// An open port, and its TLS configuration if it uses TLS.
 pub(crate) struct OpenPort {
-    port: ClientPort,
     listener: TcpListener,
     tls: Option<Rc<PortTls>>,
+    audience: Audience,
 }
 
-impl Listener<EtcdService> for ClientPort {
-    type Open = OpenPort;
+impl Listener<EtcdService> for ClientPorts {
+    type Open = (ClientPorts, Vec<OpenPort>);
 
-    async fn open(self, config: &Config) -> Result<(OpenPort, Option<SocketAddr>), Error> {
-        let tls = client_port(&config.client_transport_security)
-            .map_err(|why| Error::Config(vec![format!("clients: {why}")]))?;
-        let (listener, address) = listen(config.client_address(), "clients").await?;
-        outgoing::configure(&config.client_transport_security);
-        if is_public(address) && config.client_transport_security.trusted_ca_file.is_none() {
-            tracing::warn!(
-                "other machines can reach the client port, and every client can read and change everything. \
-                 To require certificates, see `synod cert --help`"
-            );
-        }
-        Ok((OpenPort { port: self, listener, tls: tls.map(Rc::new) }, Some(address)))
-    }
-
-    async fn reject(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits) {
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    let (tls, waits) = (tls.clone(), waits.borrow().clone());
-                    spawn_local(async move { reject_client(tls.as_deref(), stream, waits).await });
+    async fn open(self, config: &Config) -> Result<(Self::Open, Option<SocketAddr>), Error> {
+        let security = &config.client_transport_security;
+        let tls =
+            client_port(security).map_err(|why| Error::Config(vec![format!("clients: {why}")]))?.map(Rc::new);
+        let (mut ports, mut first) = (Vec::new(), None);
+        for (urls, audience, what) in [
+            (&config.client_urls(), Audience::Clients, "clients"),
+            (&config.listen_metrics_urls, Audience::Monitoring, "metrics"),
+        ] {
+            for Url { has_tls, address } in urls {
+                let (listener, address) = listen(address, what).await?;
+                let needs_certificates = *has_tls && security.trusted_ca_file.is_some();
+                if audience == Audience::Clients && is_public(address) && !needs_certificates {
+                    tracing::warn!(
+                        "other machines can reach the client port, and every client can read and change \
+                         everything. To require certificates, see `synod cert --help`"
+                    );
                 }
-                Err(_) => sleep(Duration::from_millis(100)).await,
+                first.get_or_insert(address);
+                ports.push(OpenPort { listener, tls: tls.clone().filter(|_| *has_tls), audience });
             }
         }
+        outgoing::configure(security);
+        Ok(((self, ports), first))
     }
 
-    fn serve(member: &Rc<Member>, open: OpenPort) {
-        (open.port.on_start)(member);
-        spawn_local(accept_clients(Rc::clone(member), Transactions::start(member), open));
+    async fn reject((_, ports): &Self::Open, waits: &Waits) {
+        join_all(ports.iter().map(|port| reject_clients(port, waits))).await;
+    }
+
+    fn serve(member: &Rc<Member>, (ClientPorts { on_start, has_been_ready }, ports): Self::Open) {
+        on_start(member);
+        let transactions = Transactions::start(member);
+        for port in ports {
+            spawn_local(accept_clients(Rc::clone(member), transactions.clone(), port));
+        }
+        let member = Rc::clone(member);
+        spawn_local(async move {
+            while !(member.has_applied_admission()
+                && matches!(member.readiness(), Readiness::Ready | Readiness::DiskFull))
+            {
+                sleep(READY_POLL).await;
+            }
+            has_been_ready.store(true, Ordering::Relaxed);
+        });
+    }
+}
+
+/// Rejects client connections, forever.
+async fn reject_clients(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let (tls, waits) = (tls.clone(), waits.borrow().clone());
+                spawn_local(async move { reject_client(tls.as_deref(), stream, waits).await });
+            }
+            Err(_) => sleep(Duration::from_millis(100)).await,
+        }
     }
 }
 
 /// Accepts client connections, forever.
 async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
-    let OpenPort { listener, tls, .. } = open;
+    let OpenPort { listener, tls, audience } = open;
     let clients = Rc::clone(&member.service().clients);
     loop {
         match listener.accept().await {
@@ -90,10 +127,11 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                 let Some(admitted) = clients.admit(address.ip()) else { continue };
                 let (member, transactions, tls) = (Rc::clone(&member), transactions.clone(), tls.clone());
                 spawn_local(async move {
+                    let port = (tls.as_deref(), audience);
                     // A connection without a request is idle, also before and during its handshake.
                     tokio::select! {
                         () = admitted.must_close() => {}
-                        () = serve_client(&member, &transactions, tls.as_deref(), stream, admitted.client()) => {}
+                        () = serve_client(&member, &transactions, port, stream, admitted.client()) => {}
                     }
                 });
             }
@@ -107,7 +145,7 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
 async fn serve_client(
     member: &Rc<Member>,
     transactions: &Transactions,
-    tls: Option<&PortTls>,
+    (tls, audience): (Option<&PortTls>, Audience),
     stream: TcpStream,
     client: &Rc<ClientConnection>,
 ) {
@@ -130,12 +168,13 @@ async fn serve_client(
         },
     };
     match begun {
-        Some((stream, true)) => {
+        Some((stream, true)) if audience == Audience::Clients => {
             let caller = Caller::new(&stream, client);
-            api::serve(member, stream, &caller).await;
+            let clients = Rc::clone(&member.service().clients);
+            api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
         }
-        Some((stream, false)) => http::serve(transactions, stream, client).await,
-        None => {}
+        Some((stream, false)) => http::serve(transactions, stream, client, audience).await,
+        Some((_, true)) | None => {}
     }
 }
 

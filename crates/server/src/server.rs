@@ -2,8 +2,10 @@
 
 use crate::config::Config;
 use crate::etcd::{EtcdService, maintenance};
-use crate::listener::ClientPort;
+use crate::listener::ClientPorts;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use synod_runtime::Error;
 use synod_runtime::runtime::{Running, Stop};
 use synod_storage::files::raise_file_limit;
@@ -13,6 +15,7 @@ use synod_storage::files::raise_file_limit;
 pub struct Server {
     running: Running,
     clients: SocketAddr,
+    has_been_ready: Arc<AtomicBool>,
 }
 
 impl Server {
@@ -26,11 +29,12 @@ impl Server {
     pub fn start(config: Config) -> Result<Server, Error> {
         config.validate().map_err(Error::Config)?;
         raise_file_limit(config.client_connections_max);
-        let port = ClientPort { on_start: maintenance::start };
+        let has_been_ready = Arc::default();
+        let port = ClientPorts { on_start: maintenance::start, has_been_ready: Arc::clone(&has_been_ready) };
         let running =
             Running::begin(config.to_runtime(), config, move |config| (EtcdService::new(config), port))?;
         let clients = running.addresses.clients.expect("the API has an address");
-        Ok(Server { running, clients })
+        Ok(Server { running, clients, has_been_ready })
     }
 
     /// Returns the listen address for clients.
@@ -51,6 +55,11 @@ impl Server {
     /// True if the member is running.
     pub fn is_running(&self) -> bool {
         self.running.is_running()
+    }
+
+    /// True if the member has been able to serve clients at some time since its start.
+    pub fn has_been_ready(&self) -> bool {
+        self.has_been_ready.load(Ordering::Relaxed)
     }
 
     /// Waits until the member stops.

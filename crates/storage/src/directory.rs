@@ -57,6 +57,9 @@ impl Directory {
                  directory with data-dir"
             ))
         };
+        if has_etcd_data(&path) {
+            return Err(refused(IMPORT.to_owned()));
+        }
         create_private(&path.join("log")).map_err(unwritable)?;
         let lock = lock(&path)?;
         sync_everything(&path).map_err(|error| {
@@ -179,6 +182,11 @@ impl Directory {
     }
 }
 
+/// True if etcd has stored data in this directory.
+pub fn has_etcd_data(path: &Path) -> bool {
+    ["member/snap", "member/wal"].iter().any(|name| path.join(name).is_dir())
+}
+
 /// Locks a member's data directory without checking it against a configuration.
 pub fn hold(path: &Path) -> Result<(Lock, Identity), DirectoryError> {
     let bytes = fs::read(path.join("IDENTITY")).map_err(|error| DirectoryError::Unusable {
@@ -198,6 +206,10 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     fs::rename(&temporary, path.join("IDENTITY"))?;
     sync_directory(path)
 }
+
+const IMPORT: &str = "it contains data of etcd, and was not changed. Save them with `etcdctl snapshot save \
+    etcd.snapshot`, and import them with `synod snapshot restore --from-etcd etcd.snapshot --data-dir NEW`. \
+    See docs/migrating-from-etcd.md";
 
 const REPLACE: &str = "If files of this directory were moved, move them back. If this is the only member, \
     keep its files and restore a backup (`synod snapshot restore --help`). Otherwise replace the member: run \

@@ -13,6 +13,7 @@
 mod directory;
 mod error;
 pub mod files;
+mod histogram;
 pub mod key;
 mod log;
 mod recorder;
@@ -21,9 +22,11 @@ mod space;
 pub mod state;
 
 pub use directory::{
-    Directory, Lock, Owner, create_private, hold, lock, sync_directory, sync_parents, write_identity,
+    Directory, Lock, Owner, create_private, has_etcd_data, hold, lock, sync_directory, sync_parents,
+    write_identity,
 };
 pub use error::DirectoryError;
+pub use histogram::Histogram;
 pub use log::{DiskThread, FileDisk, TimedReply, fault};
 pub use recorder::Recorder;
 pub use space::{free_and_total, measure};

@@ -271,6 +271,11 @@ impl FileMap {
         (is_running.into(), completed, time)
     }
 
+    /// Returns the durations of syncing a new root, which ends each flush and each merge.
+    pub fn commit_times(&self) -> crate::Histogram {
+        lock(&self.tree.commit_times).clone()
+    }
+
     /// Lets the next commit store everything, so that the tree can reclaim the space of removed pairs. The
     /// commit then does not wait for this member's slot.
     pub fn store_soon(&self) {

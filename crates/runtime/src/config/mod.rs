@@ -73,6 +73,9 @@ pub struct Config {
     /// File with a secret that all members share, instead of certificates for the connections between them.
     /// Default none.
     pub peer_secret_file: Option<PathBuf>,
+    /// True if peers on other machines may connect without certificates or a secret. Only `synod etcd` sets
+    /// it, for peer URLs with `http://`. Default off.
+    pub allows_plain_peers: bool,
     /// Interval between heartbeats of an idle leader. Default 50 ms.
     pub heartbeat: Duration,
     /// Minimum election timeout. Each timeout is drawn at random between this value and twice this value. At
@@ -135,6 +138,7 @@ impl Default for Config {
             listen_peers: None,
             peer_transport_security: Security::default(),
             peer_secret_file: None,
+            allows_plain_peers: false,
             heartbeat: Duration::from_millis(50),
             election_timeout: Duration::from_secs(1),
             request_timeout: Duration::from_secs(4),

@@ -24,7 +24,7 @@ pub(crate) fn wall() -> WallTime {
 }
 
 /// Returns the processor time that all threads of this process have used.
-pub(crate) fn processor_time() -> Duration {
+pub fn processor_time() -> Duration {
     Duration::from_nanos(nanos(ClockId::ProcessCPUTime))
 }
 

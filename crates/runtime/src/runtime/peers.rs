@@ -29,8 +29,21 @@ const DIAL_PAUSE_MIN: Duration = Duration::from_millis(10);
 const DIAL_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Pause after a refused connection, which an operator has to fix.
 const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+/// Interval between two measurements of the round trip to each peer.
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 impl<S: Service> Runtime<S> {
+    /// Measures the round trips to the peers, for as long as the member runs.
+    pub(super) async fn measure_round_trips(self: Rc<Self>) {
+        while !self.is_stopping() {
+            sleep(PING_INTERVAL).await;
+            for (_, link) in &mut self.core.borrow_mut().links {
+                link.ping(clock::now());
+            }
+            self.wake();
+        }
+    }
+
     /// Starts reading from a new connection.
     pub(crate) fn start_reading(self: &Rc<Self>, peer: NodeId, connection: &mut Connection) {
         let Some((read, buffer)) = connection.reader() else { return };
@@ -73,6 +86,13 @@ impl<S: Service> Runtime<S> {
                             }
                             Err(error) => return Some(FrameError::Body(error).to_string()),
                         }
+                        continue;
+                    }
+                    Kind::Ping | Kind::Pong => {
+                        if let Some(link) = self.core.borrow_mut().links.get_mut(&peer) {
+                            link.on_probe(clock::now(), kind);
+                        }
+                        self.wake();
                         continue;
                     }
                     Kind::Hello | Kind::Refusal | Kind::Verdict | Kind::Application | Kind::Answer => {

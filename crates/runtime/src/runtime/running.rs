@@ -228,6 +228,7 @@ fn run<S: Service, D: Listener<S>>(
                 }
             });
             spawn_local(Rc::clone(&member).measure_lag());
+            spawn_local(Rc::clone(&member).measure_round_trips());
             spawn_local(stop_as_planned(Rc::clone(&member), Arc::clone(stop)));
             D::serve(&member, listener);
             let _ = ready.send(addresses);
@@ -279,9 +280,11 @@ pub async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, S
                 "the port is in use: stop the program that uses it, or choose another port".to_owned()
             }
             io::ErrorKind::AddrNotAvailable => {
+                let option =
+                    if what == "metrics" { "metrics-urls http://".to_owned() } else { format!("{what} ") };
                 format!(
                     "this machine does not have this address: use one that it has, or \
-                 --listen-{what} 0.0.0.0:PORT"
+                     --listen-{option}0.0.0.0:PORT"
                 )
             }
             io::ErrorKind::PermissionDenied => "permission denied: choose a port above 1023".to_owned(),
@@ -304,6 +307,14 @@ fn protect(config: &Config, peers: SocketAddr) -> Result<PeerTls, Error> {
     let tls = PeerTls::load(&config.peer_transport_security, config.peer_secret_file.as_deref())
         .map_err(|why| Error::Config(vec![format!("peers: {why}")]))?;
     if tls.is_on() || !is_public(peers) {
+        return Ok(tls);
+    }
+    if config.allows_plain_peers {
+        tracing::warn!(
+            "other machines can reach the peer port, which has no TLS. Whoever connects can take the \
+             place of a new member, and the network sees all data. Use https:// with certificates, or set \
+             SYNOD_PEER_SECRET_FILE on all members"
+        );
         return Ok(tls);
     }
     let why = "other machines can reach this address, but peers would not be authenticated. Give all members \

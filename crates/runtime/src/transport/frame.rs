@@ -65,9 +65,13 @@ pub enum Kind {
     Application,
     /// The answer to an application.
     Answer,
+    /// A request for a [`Kind::Pong`], to measure the round trip.
+    Ping,
+    /// The answer to a [`Kind::Ping`].
+    Pong,
 }
 
-const ALL_KINDS: [Kind; 9] = [
+const ALL_KINDS: [Kind; 11] = [
     Kind::Hello,
     Kind::Refusal,
     Kind::Message,
@@ -77,6 +81,8 @@ const ALL_KINDS: [Kind; 9] = [
     Kind::Verdict,
     Kind::Application,
     Kind::Answer,
+    Kind::Ping,
+    Kind::Pong,
 ];
 
 impl Kind {
@@ -447,7 +453,7 @@ mod tests {
             .concat()
         );
         assert_eq!(Hello::from_bytes(Bytes::copy_from_slice(&bytes[9..])), Ok(hello()));
-        assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
         let mut body = Vec::new();
         messages()[2].encode(&mut body);
         assert_eq!(body, [2, 1, 172, 2, 0, 3]);

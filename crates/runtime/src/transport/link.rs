@@ -9,6 +9,7 @@ use super::frame::{FrameBuffer, Kind, put_frame};
 use super::handshake::Met;
 use super::queue::SendQueue;
 use super::secure::{ReadHalf, WriteHalf, split};
+use crate::metrics::Histogram;
 use crate::os::{close_when_silent, close_when_stuck};
 use crate::task::lock;
 use std::cell::Cell;
@@ -156,6 +157,12 @@ pub struct Link {
     pub messages_sent: u64,
     /// Size of all received messages, in bytes.
     pub bytes_received: u64,
+    /// Number of frames that were dropped, because there was no connection.
+    pub send_failures: u64,
+    /// Times from a ping to its answer.
+    pub round_trips: Histogram,
+    /// Time of the ping that has no answer yet.
+    pinged: Option<Time>,
 }
 
 impl Link {
@@ -171,6 +178,9 @@ impl Link {
             stuck: false,
             messages_sent: 0,
             bytes_received: 0,
+            send_failures: 0,
+            round_trips: Histogram::default(),
+            pinged: None,
         }
     }
 
@@ -183,6 +193,7 @@ impl Link {
         self.connection = connection;
         self.delayed.clear();
         self.shown = (0, 0);
+        self.pinged = None;
         self.stuck = false;
     }
 
@@ -215,9 +226,10 @@ impl Link {
     /// frame.
     pub(crate) fn send_as(&mut self, now: Time, kind: Kind, is_bulk: bool, body: impl FnOnce(&mut Vec<u8>)) {
         if self.connection.is_none() || self.fault.block_out {
+            self.send_failures += 1;
             return;
         }
-        self.messages_sent += 1;
+        self.messages_sent += u64::from(!matches!(kind, Kind::Ping | Kind::Pong));
         if self.fault.delay.is_zero() {
             match is_bulk {
                 true => lock(&self.output).queue.push_bulk(kind, body),
@@ -227,6 +239,23 @@ impl Link {
             let mut frame = Vec::new();
             put_frame(&mut frame, kind, body);
             self.delayed.push_back((now + self.fault.delay, frame));
+        }
+    }
+
+    /// Begins to measure a round trip, unless one is in progress.
+    pub(crate) fn ping(&mut self, now: Time) {
+        if self.pinged.is_none() || self.connection.is_none() {
+            self.pinged = Some(now);
+            self.send(now, Kind::Ping, |_| {});
+        }
+    }
+
+    /// Handles a ping or its answer.
+    pub(crate) fn on_probe(&mut self, now: Time, kind: Kind) {
+        if kind == Kind::Ping {
+            self.send(now, Kind::Pong, |_| {});
+        } else if let Some(sent) = self.pinged.take() {
+            self.round_trips.observe(now.since(sent));
         }
     }
 

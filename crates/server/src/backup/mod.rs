@@ -4,7 +4,7 @@
 //! keyspaces, external participants, transactions and sagas. It is a database of etcd (`write.rs`), so etcd's
 //! tools can restore its keys. Synod's own state has a bucket of its own (`format.rs`).
 //!
-//! `restore.rs` turns a snapshot into the data directory of a new cluster's first member. `etcd.rs` does the
+//! `restore.rs` turns a snapshot into the data directories of a new cluster's members. `etcd.rs` does the
 //! same with a snapshot of etcd, and `recover.rs` with the data directory of a member.
 //!
 //! Causal and eventual keyspaces are not on the log. A snapshot has the replicas of the member that sends it.
@@ -18,6 +18,7 @@ mod new_cluster;
 mod recover;
 mod restore;
 mod scratch;
+mod series;
 mod sorter;
 mod write;
 
@@ -27,6 +28,8 @@ pub(crate) use etcd::is_etcd_database;
 pub use etcd::{RestoredEtcd, restore_etcd_snapshot};
 pub(crate) use format::Header;
 pub(crate) use format::is_snapshot;
+pub use new_cluster::Founders;
 pub use recover::{Remains, recover};
 pub use restore::{Restored, SnapshotInfo, restore_snapshot, verify_snapshot};
+pub(crate) use series::Series;
 pub(crate) use write::{Context, write};

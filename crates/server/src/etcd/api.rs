@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix. From this
 /// version on, Kubernetes requests the progress of watches.
-pub(crate) const VERSION: &str = "3.4.31";
+pub const VERSION: &str = "3.4.31";
 
 /// Starts a task that serves gRPC on a connection in memory.
 // Inlined, the whole API would be compiled again in the caller's crate.

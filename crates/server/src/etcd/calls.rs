@@ -6,6 +6,7 @@ use super::changes::Schemes;
 use super::disk_alarm::DiskAlarm;
 use super::driver::LONG_READS_MAX;
 use super::integrity::Trust;
+use super::maintenance::backups::BackupStats;
 use super::unary::{self, Recipient};
 use super::watch::Subscriptions;
 use crate::config::Config;
@@ -63,6 +64,7 @@ pub(crate) struct EtcdService {
     /// Client connections, and the limits on them.
     pub(crate) clients: Rc<Clients>,
     pub(super) disk_alarm: DiskAlarm,
+    pub(crate) backups: BackupStats,
     pub(super) trust: Trust,
     /// Permits for long reads.
     pub(super) read_permits: Arc<Semaphore>,
@@ -143,6 +145,7 @@ impl EtcdService {
             trust: Trust::default(),
             read_permits: Arc::new(Semaphore::new(LONG_READS_MAX)),
             stats: Stats::default(),
+            backups: BackupStats::default(),
             subscriptions: Subscriptions::default(),
         }
     }

@@ -77,7 +77,33 @@ struct Snapshot {
 /// Request for the part of the state that begins after a map key.
 type Ask = (Bytes, replies::Sender<io::Result<Part>>);
 /// Part of the file, and the number of bytes after it.
-type Blob = (Bytes, u64);
+pub(super) type Blob = (Bytes, u64);
+
+/// Receiver of a snapshot.
+enum Sink<'a> {
+    Client(&'a mut Messages),
+    /// The thread of a scheduled backup.
+    Thread(mpsc::Sender<Blob>),
+}
+
+impl Sink<'_> {
+    async fn send(&mut self, blob: Bytes, remaining_bytes: u64) -> Result<(), Disconnected> {
+        match self {
+            Sink::Client(messages) => {
+                let response = SnapshotResponse { header: None, remaining_bytes, blob };
+                messages.send(&response).await
+            }
+            Sink::Thread(thread) => thread.send((blob, remaining_bytes)).await.map_err(|_| Disconnected),
+        }
+    }
+
+    async fn disconnected(&mut self) {
+        match self {
+            Sink::Client(messages) => messages.disconnected().await,
+            Sink::Thread(thread) => thread.closed().await,
+        }
+    }
+}
 
 /// Answers a request for a snapshot, in a task of its own.
 pub(super) fn send(member: &Rc<Member>, responder: Responder) {
@@ -92,12 +118,7 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
             }
         };
         let Ok(mut messages) = responder.stream() else { return };
-        let sent = tokio::select! {
-            biased;
-            () = member.distrusted() => Err(Some(integrity::refusal(&member))),
-            sent = send_all(&member, snapshot, &mut messages) => sent,
-        };
-        match sent {
+        match send_while_trusted(&member, snapshot, Sink::Client(&mut messages)).await {
             Ok(()) => messages.end(),
             Err(Some(refusal)) => {
                 tracing::warn!("a backup has failed: {}", refusal.message);
@@ -106,6 +127,29 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
             Err(None) => tracing::info!("a backup was cancelled: the client has disconnected"),
         }
     });
+}
+
+/// Sends a snapshot to a thread. Returns `Err(None)` if that has ended.
+pub(super) async fn send_to_thread(
+    member: &Member,
+    thread: mpsc::Sender<Blob>,
+) -> Result<(), Option<Refusal>> {
+    send_while_trusted(member, open(member).await?, Sink::Thread(thread)).await
+}
+
+async fn send_while_trusted(
+    member: &Member,
+    snapshot: Snapshot,
+    mut sink: Sink<'_>,
+) -> Result<(), Option<Refusal>> {
+    if !member.is_state_trusted() {
+        return Err(Some(integrity::refusal(member)));
+    }
+    tokio::select! {
+        biased;
+        () = member.distrusted() => Err(Some(integrity::refusal(member))),
+        sent = send_all(member, snapshot, &mut sink) => sent,
+    }
 }
 
 /// Returns a snapshot with everything that was acknowledged before.
@@ -172,11 +216,7 @@ fn unwritable(error: &io::Error) -> Refusal {
 }
 
 /// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
-async fn send_all(
-    member: &Member,
-    snapshot: Snapshot,
-    messages: &mut Messages,
-) -> Result<(), Option<Refusal>> {
+async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> Result<(), Option<Refusal>> {
     let Snapshot { view, context, files, estimate, _place } = snapshot;
     let wait = member.config.answer_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();
@@ -194,7 +234,7 @@ async fn send_all(
     let mut is_written = false;
     loop {
         let (blob, remaining) = tokio::select! {
-            () = messages.disconnected() => return Err(None),
+            () = sink.disconnected() => return Err(None),
             request = asked.recv(), if view.is_some() => {
                 if let (Some((from, reply)), Some(unchanged)) = (request, view.take()) {
                     // The work must not keep the member from its other tasks.
@@ -221,7 +261,7 @@ async fn send_all(
         if member.is_stopping() {
             return Err(Some(Refusal::STOPPED));
         }
-        send_blob(messages, wait, blob, remaining).await?;
+        send_blob(sink, wait, blob, remaining).await?;
     }
     match work.await {
         Ok(result) => result.map_err(|error| Some(unwritable(&error))),
@@ -274,13 +314,12 @@ fn write_and_send(
 /// Sends a part of a snapshot. Fails if the client does not read it within `wait`: a snapshot that nobody
 /// reads would keep others from being sent.
 async fn send_blob(
-    messages: &mut Messages,
+    sink: &mut Sink<'_>,
     wait: Duration,
     blob: Bytes,
     remaining_bytes: u64,
 ) -> Result<(), Option<Refusal>> {
-    let response = SnapshotResponse { header: None, remaining_bytes, blob };
-    match timeout(wait, messages.send(&response)).await {
+    match timeout(wait, sink.send(blob, remaining_bytes)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(Disconnected)) => Err(None),
         Err(_) => {

@@ -1,9 +1,10 @@
 //! Health checks `/livez`, `/readyz` and `/health`, with the same parameters and responses as in etcd.
 
 #[cfg(test)]
-use super::openapi::{answer, operation, page, query_parameter};
+use super::openapi::{answer, operation, page, path_parameter, query_parameter};
 use super::{Answer, Call};
-use crate::etcd::Member;
+use crate::etcd::api::is_learning;
+use crate::etcd::{Member, disk_alarm, stall};
 use crate::transport::http1::{Content, json_response, text};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::json;
@@ -34,7 +35,9 @@ fn reads_locally(found: Readiness) -> bool {
 /// Handles `/livez`, which succeeds whenever the process responds. Failures found by the other checks cannot
 /// be fixed by a restart.
 pub(super) async fn livez(call: &Call) -> Answer {
-    Ok(report(call, &[("process", None)]))
+    // etcd's only check of liveness has this name.
+    let name = if call.parameter("check") == "serializable_read" { "serializable_read" } else { "process" };
+    Ok(report(call, vec![(name, None)]))
 }
 
 /// Handles `/readyz`: checks if the member can serve clients. An alarm about disk space does not count: it is
@@ -44,14 +47,23 @@ pub(super) async fn readyz(call: &Call) -> Answer {
     let found = member.readiness();
     let mut checks =
         Vec::from(CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))));
-    checks.push(("state_storage", crate::etcd::stall::stall(member)));
+    checks.push(("state_storage", stall::stall(member)));
     checks.push(("keyspaces", member.weak().missing_data()));
-    Ok(report(call, &checks))
+    // Only on request, because a learner serves clients.
+    if !call.parameter("check").is_empty() {
+        checks.push(("non_learner", is_learning(member).then(|| "this member does not vote".to_owned())));
+    }
+    Ok(report(call, checks))
 }
 
 /// Reports one line per check, with the reason of a failure. If all succeed, the lines are included only with
-/// `?verbose`.
-fn report(call: &Call, checks: &[(&str, Option<String>)]) -> Response<Content> {
+/// `?verbose`. The path may select one check, and `?exclude` omits some.
+fn report(call: &Call, mut checks: Vec<(&str, Option<String>)>) -> Response<Content> {
+    let (only, names) = (call.parameter("check"), Vec::from_iter(checks.iter().map(|(name, _)| *name)));
+    if !only.is_empty() && !names.contains(&only) {
+        return text(StatusCode::NOT_FOUND, &format!("there is no such check: use {}", names.join(", ")));
+    }
+    checks.retain(|(name, _)| (only.is_empty() || only == *name) && !excludes(call, name));
     let line = |(name, failure): &(&str, Option<String>)| match failure {
         None => format!("[+]{name} ok\n"),
         Some(why) => format!("[-]{name} failed: {why}\n"),
@@ -64,20 +76,31 @@ fn report(call: &Call, checks: &[(&str, Option<String>)]) -> Response<Content> {
     text(StatusCode::OK, &if is_verbose { format!("{lines}ok") } else { "ok".to_owned() })
 }
 
+fn excludes(call: &Call, name: &str) -> bool {
+    call.query.iter().any(|(parameter, value)| parameter == "exclude" && value == name)
+}
+
 /// Handles `/health`: the result of `/readyz` in JSON, which also includes alarms about disk space. With
-/// `serializable=true`, checks only if the member can read its own state. The body is that of etcd 3.4, so
-/// the reason is in a header.
+/// `serializable=true`, checks only if the member can read its own state. `exclude` names alarms that do not
+/// count. The body is that of etcd 3.4, so the reason is in a header.
 pub(super) fn health(member: &Member, call: &Call) -> Response<Content> {
-    let found = crate::etcd::disk_alarm::health(member);
     let is_local = call.query("serializable") == Some("true");
-    let is_ready = crate::etcd::disk_alarm::problem(member).is_none();
-    if is_ready || is_local && reads_locally(found) {
-        return json_response(StatusCode::OK, &json!({"health": "true"}));
-    }
+    let found = disk_alarm::health(member);
+    let is_excluded = match found {
+        Readiness::DiskFull => excludes(call, "NOSPACE"),
+        Readiness::Corrupt => excludes(call, "CORRUPT"),
+        _ => false,
+    };
+    let problem = match is_excluded {
+        _ if is_local && (is_excluded || reads_locally(found)) => None,
+        // An alarm hides these problems.
+        true if member.log_status().leader.is_none() => Some(Readiness::NoLeader.to_string()),
+        true => stall::stall(member).or_else(|| member.weak().missing_data()),
+        false => disk_alarm::problem(member),
+    };
+    let Some(problem) = problem else { return json_response(StatusCode::OK, &json!({"health": "true"})) };
     let mut response = json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false"}));
-    if let Some(reason) =
-        crate::etcd::disk_alarm::problem(member).and_then(|reason| HeaderValue::from_str(&reason).ok())
-    {
+    if let Ok(reason) = HeaderValue::from_str(&problem) {
         response.headers_mut().insert(REASON, reason);
     }
     response
@@ -90,12 +113,25 @@ pub(super) fn paths() -> serde_json::Value {
         let description = "Lists the checks even if all of them succeed.";
         query_parameter("verbose", description, json!({"type": "string"}), json!(""))
     };
+    let exclude = |example: &str| {
+        let description = "Name of a check or an alarm that does not count. It can be repeated.";
+        query_parameter("exclude", description, json!({"type": "string"}), json!(example))
+    };
+    let single = |summary: &str| {
+        let check = path_parameter("check", "Name of the check.", "serializable_read");
+        json!({"get": operation(summary, "", [check, verbose()], [
+            page(200, "The check succeeds.", "text/plain"),
+            page(404, "There is no such check.", "text/plain"),
+            page(503, "The check fails.", "text/plain"),
+        ])})
+    };
     let serializable = query_parameter(
         "serializable",
         "With `true`, checks only if this member can read its own state.",
         json!({"type": "string"}),
         json!("true"),
     );
+    let of_health = [serializable, exclude("NOSPACE")];
     let health = || {
         json!({
             "type": "object", "required": ["health"],
@@ -110,13 +146,15 @@ pub(super) fn paths() -> serde_json::Value {
             "Check if the member can serve clients",
             "Fails if data is damaged, the disk is full, the state cannot be stored, no leader is known, \
              the member is still catching up after its start, or it lacks the data of a keyspace.",
-            [verbose()],
+            [verbose(), exclude("linearizable_read")],
             [
                 page(200, "The member can serve clients.", "text/plain"),
                 page(503, "The member cannot serve clients. One line per check.", "text/plain"),
             ],
         )},
-        "/health": {"get": operation("Check if the member can serve clients, as JSON", "", [serializable], [
+        "/livez/{check}": single("Run one check of liveness"),
+        "/readyz/{check}": single("Run one check of readiness"),
+        "/health": {"get": operation("Check if the member can serve clients, as JSON", "", of_health, [
             answer(200, "The member can serve clients.", health()),
             answer(503, "The member cannot serve clients. The reason is in `synod-reason`.", health()),
         ])},

@@ -62,12 +62,32 @@ type Answer = Result<Response<Content>, ApiError>;
 /// The client connection of a request. Handlers never leave the member's thread, but `axum` needs `Send`.
 type Connection = SendWrapper<Rc<(Transactions, Caller)>>;
 
+/// The users of a port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Clients,
+    /// They get only metrics and health checks, because the port may lack the protection of the others.
+    Monitoring,
+}
+
 /// Serves a client connection until it closes.
-pub(crate) async fn serve(transactions: &Transactions, stream: Stream, client: &Rc<ClientConnection>) {
+pub(crate) async fn serve(
+    transactions: &Transactions,
+    stream: Stream,
+    client: &Rc<ClientConnection>,
+    audience: Audience,
+) {
     let config = &transactions.member.config;
     let bounds = (body_bytes_max(config), config.answer_timeout);
     let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client))));
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
+        let area = request.uri().path().split('/').nth(1);
+        if audience == Audience::Monitoring
+            && !matches!(area, Some("metrics" | "health" | "livez" | "readyz"))
+        {
+            let why = "this port serves only /metrics, /health, /livez and /readyz: use the port for clients";
+            return http1::text(StatusCode::NOT_FOUND, why);
+        }
         if let Some(page) = page.clone().filter(|_| origin::is_preflight(&request)) {
             return origin::preflight(&request, page);
         }
@@ -94,7 +114,7 @@ fn body_bytes_max(config: &Config) -> usize {
 pub(crate) async fn reject(stream: Stream, waits: String) {
     let service = service_fn(|request: Request<Incoming>| {
         let answer = match request.uri().path() {
-            "/livez" => http1::text(StatusCode::OK, "ok"),
+            path if path.split('/').nth(1) == Some("livez") => http1::text(StatusCode::OK, "ok"),
             _ => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not-started", waits.clone()).response(),
         };
         async { Ok::<_, Infallible>(answer) }

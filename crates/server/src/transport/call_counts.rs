@@ -1,9 +1,12 @@
-//! Numbers of gRPC calls for each method and status code, for metrics.
+//! Numbers and durations of gRPC calls for each method and status code, for metrics.
 
+use super::metered::Traffic;
 use litemap::LiteMap;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Instant;
 use synod_etcd::Code;
+use synod_runtime::metrics::Histogram;
 
 /// Names of the status codes, in the order of their numbers. These are the names that gRPC's libraries for
 /// Prometheus use.
@@ -29,7 +32,10 @@ const CODES: [&str; 17] = [
 
 /// Calls of all methods since the start of the member.
 #[derive(Default)]
-pub(crate) struct CallCounts(RefCell<LiteMap<Box<str>, Rc<MethodCounts>>>);
+pub(crate) struct CallCounts {
+    methods: RefCell<LiteMap<Box<str>, Rc<MethodCounts>>>,
+    pub(crate) traffic: Traffic,
+}
 
 /// Calls of one method.
 #[derive(Default)]
@@ -37,6 +43,7 @@ pub(crate) struct MethodCounts {
     started: Cell<u64>,
     /// Numbers of ended calls, by the number of their status code.
     ended: [Cell<u64>; CODES.len()],
+    pub(crate) durations: Histogram,
 }
 
 impl MethodCounts {
@@ -45,25 +52,27 @@ impl MethodCounts {
         self.started.get()
     }
 
-    /// Returns the status codes with which calls have ended, and the numbers of these calls.
+    /// Returns the status codes with which calls have ended, and the numbers of these calls. `OK` is always
+    /// among them, because dashboards subtract the ended calls from the started ones.
     pub(crate) fn ended(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let all = CODES.into_iter().zip(self.ended.iter().map(Cell::get));
-        all.filter(|(_, calls)| *calls > 0)
+        all.filter(|(code, calls)| *calls > 0 || *code == CODES[0])
     }
 }
 
 impl CallCounts {
     /// Counts a call that starts. `path` is the path of a known method, so the number of paths is bounded.
     pub(super) fn start(&self, path: &str) -> CountedCall {
-        let known = self.0.borrow().get(path).cloned();
-        let method = known.unwrap_or_else(|| Rc::clone(self.0.borrow_mut().entry(path.into()).or_default()));
+        let known = self.methods.borrow().get(path).cloned();
+        let method =
+            known.unwrap_or_else(|| Rc::clone(self.methods.borrow_mut().entry(path.into()).or_default()));
         method.started.set(method.started.get() + 1);
-        CountedCall { method, code: Some(Code::Cancelled) }
+        CountedCall { method, code: Some(Code::Cancelled), begun: Instant::now() }
     }
 
     /// Calls `visit` with the path and the counts of each method that was called.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&str, &MethodCounts)) {
-        for (path, method) in &*self.0.borrow() {
+        for (path, method) in &*self.methods.borrow() {
             visit(path, method);
         }
     }
@@ -73,6 +82,7 @@ impl CallCounts {
 pub(super) struct CountedCall {
     method: Rc<MethodCounts>,
     code: Option<Code>,
+    begun: Instant,
 }
 
 impl CountedCall {
@@ -86,6 +96,7 @@ impl Drop for CountedCall {
     fn drop(&mut self) {
         let ended = &self.method.ended[self.code.map_or(0, |code| usize::from(code.number()))];
         ended.set(ended.get() + 1);
+        self.method.durations.observe(self.begun.elapsed());
     }
 }
 
@@ -108,7 +119,7 @@ mod tests {
         drop(open);
         let expected = [
             ("/kv/Put".to_owned(), 3, vec![("OK", 2), ("Unauthenticated", 1)]),
-            ("/kv/Range".to_owned(), 2, vec![("Canceled", 1)]),
+            ("/kv/Range".to_owned(), 2, vec![("OK", 0), ("Canceled", 1)]),
         ];
         assert_eq!(seen, expected);
     }

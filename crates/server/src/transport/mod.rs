@@ -8,8 +8,10 @@ mod caller;
 pub(crate) mod grpc;
 pub(crate) mod http1;
 mod limits;
+mod metered;
 mod origin;
 
 pub(crate) use caller::Caller;
 pub(crate) use limits::{Charge, ClientConnection, Clients};
+pub(crate) use metered::Metered;
 pub(crate) use origin::policy;

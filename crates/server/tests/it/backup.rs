@@ -2,6 +2,7 @@
 
 use crate::client::{Answer, ask};
 use crate::common::*;
+use crate::limits::figure;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::fs;
@@ -9,10 +10,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_server::{Config, Error, Server, restore_snapshot, verify_snapshot};
+use synod_server::{Config, Error, Founders, Server, restore_snapshot, verify_snapshot};
 
 on_every_protocol! {
     a_restored_snapshot_has_every_key_with_its_revisions;
+    all_members_are_restored_with_their_keyspaces;
 }
 
 /// Writes a snapshot of a member to a file.
@@ -36,8 +38,8 @@ pub(crate) fn restored(protocol: &str, file: &Path) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::stopped(1);
     let config = &mut cluster.configs[0];
     config.protocol = protocol.to_owned();
-    let restored =
-        restore_snapshot(file, &config.data_dir, &config.members[0], None, None).expect("it is restored");
+    let restored = restore_snapshot(file, &config.data_dir, Founders::One(&config.members[0]), None, None)
+        .expect("it is restored");
     cluster.up(0);
     (cluster, restored.left)
 }
@@ -118,6 +120,60 @@ fn a_restored_snapshot_has_every_key_with_its_revisions(protocol: &str) {
     assert_eq!(contents(&there, revision), found);
 }
 
+fn all_members_are_restored_with_their_keyspaces(protocol: &str) {
+    let old = Cluster::of(protocol, 1);
+    let (endpoint, key) = (old.endpoint(0), "/v1/keyspaces/feed/keys/k");
+    put_surely(&endpoint, "a", "1");
+    succeeds(&endpoint, "PUT", "/v1/keyspaces/feed", &json!({"model": "causal"}));
+    succeeds(&endpoint, "PUT", key, &json!({"value": "old"}));
+    let mut new = Cluster::stopped(3);
+    let [file, to] = ["a.snapshot", "all"].map(|name| new.directory.path().join(name));
+    save(&endpoint, &file);
+    restore_snapshot(&file, &to, Founders::All(&new.configs[0].members), None, None).expect("restored");
+    for member in 0..3 {
+        let config = &mut new.configs[member];
+        (config.protocol, config.data_dir) = (protocol.to_owned(), to.join(&config.name));
+        new.up(member);
+    }
+    // Each member has the old data, and receives the write of the previous one.
+    for (member, values) in ["old", "first", "second", "third"].windows(2).enumerate() {
+        let endpoint = new.endpoint(member);
+        assert_eq!(get_surely(&endpoint, "a"), Some("1".into()));
+        until(values[0], || (ask(&endpoint, "GET", key, &[], "").json()["value"] == values[0]).then_some(()));
+        succeeds(&endpoint, "PUT", key, &json!({"value": values[1]}));
+    }
+}
+
+#[test]
+fn scheduled_backups_recover_from_failures_and_continue_after_a_restart() {
+    let mut cluster = Cluster::stopped(1);
+    let directory = cluster.directory.path().join("backups");
+    fs::write(&directory, "in the way").expect("written");
+    let config = &mut cluster.configs[0];
+    (config.backup_dir, config.backup_keep) = (Some(directory.clone()), 2);
+    config.backup_interval = std::time::Duration::from_secs(1);
+    cluster.up(0);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    let last = || figure(&endpoint, "synod_backup_last_success_timestamp_seconds");
+    until("a failure", || (figure(&endpoint, "synod_backup_failures_total") > 0).then_some(()));
+    assert_eq!(last(), 0);
+    fs::remove_file(&directory).expect("removed");
+    let third =
+        (0..3).fold(0, |before, _| until("another backup", || Some(last()).filter(|now| *now > before)));
+    cluster.down(0);
+    let files = until("only two files are left", || {
+        let files: Vec<_> = fs::read_dir(&directory).ok()?.flatten().map(|entry| entry.path()).collect();
+        (files.len() == 2).then_some(files)
+    });
+    cluster.configs[0].backup_interval *= 3600;
+    cluster.up(0);
+    until("the last backup is found", || (last() >= third).then_some(()));
+    for file in files {
+        assert_eq!(verify_snapshot(&file).expect("it is kept and intact").keys, 1);
+    }
+}
+
 #[test]
 fn members_of_the_old_cluster_refuse_a_restored_one() {
     let mut cluster = Cluster::start(3);
@@ -131,7 +187,7 @@ fn members_of_the_old_cluster_refuse_a_restored_one() {
     // The restored member takes the place of the first one.
     let config = &mut cluster.configs[0];
     config.data_dir = directory.path().join("restored");
-    let restored = restore_snapshot(&file, &config.data_dir, &config.members[0], None, None);
+    let restored = restore_snapshot(&file, &config.data_dir, Founders::One(&config.members[0]), None, None);
     let restored = restored.expect("it is restored");
     assert_ne!(restored.cluster_id, restored.snapshot.cluster_id);
     cluster.up(0);
@@ -196,8 +252,10 @@ fn a_damaged_snapshot_and_an_existing_directory_are_refused() {
         (include_bytes!("etcd/sample.snapshot").to_vec(), "--from-etcd"),
     ] {
         fs::write(&file, bytes).expect("written");
-        let refused =
-            [verify_snapshot(&file).map(drop), restore_snapshot(&file, &to, member, None, None).map(drop)];
+        let refused = [
+            verify_snapshot(&file).map(drop),
+            restore_snapshot(&file, &to, Founders::One(member), None, None).map(drop),
+        ];
         for result in refused {
             let why = result.expect_err("it is damaged").to_string();
             assert!(why.contains(expected), "{why}");
@@ -206,7 +264,8 @@ fn a_damaged_snapshot_and_an_existing_directory_are_refused() {
     }
     fs::write(&file, intact).expect("written");
     fs::create_dir(&to).expect("created");
-    let refused = restore_snapshot(&file, &to, member, None, None).expect_err("the directory exists");
+    let refused =
+        restore_snapshot(&file, &to, Founders::One(member), None, None).expect_err("the directory exists");
     assert!(matches!(&refused, Error::Directory { why, .. } if why.contains("already exists")), "{refused}");
 }
 
@@ -237,7 +296,8 @@ fn inconsistent_contents_with_a_valid_hash_are_neither_verified_nor_restored() {
         fs::write(&file, bytes).expect("written");
         let refused = verify_snapshot(&file).expect_err("it is inconsistent");
         assert!(matches!(&refused, Error::Snapshot { why, .. } if why.contains(expected)), "{refused}");
-        let again = restore_snapshot(&file, &to, member, None, None).expect_err("it is inconsistent");
+        let again =
+            restore_snapshot(&file, &to, Founders::One(member), None, None).expect_err("it is inconsistent");
         assert_eq!(again.to_string(), refused.to_string());
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "nothing else is left");
     }
@@ -252,7 +312,7 @@ fn a_restored_directory_is_private_and_does_not_start_without_its_last_file() {
     save(&cluster.endpoint(0), &file);
     let config = &cluster.configs[0];
     // A slash at the end makes no difference.
-    restore_snapshot(&file, &directory.path().join("new/"), &config.members[0], None, None)
+    restore_snapshot(&file, &directory.path().join("new/"), Founders::One(&config.members[0]), None, None)
         .expect("restored");
     let mode = fs::metadata(&to).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "it contains passwords");

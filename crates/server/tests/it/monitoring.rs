@@ -9,13 +9,13 @@ use std::path::Path;
 use synod_etcd::proto::etcdserverpb as pb;
 
 fn file(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/helm/files").join(name);
     std::fs::read_to_string(path).expect("a file in deploy/")
 }
 
 #[test]
 fn the_dashboard_and_the_alert_rules_use_metrics_that_exist() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::with(1, |config| config.backup_dir = Some(config.data_dir.with_extension("b")));
     let metrics = until("there are metrics", || {
         page(&cluster.endpoint(0), "/metrics").filter(|(status, _)| *status == 200).map(|(_, text)| text)
     });
@@ -181,4 +181,75 @@ fn metrics_with_names_of_etcd_count_puts_deletions_and_calls() {
             metrics.lines().any(|line| line == expected).then_some(())
         });
     }
+}
+
+/// Returns the sum of a metric's samples, if it has any.
+fn total(endpoint: &str, name: &str) -> Option<f64> {
+    let (_, metrics) = page(endpoint, "/metrics")?;
+    let samples = metrics.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
+    samples.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).reduce(|sum: f64, value| sum + value)
+}
+
+#[test]
+fn the_metrics_of_the_dashboard_and_the_alerts_of_etcd_are_measured() {
+    let mut cluster = Cluster::with(2, |config| config.segment_size = 64 << 10);
+    let endpoint = cluster.endpoint(0);
+    let grows = |name: &str| total(&endpoint, name).filter(|total| *total > 0.0);
+    let names = "\
+        etcd_disk_backend_commit_duration_seconds_bucket etcd_disk_wal_fsync_duration_seconds_bucket \
+        etcd_mvcc_db_total_size_in_bytes etcd_mvcc_db_total_size_in_use_in_bytes etcd_server_has_leader \
+        etcd_network_client_grpc_received_bytes_total etcd_network_client_grpc_sent_bytes_total \
+        etcd_network_peer_received_bytes_total etcd_network_peer_sent_bytes_total process_open_fds \
+        etcd_network_peer_round_trip_time_seconds_bucket etcd_server_leader_changes_seen_total \
+        etcd_server_proposals_applied_total etcd_server_proposals_committed_total process_cpu_seconds_total \
+        etcd_server_quota_backend_bytes grpc_server_handled_total grpc_server_handling_seconds_bucket \
+        grpc_server_started_total";
+    for name in names.split(' ') {
+        until(name, || {
+            put_surely(&endpoint, "a", &"v".repeat(50_000));
+            grows(name)
+        });
+    }
+    let size = figure(&endpoint, "etcd_mvcc_db_total_size_in_bytes");
+    assert!(size < figure(&endpoint, "etcd_server_quota_backend_bytes") / 100 * 95, "the alert is silent");
+    let failures = || total(&endpoint, "etcd_network_peer_sent_failures_total");
+    let before = failures();
+    cluster.down(1);
+    until("a member is down", || (failures() > before).then_some(()));
+    until("a proposal fails", || {
+        put(&endpoint, "a", "1").err().and(grows("etcd_server_proposals_failed_total"))
+    });
+}
+
+#[test]
+fn the_port_for_metrics_serves_the_probes_of_etcd_and_no_data() {
+    let mut cluster = Cluster::stopped(2);
+    let port = synod_server::local_addresses(1).expect("a free port")[0].to_string();
+    cluster.configs[0].listen_metrics_urls = vec![format!("http://{port}").parse().expect("a URL")];
+    let answers = |status: u16, paths: &[&str]| {
+        for path in paths {
+            until(path, || page(&port, path).filter(|(found, _)| *found == status));
+        }
+    };
+    cluster.up(0);
+    answers(200, &["/livez"]);
+    answers(503, &["/readyz"]);
+    cluster.up(1);
+    answers(
+        200,
+        &["/readyz/linearizable_read", "/readyz/non_learner", "/livez/serializable_read", "/metrics"],
+    );
+    answers(404, &["/readyz/other", "/status", "/v1/keyspaces", "/v3/kv/range", "/metrics/../status"]);
+    assert!(put(&port, "a", "1").is_err());
+
+    let alarm = r#"{"action":"ACTIVATE","alarm":"NOSPACE","memberID":1}"#;
+    until("an alarm", || {
+        crate::client::exchange(&cluster.endpoint(0), "POST", "/v3/maintenance/alarm", &[], alarm)
+            .filter(|answer| answer.status == 200)
+    });
+    answers(503, &["/health", "/health?exclude=CORRUPT"]);
+    answers(200, &["/health?exclude=CORRUPT&exclude=NOSPACE"]);
+    cluster.down(1);
+    answers(503, &["/readyz", "/readyz/linearizable_read", "/health?exclude=NOSPACE"]);
+    answers(200, &["/readyz?exclude=linearizable_read", "/health?exclude=NOSPACE&serializable=true"]);
 }

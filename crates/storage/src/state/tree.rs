@@ -8,18 +8,22 @@ use super::progress::Progress;
 use super::root::{self, Copies, Stamp};
 use super::version::Version;
 use super::{StateError, lock};
+use crate::Histogram;
 use crate::{create_private, sync_directory};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 
 pub(super) struct Tree {
     pub(super) folder: Arc<Folder>,
     pub(super) progress: Progress,
     /// Number of damaged copies of the root that were replaced.
     pub(super) healed_roots: AtomicU64,
+    /// Durations of making a new version durable.
+    pub(super) commit_times: Mutex<Histogram>,
     /// Never locked during I/O.
     current: Mutex<Arc<Version>>,
     /// Stamp of the last root. Its lock orders all changes, and the event loop never takes it.
@@ -44,6 +48,7 @@ impl Tree {
             folder,
             progress: Progress::new(),
             healed_roots: AtomicU64::new(0),
+            commit_times: Mutex::default(),
             current: Mutex::new(Arc::new(version)),
             stamp: Mutex::new(stamp),
             failure: OnceLock::new(),
@@ -98,7 +103,10 @@ impl Tree {
         self.check_writable(base)?;
         let mut version = Version::clone(&self.current());
         change(&mut version);
-        self.publish(&mut stamp, version)
+        let begun = Instant::now();
+        self.publish(&mut stamp, version)?;
+        lock(&self.commit_times).observe(begun.elapsed());
+        Ok(())
     }
 
     /// Replaces the state durably, even a damaged one. Then removes all other files.

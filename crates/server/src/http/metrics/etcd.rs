@@ -1,17 +1,34 @@
-//! Metrics under etcd's names, for dashboards and alerts that were made for etcd. Contains only those with
-//! the same meaning.
+//! Metrics under etcd's names, for dashboards and alerts that were made for etcd. docs/migrating-from-etcd.md
+//! lists those whose meaning differs.
 
+use crate::engine::InFiles;
 use crate::etcd::Member;
 use crate::etcd::api::{VERSION, is_learning};
 use crate::transport::Clients;
 use synod_runtime::metrics::{MetricType, Metrics};
-use synod_runtime::os::resident_bytes;
+use synod_runtime::os::{clock, descriptors, resident_bytes};
+use synod_runtime::transport::Link;
 
 /// Adds the metrics. `disk_bytes` are the size of the state's files, and the part of it that holds data.
 pub(super) fn write(member: &Member, disk_bytes: (u64, u64), out: &mut Metrics) {
     write_server(member, out);
     write_store(member, disk_bytes, out);
     write_calls(&member.service().clients, out);
+    write_disk(member, disk_bytes.0, out);
+    write_network(member, out);
+    write_process(out);
+}
+
+fn write_process(out: &mut Metrics) {
+    out.counter(
+        "process_cpu_seconds_total",
+        "Processor time of all threads.",
+        clock::processor_time().as_secs_f64(),
+    );
+    if let Some((open, limit)) = descriptors() {
+        out.gauge("process_open_fds", "Open file descriptors.", open);
+        out.gauge("process_max_fds", "Maximum number of open file descriptors.", limit);
+    }
     if let Some(bytes) = resident_bytes() {
         out.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
     }
@@ -51,6 +68,12 @@ fn write_server(member: &Member, out: &mut Metrics) {
         status.applied.0,
     );
     out.gauge("etcd_server_proposals_pending", "Requests in progress.", member.service().waiting());
+    let stats = member.service().stats;
+    out.counter(
+        "etcd_server_proposals_failed_total",
+        "Requests that timed out or could not be served.",
+        stats.timed_out + stats.failed,
+    );
     out.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", status.bytes_written);
 }
 
@@ -68,11 +91,6 @@ fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
     );
     out.counter("etcd_mvcc_put_total", "Puts since the start of this member.", puts);
     out.counter("etcd_mvcc_delete_total", "Deleted keys since the start of this member.", deletions);
-    out.gauge(
-        "etcd_server_quota_backend_bytes",
-        "Size of the state above which writes are refused; 0 without a quota.",
-        member.config.quota_backend_bytes,
-    );
     out.gauge("etcd_debugging_mvcc_watcher_total", "Number of watchers.", watchers);
     out.gauge(
         "etcd_debugging_mvcc_slow_watcher_total",
@@ -86,6 +104,60 @@ fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
         "Revision of the last compaction.",
         number(store.compacted_revision().0),
     );
+}
+
+fn write_disk(member: &Member, size: u64, out: &mut Metrics) {
+    out.histogram(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "Durations of log writes with their syncs.",
+        &member.counters.disk_times,
+    );
+    out.histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        "Durations of the syncs that end a flush or a merge of the state.",
+        &member.state().files().commit_times(),
+    );
+    let space = member.service().disk_alarm().space;
+    let quota = match member.config.quota_backend_bytes {
+        // The disk has not been measured yet.
+        0 if space.total == 0 => return,
+        0 => size + space.free.saturating_sub(space.limit(member.config.disk_reserve)),
+        quota => quota,
+    };
+    let help = "Size of the state above which writes are refused. Without a quota, the disk decides.";
+    out.gauge("etcd_server_quota_backend_bytes", help, quota);
+}
+
+fn write_network(member: &Member, out: &mut Metrics) {
+    let traffic = &member.service().clients.calls.traffic;
+    out.counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Bytes received from gRPC clients.",
+        traffic.received.get(),
+    );
+    out.counter(
+        "etcd_network_client_grpc_sent_bytes_total",
+        "Bytes sent to gRPC clients.",
+        traffic.sent.get(),
+    );
+    let mut counter = |name: &str, label: &str, help: &str, value: fn(&Link) -> u64| {
+        out.describe(name, MetricType::Counter, help);
+        for (peer, link) in member.links().iter() {
+            out.sample(name, &[(label, &format!("{:x}", peer.0))], value(link));
+        }
+    };
+    counter("etcd_network_peer_sent_bytes_total", "To", "Bytes sent to a peer.", Link::bytes_sent);
+    counter("etcd_network_peer_received_bytes_total", "From", "Bytes received from a peer.", |link| {
+        link.bytes_received
+    });
+    counter("etcd_network_peer_sent_failures_total", "To", "Messages without a connection.", |link| {
+        link.send_failures
+    });
+    let name = "etcd_network_peer_round_trip_time_seconds";
+    out.describe(name, MetricType::Histogram, "Round trips to a peer.");
+    for (peer, link) in member.links().iter() {
+        out.histogram_samples(name, &[("To", &format!("{:x}", peer.0))], &link.round_trips);
+    }
 }
 
 /// Adds the numbers of gRPC calls, as gRPC's libraries for Prometheus write them.
@@ -102,6 +174,12 @@ fn write_calls(clients: &Clients, out: &mut Metrics) {
         for (code, number) in calls.ended() {
             out.sample(handled, &[("grpc_code", code), method, service, kind], number);
         }
+    });
+    let durations = "grpc_server_handling_seconds";
+    out.describe(durations, MetricType::Histogram, "Durations of gRPC calls.");
+    clients.calls.for_each(|path, calls| {
+        let Some(labels) = method_labels(path) else { return };
+        out.histogram_samples(durations, &labels, &calls.durations);
     });
 }
 

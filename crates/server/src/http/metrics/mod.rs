@@ -25,6 +25,7 @@ pub(super) fn text(member: &Member, work: &Stats) -> String {
     write_state(member, size, &mut out);
     write_memory(member, &mut out);
     write_peers(member, &mut out);
+    write_backups(member, &mut out);
     member.weak().metrics(&mut out);
     integrity::write(member, &mut out);
     transactions::write(work, &mut out);
@@ -210,6 +211,25 @@ fn write_memory(member: &Member, out: &mut Metrics) {
         out.gauge(name, help, used);
         out.gauge(&format!("{name}_limit"), &format!("Limit of {name}."), limit);
     }
+}
+
+fn write_backups(member: &Member, out: &mut Metrics) {
+    if member.config.backup_dir.is_none() {
+        return;
+    }
+    let backups = member.service().backups;
+    let last = backups.last_success.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    out.gauge(
+        "synod_backup_last_success_timestamp_seconds",
+        "Time of the newest scheduled backup since 1970; 0 if there is none.",
+        last.unwrap_or_default().as_secs(),
+    );
+    out.gauge(
+        "synod_backup_interval_seconds",
+        "Time between two scheduled backups.",
+        member.config.backup_interval.as_secs(),
+    );
+    out.counter("synod_backup_failures_total", "Scheduled backups that have failed.", backups.failures);
 }
 
 fn write_peers(member: &Member, out: &mut Metrics) {

@@ -38,8 +38,14 @@ fn grpc(method: &str, request: &impl Message, least: Least) -> Case {
 
 fn http(route: &str, body: Value, least: Least) -> Case {
     let id = if route.contains("sagas") { "s999" } else { "n5.1.7" };
-    let examples =
-        [("{keyspace}", "bank"), ("{key}", "a1"), ("{participant}", "none"), ("{id}", id), ("{step}", "x")];
+    let examples = [
+        ("{keyspace}", "bank"),
+        ("{key}", "a1"),
+        ("{participant}", "none"),
+        ("{id}", id),
+        ("{step}", "x"),
+        ("{check}", "serializable_read"),
+    ];
     let path = route.split_once(' ').expect("a method").1.to_owned();
     let target = examples.iter().fold(path, |path, (name, example)| path.replace(name, example));
     Case(route.to_owned(), Request::Http(target, body), least)
@@ -126,7 +132,9 @@ fn calls_about_the_cluster() -> Vec<Case> {
 
 fn routes() -> Vec<Case> {
     let mut cases = Vec::new();
-    for path in ["health", "livez", "readyz", "version", "metrics", "openapi.json"] {
+    for path in
+        ["health", "livez", "livez/{check}", "readyz", "readyz/{check}", "version", "metrics", "openapi.json"]
+    {
         cases.push(http(&format!("GET /{path}"), Value::Null, Nobody));
     }
     let one = |permission| Grants(vec![permission]);

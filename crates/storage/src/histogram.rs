@@ -1,0 +1,37 @@
+//! Histograms of durations, for metrics.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+/// Number of buckets with an upper bound. The first bound is 1 ms, and each one doubles it, up to 8.192 s.
+/// etcd's histograms of disk operations have the same bounds.
+const BOUNDS: usize = 14;
+
+/// Numbers of durations by length.
+#[derive(Clone, Debug, Default)]
+pub struct Histogram {
+    /// Number of durations in each bucket. The last bucket has no upper bound.
+    buckets: [Cell<u64>; BOUNDS + 1],
+    sum: Cell<Duration>,
+}
+
+impl Histogram {
+    /// Counts a duration.
+    pub fn observe(&self, duration: Duration) {
+        let is_within = |bound: &usize| duration <= Duration::from_millis(1 << *bound);
+        let bucket = &self.buckets[(0..BOUNDS).find(is_within).unwrap_or(BOUNDS)];
+        bucket.set(bucket.get() + 1);
+        self.sum.set(self.sum.get() + duration);
+    }
+
+    /// Returns the upper bound of each bucket, and the number of durations in it. The last has no bound.
+    pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {
+        let bounds = (0..BOUNDS).map(|i| Some(Duration::from_millis(1 << i))).chain([None]);
+        bounds.zip(self.buckets.iter().map(Cell::get))
+    }
+
+    /// Returns the sum of all durations.
+    pub fn sum(&self) -> Duration {
+        self.sum.get()
+    }
+}
