@@ -1,7 +1,7 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, cert, del, elect, flp, get, health, keyspace, lab, lease, lock, manual, member, move_leader,
+    auth, cert, del, elect, etcd, flp, get, health, keyspace, lab, lease, lock, manual, member, move_leader,
     participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, verify,
     watch,
 };
@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
-        &["serve", "status", "health", "member", "move-leader", "snapshot", "verify", "recover"],
+        &["serve", "etcd", "status", "health", "member", "move-leader", "snapshot", "verify", "recover"],
     ),
     ("Security", &["cert", "auth", "user", "role"]),
     ("Test and measure", &["sim", "shrink", "check", "probe", "crash-test", "bench", "failover"]),
@@ -56,6 +56,9 @@ pub enum Command {
     /// Run one member of a cluster
     #[command(after_help = serve::EXAMPLE)]
     Serve(Box<serve::Serve>),
+    /// Run one member with etcd's flags, variables or configuration file
+    #[command(after_help = etcd::EXAMPLE)]
+    Etcd(etcd::Etcd),
     /// Create certificates for members and clients
     #[command(after_help = cert::EXAMPLE)]
     Cert(cert::Cert),

@@ -15,6 +15,7 @@ mod cert;
 mod cli;
 mod del;
 mod elect;
+mod etcd;
 mod flp;
 mod get;
 mod health;
@@ -67,6 +68,7 @@ pub fn run() -> ExitCode {
     let done = match command {
         Command::Demo(options) => demo::run(&options),
         Command::Serve(options) => serve::run(&options),
+        Command::Etcd(options) => etcd::run(&options),
         Command::Cert(options) => cert::run(&options),
         Command::Lab(options) => lab::run(&options),
         Command::Sim(options) => sim::run(&options),
@@ -115,7 +117,7 @@ pub fn run() -> ExitCode {
 
 /// Parses the command line, and sets up TLS for the command's connections.
 fn parse() -> Result<Cli, clap::Error> {
-    let matches = cli::command().try_get_matches()?;
+    let matches = cli::command().try_get_matches_from(etcd::expand(std::env::args_os().collect()))?;
     synod_client::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;
     Cli::from_arg_matches(&matches)

@@ -2,6 +2,7 @@
 
 mod background;
 mod log;
+mod notify;
 pub mod security;
 
 use self::log::{LogOptions, Logger};
@@ -79,6 +80,9 @@ pub struct Serve {
     /// Listen address for peers [default: this member's address for peers]
     #[arg(long, env = "SYNOD_LISTEN_PEERS", value_name = "HOST:PORT")]
     pub listen_peers: Option<String>,
+    /// Further listen addresses for metrics and health checks, such as `http://127.0.0.1:2381`
+    #[arg(long, env = "SYNOD_LISTEN_METRICS_URLS", value_delimiter = ',', value_name = "URLS")]
+    pub listen_metrics_urls: Vec<String>,
     /// Name of the cluster; members of different clusters refuse each other [default: synod]
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
@@ -116,6 +120,15 @@ pub struct Serve {
     /// [default: 0]
     #[arg(long, env = "SYNOD_QUOTA_BACKEND_BYTES", value_name = "SIZE")]
     pub quota_backend_bytes: Option<String>,
+    /// Folder to which this member saves verified backups regularly
+    #[arg(long, env = "SYNOD_BACKUP_DIR", value_name = "DIR")]
+    pub backup_dir: Option<PathBuf>,
+    /// Time between two backups [default: 1h]
+    #[arg(long, env = "SYNOD_BACKUP_INTERVAL", value_name = "TIME")]
+    pub backup_interval: Option<String>,
+    /// Number of backups to keep [default: 24]
+    #[arg(long, env = "SYNOD_BACKUP_KEEP", value_name = "NUMBER")]
+    pub backup_keep: Option<u32>,
     /// File for a recording of this member's inputs, for `synod replay`
     #[arg(long, env = "SYNOD_FLIGHT_RECORDER", value_name = "FILE")]
     pub flight_recorder: Option<PathBuf>,
@@ -135,9 +148,14 @@ pub struct Serve {
 }
 
 pub fn run(options: &Serve) -> Done {
-    let config = configuration(options)?;
+    start(options, configuration(options, Table::new())?, &[])
+}
+
+/// Opens the log, writes the warnings to it, and runs the member until it stops.
+pub fn start(options: &Serve, config: Config, warnings: &[String]) -> Done {
     let logger = Arc::new(Logger::open(&config.name, &options.log.take_from(&mut file(options)?)?)?);
     logger.install();
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let done = serve(config, options.until_stdin_closes, &logger);
     logger.finish();
     done
@@ -169,9 +187,15 @@ fn serve(config: Config, until_stdin_closes: bool, logger: &Logger) -> Done {
     server.stop().map_err(|error| logger.report(failure(error)))
 }
 
-/// Waits until the member has stopped by itself.
+/// Waits until the member has stopped by itself. Meanwhile tells the service manager when it is ready.
 async fn end_of(server: &Server) {
+    let mut manager = std::env::var_os("NOTIFY_SOCKET");
     while server.is_running() {
+        if let Some(socket) = manager.take_if(|_| server.has_been_ready())
+            && let Err(error) = notify::ready(&socket)
+        {
+            tracing::warn!("cannot tell the service manager that this member is ready: {error}");
+        }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -208,8 +232,8 @@ fn file(options: &Serve) -> Result<Table, Failure> {
 }
 
 /// Merges the flags and environment variables into the file's table, and converts the result to a
-/// configuration.
-fn configuration(options: &Serve) -> Result<Config, Failure> {
+/// configuration. `overrides` win over all of them.
+pub fn configuration(options: &Serve, overrides: Table) -> Result<Config, Failure> {
     let mut table = file(options)?;
     // The log is this program's, not the member's.
     options.log.take_from(&mut table)?;
@@ -226,6 +250,8 @@ fn configuration(options: &Serve) -> Result<Config, Failure> {
         ("heartbeat", options.heartbeat.clone()),
         ("election-timeout", options.election_timeout.clone()),
         ("flight-recorder", path(&options.flight_recorder)),
+        ("backup-dir", path(&options.backup_dir)),
+        ("backup-interval", options.backup_interval.clone()),
         ("segment-size", options.segment_size.clone()),
         ("auto-compaction-mode", options.auto_compaction_mode.clone()),
         ("auto-compaction-retention", options.auto_compaction_retention.clone()),
@@ -236,9 +262,12 @@ fn configuration(options: &Serve) -> Result<Config, Failure> {
             table.insert(key.into(), Value::String(value));
         }
     }
-    if !options.allow_origin.is_empty() {
-        table.insert("allow-origin".into(), options.allow_origin.clone().into());
+    let lists =
+        [("allow-origin", &options.allow_origin), ("listen-metrics-urls", &options.listen_metrics_urls)];
+    for (key, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
+        table.insert(key.into(), list.clone().into());
     }
+    table.extend(options.backup_keep.map(|count| ("backup-keep".to_owned(), count.into())));
     if options.fault_injection {
         table.insert("fault-injection".into(), Value::Boolean(true));
     }
@@ -249,6 +278,7 @@ fn configuration(options: &Serve) -> Result<Config, Failure> {
         table.insert("priority".into(), Value::Integer(priority.into()));
     }
     options.security.merge(&mut table);
+    merge(&mut table, overrides);
     let mut config: Config = table.try_into().map_err(|e| Failure::Usage(e.to_string()))?;
     if !options.members.is_empty() {
         let members: Result<Vec<MemberAddress>, _> =
@@ -261,6 +291,16 @@ fn configuration(options: &Serve) -> Result<Config, Failure> {
         config.join = join.map_err(|error| Failure::Usage(error.to_string()))?;
     }
     Ok(config)
+}
+
+/// Adds keys to a table, and to the tables in it.
+pub fn merge(table: &mut Table, overrides: Table) {
+    for (key, value) in overrides {
+        match (table.get_mut(&key), value) {
+            (Some(Value::Table(section)), Value::Table(keys)) => section.extend(keys),
+            (_, value) => _ = table.insert(key, value),
+        }
+    }
 }
 
 /// Splits a list of members at white space. Names may contain white space, but addresses cannot.
@@ -290,7 +330,7 @@ mod tests {
             "name = \"n2\"\nheartbeat = \"70ms\"\nmembers = [{ name = \"n2\", peers = \"127.0.0.1:1\" }]";
         std::fs::write(&file, text).expect("written");
         let options = Serve { config: Some(file), name: Some("n1".into()), ..Serve::default() };
-        let config = configuration(&options).expect("a configuration");
+        let config = configuration(&options, Table::new()).expect("a configuration");
         assert_eq!((config.name.as_str(), config.heartbeat), ("n1", Duration::from_millis(70)));
         assert_eq!(config.members[0].name, "n2");
         std::fs::remove_dir_all(folder).expect("removed");

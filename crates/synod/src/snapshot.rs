@@ -1,5 +1,6 @@
 //! `synod snapshot`: saves, checks and restores backups.
 
+use crate::etcd::InitialCluster;
 use crate::recover::{Revisions, start_command};
 use clap::{Args, Subcommand};
 use http::HeaderValue;
@@ -14,7 +15,8 @@ use synod_client::failure::{Done, Failure};
 use synod_client::grpc::{self, CallError, NoAnswer, Status, UNAVAILABLE, authenticate};
 use synod_client::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use synod_server::{Error, MemberAddress, SnapshotInfo};
+use synod_replica::identity::shell_word;
+use synod_server::{Error, Founders, MemberAddress, SnapshotInfo};
 use tokio::time::timeout;
 
 pub const EXAMPLE: &str = "\
@@ -25,6 +27,9 @@ Examples:
   synod snapshot restore monday.snapshot --data-dir restored.data --bump-revision clock --mark-compacted
   # The same with the data of an etcd cluster, saved by `etcdctl snapshot save`
   synod snapshot restore --from-etcd etcd.snapshot --data-dir restored.data
+  # A directory for each member: all/n1, all/n2 and all/n3
+  synod snapshot restore monday.snapshot --data-dir all --initial-cluster \\
+    n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
 
 A snapshot contains everything on the cluster's log, including passwords of
 registered databases. See docs/operations.md.";
@@ -36,7 +41,7 @@ pub enum SnapshotCommand {
     Save(SnapshotSave),
     /// Check that a snapshot is intact, and describe it
     Status(SnapshotStatus),
-    /// Create the first member of a new cluster from a snapshot
+    /// Create the data directories of a new cluster from a snapshot
     Restore(SnapshotRestore),
 }
 
@@ -64,12 +69,16 @@ pub struct SnapshotStatus {
 pub struct SnapshotRestore {
     /// Snapshot file
     pub file: PathBuf,
-    /// New data directory
+    /// New data directory. With --initial-cluster, it contains one for each member
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
     /// First member of the new cluster, with its addresses for peers and for clients
     #[arg(long, value_name = "NAME=PEERS[,CLIENTS]", default_value = "n1=127.0.0.1:2380,127.0.0.1:2379")]
     pub member: MemberAddress,
+    /// All members of the new cluster with their peer URLs, as in etcd. Run the command only once, and move
+    /// each directory to its member
+    #[arg(long, value_name = "NAME=URL,...", conflicts_with = "member")]
+    pub initial_cluster: Option<InitialCluster>,
     /// Name of the new cluster [default: that of the old one; with --from-etcd: synod]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
@@ -219,32 +228,57 @@ struct Created {
 }
 
 fn restore(options: &SnapshotRestore) -> Done {
-    let SnapshotRestore { data_dir, member, json, .. } = options;
-    let Created { cluster, cluster_id, protocol, revision, left, snapshot } = create(options)?;
-    let command = start_command(data_dir, member, &cluster, &protocol);
+    let SnapshotRestore { data_dir, member, initial_cluster, json, .. } = options;
+    let members = initial_cluster.as_ref().map(InitialCluster::members);
+    let founders = members.as_deref().map_or(Founders::One(member), Founders::All);
+    let Created { cluster, cluster_id, protocol, revision, left, snapshot } = create(options, founders)?;
+    let command = members.is_none().then(|| start_command(data_dir, member, &cluster, &protocol));
+    let directories: Vec<String> = match &members {
+        Some(members) => {
+            members.iter().map(|member| data_dir.join(&member.name).display().to_string()).collect()
+        }
+        None => vec![data_dir.display().to_string()],
+    };
     options.revisions.maybe_warn();
     if *json {
         println!(
             "{}",
             json!({"cluster": cluster, "cluster-id": cluster_id, "left": left, "command": command,
-                "revision": revision, "snapshot": snapshot})
+                "directories": directories, "revision": revision, "snapshot": snapshot})
         );
         return Ok(());
     }
+    if let Some(is_enabled) = snapshot["authentication"].as_bool() {
+        let (users, roles) = (&snapshot["users"], &snapshot["roles"]);
+        let state = if is_enabled { "enabled" } else { "disabled" };
+        println!("Imported users ({users}) and roles ({roles}). Authentication is {state}, as before.");
+    }
     left.iter().for_each(|line| println!("{line}"));
+    if let Some(command) = command {
+        println!(
+            "{cluster} is a new cluster of one member, with revision {revision} of the store. Start it:\n  \
+             {command}\nThen add the other members, each with an empty data directory: see `synod member \
+             add --help`."
+        );
+        return Ok(());
+    }
     println!(
-        "{cluster} is a new cluster of one member, with revision {revision} of the store. Start it:\n  \
-         {command}\nThen add the other members, each with an empty data directory: see `synod member add \
-         --help`."
+        "{cluster} is a new cluster with revision {revision} of the store. Its data directories are:\n  {}\n\
+         Move each to its member, and keep no copy. Do not repeat this command on the other machines: each \
+         run creates another cluster.",
+        directories.join("\n  ")
     );
+    if (cluster.as_str(), protocol.as_str()) != ("synod", "raft") {
+        println!("Start the members with SYNOD_CLUSTER={} SYNOD_PROTOCOL={protocol}.", shell_word(&cluster));
+    }
     Ok(())
 }
 
-fn create(options: &SnapshotRestore) -> Result<Created, Failure> {
-    let SnapshotRestore { file, data_dir, member, cluster, .. } = options;
+fn create(options: &SnapshotRestore, founders: Founders<'_>) -> Result<Created, Failure> {
+    let SnapshotRestore { file, data_dir, cluster, .. } = options;
     let bump = options.revisions.bump_revision;
     if !options.from_etcd {
-        let restored = synod_server::restore_snapshot(file, data_dir, member, cluster.as_deref(), bump);
+        let restored = synod_server::restore_snapshot(file, data_dir, founders, cluster.as_deref(), bump);
         let restored = restored.map_err(failure)?;
         return Ok(Created {
             snapshot: described(&restored.snapshot),
@@ -257,16 +291,28 @@ fn create(options: &SnapshotRestore) -> Result<Created, Failure> {
     }
     let cluster = cluster.as_deref().unwrap_or("synod");
     let protocol = options.protocol.as_deref().unwrap_or("raft");
-    let restored = synod_server::restore_etcd_snapshot(file, data_dir, member, cluster, protocol, bump);
+    let restored = synod_server::restore_etcd_snapshot(file, data_dir, founders, cluster, protocol, bump);
     let restored = restored.map_err(failure)?;
     Ok(Created {
         snapshot: json!({"revision": restored.snapshot_revision, "keys": restored.keys,
-            "sha256": restored.hash}),
+            "sha256": restored.hash, "users": restored.users, "roles": restored.roles,
+            "authentication": restored.is_auth_enabled}),
         cluster: restored.cluster,
         cluster_id: restored.cluster_id,
         protocol: restored.protocol,
         revision: restored.revision,
-        left: restored.left,
+        left: restored.old_members.iter().filter_map(|name| omitted(name, founders)).collect(),
+    })
+}
+
+/// Warns of a member of etcd that `--initial-cluster` lacks. The options of an old member omit all later
+/// ones.
+fn omitted(name: &str, founders: Founders<'_>) -> Option<String> {
+    let Founders::All(members) = founders else { return None };
+    members.iter().all(|member| member.name != name).then(|| {
+        format!(
+            "Warning: {name:?} was a member of etcd, but is not in --initial-cluster. It has no directory."
+        )
     })
 }
 

@@ -14,10 +14,10 @@ fn shipped(name: &str) -> String {
         .expect("a file")
 }
 
-/// Returns the command in JSON that follows `marker` in a file.
+/// Returns the command in JSON that follows the last `marker` in a file.
 fn command_after(file: &str, marker: &str) -> Vec<String> {
     let text = shipped(file);
-    let rest = text.split_once(marker).expect("the marker").1;
+    let rest = text.rsplit_once(marker).expect("the marker").1;
     let list = &rest[rest.find('[').expect("a list")..=rest.find(']').expect("its end")];
     serde_json::from_str(list).expect("a list of words")
 }
@@ -31,8 +31,9 @@ struct Container {
 impl Container {
     fn new(folder: &Path, member: usize, ports: &[(u16, u16)]) -> Container {
         let (image, (peers, clients)) = (shipped("Containerfile"), ports[member]);
+        let last_stage = image.rsplit("\nFROM ").next().expect("a stage");
         let pairs =
-            image.lines().filter_map(|line| line.strip_prefix("ENV ")).flat_map(str::split_whitespace);
+            last_stage.lines().filter_map(|line| line.strip_prefix("ENV ")).flat_map(str::split_whitespace);
         let mut container = Container { variables: BTreeMap::new(), process: None };
         for (name, value) in pairs.map(|pair| pair.split_once('=').expect("a variable")) {
             let value = match value.rsplit_once(':') {
@@ -101,14 +102,12 @@ fn ports(members: usize) -> Vec<(u16, u16)> {
     addresses.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect()
 }
 
-/// Returns the checks that the member runs.
-fn liveness() -> [Vec<String>; 3] {
-    let probe = |name| command_after("kubernetes.yaml", name);
-    [command_after("Containerfile", "HEALTHCHECK"), probe("startupProbe"), probe("livenessProbe")]
+fn liveness() -> Vec<String> {
+    command_after("Containerfile", "HEALTHCHECK")
 }
 
 fn readiness() -> Vec<String> {
-    command_after("kubernetes.yaml", "readinessProbe")
+    [liveness(), vec!["--ready".to_owned()]].concat()
 }
 
 #[test]
@@ -168,10 +167,10 @@ fn the_health_checks_work_with_logins_with_tls_and_with_client_certificates() {
         if let Some(needs_certificates) = needs_certificates {
             use_tls(&mut container, folder.path(), needs_certificates);
         }
-        assert_eq!(container.check(&liveness()[0]).0, Some(1), "a stopped member is not healthy");
+        assert_eq!(container.check(&liveness()).0, Some(1), "a stopped member is not healthy");
         container.start();
         container.wait_for(&readiness());
-        liveness().iter().for_each(|check| container.wait_for(check));
+        container.wait_for(&liveness());
     }
 }
 
@@ -184,7 +183,7 @@ fn a_member_that_waits_for_others_is_healthy_and_not_ready() {
             use_tls(&mut container, folder.path(), true);
         }
         container.start();
-        liveness().iter().for_each(|check| container.wait_for(check));
+        container.wait_for(&liveness());
         let (code, said) = container.check(&readiness());
         assert!(code == Some(1) && said.contains("is not ready"), "{code:?} {said}");
     }

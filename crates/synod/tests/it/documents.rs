@@ -28,6 +28,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod demo", Not("runs until Ctrl-C; all tests with a cluster start it")),
     ("synod demo bank", Not("takes half a minute; bank.rs runs it")),
     ("synod serve", Not("runs until Ctrl-C; `the_example_of_serve_starts_a_cluster` and members.rs run it")),
+    ("synod etcd", Not("runs until Ctrl-C; switching.rs runs it")),
     ("synod cert", Not("creates files; `the_example_of_cert_starts_a_cluster` and tls.rs run it")),
     ("etcdctl --endpoints=$SYNOD_ENDPOINTS --cacert", Not("needs a cluster with TLS, as above")),
     ("synod lab", Not("runs until Ctrl-C; crates/lab tests the page")),
@@ -496,7 +497,7 @@ fn the_files_for_deployment_use_options_that_exist() {
         words.filter(|word| word.starts_with("SYNOD_")).map(str::to_owned).collect()
     };
     let known = variables(&(help(&["serve"]) + &help(&["status"])));
-    for name in ["Containerfile", "README.md", "kubernetes.yaml", "synod.service"] {
+    for name in ["Containerfile", "README.md", "helm/templates/statefulset.yaml", "synod.service"] {
         let text = std::fs::read_to_string(root().join("deploy").join(name)).expect("a file");
         let used = variables(&text);
         assert!(!used.is_empty() && used.is_subset(&known), "{name}: {:?}", used.difference(&known));

@@ -31,6 +31,7 @@ mod readers_gone;
 mod recording;
 mod saga;
 mod snapshot;
+mod switching;
 mod tls;
 mod txn;
 mod users;

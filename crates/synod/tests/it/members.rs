@@ -485,7 +485,7 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
         ["snapshot", "restore", "--from-etcd", sample, "--data-dir", &to, "--member", &member];
     let (code, said, err) = cluster.synod(&restore);
     assert_eq!(code, 0, "{err}");
-    assert!(said.contains("Not restored: users (2)") && said.contains("revision 62"), "{said}");
+    assert!(said.contains("Imported users (2)") && said.contains("revision 62"), "{said}");
     cluster.paste("n1", &said);
     cluster.eventually("n1 has the data", |cluster| {
         let (code, out, _) = cluster.synod(&["get", "k25"]);

@@ -1,0 +1,119 @@
+//! `synod etcd`: runs a member with the options of etcd 3.4 to 3.6.
+//!
+//! `sources` reads them, `options` has the rule for each, and `addresses` converts the URLs.
+
+mod addresses;
+mod options;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+pub use addresses::InitialCluster;
+
+use crate::serve::{self, Serve};
+use clap::{Args, FromArgMatches};
+use sources::Given;
+use std::ffi::OsString;
+use std::path::Path;
+use synod_client::failure::{Done, Failure};
+use synod_replica::identity::shell_word;
+use synod_server::{Config, ETCD_VERSION, has_etcd_data};
+
+pub const EXAMPLE: &str = "\
+Example:
+  synod etcd --name n1 --listen-client-urls http://127.0.0.1:2379
+
+The program does the same under the name `etcd`, so a link with that name
+replaces etcd in a systemd unit or a kubeadm manifest. It reads etcd's flags and
+ETCD_* variables, or else only the file that --config-file names.
+
+An option without meaning here gives a warning. An unsupported option for
+security stops the start. So does a data directory of etcd: import its data
+first. docs/migrating-from-etcd.md has the steps, and lists the options.
+
+Set Synod's own options with the variables of `synod serve`, such as
+SYNOD_BACKUP_DIR or SYNOD_CONFIG.";
+
+/// Options of `synod etcd`.
+#[derive(Args, Debug)]
+pub struct Etcd {
+    /// Flags of etcd
+    #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+    pub flags: Vec<String>,
+}
+
+/// Turns the arguments of a program with the name `etcd` into those of `synod etcd`. Also finds a request for
+/// help among etcd's flags.
+pub fn expand(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    if arguments.first().is_some_and(|program| Path::new(program).ends_with("etcd")) {
+        arguments.splice(..1, ["synod".into(), "etcd".into()]);
+    }
+    let is_help = |word: &OsString| word == "--help" || word == "-help" || word == "-h";
+    if arguments.get(1).is_some_and(|command| command == "etcd") && arguments.iter().any(is_help) {
+        arguments.splice(2.., ["--help".into()]);
+    }
+    arguments
+}
+
+pub fn run(options: &Etcd) -> Done {
+    if options.flags.iter().any(|flag| flag == "--version" || flag == "-version") {
+        println!("etcd Version: {ETCD_VERSION}\nSynod Version: {}", env!("CARGO_PKG_VERSION"));
+        return Ok(());
+    }
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+    let mut given = Given::read(&options.flags, variables).map_err(Failure::Usage)?;
+    // Without arguments, this reads the variables of `synod serve`.
+    let own = Serve::augment_args(clap::Command::new("synod")).try_get_matches_from(["synod"]);
+    let own = own.and_then(|matches| Serve::from_arg_matches(&matches));
+    let mut own = own.map_err(|error| Failure::Usage(error.to_string()))?;
+    let config = configuration(&mut given, &mut own)?;
+    if has_etcd_data(&config.data_dir) {
+        return Err(Failure::Storage(import_advice(&config)));
+    }
+    serve::start(&own, config, &given.warnings)
+}
+
+/// Converts etcd's options. They override those of Synod in `own`.
+fn configuration(given: &mut Given, own: &mut Serve) -> Result<Config, Failure> {
+    let mut config = serve::configuration(own, options::convert(given).map_err(Failure::Usage)?)?;
+    config.name = given.get("name").unwrap_or("default").to_owned();
+    config.data_dir =
+        given.get("data-dir").map_or_else(|| format!("{}.etcd", config.name), str::to_owned).into();
+    if given.get("election-timeout").is_some() {
+        // As in etcd, a request outlasts an election.
+        config.request_timeout = config.request_timeout.max(config.election_timeout.saturating_mul(2));
+    }
+    addresses::apply(given, &mut config).map_err(Failure::Usage)?;
+    let clients = &config.client_transport_security;
+    if clients.trusted_ca_file.is_some() && !clients.client_cert_auth {
+        given.warn("trusted-ca-file implies client-cert-auth: a certificate's common name counts as a user");
+    }
+    if let Some(level) = given.get("log-level") {
+        let level = match level {
+            "debug" => "info",
+            "dpanic" | "panic" | "fatal" => "error",
+            other => other,
+        };
+        own.log.log_level = Some(level.to_owned());
+    }
+    if let Some(format) = given.get("log-format") {
+        own.log.log_format = Some(format.replace("console", "text"));
+    }
+    Ok(config)
+}
+
+fn import_advice(config: &Config) -> String {
+    let scheme = if config.allows_plain_peers { "http" } else { "https" };
+    let members: Vec<_> =
+        config.known().map(|member| format!("{}={scheme}://{}", member.name, member.peers)).collect();
+    let (directory, name) = (config.data_dir.display(), &config.name);
+    format!(
+        "{directory} contains data of etcd, and was not changed. Stop all clients, and import them once for \
+         the whole cluster, while etcd runs:\n  etcdctl snapshot save etcd.snapshot\n  synod snapshot \
+         restore --from-etcd etcd.snapshot --data-dir imported --initial-cluster {}\nThe list must name \
+         all members that `etcdctl member list` shows. Then stop etcd everywhere, move {directory} away, \
+         and put imported/{name} in its place. See docs/migrating-from-etcd.md.",
+        shell_word(&members.join(","))
+    )
+}

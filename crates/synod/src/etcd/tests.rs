@@ -1,0 +1,131 @@
+use super::*;
+use std::time::Duration;
+
+/// Converts a command line. Words that begin with `ETCD_` are variables.
+fn converted(line: &str) -> Result<(Config, String), String> {
+    let (variables, flags): (Vec<_>, Vec<_>) =
+        line.split_whitespace().map(String::from).partition(|word| word.starts_with("ETCD_"));
+    let variables = variables.iter().filter_map(|word| word.split_once('='));
+    let mut given = Given::read(&flags, variables.map(|(name, value)| (name.into(), value.into())))?;
+    let config = configuration(&mut given, &mut Serve::default()).map_err(|why| why.text().to_owned())?;
+    config.validate().map_err(|problems| problems.join("\n"))?;
+    Ok((config, given.warnings.join("\n")))
+}
+
+fn from_file(text: &str) -> Result<(Config, String), String> {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, text).expect("written");
+    converted(&format!("ETCD_DATA_DIR=other --max-txn-ops 7 --config-file {}", file.path().display()))
+}
+
+#[test]
+fn the_defaults_are_those_of_etcd() {
+    let (config, warnings) = converted("").expect("valid");
+    assert_eq!((config.client_address(), config.peer_address()), ("127.0.0.1:2379", "127.0.0.1:2380"));
+    assert_eq!((config.data_dir, warnings), ("default.etcd".into(), String::new()));
+    let (named, _) = converted("--name a --initial-cluster default=http://localhost:2380").expect("valid");
+    assert_eq!(named.members[0].name, "a");
+}
+
+#[test]
+fn flags_variables_and_files_give_the_same_configuration() {
+    let (config, _) = converted(
+        "ETCD_NAME=other -name a --election-timeout=5000 --client-cert-auth --cert-file c ETCD_KEY_FILE=k \
+         ETCD_TRUSTED_CA_FILE=t --client-cert-allowed-hostname x,y --auto-compaction-retention 1h30m0s \
+         --quota-backend-bytes 8000000000 --experimental-watch-progress-notify-interval=5s ETCD_CORS=",
+    )
+    .expect("valid");
+    assert_eq!(
+        (config.election_timeout, config.quota_backend_bytes),
+        (Duration::from_secs(5), 8_000_000_000)
+    );
+    assert_eq!(config.auto_compaction_retention, "5400s");
+    assert_eq!(config.client_transport_security.allowed_hostname, ["x", "y"]);
+    let file = "name: a\nwal-dir:\nelection-timeout: 5000\nauto-compaction-retention: 90m\n\
+                quota-backend-bytes: 8e+09\nwatch-progress-notify-interval: 5000000000\n\
+                client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: t, auto-tls: false, \
+                client-cert-auth: yes, allowed-hostname: [x, y]}";
+    assert_eq!(from_file(file).expect("valid").0, config);
+}
+
+#[test]
+fn an_option_without_meaning_gives_a_warning_without_its_value() {
+    let line = "--snapshot-count 77 --experimental-initial-corrupt-check ETCD_ROOT_PASSWORD=77 --cors *";
+    let (_, warnings) = converted(line).expect("valid");
+    for name in ["snapshot-count", "initial-corrupt-check", "ETCD_ROOT_PASSWORD", "cors"] {
+        assert!(warnings.contains(&format!("{name} is ignored")) && !warnings.contains("77"), "{warnings}");
+    }
+}
+
+#[test]
+fn options_that_cannot_be_kept_stop_the_start() {
+    for (line, expected) in [
+        ("--auto-tls", "auto-tls is not supported"),
+        ("ETCD_PEER_AUTO_TLS=1", "peer-auto-tls is not supported"),
+        ("--auth-token jwt,pub-key=a", "auth-token is not supported"),
+        ("--auth-token-ttl 5", "300 s"),
+        ("--bcrypt-cost 14", "cost 10"),
+        ("--host-whitelist a", "DNS rebinding"),
+        ("--peer-client-cert-file a", "both directions"),
+        ("--force-new-cluster", "synod recover"),
+        ("--discovery-srv example.org", "Discovery"),
+        ("--cipher-suites TLS_RSA_WITH_RC4_128_SHA", "none of cipher-suites"),
+        ("--tls-min-version TLS1.1", "TLS1.2"),
+        ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "is above"),
+        ("--client-cert-auth", "would not use TLS"),
+        ("--client-cert-auth false", "is not a flag"),
+        ("--client-cert-auht", "is not a flag"),
+        ("--listen-client-urls https://127.0.0.1:1", "needs a certificate"),
+        ("--listen-metrics-urls https://127.0.0.1:1", "needs a certificate"),
+        ("--listen-peer-urls https://127.0.0.1:1", "needs a certificate"),
+        ("--listen-peer-urls ,", "not a supported URL"),
+        ("--listen-client-urls unix://a:1", "not a supported URL"),
+        ("--initial-cluster default=http://a:1,b=https://b:1", "same scheme"),
+        ("--initial-cluster b=http://b:1", "has no member"),
+        ("--name", "has no value"),
+    ] {
+        let error = converted(line).expect_err(line);
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+    for text in
+        ["peer-transport-security: {auto-tls: true}", "peer-transport-security: {ca: a}", "<<: {}", "[", "a"]
+    {
+        from_file(text).expect_err(text);
+    }
+}
+
+#[test]
+fn a_member_of_an_existing_cluster_never_founds_one() {
+    let existing = "--name b --initial-cluster-state existing --initial-cluster b=http://b:1";
+    assert_eq!(converted(existing).expect("valid").0.start, synod_server::Start::Existing);
+    let (config, _) = converted(&format!("{existing},a=http://a:1")).expect("valid");
+    assert_eq!([&config.members[0].name, &config.join[0].name], ["a", "b"]);
+}
+
+#[test]
+fn of_several_urls_the_one_for_other_machines_counts() {
+    let (config, _) = converted(
+        "--listen-peer-urls http://localhost:2380,http://10.0.0.1:2380 \
+         --initial-cluster default=http://a:2380 \
+         --listen-client-urls http://localhost:1,https://10.0.0.1:1 --cert-file c --key-file k \
+         --advertise-client-urls http://localhost:1,https://a:1",
+    )
+    .expect("valid");
+    assert_eq!((config.peer_address(), config.client_scheme()), ("10.0.0.1:2380", "https"));
+    assert_eq!(config.advertised_client_address().as_deref(), Some("a:1"));
+}
+
+#[test]
+fn every_flag_of_the_installed_etcd_has_a_rule() {
+    if !synod_skip::has("etcd") {
+        return;
+    }
+    let help = std::process::Command::new("etcd").arg("--help").output().expect("etcd runs");
+    let help = String::from_utf8([help.stdout, help.stderr].concat()).expect("text");
+    let flags: Vec<_> = help.lines().filter_map(|line| line.strip_prefix("  --")?.split_once(' ')).collect();
+    assert!(flags.len() > 50, "{help}");
+    for (name, default) in flags {
+        let name = options::known(name).expect(name);
+        assert_eq!(options::is_switch(name), ["'true'", "'false'"].contains(&default), "{name}");
+    }
+}

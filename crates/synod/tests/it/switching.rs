@@ -1,0 +1,170 @@
+//! The program in the place of etcd: its unit, its data directory and its certificates.
+
+use crate::support::TIMEOUT;
+use std::fs::File;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+use synod_server::local_addresses;
+use tempfile::TempDir;
+
+/// A folder in which `etcd` and `synod` are this program. Commands find free ports in `$P0` to `$P8`.
+struct Machine {
+    folder: TempDir,
+    ports: Vec<(String, String)>,
+    members: Vec<Child>,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        let addresses = local_addresses(9).expect("free ports").into_iter().enumerate();
+        let ports = addresses.map(|(i, address)| (format!("P{i}"), address.port().to_string())).collect();
+        let machine = Machine { folder: TempDir::new().expect("a directory"), ports, members: Vec::new() };
+        for name in ["etcd", "synod"] {
+            symlink(env!("CARGO_BIN_EXE_synod"), machine.path(name)).expect("a link");
+        }
+        machine
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", &format!("exec 2>&1; PATH=$PWD:$PATH; {script}")]);
+        command.current_dir(&self.folder).envs(self.ports.clone());
+        command
+    }
+
+    /// Runs a script that must end with this exit code. Returns its output.
+    fn run(&self, code: i32, script: &str) -> String {
+        let output = self.shell(script).output().expect("a shell");
+        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert_eq!(output.status.code(), Some(code), "{script}: {said}");
+        said
+    }
+
+    /// Repeats a script until it succeeds.
+    fn eventually(&self, script: &str) {
+        let begun = Instant::now();
+        while !self.shell(script).output().expect("a shell").status.success() {
+            assert!(begun.elapsed() < TIMEOUT, "{script}: {}", self.run(0, "cat log"));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn start(&mut self, command: &str) {
+        let log = File::options().create(true).append(true).open(self.path("log")).expect("a file");
+        self.members.push(self.shell(&format!("exec env {command}")).stdout(log).spawn().expect("a shell"));
+    }
+
+    /// Creates an authority and some certificates. Returns `None` without the tools.
+    fn with_certificates() -> Option<Machine> {
+        let machine = (synod_skip::has("openssl") & synod_skip::has("curl")).then(Machine::new)?;
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/certificates.sh");
+        machine.run(0, &format!("sh '{fixtures}'"));
+        Some(machine)
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        for member in &mut self.members {
+            let _ = member.kill().and_then(|()| member.wait());
+        }
+    }
+}
+
+/// Returns the command of a member as a unit has it. Peers have no TLS, and clients have two ports.
+fn unit(member: usize) -> String {
+    format!(
+        "ETCD_NAME=n{member} ETCD_DATA_DIR=d{member} ETCD_LISTEN_PEER_URLS=http://0.0.0.0:$P{member} \
+         ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:$P{},http://localhost:$P{} NOTIFY_SOCKET=notify \
+         ETCD_INITIAL_CLUSTER=n0=http://127.0.0.1:$P0,n1=http://127.0.0.1:$P1,n2=http://127.0.0.1:$P2 \
+         etcd --snapshot-count 10000",
+        member + 3,
+        member + 6
+    )
+}
+
+#[test]
+fn units_of_etcd_work_after_the_import_that_the_error_names() {
+    let mut machine = Machine::new();
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/it/etcd/bumped.snapshot");
+    symlink(snapshot, machine.path("etcd.snapshot")).expect("a link");
+    let before = machine.run(0, "mkdir -p d0/member/snap; cp etcd.snapshot d0/member/snap/db; ls -lR d0");
+    let serve = "synod serve --data-dir d0 --member n1=127.0.0.1:$P0,127.0.0.1:$P3";
+    assert!(machine.run(4, serve).contains("--from-etcd"));
+    let advice = machine.run(4, &unit(0));
+    assert_eq!(machine.run(0, "ls -lR d0"), before);
+
+    let import = advice.lines().find(|line| line.starts_with("  synod ")).expect("a command");
+    let incomplete = import.replace("imported", "other").replace("n1=", "n7=");
+    assert!(machine.run(0, &incomplete).contains("\"n1\" was a member of etcd"));
+    assert!(machine.run(0, import).contains("Authentication is enabled"));
+    machine.run(0, "mv d0 old; for i in 0 1 2; do mv imported/n$i d$i; done");
+    let systemd = UnixDatagram::bind(machine.path("notify")).expect("a socket");
+    systemd.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    (0..3).for_each(|member| machine.start(&unit(member)));
+    for _ in 0..3 {
+        let mut message = [0; 7];
+        while let Err(error) = systemd.recv(&mut message) {
+            assert_eq!(error.kind(), std::io::ErrorKind::Interrupted, "{}", machine.run(0, "cat log"));
+        }
+        assert_eq!(&message, b"READY=1");
+    }
+    for port in 3..9 {
+        machine
+            .eventually(&format!("synod get a --user app:secret --endpoints 127.0.0.1:$P{port} | grep -x 3"));
+    }
+    machine.eventually("grep 'snapshot-count is ignored' log; grep 'peer port, which has no TLS' log");
+}
+
+fn with_tls(name: &str) -> String {
+    format!(
+        "etcd --listen-peer-urls http://127.0.0.1:$P0 --listen-client-urls https://127.0.0.1:$P1 \
+         --cert-file {name}.crt --key-file {name}.key --trusted-ca-file ca.crt --client-cert-auth"
+    )
+}
+
+fn curl(name: &str) -> String {
+    format!("curl -f --cacert ca.crt --cert {name}.crt --key {name}.key https://127.0.0.1:$P1/readyz")
+}
+
+#[test]
+fn unsupported_certificates_are_named() {
+    let Some(mut machine) = Machine::with_certificates() else { return };
+    // One self-signed certificate can serve all purposes.
+    machine.start(&with_tls("ca"));
+    ["usual", "ca"].iter().for_each(|name| machine.eventually(&curl(name)));
+    for (name, message) in [("p521", "the curve P-521"), ("v1", "the certificate has X.509 version 1")] {
+        if name == "v1" && !machine.run(0, "openssl x509 -in v1.crt -text").contains("Version: 1") {
+            return synod_skip::unavailable("this OpenSSL cannot issue X.509 version 1. Use 3.0");
+        }
+        let said = machine.run(2, &with_tls(name));
+        assert!(said.contains(&format!("{name}.crt: {message}")), "{said}");
+        machine.eventually(&format!("! {} && grep '{message}' log", curl(name)));
+    }
+}
+
+#[test]
+fn versions_and_cipher_suites_of_tls_are_restricted() {
+    let suite = |bits: &str| format!("--tls-max 1.2 --ciphers ECDHE-ECDSA-AES{bits}");
+    for (option, accepted, refused) in [
+        ("--tls-min-version TLS1.3", "", "--tls-max 1.2"),
+        ("--tls-max-version TLS1.2", "", "--tlsv1.3"),
+        (
+            "--cipher-suites TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+            &suite("256-GCM-SHA384"),
+            &suite("128-GCM-SHA256"),
+        ),
+    ] {
+        let Some(mut machine) = Machine::with_certificates() else { return };
+        machine.start(&format!("{} {option}", with_tls("usual")));
+        machine.eventually(&format!("{} {accepted}", curl("usual")));
+        machine.run(0, &format!("! {} {refused}", curl("usual")));
+    }
+}
