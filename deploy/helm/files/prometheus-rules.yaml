@@ -123,3 +123,11 @@ groups:
         annotations:
           summary: A transaction at {{ $labels.instance }} does not end
           description: It holds locks. Run `synod txn list --open` to find the system that it waits for.
+
+      - alert: SynodBackupOverdue
+        expr: time() - synod_backup_last_success_timestamp_seconds > 2 * synod_backup_interval_seconds
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The Synod member {{ $labels.instance }} has no recent backup
+          description: Search its log for `a scheduled backup has failed`, and check the backups' disk.

@@ -1,0 +1,33 @@
+{{/* Name of the objects. The dashboard and the alert rules select jobs with `synod` in their name. */}}
+{{- define "synod.name" -}}
+{{- $name := ternary .Release.Name (print .Release.Name "-synod") (contains "synod" .Release.Name) }}
+{{- if gt (len $name) 52 }}{{ fail "The release's name is too long: use at most 46 characters." }}{{ end }}
+{{- $name }}
+{{- end }}
+
+{{- define "synod.labels" -}}
+{{ dict "app.kubernetes.io/name" "synod" "app.kubernetes.io/instance" .Release.Name | toJson }}
+{{- end }}
+
+{{/* Domain of the pods. Clients are redirected to them, so it must be valid in other namespaces too. */}}
+{{- define "synod.domain" -}}
+{{ include "synod.name" . }}-peers.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* Names and addresses of the members with the numbers `from` to `to`, without the last. */}}
+{{- define "synod.members" -}}
+{{- range untilStep (int .from) (int .to) 1 }}
+{{- $pod := printf "%s-%d" (include "synod.name" $.root) . }}
+{{- $host := print $pod "." (include "synod.domain" $.root) }}
+{{- printf "%s=%s:2380,%s:2379 " $pod $host $host }}
+{{- end }}
+{{- end }}
+
+{{- define "synod.claim" -}}
+accessModes: [ReadWriteOnce]
+resources:
+  requests: { storage: {{ .size | quote }} }
+{{- with .className }}
+storageClassName: {{ . | quote }}
+{{- end }}
+{{- end }}

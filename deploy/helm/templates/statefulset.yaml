@@ -1,0 +1,150 @@
+{{- $name := include "synod.name" . }}
+{{- $labels := include "synod.labels" . }}
+{{- $replicas := add .Values.founders .Values.added }}
+{{- $founding := printf "founders=%d,protocol=%s" (int .Values.founders) .Values.protocol }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $founded := dig "metadata" "annotations" "synod/founding" $founding $installed }}
+{{- if ne $founded $founding }}
+{{- fail (print "The cluster was founded with " $founded ". Keep both. To add members, see `added`.") }}
+{{- end -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+  annotations: { synod/founding: {{ quote $founding }} }
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ $replicas }}
+  # All founding members must run at the same time to found the cluster. Updates still restart one after the
+  # other, and wait until it is ready.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
+    spec:
+      automountServiceAccountToken: false
+      # Kubernetes would add variables for each service, with names like those of options.
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      priorityClassName: {{ quote .Values.priorityClassName }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: { matchLabels: {{ $labels }} }
+          {{- end }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: {{ . }}
+                labelSelector: { matchLabels: {{ $labels }} }
+            {{- end }}
+      containers:
+        - name: synod
+          image: {{ required "Set `image`: see deploy/README.md." .Values.image | quote }}
+          command: [/synod, serve]
+          env:
+            - name: SYNOD_NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: SYNOD_MEMBERS
+              value: {{ include "synod.members" (dict "root" . "from" 0 "to" .Values.founders) | quote }}
+            {{- with include "synod.members" (dict "root" . "from" .Values.founders "to" $replicas) }}
+            - { name: SYNOD_JOIN, value: {{ quote . }} }
+            {{- end }}
+            # Admits the next new member.
+            - name: SYNOD_TOKEN
+              valueFrom: { secretKeyRef: { name: {{ $name }}-join, key: token, optional: true } }
+            - { name: SYNOD_PROTOCOL, value: {{ .Values.protocol }} }
+            # A folder of its own, because some volumes are not empty at first.
+            - { name: SYNOD_DATA_DIR, value: /data/synod }
+            - { name: SYNOD_LISTEN_CLIENTS, value: "0.0.0.0:2379" }
+            - { name: SYNOD_LISTEN_PEERS, value: "0.0.0.0:2380" }
+            - { name: SYNOD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381" }
+            - { name: SYNOD_PEER_SECRET_FILE, value: /peers/peer.secret }
+            {{- if .Values.tls.enabled }}
+            - { name: SYNOD_CERT_FILE, value: /tls/tls.crt }
+            - { name: SYNOD_KEY_FILE, value: /tls/tls.key }
+            - { name: SYNOD_TRUSTED_CA_FILE, value: /tls/ca.crt }
+            # For commands that run in the pod.
+            - { name: SYNOD_ENDPOINTS, value: "https://$(SYNOD_NAME).{{ include "synod.domain" . }}:2379" }
+            - { name: SYNOD_CERT, value: /tls/tls.crt }
+            - { name: SYNOD_KEY, value: /tls/tls.key }
+            - { name: SYNOD_CACERT, value: /tls/ca.crt }
+            {{- else }}
+            - { name: SYNOD_ENDPOINTS, value: "127.0.0.1:2379" }
+            {{- end }}
+            {{- if .Values.backups.enabled }}
+            - { name: SYNOD_BACKUP_DIR, value: /backups }
+            - { name: SYNOD_BACKUP_INTERVAL, value: {{ quote .Values.backups.interval }} }
+            - { name: SYNOD_BACKUP_KEEP, value: {{ quote .Values.backups.keep }} }
+            {{- end }}
+            {{- range $variable, $value := .Values.env }}
+            - { name: {{ $variable }}, value: {{ quote $value }} }
+            {{- end }}
+          ports:
+            - { name: clients, containerPort: 2379 }
+            - { name: peers, containerPort: 2380 }
+            - { name: metrics, containerPort: 2381 }
+          # A member answers only after it has read its log.
+          startupProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 300
+          # A member that waits for others is alive, but not ready.
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: peers, mountPath: /peers, readOnly: true }
+            {{- if .Values.tls.enabled }}
+            - { name: tls, mountPath: /tls, readOnly: true }
+            {{- end }}
+            {{- if .Values.backups.enabled }}
+            - { name: backups, mountPath: /backups }
+            {{- end }}
+      volumes:
+        - name: peers
+          secret:
+            secretName: {{ .Values.existingPeerSecret | default (print $name "-peers") }}
+            defaultMode: 0440
+        {{- if .Values.tls.enabled }}
+        - name: tls
+          secret:
+            secretName: {{ .Values.tls.existingSecret | default (print $name "-member") }}
+            defaultMode: 0440
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec: {{- include "synod.claim" .Values.storage | nindent 8 }}
+    {{- if .Values.backups.enabled }}
+    - metadata: { name: backups }
+      spec: {{- include "synod.claim" .Values.backups | nindent 8 }}
+    {{- end }}

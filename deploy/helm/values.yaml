@@ -1,0 +1,44 @@
+# Required. Build the image with deploy/Containerfile, and push it to your registry.
+image: ""
+imagePullSecrets: []
+
+# Number of members that found the cluster. It and the protocol cannot change later.
+founders: 3
+protocol: raft
+# Number of members that were added later. deploy/README.md has the steps.
+added: 0
+
+tls:
+  # Encrypts the connections of clients, and requires their certificates.
+  enabled: true
+  # Secret with tls.crt, tls.key and ca.crt. By default, the first installation creates certificates.
+  existingSecret: ""
+  # Validity of the created certificates.
+  days: 3650
+# Secret with the key peer.secret, which protects the connections between members. By default, the first
+# installation creates one.
+existingPeerSecret: ""
+clusterDomain: cluster.local
+
+storage: { size: 10Gi, className: "" }
+# Scheduled backups, on a second volume of each member. Kubernetes cannot add that volume later.
+backups: { enabled: false, interval: 1h, keep: 24, size: 50Gi, className: "" }
+
+resources:
+  requests: { cpu: 250m, memory: 1Gi }
+# `required` gives each member a node of its own. With `preferred`, the loss of one node can stop the cluster.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+monitoring:
+  # A PodMonitor and alert rules. They need the Prometheus operator.
+  operator: false
+  # Labels by which the operator selects both.
+  labels: {}
+  # A ConfigMap with the label grafana_dashboard.
+  dashboard: false
+
+# Further variables of `synod serve`, such as SYNOD_AUTO_COMPACTION_RETENTION: 1h
+env: {}
