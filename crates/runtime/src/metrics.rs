@@ -87,6 +87,18 @@ mod tests {
     use std::time::Duration;
 
     #[test]
+    fn a_summary_covers_only_the_durations_since_the_copy() {
+        let histogram = Histogram::default();
+        histogram.observe(Duration::from_secs(5));
+        let copy = histogram.clone();
+        assert_eq!(histogram.since(&copy), None);
+        for millis in [3; 99].into_iter().chain([703]) {
+            histogram.observe(Duration::from_millis(millis));
+        }
+        assert_eq!(histogram.since(&copy), Some([10, 4].map(Duration::from_millis)));
+    }
+
+    #[test]
     fn buckets_count_all_durations_up_to_their_bound() {
         let histogram = Histogram::default();
         for millis in [0, 1, 2, 497, 9000] {

@@ -30,6 +30,20 @@ impl Histogram {
         bounds.zip(self.buckets.iter().map(Cell::get))
     }
 
+    /// Returns the mean and the 99th percentile of the durations since an earlier copy, if there are any. The
+    /// percentile is the upper bound of its bucket.
+    pub fn since(&self, earlier: &Histogram) -> Option<[Duration; 2]> {
+        let mut counts = self.buckets.iter().zip(&earlier.buckets).map(|(now, then)| now.get() - then.get());
+        let (total, mut seen) = (counts.clone().sum::<u64>(), 0);
+        let mean =
+            self.sum.get().saturating_sub(earlier.sum.get()).checked_div(u32::try_from(total).ok()?)?;
+        let bucket = counts.position(|count| {
+            seen += count;
+            seen * 100 >= total * 99
+        })?;
+        Some([mean, Duration::from_millis(1 << bucket)])
+    }
+
     /// Returns the sum of all durations.
     pub fn sum(&self) -> Duration {
         self.sum.get()

@@ -235,7 +235,10 @@ impl<S: Service> Runtime<S> {
 
     fn take(self: &Rc<Self>, core: &mut Core<S>, now: Time, event: Event<S>) {
         match event {
-            Event::Client { ticket, request } => core.step(now, Input::Client { ticket, request }),
+            Event::Client { ticket, request } => {
+                core.request_times.begin(now, ticket, &request);
+                core.step(now, Input::Client { ticket, request });
+            }
             Event::Peer { peer, connection, shown, message } => {
                 if arrives(core, now, (peer, connection), shown, message.len()) {
                     match PeerMessage::from_bytes(core.replica.protocol(), message) {
@@ -300,6 +303,7 @@ impl<S: Service> Runtime<S> {
         {
             link.sender().keep_open(now + self.settings.election_timeout);
         }
+        core.elections.on_receive(now, from, &message);
         core.step(now, Input::Peer { from, message });
     }
 
@@ -312,6 +316,7 @@ impl<S: Service> Runtime<S> {
             self.log_once(peer, format!("closed the connection with {}: {why}", core.members.name(peer)));
         }
         link.connect(None);
+        core.elections.on_disconnect(now, peer);
         core.step(now, Input::LinkDown { peer });
         core.weak.link_down(now, peer);
         core.events.note(now, &format!("lost the connection to {}", core.members.name(peer)));
@@ -327,6 +332,7 @@ impl<S: Service> Runtime<S> {
         core.outbox.persists.clear();
         for sent in core.outbox.sends.drain(..) {
             let Some(link) = core.links.get_mut(&sent.to) else { continue };
+            core.elections.on_send(now, sent.to, &sent.message);
             let kind = if core.events.shows(now, link, &sent) { Kind::Shown } else { Kind::Message };
             link.send_as(now, kind, sent.message.is_bulk(), |out| sent.message.encode(out));
         }
@@ -337,6 +343,9 @@ impl<S: Service> Runtime<S> {
             self.flush_links(core, now);
         }
         let mut replies = std::mem::take(&mut core.outbox.replies);
+        for reply in &replies {
+            core.request_times.end(now, reply.ticket, &self.counters);
+        }
         self.requests.complete(&mut replies);
         if !replies.is_empty() {
             S::answer(self, core, replies);
@@ -381,6 +390,7 @@ impl<S: Service> Runtime<S> {
         match notice {
             Notice::Role { role, epoch, leader } => {
                 self.calls.borrow_mut().on_role(role, epoch, leader);
+                core.elections.on_role(now, role, epoch, leader);
                 match role {
                     Role::Leader => {
                         add(&self.counters.leader_changes, 1);

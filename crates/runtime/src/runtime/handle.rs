@@ -5,7 +5,7 @@
 
 use super::applied::NotReached;
 use super::weak::Weak;
-use super::{Core, Event, Events, MemberInfo, QueryOf, Runtime, Service};
+use super::{Core, Election, Event, Events, MemberInfo, QueryOf, Runtime, Service};
 use crate::Error;
 use crate::transport::{FaultChange, Link};
 use litemap::LiteMap;
@@ -168,6 +168,11 @@ impl<S: Service> Runtime<S> {
     /// Fault injection: sets the wall clock ahead by this many milliseconds.
     pub fn set_clock_ahead(&self, millis: i64) {
         self.tell(Event::ClockAhead(millis));
+    }
+
+    /// Returns the recent elections that this member has seen, oldest first.
+    pub fn elections(&self) -> Vec<Election> {
+        self.core.borrow().elections.all()
     }
 
     /// Returns the stream of events for observers.

@@ -19,17 +19,22 @@
 //! | `weak/` | causal and eventual keyspaces |
 //! | `integrity.rs`, `scrub.rs` | repairs and comparisons of the state; scrubbing of all other files |
 //! | `events.rs` | event stream for watchers |
+//! | `elections.rs`, `request_times.rs` | record of the recent elections; durations of requests |
+//! | `peer_calls.rs` | requests between the front ends of members |
 //! | `service.rs` | interface to the layers above: [`Service`], [`Listener`] |
 
 mod admission;
 mod applied;
+mod elections;
 mod event_loop;
 mod events;
 mod handle;
 mod integrity;
 mod introduction;
 mod members;
+mod peer_calls;
 mod peers;
+mod request_times;
 mod running;
 mod scrub;
 mod service;
@@ -38,9 +43,11 @@ pub mod weak;
 
 pub use admission::Waits;
 pub use applied::NotReached;
+pub use elections::{Election, ElectionEvent};
 pub use events::{WATCHERS_MAX, role_name};
 pub use handle::RequestError;
 pub use members::MemberInfo;
+pub use peer_calls::{PEER_CALL_BYTES_MAX, PeerCall, PeerCallError};
 pub use running::{Running, Stop, is_public, listen};
 pub use service::{Listener, Service};
 
@@ -51,11 +58,14 @@ use crate::transport::{Connection, FaultChange, Hello, Link};
 use crate::{Error, keys};
 use applied::Applied;
 use bytes::Bytes;
+use elections::Elections;
 use events::Events;
 use handle::Requests;
 use introduction::WAS_REMOVED;
 use litemap::LiteMap;
 use members::Members;
+use peer_calls::PeerCalls;
+use request_times::RequestTimes;
 use scrub::Scrubbing;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -150,6 +160,10 @@ pub struct Counters {
     pub disk_micros_max: Cell<u64>,
     /// Durations of synced log writes.
     pub disk_times: Histogram,
+    /// Durations of commands, until they are applied.
+    pub command_times: Histogram,
+    /// Durations of linearizable reads.
+    pub read_times: Histogram,
     /// Durations of turns.
     pub turn_times: Histogram,
     /// Delays of a timer of the event loop.
@@ -194,6 +208,7 @@ pub struct Runtime<S: Service> {
     applied: Applied,
     /// Tasks that wait for the outcome of a request.
     requests: Requests<S::Machine>,
+    peer_calls: PeerCalls,
     connections: Cell<u64>,
     /// Notified once, when the record of this start is synced.
     begun: Notify,
@@ -219,6 +234,8 @@ pub struct Core<S: Service> {
     links: LiteMap<NodeId, Link>,
     members: Members,
     events: Events,
+    elections: Elections,
+    request_times: RequestTimes,
     weak: Weak,
     disk: DiskThread,
     recorder: Option<Recorder>,
@@ -250,6 +267,8 @@ impl<S: Service> Runtime<S> {
             links: LiteMap::new(),
             members,
             events,
+            elections: Elections::new(id, protocol, settings.election_timeout),
+            request_times: RequestTimes::new(),
             weak,
             disk,
             recorder,
@@ -270,6 +289,7 @@ impl<S: Service> Runtime<S> {
             counters: Counters::default(),
             applied: Applied::default(),
             requests: Requests::default(),
+            peer_calls: PeerCalls::default(),
             connections: Cell::new(0),
             begun: Notify::new(),
             has_begun: Cell::new(false),

@@ -95,6 +95,10 @@ impl<S: Service> Runtime<S> {
                         self.wake();
                         continue;
                     }
+                    Kind::Request | Kind::Response => {
+                        self.on_peer_call(peer, connection, kind, body);
+                        continue;
+                    }
                     Kind::Hello | Kind::Refusal | Kind::Verdict | Kind::Application | Kind::Answer => {
                         return Some("it sent a second handshake".to_owned());
                     }

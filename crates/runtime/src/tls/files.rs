@@ -42,6 +42,14 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
+/// Returns the time since 1970 at which the first of a file's certificates expires, if it can be read.
+pub fn expiry(path: &Path) -> Option<std::time::Duration> {
+    let certificates = certificates(path).ok()?;
+    let parsed =
+        certificates.iter().filter_map(|certificate| x509_cert::Certificate::from_der(certificate).ok());
+    parsed.map(|certificate| certificate.tbs_certificate.validity.not_after.to_unix_duration()).min()
+}
+
 /// Reads a private key.
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     // The parser's message is not shown, because it can contain a line of the file.

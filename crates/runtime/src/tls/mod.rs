@@ -30,6 +30,7 @@ mod unsupported;
 
 #[cfg(feature = "tls-client")]
 pub use client::{Client, ClientFiles, Identity, Protocol, dial};
+pub use files::expiry;
 pub use options::{Security, TlsVersion};
 pub(crate) use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};

@@ -69,9 +69,13 @@ pub enum Kind {
     Ping,
     /// The answer to a [`Kind::Ping`].
     Pong,
+    /// A request of a front end: its number in eight bytes, and its content.
+    Request,
+    /// The response to a request, in the same form.
+    Response,
 }
 
-const ALL_KINDS: [Kind; 11] = [
+const ALL_KINDS: [Kind; 13] = [
     Kind::Hello,
     Kind::Refusal,
     Kind::Message,
@@ -83,6 +87,8 @@ const ALL_KINDS: [Kind; 11] = [
     Kind::Answer,
     Kind::Ping,
     Kind::Pong,
+    Kind::Request,
+    Kind::Response,
 ];
 
 impl Kind {
@@ -453,7 +459,7 @@ mod tests {
             .concat()
         );
         assert_eq!(Hello::from_bytes(Bytes::copy_from_slice(&bytes[9..])), Ok(hello()));
-        assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
+        assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
         let mut body = Vec::new();
         messages()[2].encode(&mut body);
         assert_eq!(body, [2, 1, 172, 2, 0, 3]);
