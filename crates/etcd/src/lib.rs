@@ -77,6 +77,7 @@
 //! and sub-revision, by which the changes are sorted.
 
 pub mod auth;
+mod browse;
 mod budget;
 mod command;
 mod compaction;
@@ -100,6 +101,7 @@ mod validate;
 mod values;
 mod watch;
 
+pub use browse::{Listing, Size};
 pub use budget::{DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX};
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
 pub use cost::TXN_COST_MAX;

@@ -56,7 +56,8 @@ fn generate(schema: &Path, target: &Path) {
     let mut gateway = descriptors.clone();
     for file in &mut gateway.file {
         file.source_code_info = None;
-        for message in &mut file.message_type {
+        for message in file.message_type.iter_mut().filter(|message| !has_own_fields_in_json(message.name()))
+        {
             message.field.retain(|field| field.number.is_none_or(|number| number <= ETCD_FIELD_MAX));
         }
     }
@@ -75,6 +76,12 @@ fn generate(schema: &Path, target: &Path) {
         .out_dir(target)
         .compile_fds(descriptors)
         .expect("the code is generated");
+}
+
+/// True if the JSON API has Synod's own fields of a message. Responses stay those of etcd, except for a role
+/// with permissions that etcd does not have.
+fn has_own_fields_in_json(message: &str) -> bool {
+    message.ends_with("Request") || ["Permission", "AuthRoleGetResponse"].contains(&message)
 }
 
 /// Returns the files of a directory by name.
