@@ -188,9 +188,16 @@ impl Page {
             }
             Some("Network.requestWillBeSent") => {
                 let url = params["request"]["url"].as_str().unwrap_or_default();
-                if !["http://127.0.0.1:", "http://localhost:", "file:", "data:", "about:"]
-                    .iter()
-                    .any(|own| url.starts_with(own))
+                if ![
+                    "http://127.0.0.1:",
+                    "https://127.0.0.1:",
+                    "http://localhost:",
+                    "file:",
+                    "data:",
+                    "about:",
+                ]
+                .iter()
+                .any(|own| url.starts_with(own))
                 {
                     self.faults.push(format!("a request to another machine: {url}"));
                 }
@@ -327,6 +334,13 @@ impl Page {
         let bytes = base64(answer["data"].as_str().expect("a picture"));
         std::fs::create_dir_all(&folder).expect("the folder for pictures");
         std::fs::write(Path::new(&folder).join(format!("{name}.png")), bytes).expect("the picture is kept");
+    }
+
+    /// Same as [`Page::assert_clean`], for a page whose requests may be refused or fail.
+    pub fn assert_clean_except_requests(&mut self) {
+        self.evaluate("0");
+        self.faults.retain(|fault| !fault.contains("Failed to load resource"));
+        self.assert_clean();
     }
 
     /// Panics if the page had errors or sent requests to other machines.

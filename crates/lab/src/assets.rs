@@ -58,6 +58,7 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "data/faults.js" SCRIPT;
     "data/histories.js" SCRIPT;
     "data/lessons.js" SCRIPT;
+    "data/live.js" SCRIPT;
     "data/protocols.js" SCRIPT;
     "data/request.js" SCRIPT;
     "data/script.js" SCRIPT;
@@ -85,15 +86,6 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "sim/story.js" SCRIPT;
     "sim/table.js" SCRIPT;
     "sim/verdict.js" SCRIPT;
-    "live/accounts.js" SCRIPT;
-    "live/answers.js" SCRIPT;
-    "live/keyspaces.js" SCRIPT;
-    "live/kinds.js" SCRIPT;
-    "live/live.js" SCRIPT;
-    "live/members.js" SCRIPT;
-    "live/repairs.js" SCRIPT;
-    "live/sessions.js" SCRIPT;
-    "live/transactions.js" SCRIPT;
     "compare/compare.js" SCRIPT;
     "compare/measures.js" SCRIPT;
     "compare/ballots.js" SCRIPT;

@@ -37,6 +37,6 @@ pub use export::{EXPORT_BYTES_MAX, ExportError, export};
 #[cfg(feature = "server")]
 pub use server::{
     BoundLab, LIVE_BYTES_MAX, LIVE_EVENTS_MAX, LIVE_LAG_MAX, Lab, LabError, LiveAction, LiveCluster,
-    LiveDescription, LiveHistory, LiveNode, LiveVerb, MEMBER_ANSWER_BYTES_MAX, MEMBER_WAIT_MAX,
-    OPERATIONS_KEPT_MAX, RUNS_AT_ONCE_MAX, SCRIPT_BYTES_MAX,
+    LiveDescription, LiveHistory, LiveNode, LiveVerb, OPERATIONS_KEPT_MAX, RUNS_AT_ONCE_MAX,
+    SCRIPT_BYTES_MAX,
 };

@@ -19,10 +19,7 @@ import { FORMAT, Trace } from './data/trace.js';
 import { leaderOf, view } from './data/view.js';
 import { SINGLE, scriptTime, summary } from './data/words.js';
 import { Ring } from './drawings/ring.js';
-import { LIVE_SPAN, SpaceTime } from './drawings/spacetime.js';
-import { Keyspaces } from './live/keyspaces.js';
-import { LiveTrace, act, drawLive } from './live/live.js';
-import { Transactions } from './live/transactions.js';
+import { SpaceTime } from './drawings/spacetime.js';
 import { onKey } from './page/keys.js';
 import { carried, forkable, lab, state } from './page/state.js';
 import {
@@ -39,12 +36,12 @@ import {
 } from './page/time.js';
 import { TIMELESS, course, enter, timelessView } from './page/views.js';
 import { byId, put } from './shell/dom.js';
-import { legend, showHelp } from './shell/help.js';
+import { showHelp } from './shell/help.js';
 import { closeMenu, showMenu } from './shell/menu.js';
 import { say, tip, toast } from './shell/notices.js';
 import { arrive, canRedo, canUndo, onPast, pushAddress, redo, replaceAddress, undo } from './shell/past.js';
 import { theme } from './shell/theme.js';
-import { SPEEDS, Transport } from './shell/transport.js';
+import { Transport } from './shell/transport.js';
 import { Waiting } from './shell/waiting.js';
 import { ScriptPanel } from './sim/editor.js';
 import { linkMenu, messageMenu, nodeMenu } from './sim/gestures.js';
@@ -53,8 +50,8 @@ import { Story, election, elections } from './sim/story.js';
 import { EventTable } from './sim/table.js';
 import { drawVerdict } from './sim/verdict.js';
 
-/** Beside the picture; the last two of a live cluster only. */
-const TABS = ['node', 'script', 'events', 'keys', 'transactions'];
+/** Tabs beside the picture. */
+const TABS = ['node', 'script', 'events'];
 /** Time that plays before the first loss of a leader, and after the election. */
 const PRELUDE_NS = 900e6;
 const DUEL_PRELUDE_NS = 20e6;
@@ -122,18 +119,6 @@ const compare = new Compare(byId('compare'), {
   tip,
   hold: () => pause(),
 });
-const liveCluster = () => (state.place === 'live' ? state.trace?.cluster : null);
-const keyspaces = new Keyspaces(byId('panel-keys'), {
-  cluster: liveCluster,
-  act: (action) => doLive(action),
-  complain: toast,
-  say,
-});
-const transactions = new Transactions(byId('panel-transactions'), {
-  cluster: liveCluster,
-  complain: toast,
-  say,
-});
 const story = new Story(byId('story'), {
   act: (line) => addLine(line),
   guess: () => {
@@ -144,16 +129,12 @@ const story = new Story(byId('story'), {
 
 /** Returns the state that the menus depend on. */
 function context() {
-  const v = view(state.trace, state.t),
-    live = state.place === 'live';
+  const v = view(state.trace, state.t);
   return {
     v,
-    live,
-    cluster: live ? state.trace.cluster : null,
     forkable: forkable(),
     protocol: state.trace.header.protocol,
     line: addLine,
-    act: doLive,
     inspect: (/** @type {string} */ id) => {
       select(id);
       showTab('node');
@@ -178,38 +159,34 @@ function draw() {
   ring.selected = state.selected;
   ring.draw(v, protocol);
   spacetime.moveTo(t);
-  if (state.playing || state.present) spacetime.reveal(t, true);
+  if (state.playing) spacetime.reveal(t, true);
   else if (t < spacetime.from || t > spacetime.to) spacetime.reveal(t, false);
-  if (state.present) spacetime.stale = true;
   // The future is hidden while the page asks who will be the next leader.
-  const asks = state.place !== 'live' && protocol !== SINGLE && !lessonOf(protocol),
+  const asks = protocol !== SINGLE && !lessonOf(protocol),
     e = asks ? election(trace, t) : null;
   spacetime.secret = !!e && t < e.won;
   spacetime.draw();
   transport.draw({
     t,
-    playing: state.playing || state.present,
+    playing: state.playing,
     from: spacetime.from,
     to: spacetime.to,
     speed: state.speed,
-    present: state.present,
   });
-  if (!byId('panel-node').hidden)
-    inspector.draw(v, state.selected, protocol, forkable() || state.place === 'live');
+  if (!byId('panel-node').hidden) inspector.draw(v, state.selected, protocol, forkable());
   table.draw(trace, t);
-  if (state.place !== 'live')
-    story.draw(trace, v, {
-      title: state.place === 'replay' && !carried ? 'recorded' : `seed ${trace.header.seed}`,
-      warning: state.warning,
-      fault: state.fault,
-      forkable: forkable(),
-    });
+  story.draw(trace, v, {
+    title: state.place === 'replay' && !carried ? 'recorded' : `seed ${trace.header.seed}`,
+    warning: state.warning,
+    fault: state.fault,
+    forkable: forkable(),
+  });
   put(byId('summary'), { text: summary(v, protocol) });
   const leader = leaderOf(v);
   lab.dataset.leader = leader && v.known ? leader.id : '';
   lab.dataset.epoch = leader ? String(leader.epoch) : '';
   lab.dataset.t = String(Math.round(t));
-  lab.dataset.playing = String(state.playing || state.present);
+  lab.dataset.playing = String(state.playing);
 }
 
 function drawCompare() {
@@ -221,7 +198,6 @@ function drawCompare() {
     from: compare.from,
     to: compare.to,
     speed: state.speed,
-    present: false,
   });
   lab.dataset.t = String(Math.round(state.t));
   lab.dataset.playing = String(playing);
@@ -241,10 +217,6 @@ function select(id) {
 function nodeVerb(id) {
   const n = state.trace && view(state.trace, state.t).byId.get(id);
   if (!n) return '';
-  if (state.place === 'live') {
-    const process = state.trace.cluster?.nodes.find((/** @type {any} */ p) => p.name === id);
-    return `${!process?.pid ? 'start' : process.stopped ? 'resume' : 'kill'} ${id}`;
-  }
   return forkable() ? `${!n.up ? 'restart' : n.paused ? 'resume' : 'crash'} ${id}` : `inspect ${id}`;
 }
 
@@ -254,12 +226,7 @@ function clickNode(id) {
   closeMenu(false);
   tip(null);
   const verb = nodeVerb(id);
-  if (state.place === 'live')
-    doLive({
-      do: /** @type {any} */ ({ start: 'start', resume: 'cont', kill: 'kill' })[verb.split(' ')[0]],
-      node: id,
-    });
-  else if (forkable()) addLine(verb);
+  if (forkable()) addLine(verb);
   else showTab('node');
 }
 
@@ -274,18 +241,7 @@ function linkVerb(a, b) {
 function clickLink(a, b) {
   tip(null);
   const verb = linkVerb(a, b);
-  if (state.place === 'live') doLive({ do: verb.split(' ')[0], node: a, peer: b });
-  else if (forkable()) addLine(verb);
-}
-
-/** @param {{do:string, node?:string, peer?:string}} action */
-async function doLive(action) {
-  try {
-    await act(action);
-    state.present = state.playing = true;
-  } catch (error) {
-    toast(/** @type {Error} */ (error).message);
-  }
+  if (forkable()) addLine(verb);
 }
 
 /**
@@ -396,7 +352,7 @@ async function loadCompare(text, { protocols, t, push = false }) {
     if (push) pushAddress(address);
     else replaceAddress(address);
     state.t = Math.max(0, Math.min(lockstep.until, at));
-    state.playing = state.present = false;
+    state.playing = false;
     state.stopAt = null;
     compare.show(lockstep);
     if (fresh) compare.setWindow(at - FIRST_SPAN_NS * 0.1, at + FIRST_SPAN_NS * 1.4);
@@ -419,7 +375,7 @@ async function loadCompare(text, { protocols, t, push = false }) {
 function show(trace, t, keep) {
   enter(state.place, trace);
   state.t = Math.max(trace.start, Math.min(trace.until, t));
-  state.playing = state.present = false;
+  state.playing = false;
   state.stopAt = null;
   trace.onload = () => {
     spacetime.stale = true;
@@ -442,24 +398,13 @@ function show(trace, t, keep) {
   );
   table.refresh();
   lab.dataset.hash = trace.header.hash;
-  byId('copy').disabled = state.place === 'live';
-  const live = state.place === 'live';
-  // Until the live cluster is known, both are hidden.
-  byId('legend').hidden = true;
-  byId('hint').hidden = live;
-  byId('tab-script').hidden = live;
-  byId('tab-keys').hidden = byId('tab-transactions').hidden = !live;
-  if ((live ? ['script'] : ['keys', 'transactions']).some((name) => !byId(`panel-${name}`).hidden))
-    showTab('node');
   byId('hint').textContent = hint();
   state.dirty = true;
-  if (trace.until < 120e9 && !trace.live && trace.header.events < 120_000) trace.ensure(0, trace.until);
+  if (trace.until < 120e9 && trace.header.events < 120_000) trace.ensure(0, trace.until);
 }
 
 /** Returns the instructions below the cluster. */
 function hint() {
-  if (state.place === 'live')
-    return 'Click a node to kill its process, or to start it again. Right-click or long press: all faults.';
   if (forkable())
     return 'Click a node to crash it, or a link to cut it. Right-click or long press: all faults.';
   return carried
@@ -493,10 +438,6 @@ async function navigate() {
     return;
   }
   const address = readAddress(location.hash);
-  if (address.place === 'live') {
-    openLive();
-    return;
-  }
   if (address.place === 'compare') {
     const first = address.script === null;
     if (
@@ -557,44 +498,17 @@ function openCarried() {
   playFirst();
 }
 
-function openLive() {
-  // `show` changes the address, so it is read first.
-  const named = location.hash.match(/&tab=(\w+)/)?.[1] ?? '',
-    tab = TABS.includes(named) && named !== 'script' ? named : 'node';
-  const live = new LiveTrace();
-  state.place = 'live';
-  state.warning = null;
-  live.onchange = () => {
-    if (state.trace === live) {
-      drawLive(byId('story'), live, doLive);
-      byId('legend').hidden = byId('hint').hidden = !live.cluster;
-      state.dirty = true;
-    }
-  };
-  show(live, 0, false);
-  live.connect();
-  spacetime.setWindow(0, LIVE_SPAN);
-  state.speed = SPEEDS[6];
-  state.present = state.playing = true;
-  drawLive(byId('story'), live, doLive);
-  showTab(tab);
-}
-
 /* ---- the rest of the page ---- */
 
 /** @param {string} name */
 function showTab(name) {
   lab.dataset.tab = name;
-  if (state.place === 'live' && location.hash.startsWith('#live'))
-    replaceAddress(name === 'node' ? '#live' : `#live&tab=${name}`);
   for (const other of TABS) {
     const on = other === name;
     byId(`tab-${other}`).setAttribute('aria-selected', String(on));
     byId(`tab-${other}`).tabIndex = on ? 0 : -1;
     byId(`panel-${other}`).hidden = !on;
   }
-  if (name === 'keys') keyspaces.refresh();
-  if (name === 'transactions') transactions.refresh();
   table.refresh();
   state.dirty = true;
 }
@@ -606,8 +520,7 @@ function tabs() {
     tab.addEventListener('keydown', (/** @type {KeyboardEvent} */ e) => {
       const by = { ArrowRight: 1, ArrowLeft: -1 }[e.key];
       if (!by) return;
-      const shown = TABS.filter((n) => !byId(`tab-${n}`).hidden),
-        next = shown[(shown.indexOf(name) + by + shown.length) % shown.length];
+      const next = TABS[(TABS.indexOf(name) + by + TABS.length) % TABS.length];
       showTab(next);
       byId(`tab-${next}`).focus();
       e.preventDefault();
@@ -654,7 +567,6 @@ async function open() {
   });
   byId('copy').addEventListener('click', copyLink);
   byId('keys').addEventListener('click', () => showHelp(byId('help')));
-  byId('legend').append(legend());
   document.querySelector('[data-skip]')?.addEventListener('click', (e) => {
     e.preventDefault();
     ring.focus(state.selected);
@@ -688,6 +600,7 @@ async function open() {
     .then((about) => {
       byId('place-replay').hidden = !about.recorded;
       byId('place-live').hidden = !about.live && !installation;
+      if (about.live) byId('place-live').href = 'ui/';
     })
     .catch(() => {});
   arrive();

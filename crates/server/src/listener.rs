@@ -86,6 +86,7 @@ impl Listener<EtcdService> for ClientPorts {
     fn serve(member: &Rc<Member>, (ClientPorts { on_start, has_been_ready }, ports): Self::Open) {
         on_start(member);
         let transactions = Transactions::start(member);
+        http::start(&transactions);
         for port in ports {
             spawn_local(accept_clients(Rc::clone(member), transactions.clone(), port));
         }

@@ -250,7 +250,7 @@ fn the_recorded_answers_are_those_of_the_simulator() {
 #[test]
 #[ignore = "needs the built site"]
 fn every_view_of_the_site_opens() {
-    const VIEWS: [(&str, &str); 10] = [
+    const VIEWS: [(&str, &str); 9] = [
         ("sim", "#spacetime canvas"),
         ("compare", "#compare .lane[data-leader^=n]"),
         ("matrix", "#matrix [data-cell]"),
@@ -260,7 +260,6 @@ fn every_view_of_the_site_opens() {
         ("flp", "#flp [data-step][data-mark=bivalent]"),
         ("learn/6", "#learn .node.leader"),
         ("learn/11", "#learn [href='install.html']"),
-        ("live", "#story [href='install.html']"),
     ];
     let Some((_host, _browser, mut page)) = open() else { return };
     for (address, element) in VIEWS {
@@ -327,8 +326,8 @@ fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
     page.wait_for("the first run without a network", READY);
     page.click(".landing-more [href='#sim']");
     page.click("#place-live");
-    page.wait_for("the link to the guide", "document.querySelector('#story [href=\"install.html\"]')?.href");
-    page.click("#story [href='install.html']");
+    page.wait_for("the link to the guide", "document.querySelector('#learn [href=\"install.html\"]')?.href");
+    page.click("#learn [href='install.html']");
     page.wait_for("the guide", "document.body.textContent.includes('cargo install')");
     page.assert_clean();
 }

@@ -141,10 +141,18 @@ struct Past {
     /// Last state of each node according to the events that were dropped from `events`.
     states: serde_json::Map<String, Value>,
     cuts: Option<Value>,
+    /// Links that are cut now.
+    current_cuts: Vec<Value>,
 }
 
 impl Past {
     fn push(&mut self, event: Arc<str>) {
+        if event.contains(r#""cuts":"#)
+            && let Ok(fault) = serde_json::from_str::<Value>(&event)
+            && let Some(cuts) = fault["cuts"].as_array()
+        {
+            self.current_cuts.clone_from(cuts);
+        }
         self.bytes += event.len();
         self.events.push_back(event);
         while self.events.len() > LIVE_EVENTS_MAX || self.bytes > LIVE_BYTES_MAX {
@@ -197,6 +205,11 @@ impl LiveFeed {
     /// Operation histories of the cluster's keyspaces.
     pub(crate) fn operations(&self) -> MutexGuard<'_, Operations> {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the links that are cut, as pairs of sender and receiver.
+    pub(crate) fn cuts(&self) -> Vec<Value> {
+        self.past.lock().unwrap_or_else(PoisonError::into_inner).current_cuts.clone()
     }
 
     fn take(&self, event: Arc<str>) {

@@ -10,7 +10,6 @@ pub use live::{
     LIVE_BYTES_MAX, LIVE_EVENTS_MAX, LIVE_LAG_MAX, LiveAction, LiveCluster, LiveDescription, LiveHistory,
     LiveNode, LiveVerb,
 };
-pub use member::{MEMBER_ANSWER_BYTES_MAX, MEMBER_WAIT_MAX};
 pub use operations::OPERATIONS_KEPT_MAX;
 
 use crate::api::{Answer, Api, NO_LIVE};
@@ -19,7 +18,7 @@ use crate::trace::Trace;
 use crate::verdicts::{HISTORY_BYTES_MAX, Refused};
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -146,6 +145,7 @@ impl Lab {
 // awaits it, and with it all that it calls.
 
 fn router(shared: Arc<Shared>) -> Router {
+    let console = shared.live.as_ref().map(|_| synod_console::router(synod_console::Host::Demo));
     Router::new()
         .route("/api/{*name}", any(ask))
         .route("/api/run", any(run))
@@ -155,12 +155,17 @@ fn router(shared: Arc<Shared>) -> Router {
         .route("/api/history/live/keyspaces", get(live_keyspaces))
         .route("/api/live", get(live))
         .route("/api/live/act", post(act))
-        .route("/api/live/member", post(ask_member))
+        .route("/api/live/members", get(members))
+        .route(
+            "/api/live/members/{name}/{*path}",
+            any(ask_member).layer(DefaultBodyLimit::max(member::MESSAGE_BYTES_MAX)),
+        )
         .route("/", get(|| async { file("") }))
         .route("/{*name}", get(|Path(name): Path<String>| async move { file(&name) }))
         .layer(DefaultBodyLimit::max(SCRIPT_BYTES_MAX))
-        .layer(middleware::from_fn(guard))
         .with_state(shared)
+        .merge(console.unwrap_or_default())
+        .layer(middleware::from_fn(guard))
 }
 
 fn accept_requests(listener: TcpListener, router: Router) -> impl Future<Output = std::io::Result<()>> {
@@ -226,7 +231,7 @@ async fn guard(request: Request, next: Next) -> Response {
         (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
     ] {
-        headers.insert(name, HeaderValue::from_static(value));
+        headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
 }
@@ -394,17 +399,27 @@ async fn act(State(shared): App, body: Bytes) -> Response {
     }
 }
 
+/// Lists the processes of the live cluster, and the cut links.
+async fn members(State(shared): App) -> Response {
+    let Some((cluster, feed)) = &shared.live else { return no_live() };
+    Json(json!({"nodes": cluster.describe().nodes, "cuts": feed.cuts()})).into_response()
+}
+
 /// Forwards a request to a member of the live cluster.
-async fn ask_member(State(shared): App, body: Bytes) -> Response {
+async fn ask_member(
+    State(shared): App,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
     let Some((cluster, _)) = &shared.live else { return no_live() };
-    let asked: member::PageRequest = match serde_json::from_slice(&body) {
-        Ok(asked) => asked,
-        Err(error) => {
-            return refuse(StatusCode::BAD_REQUEST, format!("invalid request to a member: {error}"));
-        }
+    // An extractor would decode the path.
+    let target = uri.path_and_query().and_then(|target| target.as_str().strip_prefix("/api/live/members/"));
+    let (name, path) = target.and_then(|target| target.split_once('/')).unwrap_or_default();
+    let Some(node) = cluster.describe().nodes.into_iter().find(|node| node.name == name) else {
+        return refuse(StatusCode::NOT_FOUND, format!("there is no member {name}"));
     };
-    match member::ask(cluster, asked).await {
-        Ok(said) => Json(said).into_response(),
-        Err((status, why)) => refuse(status, why),
-    }
+    let answer = member::forward(&node, (&method, &format!("/{path}")), &headers, &body).await;
+    answer.unwrap_or_else(|why| refuse(StatusCode::BAD_GATEWAY, format!("no answer from {name}: {why}")))
 }

@@ -3,7 +3,6 @@
 mod api;
 mod cap;
 mod course;
-mod fake;
 mod figures;
 mod flp;
 mod host;

@@ -247,7 +247,7 @@ pub(crate) struct Puppet {
 }
 
 impl Puppet {
-    fn say(&self, event: Value) {
+    pub(crate) fn say(&self, event: Value) {
         self.events.send(Arc::from(event.to_string())).expect("the laboratory listens");
     }
 
@@ -315,38 +315,12 @@ fn other_views_close_the_event_stream_of_the_live_cluster() {
          window.EventSource = class extends Plain { constructor(url) { super(url); streams.push(this) } }; 0",
     );
     for place in ["compare", "matrix"] {
-        page.evaluate("location.hash = 'live'");
+        page.evaluate("location.hash = 'learn/11'");
         page.wait_for("the stream", "streams.at(-1).readyState === EventSource.OPEN");
         page.evaluate(&format!("location.hash = '{place}'"));
         page.wait_for(place, &format!("document.getElementById('lab').dataset.place === '{place}'"));
         let open = "streams.filter((stream) => stream.readyState !== EventSource.CLOSED).length";
         assert_eq!(page.evaluate(open), 0, "{place}");
     }
-    page.assert_clean();
-}
-
-#[test]
-fn the_live_view_shows_the_processes_kills_one_and_follows_the_present() {
-    let Some(browser) = Browser::start() else { return };
-    let (puppet, lab) = with_puppet();
-    let mut page = browser.page(1440, 900);
-    page.open(&format!("{}#live", lab.url));
-    page.wait_for("the leader", "document.getElementById('lab').dataset.leader === 'n1'");
-    page.wait_for(
-        "a process id",
-        "document.querySelector('[data-process=n3] .pid').textContent === 'pid 4003'",
-    );
-    let story = page.text("#story");
-    assert!(story.contains("Links can be cut once fault injection is on."), "{story}");
-    page.click("[data-process=n1] [data-do=kill]");
-    page.wait_for("its end", "document.querySelector('[data-node=n1].crashed') && document.querySelector('[data-process=n1] [data-do=start]')");
-    page.wait_for("the next leader", "document.getElementById('lab').dataset.leader === 'n2'");
-    let done = puppet.done.lock().expect("no panic").clone();
-    assert_eq!(done, [LiveAction { verb: LiveVerb::Kill, node: Some("n1".into()), peer: None }]);
-    page.picture("live");
-    page.press("Home");
-    page.wait_for("the past", "document.getElementById('lab').dataset.leader === 'n1'");
-    page.press("End");
-    page.wait_for("the present", "document.getElementById('lab').dataset.leader === 'n2'");
     page.assert_clean();
 }

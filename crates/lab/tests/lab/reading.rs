@@ -11,8 +11,7 @@ use synod_browser::{Browser, Page};
 const READER: &str = include_str!("reader.js");
 
 /// The views of the lab, each with an element that shows that it is drawn.
-const VIEWS: [(&str, &str); 8] = [
-    ("live", "#lab[data-place=live] .node"),
+const VIEWS: [(&str, &str); 7] = [
     ("sim", "#lab[data-place=sim] .node"),
     ("compare", "#compare .lane[data-leader]"),
     ("matrix", "#matrix [data-cell]"),

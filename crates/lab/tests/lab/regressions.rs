@@ -171,8 +171,4 @@ fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
         "a sharp diagram",
         "(c => c.width === 2 * c.clientWidth)(document.querySelector('#spacetime canvas'))",
     );
-    page.open(&format!("{}#live", lab.url));
-    page.wait_for("no cluster", "document.querySelector('#story h1').textContent.startsWith('There is no')");
-    // The story changes at once, and the inspector with the next frame.
-    page.wait_for("no node of another run", "document.querySelector('.inspector').hidden");
 }

@@ -46,7 +46,6 @@ export class Lockstep {
   /** @param {string} script @param {{id:string, trace:Trace}[]} runs */
   constructor(script, runs) {
     this.runs = runs;
-    this.live = false;
     const first = runs[0].trace.header;
     // The faults are common to all runs, but each protocol has its own elections.
     const marks = first.marks.filter((m) => m.kind !== 'leader');

@@ -5,7 +5,7 @@ import { installation } from '../data/ask.js';
 import { request } from '../data/request.js';
 import { leaderOf, view } from '../data/view.js';
 import { epochNumber, epochWord, summary } from '../data/words.js';
-import { LiveTrace, act } from '../live/live.js';
+import { LiveTrace, act } from '../data/live.js';
 import { h, put } from '../shell/dom.js';
 import { Cluster } from './cluster.js';
 
@@ -134,7 +134,7 @@ export class Real {
   }
 
   lab() {
-    return this.live ? '#live' : '#sim';
+    return this.live ? 'ui/' : '#sim';
   }
 }
 

@@ -85,7 +85,7 @@ export function nanoseconds(text) {
 }
 
 /** Views that an address can open. */
-const PLACES = ['sim', 'live', 'replay', 'compare', 'matrix', 'flp', 'verdicts', 'cap', 'transfer'];
+const PLACES = ['sim', 'replay', 'compare', 'matrix', 'flp', 'verdicts', 'cap', 'transfer'];
 
 /**
  * Splits an address into its view and its parameters. Chat programs change addresses: they write `&amp;` for

@@ -4,7 +4,7 @@
  * All parts of the page draw its result, so they always agree.
  *
  * @typedef {import('./trace.js').NodeState & {id:string, known:boolean, syncing:boolean, votes:string[],
- *   pre:boolean, granted:string[], part:string, integrity:string}} NodeView
+ *   pre:boolean, granted:string[], part:string}} NodeView
  * @typedef {{m:number|string, from:string, to:string, name:string, detail:string, kind:string,
  * progress:number,
  *   sent:number, end:number|null, dying:boolean, why:string, early:boolean}} MessageView
@@ -58,7 +58,6 @@ export function view(trace, t) {
       id,
       known: !!state,
       syncing: moment?.syncing.has(id) ?? false,
-      integrity: trace.repairs?.markAt(id, t) ?? '',
       votes: [],
       pre: false,
       granted: [],

@@ -131,14 +131,6 @@ export function summary(v, protocol) {
       names(v, (n) => n.up && n.paused),
       'paused',
     ),
-    are(
-      names(v, (n) => n.integrity === 'repairing'),
-      'repairing a damaged state',
-    ),
-    are(
-      names(v, (n) => n.integrity === 'repaired'),
-      'intact again after a repair',
-    ),
   ];
   return parts.filter(Boolean).join(' ');
 }
@@ -265,8 +257,6 @@ export function waits(v, id, protocol) {
   const at = `${word} ${epochNumber(n.epoch)}`;
   if (!n.up) return `${id} is down. After a restart it has everything that was synced to its disk.`;
   if (n.paused) return `${id} is paused. Messages to it wait, and it does not notice that time passes.`;
-  if (n.integrity === 'repairing')
-    return `${id} has a damaged state. It serves no clients until it has an intact copy.`;
   if (n.role === 'candidate') return `${id} is a candidate. ${standing(v, n, word)}`;
   if (n.role === 'leader') return leaderWaits(v, n, at, protocol);
   if (n.part === 'out') return `${id} is not a member of the cluster. The members ignore it.`;

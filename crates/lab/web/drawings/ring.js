@@ -130,7 +130,6 @@ export class Ring {
       log: s('g', { class: 'log' }),
       more: s('text', { class: 'more' }),
       pips: s('g', { class: 'pips' }),
-      integrity: s('g', {}, s('rect', { x: -36, y: -9, width: 72, height: 18, rx: 9 }), s('text', { y: 4 })),
       disk: s(
         'g',
         { class: 'disk' },
@@ -168,7 +167,6 @@ export class Ring {
       parts.epoch,
       parts.disk,
       parts.pips,
-      parts.integrity,
       parts.label,
     );
     const rect = () => parts.disc.getBoundingClientRect();
@@ -296,7 +294,6 @@ export class Ring {
     put(node.name, { y: -2 });
     put(node.epoch, { y: this.compact ? 11 : r * (this.brief ? 0.54 : 0.42) });
     put(node.disk, { transform: `translate(${r * 0.78} ${r * 0.78})` });
-    put(node.integrity, { transform: `translate(0 ${r + 2})` });
     const at = {
       above: [0, -r - (this.brief ? 43 : 58)],
       below: [0, r + 31],
@@ -383,12 +380,9 @@ export class Ring {
       // The visible text is the name, so that voice control can use it.
       'aria-description':
         `${n.id}: ${said}, ${word} ${epochNumber(n.epoch)}, ${n.last} entries, ${n.committed} committed. ` +
-        (n.integrity ? `Disk: ${n.integrity}. ` : '') +
         `Enter: ${this.does.nodeVerb(n.id)}.${this.inside ? '' : ' M: menu.'}`,
     });
     put(parts.name, { text: n.id });
-    put(parts.integrity, { class: n.integrity ? 'integrity' : 'none', 'data-mark': n.integrity });
-    put(parts.integrity.lastChild, { text: n.integrity });
     const epoch = `${this.brief ? word[0] : `${word} `}${epochNumber(n.epoch)}`;
     put(parts.epoch, { text: this.inside ? this.inside(n) : epoch });
     put(parts.role, { text: roleText(n, this.protocol ?? '') });

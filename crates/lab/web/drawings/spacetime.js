@@ -18,8 +18,6 @@ const CLIENT_ROW = 19;
 const SPAN_MIN = 5e6;
 /** Length of the arrow of a message that was lost when it was sent. */
 const STUB_NS = 12e6;
-/** Initial length of the window of a live run, in nanoseconds. */
-export const LIVE_SPAN = 6e9;
 /** Maximum number of messages that can be told apart in one diagram. */
 const ARROWS_MAX = 900;
 const COLOURS = [
@@ -112,10 +110,8 @@ export class SpaceTime {
   /** @param {number} from @param {number} to */
   setWindow(from, to) {
     if (!this.trace) return;
-    // A live run has free space to the right, into which it grows.
     const start = this.trace.start,
-      ahead = this.trace.live ? Math.max(LIVE_SPAN, (to - from) * 0.3) : SPAN_MIN;
-    const until = this.trace.live ? this.trace.until + ahead : Math.max(this.trace.until, start + SPAN_MIN);
+      until = Math.max(this.trace.until, start + SPAN_MIN);
     const span = Math.max(SPAN_MIN, Math.min(to - from, until - start));
     const first = Math.max(start, Math.min(from, until - span));
     if (first === this.from && first + span === this.to) return;
@@ -390,7 +386,7 @@ export class SpaceTime {
     for (const chunk of chunks) {
       for (const e of chunk.sends) {
         const end = this.trace.ends.get(e.m),
-          until = end?.t ?? e.at ?? (e.lost ? e.t + STUB_NS : this.trace.live ? e.t : this.trace.until);
+          until = end?.t ?? e.at ?? (e.lost ? e.t + STUB_NS : this.trace.until);
         if (e.t > this.to || until < this.from || e.from === e.to || (e.m !== null && seen.has(e.m)))
           continue;
         seen.add(e.m);
@@ -445,7 +441,7 @@ export class SpaceTime {
     let free = -Infinity;
     for (const chunk of chunks)
       for (const e of chunk.marks) {
-        if (e.k !== 'fault' || e.echo || e.t < this.from || e.t > this.to) continue;
+        if (e.k !== 'fault' || e.t < this.from || e.t > this.to) continue;
         const x = Math.round(this.x(e.t)) + 0.5;
         g.strokeStyle = c.violation;
         g.globalAlpha = 0.35;

@@ -35,7 +35,7 @@ export function onKey(e, does) {
     span = diagram.to - diagram.from,
     nodes = state.trace?.header.nodes ?? [];
   const action = /** @type {Record<string, () => void>} */ ({
-    ' ': () => (state.playing || state.present ? pause() : play()),
+    ' ': () => (state.playing ? pause() : play()),
     ',': () => step(-1),
     '.': () => step(1),
     '[': () => jump(-1),

@@ -13,7 +13,6 @@ export const state = {
   playing: false,
   /** Moment at which playing stops. @type {number|null} */ stopAt: null,
   speed: 200e6,
-  present: false,
   selected: '',
   /** True if the user has selected a node. Until then, the leader is selected. */ picked: false,
   /** Fault of the matrix that the run is about. @type {string|null} */ fault: null,
@@ -25,5 +24,5 @@ export const state = {
 
 /** True if the run has a script that can be changed. */
 export function forkable() {
-  return !carried && state.place !== 'live' && !!state.trace?.header.script;
+  return !carried && !!state.trace?.header.script;
 }

@@ -18,18 +18,15 @@ const ADDRESS_MS = 400;
 /** @param {number|null} [stopAt] */
 export function play(stopAt = null) {
   if (!state.trace) return;
-  if (state.place === 'live') {
-    if (state.t >= state.trace.until - 1e6) state.present = true;
-  } else if (state.t >= state.trace.until) seek(state.trace.start);
+  if (state.t >= state.trace.until) seek(state.trace.start);
   state.stopAt = stopAt;
   state.playing = true;
   state.dirty = true;
 }
 
 export function pause() {
-  if (!state.playing && !state.present) return;
+  if (!state.playing) return;
   state.playing = false;
-  state.present = false;
   state.stopAt = null;
   state.dirty = true;
   settle();
@@ -38,7 +35,6 @@ export function pause() {
 /** @param {number} t */
 export function seek(t) {
   if (!state.trace) return;
-  state.present = false;
   state.t = Math.max(state.trace.start, Math.min(state.trace.until, t));
   state.dirty = true;
   state.trace.ensure(state.t, state.t);
@@ -75,14 +71,8 @@ export function jump(by) {
 }
 
 export function toEnd() {
-  if (state.place === 'live') {
-    state.present = true;
-    state.playing = true;
-    state.dirty = true;
-  } else {
-    pause();
-    seek(state.trace.until);
-  }
+  pause();
+  seek(state.trace.until);
 }
 
 /** Plays, and draws every frame in which something has changed. @param {() => void} draw */
@@ -93,10 +83,7 @@ export function keepDrawing(draw) {
     const passed = Math.min(100, now - last);
     last = now;
     if (state.trace) {
-      if (state.place === 'live' && state.present) {
-        state.t = state.trace.until;
-        state.dirty = true;
-      } else if (state.playing) advance(now, passed);
+      if (state.playing) advance(now, passed);
       if (state.dirty) {
         state.dirty = false;
         draw();
@@ -130,10 +117,7 @@ function advance(now, passed) {
   state.t = Math.min(until, before + (by / 1000) * state.speed);
   state.dirty = true;
   for (const mark of state.trace.header.marks) if (mark.t > before && mark.t <= state.t) say(mark.label);
-  if (state.t >= until) {
-    if (state.place === 'live' && state.stopAt === null) state.present = true;
-    else pause();
-  }
+  if (state.t >= until) pause();
   state.trace.ensure(state.t, Math.min(until, state.t + 2 * state.speed));
 }
 

@@ -13,7 +13,7 @@ import { Transfer } from '../transfer/transfer.js';
 import { Verdicts } from '../verdicts/verdicts.js';
 import { lab, state } from './state.js';
 
-const PLACES = ['learn', 'sim', 'live', 'compare', 'matrix', 'verdicts', 'cap', 'transfer', 'flp', 'replay'];
+const PLACES = ['learn', 'sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer', 'flp', 'replay'];
 
 const does = { complain: toast, say, tip };
 const cap = new Cap(byId('cap'), does);
@@ -45,12 +45,10 @@ export function timelessView(fragment) {
 }
 
 /**
- * Shows one of the views and hides the others. A live run that is left is closed: a browser allows only six
- * connections to a server.
+ * Shows one of the views and hides the others.
  * @param {string} place @param {any} [trace] the run that it shows
  */
 export function enter(place, trace = state.trace) {
-  if (place !== 'live' || trace !== state.trace) state.trace?.close?.();
   state.place = place;
   state.trace = trace;
   lab.dataset.place = place;

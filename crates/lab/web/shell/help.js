@@ -8,7 +8,7 @@ const KEYS = [
   [', and .', 'previous or next event'],
   ['[ and ]', 'previous or next important event'],
   ['← →', 'move in time; with Shift, faster'],
-  ['Home, End', 'start and end; live: back to now'],
+  ['Home, End', 'start and end'],
   ['+ −', 'zoom the timeline'],
   ['1 to 9', 'select a node'],
   ['arrows, on a node', 'select the next node'],
@@ -76,21 +76,10 @@ function sign(kind) {
   return s('svg', { viewBox: '0 0 36 36', width: 36, height: 36, 'aria-hidden': 'true' }, g);
 }
 
-/** Creates the legend of the live view. */
-export function legend() {
-  const entries = [
-    ['entries', 'log entries', ''],
-    ['gossip', 'causal and eventual updates', ''],
-    ['digest', 'lists of received updates', '2 3'],
-  ];
-  const items = entries.map(([kind, what, dash]) => h('li', {}, arrow(kind, dash, 22), what));
-  return h('ul', { class: 'legend', 'aria-label': 'Messages' }, ...items);
-}
-
-/** @param {string} kind @param {string} dash @param {number} [size] */
-function arrow(kind, dash, size = 36) {
+/** @param {string} kind @param {string} dash */
+function arrow(kind, dash) {
   const line = s('path', { d: 'M2 18H28', 'stroke-dasharray': dash || null }),
     tip = s('path', { class: 'tipped', d: 'M34 18l-7-4v8Z' });
-  const look = { viewBox: '0 0 36 36', width: size, height: size, 'aria-hidden': 'true' };
+  const look = { viewBox: '0 0 36 36', width: 36, height: 36, 'aria-hidden': 'true' };
   return s('svg', look, s('g', { class: `sample ${kind}` }, line, tip));
 }

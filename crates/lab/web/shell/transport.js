@@ -5,7 +5,7 @@ import { h, put, s } from './dom.js';
 import { clock } from '../data/words.js';
 
 /** Playback speeds, in nanoseconds of the run for each second. */
-export const SPEEDS = [5e6, 20e6, 40e6, 100e6, 200e6, 400e6, 1e9, 4e9];
+const SPEEDS = [5e6, 20e6, 40e6, 100e6, 200e6, 400e6, 1e9, 4e9];
 
 /** @param {number} ns */
 function amount(ns) {
@@ -95,7 +95,6 @@ export class Transport {
   #drawMarks() {
     const { start, until, header } = this.trace,
       span = until - start || 1;
-    this.drawn = `${header.marks.length}/${until}`;
     this.marks.replaceChildren(
       ...header.marks
         .filter((/** @type {any} */ m) => m.t >= start)
@@ -107,12 +106,11 @@ export class Transport {
     );
   }
 
-  /** @param {{t:number, playing:boolean, from:number, to:number, speed:number, present:boolean}} now */
-  draw({ t, playing, from, to, speed, present }) {
+  /** @param {{t:number, playing:boolean, from:number, to:number, speed:number}} now */
+  draw({ t, playing, from, to, speed }) {
     if (!this.trace) return;
-    const { start, until, header, live } = this.trace,
+    const { start, until } = this.trace,
       span = until - start || 1;
-    if (live && this.drawn !== `${header.marks.length}/${until}`) this.#drawMarks();
     const share = (/** @type {number} */ x) =>
       `${(Math.max(0, Math.min(1, (x - start) / span)) * 100).toFixed(3)}%`;
     this.knob.style.left = share(t);
@@ -124,15 +122,13 @@ export class Transport {
       'aria-valuenow': Math.round(t / 1e6),
       'aria-valuetext': clock(t),
     });
-    put(this.now, { text: live && present ? `now, ${clock(t, 1)}` : clock(t) });
+    put(this.now, { text: clock(t) });
     put(this.play, {
       title: playing ? 'Pause (space)' : 'Play (space)',
       'aria-label': playing ? 'Pause (space)' : 'Play (space)',
     });
     put(this.play.firstChild.firstChild, { d: playing ? ICON.pause : ICON.play });
-    put(this.end, { title: live ? 'Back to now (End)' : 'To the end (End)' });
     if (Number(this.speed.value) !== speed) this.speed.value = String(speed);
-    this.rate.hidden = live && present;
   }
 }
 

@@ -4,12 +4,7 @@
 /** @typedef {import('../shell/menu.js').MenuItem} MenuItem */
 
 /** Returns the menu of a node. @param {any} ctx @param {string} id @returns {MenuItem[]} */
-export function nodeMenu(ctx, id) {
-  return ctx.live ? liveNode(ctx, id) : simNode(ctx, id);
-}
-
-/** @param {any} ctx @param {string} id @returns {MenuItem[]} */
-function simNode({ v, forkable, line, inspect }, id) {
+export function nodeMenu({ v, forkable, line, inspect }, id) {
   const n = v.byId.get(id),
     others = v.nodes.filter((/** @type {any} */ x) => x.id !== id);
   /** @type {MenuItem[]} */ const items = [{ label: 'Inspect', does: () => inspect(id) }];
@@ -54,52 +49,10 @@ function simNode({ v, forkable, line, inspect }, id) {
   return items;
 }
 
-const NO_CUTS = 'needs fault injection, which is turned off';
-
-/** @param {any} ctx @param {string} id @returns {MenuItem[]} */
-function liveNode({ v, cluster, act, inspect }, id) {
-  const process = cluster?.nodes.find((/** @type {any} */ p) => p.name === id),
-    can = (/** @type {string} */ verb) => cluster?.actions.includes(verb);
-  /** @type {MenuItem[]} */ const items = [{ label: 'Inspect', does: () => inspect(id) }];
-  const add = (/** @type {string} */ verb, /** @type {string} */ label, note = '') => {
-    if (can(verb)) items.push({ label, note, does: () => act({ do: verb, node: id }) });
-  };
-  if (!process?.pid) add('start', 'Start', 'with the data on its disk');
-  else {
-    add('kill', 'Kill', 'SIGKILL');
-    if (process.stopped) add('cont', 'Resume', 'SIGCONT');
-    else {
-      add('stop', 'Pause', 'SIGSTOP');
-      add('flip-bit', 'Flip a bit on its disk', 'it finds and repairs the damage');
-    }
-  }
-  items.push({ heading: 'Network' });
-  if (!can('cut')) items.push({ label: 'Cut links', note: cluster?.note ?? NO_CUTS });
-  else
-    for (const x of v.nodes) {
-      if (x.id === id) continue;
-      const verb = v.cuts.has(`${id}>${x.id}`) || v.cuts.has(`${x.id}>${id}`) ? 'heal' : 'cut';
-      items.push({
-        label: `${verb === 'heal' ? 'Heal' : 'Cut'} the link to ${x.id}`,
-        does: () => act({ do: verb, node: id, peer: x.id }),
-      });
-    }
-  items.push(
-    { heading: 'Only in the simulator' },
-    { label: 'All faults of clocks, disks and messages', note: 'and going back in time' },
-  );
-  return items;
-}
-
 /** Returns the menu of a link. @param {any} ctx @param {string} a @param {string} b @returns {MenuItem[]} */
-export function linkMenu({ v, live, cluster, forkable, line, act }, a, b) {
+export function linkMenu({ v, forkable, line }, a, b) {
   const cut = (/** @type {string} */ x, /** @type {string} */ y) => v.cuts.has(`${x}>${y}`),
     isCut = cut(a, b) || cut(b, a);
-  if (live) {
-    if (!cluster?.actions.includes('cut')) return [{ label: 'Cut', note: cluster?.note ?? NO_CUTS }];
-    const verb = isCut ? 'heal' : 'cut';
-    return [{ label: isCut ? 'Heal' : 'Cut', does: () => act({ do: verb, node: a, peer: b }) }];
-  }
   if (!forkable) return [];
   /** @type {MenuItem[]} */ const items = [];
   if (!cut(a, b) || !cut(b, a))

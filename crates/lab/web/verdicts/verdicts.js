@@ -213,7 +213,11 @@ export class Verdicts {
   /** Shows that a keyspace has no operations yet. @param {string} name */
   empty(name) {
     const text = `Nobody has used the keyspace ${name} yet. Its operations will appear here.`,
-      link = h('a', { class: 'verb link', href: '#live&tab=keys', text: 'Use it on the live page' });
+      link = h('a', {
+        class: 'verb link',
+        href: `ui/#keys?space=${encodeURIComponent(name)}`,
+        text: 'Use it in the console',
+      });
     this.promise = null;
     this.bars = null;
     delete this.box.dataset.judged;

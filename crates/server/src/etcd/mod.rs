@@ -33,8 +33,8 @@ mod unary;
 mod watch;
 
 pub(crate) use audit::Audited;
-pub(crate) use auth::Credentials;
 pub use auth::basic_authorization;
+pub(crate) use auth::{Credentials, Identity};
 pub(crate) use calls::{EtcdService, Machine, ProcessEvent, refusal_of};
 pub(crate) use client::{Client, Permission};
 pub(crate) use maintenance::{disk_alarm, stall};

@@ -119,7 +119,10 @@ pub(super) fn send(member: &Rc<Member>, responder: Responder) {
         };
         let Ok(mut messages) = responder.stream() else { return };
         match send_while_trusted(&member, snapshot, Sink::Client(&mut messages)).await {
-            Ok(()) => messages.end(),
+            Ok(()) => {
+                member.service_mut().backups.last_sent = Some(SystemTime::now());
+                messages.end();
+            }
             Err(Some(refusal)) => {
                 tracing::warn!("a backup has failed: {}", refusal.message);
                 messages.fail(&refusal);

@@ -40,6 +40,8 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("limit", "The limit is out of range."),
     ("locked", "The request timed out while a transaction had locked the key. Nothing was done."),
     ("malformed", "The request cannot be parsed."),
+    ("member-unknown", "The header Synod-Member names no member."),
+    ("member-unreachable", "There is no connection to the member in Synod-Member. Nothing was done."),
     ("method-not-allowed", "The path exists, but does not support this method."),
     ("name", "The name is invalid."),
     ("name-taken", "Another participant already has this name."),

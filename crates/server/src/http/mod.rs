@@ -6,12 +6,15 @@
 //! checks permissions.
 
 mod access;
+mod cluster;
 #[cfg(test)]
 mod codes;
+mod elections;
 mod errors;
 mod fault;
 mod gateway;
 mod health;
+mod history;
 mod idempotency;
 mod integrity;
 mod keys;
@@ -24,20 +27,22 @@ mod observe;
 mod openapi;
 mod origin;
 mod participants;
+mod relay;
 mod routes;
 mod sagas;
 mod space;
+mod store;
 mod transactions;
 
 use crate::config::Config;
-use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, session as session_text};
+use crate::etcd::{Access, Audited, Client, Credentials, Identity, Member, Route, session as session_text};
 use crate::participants::check_numbers;
 use crate::transactions::Transactions;
 use crate::transport::http1::{self, ApiError, Content, body};
 use crate::transport::{Caller, ClientConnection, policy};
 use axum::body::Body;
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -46,6 +51,7 @@ use send_wrapper::SendWrapper;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::rc::Rc;
+use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
 
 /// Maximum body size of a fault injection request, in bytes.
@@ -70,6 +76,12 @@ pub(crate) enum Audience {
     Monitoring,
 }
 
+/// Starts the background tasks of this API.
+pub(crate) fn start(transactions: &Transactions) {
+    spawn_local(history::record(Rc::clone(&transactions.member)));
+    spawn_local(relay::serve(transactions.clone()));
+}
+
 /// Serves a client connection until it closes.
 pub(crate) async fn serve(
     transactions: &Transactions,
@@ -88,11 +100,21 @@ pub(crate) async fn serve(
             let why = "this port serves only /metrics, /health, /livez and /readyz: use the port for clients";
             return http1::text(StatusCode::NOT_FOUND, why);
         }
+        if audience == Audience::Monitoring {
+            request.headers_mut().remove(relay::HEADER);
+        }
         if let Some(page) = page.clone().filter(|_| origin::is_preflight(&request)) {
             return origin::preflight(&request, page);
         }
         request.extensions_mut().insert(connection.clone());
-        let mut response = routes::dispatch(request).await;
+        let is_from_script = request.headers().contains_key("x-requested-with");
+        let mut response = routes::dispatch(request.map(Body::new)).await;
+        // Responses contain hostile keys and values, and have the origin of the console.
+        response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        // For the scheme `Basic`, a browser would show a login dialog of its own.
+        if is_from_script && let Some(challenge) = response.headers_mut().get_mut(WWW_AUTHENTICATE) {
+            *challenge = HeaderValue::from_static("Bearer");
+        }
         if let Some(page) = page {
             origin::allow(response.headers_mut(), page);
         }
@@ -156,8 +178,12 @@ async fn handle(
 
 /// Executes a request if its user may make it.
 async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
+    if let Some(answer) = relay::maybe_pass_on(call).await {
+        return answer;
+    }
     access::admit(call).await?;
     let answer = handler(call).await;
+    history::count(call, &answer);
     if call.method == Method::GET {
         access::permit_route(call).await?;
     }
@@ -270,7 +296,10 @@ async fn parse(
     };
     let target = parts.uri.path_and_query().map_or_else(String::new, ToString::to_string);
     let body = body(incoming, bytes_max, member.config.answer_timeout).await?;
-    let credentials = Credentials::new(caller, parts.headers.get(AUTHORIZATION));
+    let credentials = match parts.extensions.get::<Identity>() {
+        Some(relayed) => relayed.clone().into(),
+        None => Credentials::new(caller, parts.headers.get(AUTHORIZATION)),
+    };
     let client = Client { member: Rc::clone(member), credentials };
     Ok(Call {
         transactions: transactions.clone(),

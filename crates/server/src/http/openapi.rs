@@ -17,8 +17,8 @@ use crate::transport::http1::ApiError;
 use bytes::Bytes;
 #[cfg(test)]
 pub(super) use description::{
-    answer, body, elsewhere, finds_nothing, level_parameters, operation, page, path_parameter,
-    query_parameter, with_session,
+    answer, body, elsewhere, finds_nothing, level_parameters, list_of, object_with, operation, page,
+    path_parameter, query_parameter, with_session,
 };
 use http::header::{ALLOW, HeaderValue};
 use http::{Method, StatusCode};
@@ -79,7 +79,7 @@ pub(super) fn check(method: &Method, pattern: &str, query: &[(String, Bytes)]) -
             return Err(ApiError::new(StatusCode::BAD_REQUEST, "parameter-unknown", why));
         }
         // A key prefix can contain any bytes, like a key.
-        if name != "prefix" && std::str::from_utf8(value).is_err() {
+        if name != "prefix" && name != "start-after" && std::str::from_utf8(value).is_err() {
             return Err(ApiError::malformed(format!("the parameter `{name}` is not UTF-8: send text")));
         }
     }

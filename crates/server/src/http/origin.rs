@@ -27,8 +27,10 @@ pub(super) fn preflight<B>(request: &Request<B>, origin: HeaderValue) -> Respons
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-    let allowed =
-        format!("authorization, content-type, idempotency-key, traceparent, {CONSISTENCY}, {SESSION}");
+    let allowed = format!(
+        "authorization, content-type, idempotency-key, traceparent, {CONSISTENCY}, {SESSION}, {}",
+        super::relay::HEADER
+    );
     headers.extend(HeaderValue::from_str(&allowed).ok().map(|value| (ACCESS_CONTROL_ALLOW_HEADERS, value)));
     headers.insert(ACCESS_CONTROL_MAX_AGE, PREFLIGHT_AGE);
     if request.headers().contains_key(REQUEST_PRIVATE_NETWORK) {

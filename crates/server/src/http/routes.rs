@@ -4,16 +4,16 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, fault, gateway, handle, health, integrity, keys, keyspaces, messages, metrics,
-    observe, openapi, participants, sagas, transactions,
+    Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
+    keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
 };
 use crate::etcd::api::VERSION;
 use crate::transport::http1::{Content, json_response, respond};
 use axum::body::Body;
-use axum::routing::{MethodFilter, any, on};
+use axum::response::Redirect;
+use axum::routing::{MethodFilter, any, get, on};
 use axum::{Extension, Router};
 use http::{Method, Request, Response, StatusCode, Uri};
-use hyper::body::Incoming;
 use send_wrapper::SendWrapper;
 use serde_json::json;
 use std::sync::LazyLock;
@@ -22,7 +22,7 @@ use tower_service::Service;
 static ROUTER: LazyLock<Router> = LazyLock::new(router);
 
 /// Passes a request to its handler. It must have its [`Connection`] as an extension.
-pub(super) async fn dispatch(request: Request<Incoming>) -> Response<Content> {
+pub(super) async fn dispatch(request: Request<Body>) -> Response<Content> {
     let Ok(response) = ROUTER.clone().call(request).await;
     Content::from_router(response).await
 }
@@ -41,6 +41,13 @@ fn router() -> Router {
         .add("GET /events", async |call| Ok(observe::events(call)))
         .add("POST /fault", async |call| Ok(fault::fault(call.member(), &call.body).await))
         .add("POST /verify", integrity::verify)
+        .add("GET /cluster", cluster::show)
+        .add("GET /elections", elections::list)
+        .add("GET /history", history::show)
+        .add("GET /v1/store/keys", store::keys)
+        .add("GET /v1/store/sizes", store::sizes)
+        .add("GET /v1/store/leases", store::leases)
+        .add("GET /v1/store/locks", store::locks)
         .add("GET /v1/keyspaces", keyspaces::list)
         .add("GET /v1/keyspaces/{keyspace}", keyspaces::show)
         .add("PUT /v1/keyspaces/{keyspace}", keyspaces::create)
@@ -73,6 +80,8 @@ fn router() -> Router {
         })
     });
     router
+        .merge(synod_console::router(synod_console::Host::Member))
+        .route("/", get(async || Redirect::temporary("ui/")))
         .route("/v3/{*method}", etcd.clone())
         // The name in older versions of etcd.
         .route("/v3beta/{*method}", etcd)

@@ -13,6 +13,7 @@ mod bank_example;
 mod bench_streams;
 mod bench_transfers;
 mod check;
+mod console;
 mod crash_test;
 mod demos;
 mod deploy;
@@ -21,7 +22,6 @@ mod figures;
 mod keyspaces;
 mod levels;
 mod live;
-mod live_page;
 mod logs;
 mod members;
 #[cfg(target_os = "linux")]

@@ -140,6 +140,7 @@ fn announce(options: &Demo, page: &str, endpoints: &[String], folder: &str) {
         println!("{}", serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": folder}));
     } else {
         println!("page       {page}");
+        println!("console    {page}ui/");
         println!("endpoints  {endpoints}");
         println!("data       {folder}");
         println!("stop       Ctrl-C");

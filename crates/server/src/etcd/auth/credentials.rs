@@ -43,7 +43,37 @@ enum Proof {
     },
 }
 
+/// A client, as the member that passes its request on has identified it. It contains no secret.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) address: Option<SocketAddr>,
+    /// The user, and the revision of the users at which its proof was accepted.
+    user: Option<(String, u64)>,
+    /// Common name of the certificate of a client without another proof.
+    certificate: Option<String>,
+}
+
+impl From<Identity> for Credentials {
+    fn from(Identity { address, user, certificate }: Identity) -> Credentials {
+        // Like any token, this one is refused if the password has changed since.
+        let token = user.map(|(user, revision)| Token::new(user, revision));
+        let (proof, common_name) =
+            (token.as_ref().map(|_| Proof::Token(String::new())), certificate.map(Rc::from));
+        Credentials(Rc::new(Shown { address, proof, common_name, accepted: token.into() }))
+    }
+}
+
 impl Credentials {
+    /// Returns the result of the verification, for another member.
+    pub(crate) fn identity(&self) -> Identity {
+        let user = self.0.accepted.borrow().as_ref().map(|token| (token.user.clone(), token.revision));
+        Identity {
+            address: self.0.address,
+            user,
+            certificate: self.name().filter(|_| self.0.proof.is_none()),
+        }
+    }
+
     /// Creates the credentials of a request. `authorization` is a token, with or without the scheme `Bearer`,
     /// or a name and password in the scheme `Basic`.
     pub(crate) fn new(caller: &Caller, authorization: Option<&HeaderValue>) -> Credentials {

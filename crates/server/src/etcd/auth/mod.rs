@@ -3,8 +3,8 @@
 mod credentials;
 mod tokens;
 
-pub(crate) use credentials::Credentials;
 pub use credentials::basic_authorization;
+pub(crate) use credentials::{Credentials, Identity};
 
 use super::Member;
 use super::api::{header, refuse};

@@ -14,12 +14,15 @@ const RETRY: Duration = Duration::from_secs(300);
 /// Interval at which a due backup checks if the member has a leader and has caught up.
 const READY_POLL: Duration = Duration::from_millis(500);
 
-/// Results of the scheduled backups.
+/// Results of the scheduled backups, and of those of clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BackupStats {
     /// Time of the newest verified backup, also from before this start.
     pub(crate) last_success: Option<SystemTime>,
     pub(crate) failures: u64,
+    pub(crate) last_failure: Option<SystemTime>,
+    /// Time at which a client last received a whole snapshot.
+    pub(crate) last_sent: Option<SystemTime>,
 }
 
 /// Saves backups for as long as the member runs. A restart continues the schedule.
@@ -46,6 +49,7 @@ pub(crate) async fn run(member: Rc<Member>) {
                 let pause = RETRY.min(interval);
                 tracing::warn!("a scheduled backup has failed, and is repeated in {pause:?}: {why}");
                 member.service_mut().backups.failures += 1;
+                member.service_mut().backups.last_failure = Some(time);
                 due = Instant::now() + pause;
             }
         }

@@ -57,6 +57,10 @@ pub(in super::super) fn paths() -> Value {
                         json!(10),
                     ),
                     query_without_example("after", "Field `next` of the previous response."),
+                    query_without_example(
+                        "start-after",
+                        "Key after which the list begins. A causal or eventual keyspace also needs `kind`.",
+                    ),
                     at(),
                     kind(),
                 ]),

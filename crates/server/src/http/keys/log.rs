@@ -114,7 +114,7 @@ pub(super) async fn list(
 
 /// Returns the version of a page, and the last key of the previous one. All pages of a list have one version.
 fn position(at: Option<Version>, list: &List) -> Result<(Option<Version>, Bytes), ApiError> {
-    let Some(next) = list.after.clone() else { return Ok((at, Bytes::new())) };
+    let Some(next) = list.after.clone() else { return Ok((at, list.start_after.clone())) };
     match <(Version, Bytes)>::from_bytes(next) {
         Ok((version, after)) if at.is_none_or(|at| at == version) => Ok((Some(version), after)),
         _ => Err(bad_request(

@@ -179,6 +179,8 @@ struct List {
     limit: usize,
     /// Last key of the previous page.
     after: Option<Bytes>,
+    /// Key after which the first page begins.
+    start_after: Bytes,
     kind: Option<Kind>,
 }
 
@@ -193,7 +195,12 @@ impl List {
                 )
             })
         });
+        let start_after = call.query_bytes("start-after").unwrap_or_default();
+        if !start_after.is_empty() && !space.model.is_on_log() && call.query("kind").is_none() {
+            return Err(ApiError::malformed("this keyspace is sorted by kind: add `kind` to `start-after`"));
+        }
         Ok(List {
+            start_after,
             prefix: call.query_bytes("prefix").unwrap_or_default(),
             limit,
             after: after.transpose()?,

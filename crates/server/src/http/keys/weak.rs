@@ -113,7 +113,7 @@ fn page(
     after: Option<Name>,
 ) -> Result<Map<String, Value>, ApiError> {
     // Objects are sorted by kind, and keys are never empty.
-    let mut last = after.max(list.kind.map(|kind| Name { kind, key: Bytes::new() }));
+    let mut last = after.max(list.kind.map(|kind| Name { kind, key: list.start_after.clone() }));
     let found = weak::list(member, space, &list.prefix, last.as_ref(), list.limit + 1).map_err(failure)?;
     let fits = |name: &Name| list.kind.is_none_or(|kind| kind == name.kind);
     let (mut keys, mut bytes, mut more) = (Vec::new(), 0, false);

@@ -3,8 +3,8 @@
 use crate::etcd::{Access, Route};
 use crate::http::codes::CODES;
 use crate::http::{
-    access, fault, health, integrity, keys, keyspaces, level, messages, observe, participants, sagas,
-    transactions,
+    access, cluster, elections, fault, health, history, integrity, keys, keyspaces, level, messages, observe,
+    participants, sagas, store, transactions,
 };
 use serde_json::{Map, Value, json};
 
@@ -16,6 +16,10 @@ pub(super) fn document() -> Value {
         observe::paths(),
         fault::paths(),
         integrity::paths(),
+        cluster::paths(),
+        elections::paths(),
+        history::paths(),
+        store::paths(),
         keyspaces::paths(),
         keys::paths(),
         participants::paths(),
@@ -56,7 +60,9 @@ pub(super) fn document() -> Value {
             "description": "Keyspaces with different consistency models, transactions and sagas, over HTTP \
                 and JSON. Every member serves this API. A client's session is a token in the header \
                 Synod-Session: send the token of each response with the next request, to any member. \
-                With authentication enabled, `x-needs` names the permission of each operation."
+                With authentication enabled, `x-needs` names the permission of each operation. With the \
+                header Synod-Member, a member passes the request to the one with this id or name, or to the \
+                `leader`."
         },
         "paths": paths,
         "security": [{"password": []}, {"token": []}, {"certificate": []}, {}],
@@ -148,6 +154,16 @@ pub(in crate::http) fn body(mut operation: Value, schema: Value, example: Value)
 pub(in crate::http) fn finds_nothing(mut operation: Value) -> Value {
     operation["x-example-status"] = 404.into();
     operation
+}
+
+/// Schema of an object that has no other fields than these.
+pub(in crate::http) fn object_with(fields: Value) -> Value {
+    json!({"type": "object", "additionalProperties": false, "properties": fields})
+}
+
+/// Schema of a list of such objects.
+pub(in crate::http) fn list_of(fields: Value) -> Value {
+    json!({"type": "array", "items": object_with(fields)})
 }
 
 /// Describes a JSON response.

@@ -1,0 +1,142 @@
+/** Requests to the public API of a member, with the user's login. */
+
+import { percent, utf8 } from './bytes.js';
+import { sentence } from './format.js';
+import { host } from './host.js';
+
+/** Time after which a read, and any other request, has failed. */
+const READ_MS_MAX = 8_000;
+const CHANGE_MS_MAX = 30_000;
+const TOKEN = 'synod-token';
+const UNKNOWN = 'The change may or may not have taken effect: check before you repeat it.';
+
+let authorization = sessionStorage.getItem(TOKEN) ?? '';
+/** Ends the reads of a view that was left. A browser has only six connections to a server. */
+let reads = new AbortController();
+
+export class ApiError extends Error {
+  /** @param {string} message @param {number} status 0 without a response @param {string} [code] */
+  constructor(message, status, code = '') {
+    super(message);
+    this.status = status;
+    this.code = code;
+  }
+}
+
+export function cancelReads() {
+  reads.abort();
+  reads = new AbortController();
+}
+
+/**
+ * Reads a resource. `member` names another member that answers, or `leader`.
+ * @param {string} path @param {Record<string, any>} [query] byte strings and numbers
+ * @param {{member?:string, signal?:AbortSignal}} [options]
+ */
+export async function get(path, query = {}, options = {}) {
+  const pairs = Object.entries(query)
+    .filter(([, value]) => value)
+    .map(([name, value]) => `${name}=${percent(String(value))}`);
+  return (
+    await send('GET', pairs.length ? `${path}?${pairs.join('&')}` : path, undefined, {
+      signal: readSignal(),
+      ...options,
+    })
+  ).json();
+}
+
+/** Makes a call of etcd's JSON API that changes nothing. @param {string} name @param {object} [body] */
+export async function read(name, body = {}) {
+  return (await send('POST', `/v3/${name}`, body, { signal: readSignal() })).json();
+}
+
+/**
+ * Makes a change. It is never repeated.
+ * @param {string} path @param {object} [body] @param {{method?:string, member?:string}} [options]
+ */
+export async function change(path, body = {}, { method = 'POST', member = 'leader' } = {}) {
+  try {
+    // Every member serves etcd's calls itself.
+    const options = {
+      member: path.startsWith('/v3/') ? '' : member,
+      signal: AbortSignal.timeout(CHANGE_MS_MAX),
+    };
+    return await (await send(method, path, body, options)).json();
+  } catch (/** @type {any} */ error) {
+    // Errors with a code state the outcome themselves.
+    const isKnown = error instanceof ApiError && (error.code || (error.status >= 400 && error.status < 500));
+    throw isKnown ? error : new ApiError(`${error.message} ${UNKNOWN}`, 0);
+  }
+}
+
+/**
+ * Yields the responses of a streamed call.
+ * @param {string} name @param {object} body @param {AbortSignal} signal
+ */
+export async function* stream(name, body, signal) {
+  const response = await send('POST', `/v3/${name}`, body, { signal });
+  const reader = /** @type {ReadableStream} */ (response.body)
+    .pipeThrough(new TextDecoderStream())
+    .getReader();
+  let rest = '';
+  for (let part = await reader.read(); !part.done; part = await reader.read()) {
+    const lines = (rest + part.value).split('\n');
+    rest = lines.pop() ?? '';
+    for (const { result, error } of lines.map((line) => JSON.parse(line))) {
+      if (error) throw new ApiError(sentence(error.message), error.http_code);
+      yield result;
+    }
+  }
+}
+
+/**
+ * Logs in. The tab stores a token, and never the password. A token needs a quorum: without one, the password
+ * stays in memory until the page is closed.
+ * @param {string} name @param {string} password
+ */
+export async function logIn(name, password) {
+  authorization = `Basic ${btoa(utf8(`${name}:${password}`))}`;
+  const status = await get('/status').catch((error) => {
+    authorization = '';
+    throw error;
+  });
+  const answer = status.leader && (await read('auth/authenticate', { name, password }).catch(() => null));
+  if (answer) sessionStorage.setItem(TOKEN, (authorization = answer.token));
+}
+
+export function forgetLogin() {
+  authorization = '';
+  sessionStorage.removeItem(TOKEN);
+}
+
+export const hasLogin = () => authorization !== '';
+
+const readSignal = () => AbortSignal.any([reads.signal, AbortSignal.timeout(READ_MS_MAX)]);
+
+/**
+ * @param {string} method @param {string} path @param {object|undefined} body
+ * @param {{member?:string, signal:AbortSignal}} options
+ */
+async function send(method, path, body, { member, signal }) {
+  const headers = new Headers({ 'x-requested-with': 'console' });
+  if (authorization) headers.set('authorization', authorization);
+  if (member) headers.set('synod-member', member);
+  const response = await fetch(host.base() + path, {
+    method,
+    headers,
+    signal,
+    body: JSON.stringify(body),
+    redirect: 'manual',
+    cache: 'no-store',
+  }).catch(() => {
+    throw new ApiError('The member does not respond.', 0);
+  });
+  if (response.ok) return response;
+  if (response.type === 'opaqueredirect')
+    throw new ApiError('The leader has changed, and nothing was done. Try again.', 307, 'not-leader');
+  const { error } = await response.json().catch(() => ({}));
+  let message = String(error?.message ?? error ?? `the member responded with the status ${response.status}`);
+  if (message.endsWith('user name is empty'))
+    message = 'etcd’s JSON API does not accept a certificate as a login. Log in with a password';
+  throw new ApiError(sentence(message), response.status, error?.code);
+}

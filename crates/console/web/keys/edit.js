@@ -1,0 +1,102 @@
+/** Changes of keys. Each one refers to the version that the user saw when the dialog opened. */
+
+import { decoded, hex, label, utf8 } from '../bytes.js';
+import { cli } from '../dialog.js';
+import { address } from '../state.js';
+import { formatsOf } from './value.js';
+
+/** @typedef {import('./source.js').Source} Source */
+/** @typedef {import('./source.js').Version} Version */
+/** @typedef {import('../dialog.js').Action} Action */
+
+/** @param {Source} source @param {string} kind */
+function guarantee(source, kind) {
+  if (kind === 'siblings') return 'This replaces the versions that you see. Concurrent ones stay.';
+  if (kind !== 'register') return 'Concurrent changes are merged with this one.';
+  if (source.hasConditions)
+    return 'This is a compare-and-set: it fails if somebody else changes the key first.';
+  return 'This keyspace has no compare-and-set: of two concurrent writes, the later one wins.';
+}
+
+/** @param {string} bytes @param {string} [name] @returns {import('../widgets.js').Field[]} */
+function valueFields(bytes, name = 'Value') {
+  // A text area would drop carriage returns.
+  const isText = formatsOf(bytes).includes('Text') && !bytes.includes('\r');
+  return [
+    {
+      name: 'value',
+      label: name,
+      type: 'area',
+      value: isText ? (decoded(bytes) ?? '') : hex(bytes, ' ').trim(),
+    },
+    {
+      name: 'encoding',
+      label: 'Read the input as',
+      choices: { text: 'text', hex: 'hexadecimal bytes' },
+      value: isText ? 'text' : 'hex',
+    },
+  ];
+}
+
+/** @param {Record<string, string>} values */
+function entered({ value, encoding }) {
+  if (encoding === 'text') return utf8(value.replaceAll('\r\n', '\n'));
+  const digits = value.replace(/\s/g, '');
+  if (digits.length % 2 || /[^\da-f]/i.test(digits))
+    throw new Error('Enter two hexadecimal digits for each byte.');
+  return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16)));
+}
+
+/** @param {Source} source @param {string} prefix @returns {Action} */
+export const creation = (source, prefix) => ({
+  title: 'New key',
+  verb: 'Create',
+  done: 'The key is created.',
+  consequence: source.hasConditions ? 'This fails if the key exists.' : guarantee(source, 'register'),
+  fields: [
+    { name: 'key', label: 'Key', value: decoded(prefix) ?? '', required: true },
+    ...(source.kinds.length > 1 ? [{ name: 'kind', label: 'Kind', choices: source.kinds }] : []),
+    ...valueFields(''),
+  ],
+  async run(values) {
+    const [key, kind] = [utf8(values.key), values.kind];
+    await source.write(
+      { key, kind: kind ?? 'register', values: [], stamp: '', title: '', raw: null },
+      entered(values),
+    );
+    location.hash = address('keys', { space: source.name, key, kind });
+  },
+});
+
+/** @param {Source} source @param {Version} version @param {string} [value] @returns {Action} */
+export function edit(source, version, value = version.values[0] ?? '') {
+  const operand = { counter: 'Number to add', set: 'Element' }[version.kind];
+  const operation =
+    version.kind === 'set' ? [{ name: 'operation', label: 'Operation', choices: ['insert', 'remove'] }] : [];
+  return {
+    title: `Edit ${label(version.key)}`,
+    verb: 'Save',
+    done: 'The key is saved.',
+    consequence: guarantee(source, version.kind),
+    fields: [...operation, ...valueFields(operand ? '' : value, operand)],
+    run: (values) => source.write(version, entered(values), values.operation === 'remove'),
+  };
+}
+
+/** @param {Source} source @param {Version} version @returns {Action} */
+export const deletion = (source, version) => ({
+  title: `Delete ${label(version.key)}?`,
+  verb: 'Delete',
+  done: 'The key is deleted.',
+  isDestructive: true,
+  consequence:
+    `Clients can no longer read this key. ${guarantee(source, version.kind)}` +
+    (source.hasConditions ? ' The command has no such condition.' : ''),
+  command: () =>
+    cli('del', [{ bytes: version.key }], {
+      keyspace: source.name,
+      kind: version.kind === 'siblings' && version.kind,
+      context: version.raw.context,
+    }),
+  run: () => source.write(version, null),
+});

@@ -1,0 +1,206 @@
+/** Keys of the etcd store and of keyspaces: a tree by prefix, and a panel beside it. */
+
+import { change } from '../api.js';
+import { decoded, label, utf8 } from '../bytes.js';
+import { actionButton, cli } from '../dialog.js';
+import { h, s } from '../dom.js';
+import { count, size } from '../format.js';
+import { creation } from '../keys/edit.js';
+import { Keyspace } from '../keys/keyspace.js';
+import { ChangesPanel, KeyPanel, SizesPanel } from '../keys/panels.js';
+import { mayWrite, readableParts } from '../keys/source.js';
+import { store } from '../keys/store.js';
+import { address, isAdministrator, state } from '../state.js';
+import { code, empty, field, form, heading, link, muted, note, pager, tabs } from '../widgets.js';
+
+/** @typedef {import('../keys/source.js').Entry & {hasChanged?:boolean}} Entry */
+/** @typedef {{space:string, prefix:string, after:string}} Place */
+
+const FOLDER = 'M2 4h6l2 2h8v10H2z';
+const FILE = 'M5 2h7l3 3v13H5zM8 10h4M8 13h4';
+
+/** The latest page. It stays on the screen while the user selects its keys. */
+let latest = { id: '', entries: /** @type {Entry[]} */ ([]), next: '' };
+
+/** @type {import('../views.js').View} */
+export function keys({
+  space = '',
+  key = '',
+  prefix = key.slice(0, key.lastIndexOf('/') + 1),
+  after = '',
+  kind = 'register',
+  show,
+}) {
+  const place = { space, prefix, after };
+  const id = JSON.stringify([place, state.cluster.login.user]);
+  /** @type {import('../keys/source.js').Source|undefined} */ let source;
+  /** @type {import('../views.js').OpenView|undefined} */ let panel;
+
+  async function load() {
+    source ??= space ? keyspaceNamed(space) : store;
+    panel ??= key
+      ? new KeyPanel(source, key, kind)
+      : show
+        ? new (show === 'changes' && !space ? ChangesPanel : SizesPanel)(source, prefix)
+        : undefined;
+    const parts = readableParts(space, prefix);
+    const [{ entries, next }] = await Promise.all([
+      parts ? { entries: parts, next: '' } : source.list(prefix, after),
+      panel?.load?.(),
+    ]);
+    const isKnown = (/** @type {Entry} */ entry) =>
+      latest.entries.some((old) => old.key === entry.key && old.stamp === entry.stamp);
+    latest = {
+      id,
+      next,
+      entries: entries.map((entry) => ({ ...entry, hasChanged: latest.id === id && !isKnown(entry) })),
+    };
+  }
+
+  function draw() {
+    const [opened, isPartial] = [source, !!readableParts(space, prefix)];
+    const toggle = (/** @type {string} */ name, /** @type {string} */ text) =>
+      !isPartial &&
+      h(
+        'a',
+        {
+          class: 'button',
+          'data-action': text,
+          href: address('keys', { ...place, show: show !== name && name }),
+          'aria-current': show === name && 'true',
+        },
+        text,
+      );
+    const search = form(
+      'search',
+      (values) => (location.hash = address('keys', { space, prefix: utf8(values.prefix) })),
+      field({
+        name: 'prefix',
+        label: 'Prefix',
+        type: 'search',
+        value: decoded(prefix) ?? '',
+        placeholder: 'config/',
+      }),
+      h('button', {}, 'Go'),
+    );
+    const tree = h(
+      'section',
+      { class: 'card', 'aria-label': 'Tree of keys' },
+      search,
+      crumbs(place),
+      isPartial && note('Only the keys that you may read are listed.'),
+      latest.id === id &&
+        (latest.entries.length
+          ? h(
+              'ul',
+              { class: 'tree' },
+              ...latest.entries.map((entry) =>
+                item(place, entry, entry.key === key && (entry.kind ?? kind) === kind),
+              ),
+            )
+          : empty(
+              prefix ? 'No keys with this prefix' : 'No keys',
+              mayWrite(space)
+                ? `Create one here, or run \`synod put greeting hello${space && ` --keyspace ${space}`}\`.`
+                : '',
+            )),
+      latest.id === id &&
+        latest.entries.length > 0 &&
+        muted(`${count(latest.entries.length, 'entry', 'entries')} on this page`),
+      latest.id === id &&
+        pager(
+          after && address('keys', { space, prefix }),
+          latest.next && address('keys', { space, prefix, after: latest.next }),
+        ),
+    );
+    return [
+      heading(
+        'Keys',
+        !space && toggle('changes', 'Live changes'),
+        toggle('sizes', 'Sizes'),
+        isAdministrator() && actionButton('New keyspace', newKeyspace),
+        opened &&
+          mayWrite(space) &&
+          actionButton('New key', () => creation(opened, prefix), { class: 'primary' }),
+      ),
+      sources(space),
+      h(
+        'div',
+        { class: panel ? 'split' : 'stack', key: 'keys' },
+        tree,
+        panel && h('div', { class: 'stack panel' }, ...panel.draw()),
+      ),
+    ];
+  }
+  return { load, draw, close: () => panel?.close?.() };
+}
+
+/** @param {string} space */
+function keyspaceNamed(space) {
+  const found = state.cluster.keyspaces.find(({ name }) => name === space);
+  if (!found) throw new Error('This member does not know this keyspace. Choose one below.');
+  return new Keyspace(found);
+}
+
+/** @param {string} current */
+function sources(current) {
+  const all = [
+    ['', 'etcd store'],
+    ...state.cluster.keyspaces.map(({ name, model }) => [name, `${name} · ${model}`]),
+  ];
+  return tabs(
+    'Store or keyspace',
+    all.map(([space, text]) => [text, address('keys', { space }), space === current]),
+  );
+}
+
+/** @param {Place} place */
+function crumbs({ space, prefix }) {
+  const parts = [...prefix.matchAll(/[^/]*\/|[^/]+/g)].map((part) =>
+    link(
+      address('keys', { space, prefix: prefix.slice(0, part.index + part[0].length) }),
+      code(label(part[0])),
+    ),
+  );
+  return h(
+    'nav',
+    { class: 'crumbs', 'aria-label': 'Prefix' },
+    link(address('keys', { space }), 'All keys'),
+    ...parts,
+  );
+}
+
+/** @param {Place} place @param {Entry} entry @param {boolean} isSelected */
+function item(place, { key, isFolder, kind, bytes, about, hasChanged }, isSelected) {
+  const href = address('keys', isFolder ? { space: place.space, prefix: key } : { ...place, key, kind });
+  return h(
+    'li',
+    { key: href, class: hasChanged && 'changed' },
+    h(
+      'a',
+      { href, class: isFolder && 'folder', 'aria-current': isSelected && !isFolder && 'true' },
+      s('svg', { viewBox: '0 0 20 20', 'aria-hidden': 'true' }, s('path', { d: isFolder ? FOLDER : FILE })),
+      code(label(key.slice(place.prefix.lastIndexOf('/') + 1) || key)),
+      bytes !== undefined && muted([hasChanged && 'changed', about, size(bytes)].filter(Boolean).join(' · ')),
+    ),
+  );
+}
+
+/** @returns {import('../dialog.js').Action} */
+const newKeyspace = () => ({
+  title: 'New keyspace',
+  verb: 'Create',
+  done: 'The keyspace is created.',
+  consequence:
+    'Its consistency cannot be changed later. Causal and eventual keyspaces work without a quorum.',
+  fields: [
+    { name: 'name', label: 'Name, in lower case', required: true, pattern: '[a-z][a-z0-9_\\-]*' },
+    { name: 'model', label: 'Consistency', choices: ['linearizable', 'sequential', 'causal', 'eventual'] },
+  ],
+  command: ({ name, model }) => cli('keyspace create', [name || 'NAME'], { model }),
+  async run({ name, model }) {
+    await change(`/v1/keyspaces/${name}`, { model }, { method: 'PUT', member: '' });
+    state.cluster.keyspaces.push({ name, model });
+    location.hash = address('keys', { space: name });
+  },
+});

@@ -1,0 +1,72 @@
+//! The demo's console, with its faults, and the verdicts on its clients.
+
+use super::*;
+use crate::support::Demo;
+
+fn open(browser: &Browser, demo: &Demo) -> Page {
+    let mut page = browser.page(1280, 900);
+    page.open(&format!("{}ui/", demo.page));
+    shows(&mut page, "#health", "survives the loss of one more member");
+    page
+}
+
+#[test]
+fn the_console_outlives_the_killed_leader_and_its_clients_stay_linearizable() {
+    let Some(browser) = Browser::start() else { return };
+    let demo = Demo::steady("console-kill");
+    let mut page = open(&browser, &demo);
+    press(&mut page, "", "Run test clients");
+    let leader = demo.leader();
+    press(&mut page, ".demo", &leader);
+    shows(&mut page, "#viewer", &leader);
+    press(&mut page, &format!("[data-member={leader}]"), "Kill");
+    shows(&mut page, "#health", "At risk");
+    go(&mut page, "elections");
+    shows(&mut page, ".spacetime .message", "RequestVote");
+    shows(&mut page, "[data-column=Cause]", &leader);
+    press(&mut page, "", "End all faults");
+    go(&mut page, "cluster");
+    shows(&mut page, "#health", "survives the loss of one more member");
+    page.open(&format!("{}#verdicts&live", demo.page));
+    shows(&mut page, "#place-live[href='ui/']", "Live");
+    let head = "document.querySelector('#verdicts .page-head').textContent";
+    page.wait_for(
+        "their end",
+        &format!("{head}.includes('operations of clients') && !{head}.includes('still running')"),
+    );
+    let judged = page.evaluate("document.getElementById('verdicts').dataset.judged");
+    assert_eq!(judged, "linearizable: yes, sequential: yes, causal: yes, eventual: yes");
+    assert_unharmed(&mut page);
+}
+
+#[test]
+fn a_flipped_bit_is_repaired_and_an_isolated_member_is_causal_but_not_linearizable() {
+    let Some(browser) = Browser::start() else { return };
+    let demo = Demo::start("console-faults");
+    demo.surely(&["keyspace", "create", "feed", "--model", "causal"]);
+    let mut page = open(&browser, &demo);
+    press(&mut page, "[data-member=n2]", "Flip a bit");
+    shows(&mut page, "#view", "n2 has repaired damaged data");
+    let endpoints: Vec<&str> = demo.endpoints.split(',').collect();
+    let at = |member: usize, command: &[&'static str]| {
+        [command, &["--keyspace", "feed", "--endpoints", endpoints[member]]].concat()
+    };
+    demo.surely(&at(2, &["put", "x", "old"]));
+    for peer in ["n1", "n2"] {
+        press(&mut page, "[data-member=n3]", &format!("Cut link to {peer}"));
+        shows(&mut page, "[data-member=n3]", &format!("Heal link to {peer}"));
+    }
+    demo.surely(&at(0, &["put", "x", "new"]));
+    assert_eq!(demo.surely(&at(2, &["get", "x"])).trim(), "old");
+    press(&mut page, ".demo", "n3");
+    shows(&mut page, "#health", "No quorum: n3");
+    go(&mut page, "keys?space=feed&key=x");
+    shows(&mut page, ".value", "old");
+    page.open(&format!("{}#verdicts&live=feed", demo.page));
+    let verdicts = "document.getElementById('verdicts').dataset";
+    page.wait_for(
+        "the verdict",
+        &format!("{verdicts}.promise === 'yes' && {verdicts}.judged.startsWith('linearizable: no')"),
+    );
+    assert_unharmed(&mut page);
+}

@@ -1,0 +1,131 @@
+//! Keys, leases and locks.
+
+use super::*;
+
+#[test]
+fn a_read_only_user_sees_only_permitted_keys_and_changes_nothing() {
+    let Some(browser) = Browser::start() else { return };
+    let cluster = Cluster::start(1);
+    for (lock, lease) in [("public", "b2"), ("public", "a1"), ("secret", "c3")] {
+        cluster.synod(&format!("lease grant 3600s --id {lease}"));
+        cluster.synod(&format!("put {lock}/lock/{lease} value --lease {lease}"));
+    }
+    let mut page = cluster.open(&browser, 0, "reader");
+    go(&mut page, "keys");
+    shows(&mut page, ".tree", "public/");
+    assert_eq!(count(&mut page, ".tree li"), 1);
+    go(&mut page, "keys?key=public/lock/a1");
+    shows(&mut page, ".value", "value");
+    assert_eq!(count(&mut page, "[data-action=Edit], [data-action=Delete], [data-action='New key']"), 0);
+    go(&mut page, "leases");
+    shows(&mut page, "[data-column=Holder]", "b2");
+    shows(&mut page, "[data-column^=Waiters]", "a1");
+    shows(&mut page, "[data-column^=Remaining]", "of 60");
+    assert!(!page.text("#view").contains("c3") && !page.text("#view").contains("Revoke"));
+    go(&mut page, "keys?key=greeting");
+    shows(&mut page, "#top", "Permission denied");
+    go(&mut page, "admin");
+    shows(&mut page, "#view", "Only for administrators");
+    for call in
+        ["get('/v1/store/keys', { prefix: 'public' })", "change('/v3/kv/put', { key: btoa('public/a') })"]
+    {
+        assert_eq!(api(&mut page, call), 403, "{call}");
+    }
+    press(&mut page, "", "Log out");
+    log_in(&mut page, "reader", "wrong");
+    shows(&mut page, ".login", "the password is wrong");
+    assert_eq!(page.evaluate("sessionStorage.length + localStorage.length"), 0);
+    assert_unharmed(&mut page);
+}
+
+#[test]
+fn hostile_keys_stay_text_and_an_edit_never_overwrites_an_unseen_change() {
+    let Some(browser) = Browser::start() else { return };
+    let cluster = Cluster::start(1);
+    cluster.synod("keyspace create bank --model linearizable");
+    let mut page = cluster.open(&browser, 0, "root");
+    let key = format!("-$(touch hacked){MARKUP}");
+    for (space, option) in [("", ""), ("bank", "--keyspace bank")] {
+        go(&mut page, &format!("keys?space={space}"));
+        shows(&mut page, "#view", if space.is_empty() { "greeting" } else { "No keys" });
+        press(&mut page, "", "New key");
+        submit(&mut page, &[("key", &key), ("value", MARKUP)]);
+        shows(&mut page, ".tree", &key);
+        shows(&mut page, ".value", MARKUP);
+        press(&mut page, "", "Edit");
+        cluster.synod(&format!("put {option} -- '{key}' theirs"));
+        shows(&mut page, ".value", "theirs");
+        assert!(submit(&mut page, &[("value", "mine")]).contains("somebody else"));
+        press(&mut page, "", "Edit");
+        submit(&mut page, &[("value", r#"{"id":12345678901234567890}"#)]);
+        shows(&mut page, ".value", r#"  "id": 12345678901234567890"#);
+        shows(&mut page, "del", "theirs");
+        shows(&mut page, "del", MARKUP);
+        press(&mut page, "", "Edit");
+        submit(&mut page, &[("value", "00ff"), ("encoding", "hex")]);
+        shows(&mut page, ".value", "00 ff");
+        press(&mut page, "", "Delete");
+        cluster.synod(page.text("dialog[open] .command code").trim_start_matches("synod"));
+        press(&mut page, "dialog[open]", "Cancel");
+        shows(&mut page, ".panel", "This key does not exist");
+    }
+    assert!(!cluster.folder.path().join("hacked").exists());
+    let cut = page.evaluate(r"import('./dialog.js').then(({ cli }) => cli('del', ['greeting\0x']))");
+    assert!(cut.to_string().contains("# No command"), "{cut}");
+    assert_unharmed(&mut page);
+    let parses = "(() => { try { document.body.innerHTML = 'x'; return true } catch { return false } })()";
+    assert_eq!(page.evaluate(parses), false);
+    let policy =
+        page.evaluate("fetch('.').then((r) => r.headers.get('content-security-policy'))").to_string();
+    assert!(policy.contains("frame-ancestors 'none'") && policy.contains("default-src 'none'"), "{policy}");
+}
+
+#[test]
+fn the_tree_has_pages_sizes_live_changes_and_concurrent_versions() {
+    let Some(browser) = Browser::start() else { return };
+    let cluster = Cluster::start(1);
+    let mut page = cluster.open(&browser, 0, "root");
+    add_examples(&mut page);
+    let keys = "[...Array(60).keys()].map((i) => `many/${100 + i}`).concat('zebra')";
+    api(
+        &mut page,
+        &format!(
+            "change('/v3/kv/txn', {{ success: {keys}.map((k) => ({{ request_put: {{ key: btoa(k) }} }})) }})"
+        ),
+    );
+    for space in ["bank1", "feed"] {
+        api(
+            &mut page,
+            &format!(
+                "change('/v1/keyspaces/{space}/batch', \
+                 {{ writes: {keys}.map((key) => ({{ key, value: '' }})) }})"
+            ),
+        );
+    }
+    for space in ["", "bank1", "feed"] {
+        go(&mut page, &format!("keys?space={space}&show=sizes"));
+        shows(&mut page, ".tree", "zebra");
+        shows(&mut page, "[data-row='many/'] [data-column=Size]", "480");
+        go(&mut page, &format!("keys?space={space}&prefix=many/"));
+        press(&mut page, "", "Next page");
+        shows(&mut page, ".tree code", "159");
+        assert_eq!(count(&mut page, ".tree li"), 10, "{space}");
+    }
+    go(&mut page, "keys?space=feed&key=plan&kind=siblings");
+    shows(&mut page, ".panel", "concurrent versions");
+    press(&mut page, "", "Edit");
+    submit(&mut page, &[("value", "merged")]);
+    shows(&mut page, ".value", "merged");
+    assert_eq!(count(&mut page, ".value"), 1);
+    go(&mut page, "keys?key=example/workers/3");
+    shows(&mut page, ".value", "8080");
+    press(&mut page, "", "Edit");
+    submit(&mut page, &[("value", "moved")]);
+    shows(&mut page, ".value", "moved");
+    shows(&mut page, ".panel dt", "Lease");
+    go(&mut page, "keys?show=changes");
+    shows(&mut page, ".panel", "following");
+    cluster.synod(&format!("put greeting '{MARKUP}'"));
+    shows(&mut page, ".panel td", MARKUP);
+    assert_unharmed(&mut page);
+}

@@ -1,0 +1,94 @@
+//! Sagas and transactions, on the console of a member that does not lead.
+
+use super::*;
+use synod_protocols::commit::{KeyOp, Message, Stamp, TxnId, Vote};
+use synod_protocols::{NodeId, Wire};
+use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
+
+#[test]
+fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follower() {
+    let Some(browser) = Browser::start() else { return };
+    let cluster = Cluster::start(3);
+    cluster.synod("keyspace create bank --model linearizable");
+    let plan = json!(format!("add \"{MARKUP}\" 1"));
+    let plan = format!(
+        "name = 'order'\n[[step]]\nname = 'pay'\nservice = 'bank'\npivot = true\naction = 'put ann 100'\n\
+        [[step]]\nname = 'ship'\nservice = 'bank'\nafter = ['pay']\naction = {plan}"
+    );
+    std::fs::write(cluster.folder.path().join("saga.toml"), plan).expect("written");
+    cluster.synod("saga run saga.toml --idempotency-key order");
+    let mut page = cluster.open(&browser, cluster.follower(), "reader");
+    go(&mut page, "sagas?state=stuck&service=bank");
+    shows(&mut page, "td", "s1 order");
+    go(&mut page, "sagas?id=s1");
+    shows(&mut page, "[data-column=Details]", MARKUP);
+    assert_eq!(count(&mut page, "#view button"), 0);
+    assert_eq!(api(&mut page, "change('/v1/sagas/s1/steps/ship/resolve', { as: 'done' })"), 403);
+    for member in ["n1", "n2", "n3"] {
+        assert_eq!(
+            api(&mut page, &format!("get('/status', {{}}, {{ member: '{member}' }})"))["name"],
+            member
+        );
+        assert_eq!(api(&mut page, &format!("get('/v1/store/keys', {{}}, {{ member: '{member}' }})")), 403);
+        let headers =
+            json!({"synod-member": member, "x-requested-with": "test", "authorization": "Basic cm9vdDp4"});
+        assert_eq!(
+            page.evaluate(&format!("fetch('/status', {{ headers: {headers} }}).then((r) => r.status)")),
+            401
+        );
+    }
+    press(&mut page, "", "Log out");
+    log_in(&mut page, "root", PASSWORD);
+    press(&mut page, "[data-row=ship]", "Resolve");
+    fill(&mut page, "dialog", &[("as", "done")]);
+    shows(&mut page, "dialog", "synod saga resolve s1 --step ship --done");
+    assert_eq!(count(&mut page, "dialog [type=submit]:disabled"), 1, "it asks first");
+    submit(&mut page, &[("confirmation", "s1")]);
+    shows(&mut page, "#saga-state", "done");
+    shows(&mut page, "[data-column=Details]", "by root");
+
+    let txn = leave_in_doubt(&mut page, "bank");
+    go(&mut page, "transactions?text=ann");
+    shows(&mut page, "#view .badge", "in doubt");
+    shows(&mut page, "[data-column=Locks]", "ann");
+    press(&mut page, "", "Commit");
+    shows(&mut page, "dialog", "no longer atomic");
+    submit(&mut page, &[("confirmation", &txn)]);
+    assert_eq!(cluster.synod("get ann --keyspace bank").trim(), "95");
+    assert_unharmed(&mut page);
+}
+
+/// Prepares a withdrawal from `ann` for a coordinator that does not exist. Returns the transaction's id.
+pub(super) fn leave_in_doubt(page: &mut Page, keyspace: &str) -> String {
+    let cluster = u64::from_str_radix(api(page, "get('/status')")["cluster-id"].as_str().expect("an id"), 16);
+    let cluster = NodeId(cluster.expect("a number") & (u64::MAX >> 1));
+    let id = NodeId(api(page, &format!("get('/v1/keyspaces/{keyspace}')"))["id"].as_u64().expect("an id"));
+    let (begun, mut txn) = (Instant::now(), TxnId { coordinator: NodeId(1 << 50), epoch: 1, number: 1 });
+    loop {
+        let prepare = Message::Prepare {
+            stamp: Stamp { epoch: 1, floor: TxnId { number: 1, ..txn } },
+            txn,
+            addresses: vec![],
+            peers: vec![],
+            incarnation: 0,
+            work: Some(vec![KeyOp::Add { key: "ann".into(), by: -5, at_least: Some(0) }].to_bytes()),
+        };
+        let envelope = Envelope {
+            coordinator: txn.coordinator,
+            participant: NodeId(3),
+            to: To::Keyspace(RemoteKeyspace { cluster, id, name: keyspace.into() }),
+            reply: vec!["http://127.0.0.1:1".into()],
+            reply_token: String::new(),
+            messages: vec![prepare],
+        };
+        let answer =
+            api(page, &format!("change('{MESSAGES_PATH}', {})", String::from_utf8_lossy(&envelope.encode())));
+        match Envelope::decode(answer.to_string().as_bytes()).expect("an envelope").messages.first() {
+            Some(Message::Vote { vote: Vote::Yes { .. }, .. }) => return txn.to_string(),
+            // A saga may hold the lock.
+            Some(_) => txn.number += 1,
+            None => {}
+        }
+        assert!(begun.elapsed() < TIMEOUT, "{answer}");
+    }
+}
