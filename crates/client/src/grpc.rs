@@ -12,9 +12,9 @@ use prost::Message;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
 use synod_etcd::{Code, Refusal};
-use synod_http::grpc::Limits;
+use synod_http::grpc::{Limits, Requests};
 use synod_server::tls::{Protocol, refusal};
 use tokio::time::{Instant, timeout_at};
 
@@ -221,6 +221,7 @@ pub async fn connect(endpoint: &str) -> Result<Connection, NoAnswer> {
 pub struct Watching {
     /// The responses.
     pub answers: Answers,
+    requests: Requests,
     _connection: Connection,
 }
 
@@ -234,8 +235,14 @@ impl Watching {
         let mut connection = connect(endpoint).await?;
         connection.token = token;
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request.clone())) };
-        let answers = connection.stream("/etcdserverpb.Watch/Watch", &request).await?;
-        Ok(Watching { answers, _connection: connection })
+        let (requests, answers) = connection.exchange("/etcdserverpb.Watch/Watch", &[request]).await?;
+        Ok(Watching { answers, requests, _connection: connection })
+    }
+
+    /// Requests a response without events, whose revision says how far the watcher has come.
+    pub fn request_progress(&mut self) -> Result<(), NoAnswer> {
+        let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest::default()));
+        self.requests.send(&WatchRequest { request_union })
     }
 }
 
