@@ -65,7 +65,7 @@ train() {
   export SYNOD_ENDPOINTS="127.0.0.1:$c1,127.0.0.1:$c2,127.0.0.1:$c3"
   start --protocol raft
   for workload in register kv append bank lock watch lease; do
-    synod probe --workload $workload --for 1s
+    synod test --endpoints "$SYNOD_ENDPOINTS" --workload $workload --for 1s --rate 10000 --dir $workload
   done
   synod bench --for 6s --keep
   synod get --prefix ''

@@ -1,11 +1,13 @@
 //! Child processes of demos, benchmarks and tests: the members of a cluster, and other servers.
 
-use rustix::process::{Pid, kill_process, kill_process_group};
+use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
+use tokio::io::BufReader;
 use tokio::signal::unix::{self, SignalKind};
 
 pub use rustix::process::Signal;
@@ -20,6 +22,15 @@ pub struct Process {
     /// Separate, because `Child::wait` would close it.
     _input: Option<ChildStdin>,
     is_group: bool,
+}
+
+/// Standard input and output of a process.
+#[derive(Debug)]
+pub struct Pipes {
+    /// Its standard input.
+    pub input: tokio::process::ChildStdin,
+    /// Its standard output.
+    pub output: BufReader<tokio::process::ChildStdout>,
 }
 
 impl Process {
@@ -50,6 +61,19 @@ impl Process {
         Ok(process)
     }
 
+    /// Starts a command in a new process group, with pipes for a task of `tokio`. It inherits standard error.
+    ///
+    /// # Errors
+    /// The program cannot be started.
+    pub fn start_piped(command: &mut Command) -> io::Result<(Process, Pipes)> {
+        let mut child = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let process = Process { child, _input: None, is_group: true };
+        let input = tokio::process::ChildStdin::from_std(input)?;
+        let output = BufReader::new(tokio::process::ChildStdout::from_std(output)?);
+        Ok((process, Pipes { input, output }))
+    }
+
     /// Returns the process id.
     pub fn id(&self) -> u32 {
         self.child.id()
@@ -66,12 +90,48 @@ impl Process {
         }
     }
 
+    /// Sends `KILL`, `STOP` or `CONT` to the process and all its descendants. These may have left its group,
+    /// as PostgreSQL's do.
+    ///
+    /// Each parent is stopped before its children are listed. It can then neither start nor reap a child, so
+    /// no id in the list passes to a foreign process.
+    ///
+    /// # Errors
+    /// As [`Process::signal`].
+    pub fn signal_tree(&self, signal: Signal) -> io::Result<()> {
+        self.signal(Signal::STOP)?;
+        let (mut tree, mut listed) = (vec![self.id()], 0);
+        while listed < tree.len() {
+            let children = children_of(&tree[listed..]);
+            listed = tree.len();
+            tree.extend(children.into_iter().filter(|id| send_signal(*id, Signal::STOP).is_ok()));
+        }
+        // Ignore errors: a descendant may have ended by itself.
+        tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
+        self.signal(signal)
+    }
+
     /// Returns the exit status, or `None` while the process runs.
     ///
     /// # Errors
     /// Errors of the operating system.
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
         self.child.try_wait()
+    }
+
+    /// Same as [`Process::try_wait`]. If the process has ended, first kills the rest of its group.
+    ///
+    /// # Errors
+    /// Errors of the operating system, also if an exit status was returned before.
+    pub fn try_wait_group(&mut self) -> io::Result<Option<ExitStatus>> {
+        // Until the process is reaped, its id cannot pass to a foreign group.
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        if waitid(WaitId::Pid(Pid::from_child(&self.child)), options)?.is_none() {
+            return Ok(None);
+        }
+        // Ignore the error: the group has no other process.
+        let _ = self.signal(Signal::KILL);
+        self.try_wait()
     }
 
     /// Blocks until the process has ended.
@@ -117,6 +177,14 @@ pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
     Ok(kill_process(id, signal)?)
 }
 
+fn children_of(parents: &[u32]) -> Vec<u32> {
+    let (mut system, wanted) = (System::new(), ProcessRefreshKind::nothing().without_tasks());
+    system.refresh_processes_specifics(ProcessesToUpdate::All, false, wanted);
+    let is_child =
+        |child: &&sysinfo::Process| child.parent().is_some_and(|id| parents.contains(&id.as_u32()));
+    system.processes().values().filter(is_child).map(|child| child.pid().as_u32()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,6 +206,19 @@ mod tests {
     fn a_dropped_process_is_killed() {
         let id = shell("exec sleep 1000", None).id();
         assert!(send_signal(id, Signal::CONT).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_signal_to_the_tree_reaches_a_child_in_another_group() {
+        use tokio::io::AsyncBufReadExt;
+        let script = "set -m; sleep 300 & echo started; wait";
+        let (process, pipes) = Process::start_piped(Command::new("bash").args(["-c", script])).expect("bash");
+        let mut lines = pipes.output.lines();
+        assert!(lines.next_line().await.expect("a line").is_some());
+        process.signal_tree(Signal::KILL).expect("it runs");
+        // The pipe stays open as long as the child runs.
+        let end = tokio::time::timeout(std::time::Duration::from_secs(120), lines.next_line()).await;
+        assert!(matches!(end, Ok(Ok(None))), "{end:?}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::{
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
 use std::fmt::Write;
-use synod_tools::{bench, check, crash_test, demo, failover, probe};
+use synod_tools::{bench, check, demo, failover, test};
 
 /// Headings of `synod --help`, each with its commands.
 const GROUPS: [(&str, &[&str]); 7] = [
@@ -20,7 +20,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["serve", "etcd", "status", "health", "member", "move-leader", "snapshot", "verify", "recover"],
     ),
     ("Security", &["cert", "auth", "user", "role"]),
-    ("Test and measure", &["sim", "shrink", "check", "probe", "crash-test", "bench", "failover"]),
+    ("Test and measure", &["sim", "shrink", "check", "test", "bench", "failover"]),
     ("Shell", &["completions", "man"]),
 ];
 
@@ -35,7 +35,7 @@ Exit codes:
   4  a data directory cannot be used: foreign, damaged, locked or failing
   5  a member stopped because of an error, such as a failing disk
 
-`synod check` and `synod probe` have exit codes of their own: see their help.";
+`synod check` and `synod test` have exit codes of their own: see their help.";
 
 /// Consensus and consistency that you can watch, run and prove.
 ///
@@ -71,9 +71,9 @@ pub enum Command {
     /// Check which consistency models a recorded history satisfies
     #[command(after_help = check::EXAMPLE)]
     Check(check::Check),
-    /// Run a workload against any etcd v3 endpoint, and check what its clients see
-    #[command(after_help = probe::EXAMPLE)]
-    Probe(Box<probe::Probe>),
+    /// Test Synod, etcd, PostgreSQL or your own system under faults
+    #[command(after_help = test::EXAMPLE)]
+    Test(Box<test::Test>),
     /// Show a member's flight recording on the laboratory page
     #[command(after_help = replay::EXAMPLE)]
     Replay(replay::Replay),
@@ -152,9 +152,6 @@ pub enum Command {
     /// Measure the pause of writes after a leader crashes, hangs or is partitioned
     #[command(after_help = failover::EXAMPLE)]
     Failover(failover::Failover),
-    /// Inject crashes and disk faults into real processes, and look for lost writes
-    #[command(after_help = crash_test::EXAMPLE)]
-    CrashTest(crash_test::CrashTest),
     /// Print a shell's completions for this program
     #[command(after_help = manual::COMPLETIONS_EXAMPLE)]
     Completions(manual::Completions),

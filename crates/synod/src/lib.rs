@@ -50,14 +50,14 @@ use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use cli::{Cli, Command};
 use std::process::ExitCode;
-use synod_tools::{bench, check, crash_test, demo, failover, probe};
+use synod_tools::{bench, check, demo, failover, test};
 
 /// Runs the command in the arguments of this process, and returns its exit code.
 pub fn run() -> ExitCode {
     let parsed = parse().unwrap_or_else(|error| {
         let checks =
-            std::env::args_os().nth(1).is_some_and(|command| command == "check" || command == "probe");
-        // An error in the flags of `check` or `probe` must not look like a verdict on a history.
+            std::env::args_os().nth(1).is_some_and(|command| command == "check" || command == "test");
+        // An error in the flags of `check` or `test` must not look like a verdict on a history.
         if checks && error.use_stderr() {
             let _ = error.print();
             std::process::exit(check::UNUSABLE.into());
@@ -73,7 +73,7 @@ pub fn run() -> ExitCode {
         Command::Lab(options) => lab::run(&options),
         Command::Sim(options) => sim::run(&options),
         Command::Check(options) => return check::run(&options),
-        Command::Probe(options) => return probe::run(&options),
+        Command::Test(options) => return test::run(&options),
         Command::Shrink(options) => shrink::run(&options),
         Command::Flp(options) => flp::run(&options),
         Command::Replay(options) => replay::run(&options),
@@ -94,7 +94,6 @@ pub fn run() -> ExitCode {
         Command::Txn(command) => txn::run(&command),
         Command::Saga(command) => saga::run(&command),
         Command::Participant(command) => participant::run(&command),
-        Command::CrashTest(options) => crash_test::run(&options),
         Command::Recover(options) => recover::run(&options),
         Command::Snapshot(command) => snapshot::run(&command),
         Command::Verify(options) => verify::run(&options),

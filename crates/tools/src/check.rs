@@ -22,7 +22,8 @@ use synod_server::parse_duration;
 pub const EXAMPLE: &str = "\
 Examples:
   # A history with recorded clients of a cluster, and all of its models
-  synod probe --for 2s --history history.jsonl
+  synod test synod --workload keyspace-linearizable --faults none --for 2s \\
+    --history history.jsonl
   synod check history.jsonl
   # One model, with a page that explains a violation
   synod check history.jsonl --model linearizable --html why.html
@@ -48,9 +49,9 @@ Exit codes:
 /// Exit code if the required model holds.
 const VALID: u8 = 0;
 
-const INVALID: u8 = 1;
+pub(crate) const INVALID: u8 = 1;
 
-const UNKNOWN: u8 = 2;
+pub(crate) const UNKNOWN: u8 = 2;
 
 /// Exit code if the input or the flags cannot be used. `main` returns it for flags that clap rejects.
 pub const UNUSABLE: u8 = 3;
@@ -235,7 +236,7 @@ fn undecided(shown: &str, why: &str, judging: &Judging, required: Option<Consist
     Ok(UNKNOWN)
 }
 
-fn required(judging: &Judging) -> Result<Option<Consistency>, String> {
+pub(crate) fn required(judging: &Judging) -> Result<Option<Consistency>, String> {
     named(judging.require.as_deref(), "model", Consistency::named, Consistency::names)
 }
 
@@ -272,11 +273,6 @@ impl Decision {
         say(&if judging.json { format!("{}\n", self.json) } else { self.text });
         self.code
     }
-}
-
-/// Judges a history, prints and writes the judgement, and returns the exit code.
-pub(crate) fn judge_and_tell(history: &History, asked: &Subject, judging: &Judging) -> Result<u8, String> {
-    Ok(decide(history, asked, judging)?.tell(judging))
 }
 
 /// Judges a history, and writes the files of `--junit` and `--html`.

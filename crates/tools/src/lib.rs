@@ -11,11 +11,11 @@ extern crate synod_client;
 
 pub mod bench;
 pub mod check;
-pub mod crash_test;
 pub mod demo;
 pub mod failover;
+mod log;
 mod prefix;
-pub mod probe;
 mod supervisor;
+pub mod test;
 
 pub use supervisor::is_tls_variable;

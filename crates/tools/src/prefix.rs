@@ -1,4 +1,4 @@
-//! Prefixes for the keys of benchmarks and probes.
+//! Prefixes for the keys of benchmarks and tests.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 

@@ -33,7 +33,7 @@ const EVENTS_MAX: usize = 4096;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of requests to a member that does not answer about a link.
 const LINK_ATTEMPTS_MAX: u32 = 5;
-/// Options of the `synod probe` that the page can start. The load is low enough to follow by eye.
+/// Options of the `synod test` that the page can start. The load is low enough to follow by eye.
 const ASKING: [&str; 10] =
     ["--workload", "kv", "--clients", "3", "--rate", "9", "--for", "10s", "--timeout", "1500ms"];
 /// Maximum number of members of a demo, and the size of a block of ports.
@@ -99,7 +99,7 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<Supervisor, String> {
-        let supervisor = Supervisor::start_unwatched(cluster, folder, protocol, count, ports, &[]).await?;
+        let supervisor = Supervisor::start_unwatched(cluster, folder, protocol, count, ports).await?;
         supervisor.watch_all();
         Ok(supervisor)
     }
@@ -112,7 +112,7 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<(Supervisor, Vec<String>), String> {
-        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports, &[]).await?;
+        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports).await?;
         if absent.len() * 2 >= supervisor.shared.members.len() {
             return Err(absent.join("\n"));
         }
@@ -127,17 +127,15 @@ impl Supervisor {
     }
 
     /// Like [`Supervisor::start_named`], but does not forward events. Producing events costs the members
-    /// time, which would distort measurements. `options` are added to the command line of each member.
+    /// time, which would distort measurements.
     pub async fn start_unwatched(
         cluster: &str,
         folder: &Path,
         protocol: &str,
         count: u64,
         ports: Ports,
-        options: &[&str],
     ) -> Result<Supervisor, String> {
-        let (supervisor, absent) =
-            Supervisor::launch(cluster, folder, protocol, count, ports, options).await?;
+        let (supervisor, absent) = Supervisor::launch(cluster, folder, protocol, count, ports).await?;
         absent.into_iter().next().map_or(Ok(supervisor), Err)
     }
 
@@ -148,7 +146,6 @@ impl Supervisor {
         protocol: &str,
         count: u64,
         ports: Ports,
-        options: &[&str],
     ) -> Result<(Supervisor, Vec<String>), String> {
         let (clients, peers) = match ports {
             Ports::Usual => (free_ports(CLIENT_PORT, count)?, free_ports(PEER_PORT, count)?),
@@ -170,19 +167,11 @@ impl Supervisor {
             fs::create_dir_all(&data).map_err(|e| format!("Cannot create {}: {e}.", data.display()))?;
             let folder = data.display().to_string();
             let fixed = ["serve", "--cluster", cluster, "--fault-injection", "--until-stdin-closes"];
-            let mut arguments: Vec<String> = fixed.iter().chain(options).map(|word| (*word).into()).collect();
+            let mut arguments: Vec<String> = fixed.map(String::from).into();
             arguments.extend(["--protocol".into(), protocol.into()]);
             arguments.extend(["--name".into(), name.clone(), "--data-dir".into(), folder]);
             arguments.extend(list.iter().cloned());
-            members.push(Member {
-                name,
-                client,
-                peer,
-                data,
-                arguments,
-                moved: Mutex::default(),
-                process: Mutex::default(),
-            });
+            members.push(Member { name, client, peer, data, arguments, process: Mutex::default() });
         }
         let shared = Shared {
             members,
@@ -231,44 +220,6 @@ impl Supervisor {
         self.shared.members.iter().filter_map(|m| m.process().pid).collect()
     }
 
-    /// Data directory of a member.
-    pub fn data(&self, name: &str) -> Option<PathBuf> {
-        let member = self.shared.members.iter().find(|member| member.name == name)?;
-        Some(lock(&member.moved).as_ref().map_or_else(|| member.data.clone(), |(data, _)| data.clone()))
-    }
-
-    /// Replaces a member's data directory, from its next start on, by one that this token admits.
-    pub fn move_data(&self, name: &str, data: PathBuf, token: &str) {
-        if let Some(member) = self.shared.members.iter().find(|member| member.name == name) {
-            *lock(&member.moved) = Some((data, token.to_owned()));
-        }
-    }
-
-    /// True if a member can serve clients now.
-    pub async fn is_ready(&self, name: &str) -> bool {
-        match self.shared.members.iter().find(|member| member.name == name) {
-            Some(member) => member.is_ready().await,
-            None => false,
-        }
-    }
-
-    /// True if a member's process runs.
-    pub fn runs(&self, name: &str) -> bool {
-        self.shared.members.iter().any(|member| member.name == name && member.process().pid.is_some())
-    }
-
-    /// Returns the exit code of a member's last process, unless it runs or a signal ended it.
-    pub fn exit_code(&self, name: &str) -> Option<i32> {
-        let process = self.shared.members.iter().find(|member| member.name == name)?.process();
-        process.exit_code.filter(|_| process.pid.is_none())
-    }
-
-    /// Command line that starts a member.
-    pub fn command_line(&self, name: &str) -> Vec<String> {
-        let member = self.shared.members.iter().find(|member| member.name == name);
-        member.map(Member::command_line).unwrap_or_default()
-    }
-
     /// Name of the first member that claims to be the leader. Waits for the end of an election.
     pub async fn leader(&self) -> Result<String, Failure> {
         let begun = Instant::now();
@@ -306,14 +257,6 @@ impl Supervisor {
         self.act(&LiveAction { verb, node: Some(name.into()), peer: None })
     }
 
-    /// Cuts the links between a member and all others, or restores them.
-    pub fn isolate(&self, name: &str, cut: bool) -> Result<(), String> {
-        let verb = if cut { LiveVerb::Cut } else { LiveVerb::Heal };
-        let mut others = self.names().into_iter().filter(|other| other != name);
-        others
-            .try_for_each(|other| self.act(&LiveAction { verb, node: Some(name.into()), peer: Some(other) }))
-    }
-
     /// Stops all members: first with SIGTERM, after 3 s with SIGKILL.
     pub async fn stop(&self) {
         if let Some(bank) = self.shared.bank.get() {
@@ -335,7 +278,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts clients in a process of their own: `synod probe`, which records a history.
+    /// Starts clients in a process of their own: `synod test`, which records a history.
     fn ask(&self) -> Result<(), String> {
         if self.shared.asking.swap(true, Ordering::SeqCst) {
             return Err("The clients are running already. Wait until they have finished.".into());
@@ -357,7 +300,8 @@ impl Supervisor {
         // Creates the file now: without it, the page would assume that no clients run.
         File::create(self.history_file()).map_err(|e| format!("Cannot create the history file: {e}."))?;
         let mut command = Command::new(program);
-        command.arg("probe").args(ASKING).args(["--endpoints", &self.endpoints().join(",")]);
+        command.arg("test").args(ASKING).args(["--endpoints", &self.endpoints().join(",")]);
+        command.arg("--html").arg(self.history_file().with_extension("html"));
         let mut child = Process::start(command.arg("--history").arg(self.history_file()), None)
             .map_err(|e| format!("Cannot start the clients: {e}."))?;
         self.tell(json!({"k": "note", "text": "the clients start"}));
@@ -384,7 +328,7 @@ impl Supervisor {
         {
             command.env_remove(variable);
         }
-        let child = Process::start(command.args(member.command_line()), Some(&log))
+        let child = Process::start(command.args(&member.arguments), Some(&log))
             .map_err(|e| format!("Cannot start {}: {e}.", member.name))?;
         *process = State { pid: Some(child.id()), ..State::default() };
         drop(process);
@@ -397,8 +341,7 @@ impl Supervisor {
     async fn reap(self, i: usize, mut child: Process) {
         let status = child.ended().await;
         let member = &self.shared.members[i];
-        let exit_code = status.as_ref().ok().and_then(|status| status.code());
-        let again = std::mem::replace(&mut *member.process(), State { exit_code, ..State::default() }).again;
+        let again = std::mem::take(&mut *member.process()).again;
         self.tell_process(member);
         if let Ok(status) = status {
             self.tell(

@@ -18,7 +18,7 @@ struct Run {
     /// True if reads return the revisions and the version of a key.
     versions: bool,
     /// True if values repeat, and if transactions have many forms. Otherwise the calls are those of the
-    /// workload `kv` of `synod probe`.
+    /// workload `revisions` of `synod test`.
     varied: bool,
 }
 

@@ -66,8 +66,11 @@ const SPECIAL: &[(&str, How)] = &[
     ("bash benches/state.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("synod bench levels", Not("takes minutes; levels.rs runs it with --quick")),
     ("synod bench transfers", Not("takes a minute; bench_transfers.rs runs it")),
-    ("synod probe", With("--for 2s", &[0])),
-    ("synod crash-test", Not("takes a minute; crash_test.rs runs it")),
+    // On a busy machine, such a short run is inconclusive.
+    ("synod test", With("--for 2s", &[0, 2])),
+    ("synod test etcd", Not("needs etcd and half a minute; test_command and `.ci/nightly` run it")),
+    ("synod test postgres", Not("needs PostgreSQL and half a minute, as above")),
+    ("synod test examples/recipe/store.toml --faults", With("--for 2s", &[0, 1, 2])),
     ("synod failover", Not("takes minutes; the next entry is a short run")),
     ("synod failover --protocol zab", With("--runs 1", &[0])),
     ("synod flp", With("--seeds 2 --steps 200", &[0])),
@@ -406,6 +409,7 @@ impl Desk {
             .current_dir(&self.folder)
             .env("PATH", format!("{}:{path}", self.folder.join("bin").display()))
             .env("HOME", &self.folder)
+            .env("TMPDIR", &self.folder)
             .env("XDG_STATE_HOME", self.folder.join("state"))
             .env("SYNOD_ENDPOINTS", &self.endpoints)
             .stdin(Stdio::null())
@@ -452,12 +456,13 @@ fn run_all(desk: &Desk, commands: &[Found]) -> Vec<String> {
 fn is_alone(command: &str) -> bool {
     let alone = ["sim", "check", "shrink", "flp", "lab", "man", "completions", "failover"];
     let name = command.strip_prefix("synod ").and_then(|rest| rest.split_whitespace().next());
-    matches!(treatment(command).1, Not(_)) || name.is_some_and(|name| alone.contains(&name))
+    let has_own_nodes = name == Some("test") && !command.contains("--endpoints");
+    has_own_nodes || matches!(treatment(command).1, Not(_)) || name.is_some_and(|name| alone.contains(&name))
 }
 
 #[test]
 fn every_command_of_the_documents_works() {
-    if !synod_skip::has("curl") | !synod_skip::has("etcdctl") {
+    if !synod_skip::has("curl") | !synod_skip::has("etcdctl") | !synod_skip::has("python3") {
         return;
     }
     let all = all();

@@ -21,8 +21,6 @@ pub(super) struct Member {
     pub(super) peer: SocketAddr,
     pub(super) data: PathBuf,
     pub(super) arguments: Vec<String>,
-    /// Current data directory and the token that admitted it, if the member was replaced.
-    pub(super) moved: Mutex<Option<(PathBuf, String)>>,
     pub(super) process: Mutex<State>,
 }
 
@@ -35,21 +33,9 @@ pub(super) struct State {
     pub(super) killed: bool,
     /// True if the process must be started again as soon as it has ended.
     pub(super) again: bool,
-    /// Exit code of the last process, unless it runs or a signal ended it.
-    pub(super) exit_code: Option<i32>,
 }
 
 impl Member {
-    pub(super) fn command_line(&self) -> Vec<String> {
-        let mut arguments = self.arguments.clone();
-        if let Some((data, token)) = &*lock(&self.moved) {
-            let at = arguments.iter().position(|argument| argument == "--data-dir");
-            arguments[at.expect("each has one") + 1] = data.display().to_string();
-            arguments.extend(["--token".to_owned(), token.clone()]);
-        }
-        arguments
-    }
-
     pub(super) fn process(&self) -> MutexGuard<'_, State> {
         lock(&self.process)
     }
@@ -66,7 +52,7 @@ impl Member {
     }
 
     /// True if the member can serve clients now.
-    pub(super) async fn is_ready(&self) -> bool {
+    async fn is_ready(&self) -> bool {
         let answer = ask(self.client, &Method::GET, "/readyz", String::new()).await;
         answer.is_some_and(|answer| answer.is_ok_and(|answer| answer.status == StatusCode::OK))
     }

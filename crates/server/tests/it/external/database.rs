@@ -23,7 +23,7 @@ pub struct Server {
 }
 
 /// Returns the folder of PostgreSQL's programs, if it is installed.
-fn binaries() -> Option<PathBuf> {
+pub fn binaries() -> Option<PathBuf> {
     let mut folders: Vec<PathBuf> =
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     // Debian has one folder per version.

@@ -139,7 +139,7 @@ async fn clusters(options: &BenchTransfers, folder: &Path) -> Done {
     let start = |name: &'static str| {
         let (folder, name) = (folder.join(name), format!("{name}-{since_1970:x}"));
         let protocol = &options.protocol;
-        async move { Supervisor::start_unwatched(&name, &folder, protocol, 3, Ports::Any, &[]).await }
+        async move { Supervisor::start_unwatched(&name, &folder, protocol, 3, Ports::Any).await }
     };
     let here = start("bench-1").await.map_err(Failure::Storage)?;
     let outcome = match start("bench-2").await {

@@ -11,7 +11,7 @@ mod banks;
 mod people;
 mod summary;
 
-use crate::probe::log::Log;
+use crate::log::Log;
 use crate::supervisor::{Ports, Supervisor};
 use banks::{BANKS, Banks};
 use clap::{Args, ValueEnum};
@@ -139,7 +139,7 @@ async fn play(options: &DemoBank) -> Done {
     let outcome = async {
         for bank in &BANKS[..if options.saga { 1 } else { 2 }] {
             let folder = folder.join(bank);
-            let started = Supervisor::start_unwatched(bank, &folder, &options.protocol, 3, Ports::Any, &[]);
+            let started = Supervisor::start_unwatched(bank, &folder, &options.protocol, 3, Ports::Any);
             clusters.push(started.await.map_err(Failure::Storage)?);
         }
         scene(options, seed, &clusters).await

@@ -4,7 +4,7 @@
 use super::Kill;
 use super::banks::{BANKS, Banks, Ended};
 use super::summary::Summary;
-use crate::probe::log::Log;
+use crate::log::Log;
 use crate::supervisor::Supervisor;
 use http::Method;
 use serde_json::Value;

@@ -1,12 +1,12 @@
 //! A lock with fencing tokens. The lock is a key that holds its owner's name, and its create revision is the
 //! token. The guarded resource is a key that stores the largest token used.
 
-use super::{Client, Is, compare, decoded, key, one, operation, put, responses, revision};
+use super::{Client, Is, compare, decoded, delete, key, one, operation, put, responses, revision};
 use serde_json::Value;
 use synod_check::history::{Call, Header, Reply};
+use synod_etcd::proto::etcdserverpb::TxnRequest;
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::response_op::Response;
-use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 
 const LOCK: &str = "lock";
 const RESOURCE: &str = "resource";
@@ -74,10 +74,9 @@ impl Client {
     async fn release(&mut self) -> bool {
         let (key, owner) = (key(&self.shared.prefix, LOCK), Value::from(self.name.as_str()).to_string());
         let reply = self.record(Call::new("release"), async |session| {
-            let delete = DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
             let request = TxnRequest {
                 compare: vec![compare(&key, Is::Value(owner))],
-                success: vec![operation(Request::RequestDeleteRange(delete))],
+                success: vec![operation(delete(&key))],
                 failure: Vec::new(),
             };
             Ok(Reply::value(session.txn(request).await?.succeeded))
@@ -87,7 +86,7 @@ impl Client {
         released
     }
 
-    async fn use_resource(&mut self, token: i64) -> bool {
+    pub(super) async fn use_resource(&mut self, token: i64) -> bool {
         let key = key(&self.shared.prefix, RESOURCE);
         let mut call = Call::new("use");
         call.more.insert("token".into(), token.into());

@@ -1,14 +1,13 @@
 //! Locks whose keys belong to leases. Clients renew their leases, release their locks, or abandon both. A
 //! lock's fencing token is the revision at which its key was created.
 
-use super::{Client, Is, compare, operation, revision};
-use crate::probe::session::{Lost, Session};
+use super::{Client, Is, Lost, Session, compare, delete, operation, revision};
 use serde_json::Value;
 use synod_check::history::{Call, Reply};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    PutRequest, StatusRequest, StatusResponse, TxnRequest,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
+    StatusRequest, StatusResponse, TxnRequest,
 };
 
 /// Number of locks.
@@ -111,8 +110,7 @@ impl Client {
         let key = self.key(&lock.name);
         let reply = self.record(call, async |session| {
             let expected = Is::Value(Value::from(lock.value.as_str()).to_string());
-            let delete = DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
-            change_if(session, &key, expected, Request::RequestDeleteRange(delete)).await
+            change_if(session, &key, expected, delete(&key)).await
         });
         let is_answered = reply.await.is_some();
         self.leased.lease = is_answered.then_some(lease);
@@ -124,7 +122,7 @@ impl Client {
         let reply = self.record(Call::new("leader"), async |session| {
             let request = StatusRequest::default();
             let status: StatusResponse =
-                session.call("/etcdserverpb.Maintenance/Status", &request).await.map_err(Lost::read)?;
+                session.call("/etcdserverpb.Maintenance/Status", &request).await.map_err(Lost::harmless)?;
             match status.leader {
                 0 => Err(Lost::without_effect("the member knows no leader")),
                 _ => Ok(Reply::value(status.raft_term)),

@@ -42,7 +42,8 @@ impl Log {
         })
     }
 
-    fn now(&self) -> Nanos {
+    /// Returns the time since the start of the recording.
+    pub fn now(&self) -> Nanos {
         Nanos(self.started.elapsed().as_nanos() as u64)
     }
 
@@ -85,6 +86,20 @@ impl Log {
         if let Err(error) = written {
             self.problem.get_or_insert(format!("the history cannot be written: {error}"));
         }
+    }
+
+    pub fn so_far(&self) -> &History {
+        self.recorder.history()
+    }
+
+    /// Returns the number of operations that have succeeded.
+    pub fn succeeded(&self) -> u64 {
+        self.succeeded
+    }
+
+    /// Returns the first error of writing the file.
+    pub fn problem(&self) -> Option<&String> {
+        self.problem.as_ref()
     }
 
     /// Returns the recorded history. Fails if the file could not be written, or if no operation succeeded.

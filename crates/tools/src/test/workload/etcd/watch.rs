@@ -1,9 +1,8 @@
 //! Clients that watch all keys of a run. Every client receives the changes of all, and reconnects now and
-//! then.
+//! then. In the workload `progress`, clients also request progress notifications, and resume after them.
 
-use super::{Client, KEYS, at_revision, decoded, key, put};
-use crate::probe::BACKOFF;
-use crate::probe::session::{Lost, Session};
+use super::{Client, KEYS, Lost, Session, at_revision, decoded, delete, key, put, revision};
+use crate::test::wait::BACKOFF;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -11,8 +10,7 @@ use std::time::{Duration, Instant};
 use synod_check::history::{Call, Reply};
 use synod_client::grpc::Watching;
 use synod_etcd::prefix_end;
-use synod_etcd::proto::etcdserverpb::request_op::Request;
-use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest, WatchResponse};
+use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::proto::mvccpb::event::EventType;
 use tokio::time::timeout;
@@ -22,7 +20,9 @@ const WAIT: Duration = Duration::from_millis(20);
 /// Maximum number of responses that one operation returns. The others stay for the next one.
 const RESPONSES_MAX: usize = 1_000;
 /// Number of operations after which a client reconnects to another member, on average.
-const RECONNECT_EVERY: u64 = 50;
+const RECONNECT_EVERY: u64 = 12;
+/// Maximum number of writes before a client watches again. It must then catch up, or skip compacted changes.
+const ABSENCE_MAX: u64 = 20;
 
 /// A client's watch.
 #[derive(Default)]
@@ -34,12 +34,16 @@ pub struct Watch {
     /// Locks that exist, as far as the client has received the changes.
     locks: HashSet<String>,
     open: Option<Watching>,
+    /// Number of writes before the client watches again.
+    absence: u64,
+    /// True if the client requests a progress notification for each new watcher.
+    wants_progress: bool,
 }
 
 impl Watch {
     /// Creates a watch of all changes after this revision.
-    pub fn after(revision: i64) -> Watch {
-        Watch { next: revision + 1, ..Watch::default() }
+    pub fn after(revision: i64, wants_progress: bool) -> Watch {
+        Watch { next: revision + 1, wants_progress, ..Watch::default() }
     }
 
     /// Connects if necessary, and returns the responses that arrive within a short time.
@@ -63,24 +67,32 @@ impl Watch {
                     "the next revision was compacted".to_owned()
                 }
                 Ok(Ok(Some(response))) if response.canceled => response.cancel_reason,
-                Ok(Ok(Some(response))) => {
-                    if !response.events.is_empty() {
-                        responses
-                            .push(response.events.iter().map(|event| self.take(event, prefix)).collect());
+                Ok(Ok(Some(response))) if response.created => {
+                    if self.wants_progress {
+                        // Ignore the error: the next response shows it.
+                        let _ = open.request_progress();
                     }
+                    continue;
+                }
+                Ok(Ok(Some(response))) if response.events.is_empty() => {
+                    // A progress notification promises that all changes up to its revision were sent.
+                    let reached = response.header.unwrap_or_default().revision;
+                    if reached < self.next {
+                        continue;
+                    }
+                    self.next = reached + 1;
+                    return Ok(Reply::value(responses));
+                }
+                Ok(Ok(Some(response))) => {
+                    responses.push(response.events.iter().map(|event| self.take(event, prefix)).collect());
                     continue;
                 }
                 Ok(Ok(None)) => "the member has ended the watch".to_owned(),
                 Ok(Err((code, words))) => format!("{words} (gRPC code {code})"),
                 Err(error) => error.to_string(),
             };
-            let words = format!("{}: {why}", session.endpoint());
-            session.reconnect();
-            return if responses.is_empty() {
-                Err(Lost::without_effect(words))
-            } else {
-                Ok(Reply::value(responses))
-            };
+            let lost = session.leave(why).harmless();
+            return if responses.is_empty() { Err(lost) } else { Ok(Reply::value(responses)) };
         }
         self.open = Some(open);
         Ok(Reply::value(responses))
@@ -114,30 +126,35 @@ impl Watch {
 impl Client {
     /// Writes keys, or receives the changes of all clients.
     pub(super) async fn watch(&mut self) -> bool {
-        if self.rng.chance(1, 2) { self.change().await } else { self.receive().await }
+        self.watch.absence = self.watch.absence.saturating_sub(1);
+        if self.watch.absence > 0 || self.rng.chance(1, 2) {
+            self.change().await
+        } else {
+            self.receive().await
+        }
     }
 
     /// Receives changes.
     pub(super) async fn receive(&mut self) -> bool {
         let mut watch = std::mem::take(&mut self.watch);
-        if self.rng.chance(1, RECONNECT_EVERY) {
-            watch.open = None;
-            self.session.reconnect();
-        }
         let prefix = self.shared.prefix.clone();
         let call = Call { value: Some(watch.next.into()), ..Call::new("watch") };
         let reply = self.record(call, async |session| watch.receive(session, &prefix).await).await;
+        if self.rng.chance(1, RECONNECT_EVERY) {
+            (watch.open, watch.absence) = (None, self.rng.below(ABSENCE_MAX));
+            self.session.reconnect();
+        }
         self.watch = watch;
         reply.is_some()
     }
 
-    /// Writes one to three keys in one transaction. The first one is not deleted, so that there is always a
+    /// Writes one to four keys in one transaction. The first one is not deleted, so that there is always a
     /// new revision.
     pub(super) async fn change(&mut self) -> bool {
-        let (first, count) = (self.rng.below(KEYS), self.rng.between(1, 3));
+        let (first, count) = (self.rng.below(KEYS), self.rng.between(1, 4));
         let mut changes: Vec<(String, Value)> = Vec::new();
         for at in 0..count {
-            let deletes = at > 0 && self.rng.chance(1, 3);
+            let deletes = at > 0 && self.rng.chance(1, 2);
             let value = if deletes { Value::Null } else { self.shared.fresh().into() };
             changes.push((format!("k{}", (first + at) % KEYS), value));
         }
@@ -146,14 +163,11 @@ impl Client {
         let prefix = self.shared.prefix.clone();
         let reply = self.record(call, async |session| {
             let requests = changes.iter().map(|(name, value)| match value {
-                Value::Null => Request::RequestDeleteRange(DeleteRangeRequest {
-                    key: key(&prefix, name).into(),
-                    ..DeleteRangeRequest::default()
-                }),
+                Value::Null => delete(&key(&prefix, name)),
                 value => put(&key(&prefix, name), value.to_string()),
             });
             let answer = session.all(requests.collect()).await?;
-            Ok(at_revision(Reply::none(), &answer, true))
+            Ok(at_revision(Reply::none(), revision(&answer)))
         });
         let Some(reply) = reply.await else { return false };
         self.watch.written = reply.more.get("revision").and_then(Value::as_i64).unwrap_or_default();
@@ -163,6 +177,7 @@ impl Client {
     /// Writes and receives until this client has received its own last write, and all locks are gone.
     /// Returns false if the time is up before that.
     pub(super) async fn watch_to_the_end(&mut self, until: Instant) -> bool {
+        self.watch.wants_progress = false;
         loop {
             let is_written = self.change().await;
             while self.watch.next <= self.watch.written && Instant::now() < until {

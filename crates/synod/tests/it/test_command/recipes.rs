@@ -1,0 +1,103 @@
+//! Recipes, with the example in Python.
+
+use super::{run, run_until, start};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+use tempfile::NamedTempFile;
+
+const EXAMPLE: &str = "examples/recipe/store.toml";
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipe");
+
+/// Writes a recipe of one node from two shell scripts. `STORE` and `CLIENT` are the example's programs.
+/// Also returns the arguments that test it.
+fn recipe(node: &str, client: &str, more: &str) -> (NamedTempFile, String) {
+    let text = format!("start = ['sh', '-c', '{node}']\nclient = ['sh', '-c', '{client}']\n{more}")
+        .replace("STORE", &format!("python3 \"{FOLDER}/store.py\" 1 . {{port}} {{peer_port}} {{peers}}"))
+        .replace("CLIENT", &format!("python3 \"{FOLDER}/client.py\""));
+    let file = NamedTempFile::with_suffix(".toml").expect("a file");
+    std::fs::write(&file, format!("workloads = ['get-put']\n{text}")).expect("written");
+    let words = format!("{} --clients 2", file.path().display());
+    (file, words)
+}
+
+#[test]
+fn the_example_is_valid() {
+    if synod_skip::has("python3") {
+        run(&format!("{EXAMPLE} --workload register --faults kill-all --rounds 1 --clients 3"), &[])
+            .expect(0, "holds");
+    }
+}
+
+#[test]
+fn a_partition_reveals_the_stale_reads_of_a_cache_and_the_report_shows_them() {
+    if !synod_skip::has("python3") {
+        return;
+    }
+    let ended =
+        run_until(4, &format!("{EXAMPLE} --faults partition -- --cache"), &[], |ended| ended.code == 1);
+    let page = ended.text("report.html");
+    let parts =
+        ["<b>violation</b>", "Why it is not linearizable", "<title>partition n", "Latency", "node 3 starts"];
+    for part in parts.into_iter().chain(["but not the run"]) {
+        assert!(page.contains(part), "{part}");
+    }
+}
+
+#[test]
+fn a_lost_disk_of_the_only_node_is_a_violation() {
+    if synod_skip::has("python3") {
+        let (_file, words) = recipe("STORE", "CLIENT", "faults = ['lost-disk']");
+        run_until(3, &words, &[], |ended| ended.code == 1).expect(1, "linearizable, does not hold");
+    }
+}
+
+#[test]
+fn a_node_that_does_not_restart_is_a_violation_and_its_log_is_escaped() {
+    if !synod_skip::has("python3") {
+        return;
+    }
+    let (_file, words) =
+        recipe("rm new && STORE; echo \"<script>\"; exit 7", "CLIENT", "init = ['touch', 'new']");
+    let ended = run(&format!("{words} --faults kill --rounds 1"), &[]);
+    ended.expect(1, "after the fault `kill n1`, n1 ended by itself with exit status: 7: <script>");
+    assert!(!ended.text("report.html").contains("<script>"));
+}
+
+#[test]
+fn faulty_programs_are_errors_and_not_verdicts() {
+    if !synod_skip::has("python3") {
+        return;
+    }
+    for (node, client, expected) in [
+        ("echo bad option", "CLIENT", "did not start: n1 ended by itself with exit status: 0: bad option"),
+        ("STORE", "true", "gave no answer to `setup"),
+        ("STORE", "read line; echo hello", "answered `hello`"),
+        ("STORE", r#"while read line; do echo {\"event\":\"ok\"}; done"#, "without a \"value\""),
+    ] {
+        let (_file, words) = recipe(node, client, "");
+        run(&words, &[]).expect(3, expected);
+    }
+}
+
+#[test]
+fn ctrl_c_during_a_pause_leaves_a_report_and_no_process_or_data() {
+    if !synod_skip::has("python3") {
+        return;
+    }
+    let (_file, words) = recipe("echo {port}; STORE; true", "CLIENT", "");
+    let nemesis = "trap 'echo healed' TERM; echo broken; sleep 600 & wait";
+    let running = start(&format!("{words} --faults pause --rounds 100 --nemesis"), &[nemesis]);
+    let ended = running.interrupt_after(&["broken", "pause n1"]);
+    ended.expect(2, "interrupted");
+    assert!(
+        ended.has("text", "healed") && ended.path("report.html").exists() && !ended.path("data").exists()
+    );
+    // The store is a child of the node's shell. Its port accepts connections even while it is paused.
+    let address = format!("127.0.0.1:{}", ended.text("n1.log").lines().next().expect("the port"));
+    let (address, begun) = (address.parse().expect("an address"), Instant::now());
+    let is_refused = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionRefused;
+    while !TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err_and(is_refused) {
+        assert!(begun.elapsed() < crate::support::TIMEOUT, "the store still runs");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}

@@ -1,0 +1,252 @@
+//! `synod test`: starts a system, runs a workload, injects faults, and checks the history.
+//!
+//! A `target` says how a system starts, and which faults and workloads it has. Everything else is the same
+//! for all systems: `cluster` has the processes, `proxy` the network, `faults` the schedule, and `run` the
+//! phases. A run without final reads, without enough successes or without its faults is *inconclusive*: it
+//! can show a violation, but not that a model holds.
+
+mod chart;
+mod cluster;
+mod faults;
+mod load;
+mod nemesis;
+mod plan;
+mod proxy;
+mod report;
+mod run;
+mod target;
+mod wait;
+mod workload;
+
+use crate::check::{self, INVALID, Judging, UNKNOWN, UNUSABLE};
+use crate::prefix::random_prefix;
+use clap::{Args, value_parser};
+use plan::Plan;
+use report::Report;
+use run::Run;
+use std::fs;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+use synod_client::arguments::{TlsOptions, protocol};
+use synod_client::progress::Progress;
+use synod_client::runtime::{asked_to_stop, block_on};
+use synod_server::parse_duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::{LocalSet, spawn_local};
+use wait::Flag;
+use workload::postgres::Isolation;
+
+pub const EXAMPLE: &str = "\
+Examples, of up to a minute each:
+  synod test etcd
+  synod test postgres --isolation repeatable-read --require serializable
+  synod test synod --workload txn-bank --faults kill,partition --protocol zab
+  # Any other system
+  synod test examples/recipe/store.toml
+  # A running system gets only the faults of your own command
+  synod test --endpoints 127.0.0.1:23791 --workload append \\
+    --nemesis 'while sleep 1; do synod move-leader; done'
+
+Workloads; the first is the default:
+  etcd:      watch, progress, lease, lock, served-lock, register, kv, revisions,
+             append, bank
+  synod:     the same, and txn-append, txn-bank, keyspace-linearizable,
+             keyspace-sequential, keyspace-causal, keyspace-eventual
+  postgres:  append, bank
+
+Faults:
+  postgres:  kill, pause, partition, delay
+  etcd:      also kill-all, compact, member
+  synod:     also lost-disk, older-copy, log-cut, two-processes
+
+docs/checking.md describes them, and recipes.
+
+Exit codes:
+  0  valid: the required model holds. That is --require, or else the model
+     that the target promises
+  1  violation: it does not hold, or a node has crashed or lost a write
+  2  inconclusive: too few operations succeeded, the final reads or the faults
+     failed, the test was interrupted, or the check reached a limit
+  3  the options are invalid, or the system did not start or answer";
+
+/// Options of `synod test`.
+#[derive(Args, Debug)]
+#[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
+pub struct Test {
+    /// System to test: synod, etcd, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
+    #[arg(required_unless_present = "endpoints")]
+    target: Option<String>,
+    /// Further arguments for each node's program
+    #[arg(last = true)]
+    arguments: Vec<String>,
+    /// Operations of the clients; see below
+    #[arg(long, value_name = "NAME")]
+    workload: Option<String>,
+    /// Faults, separated by commas, or none [default: all that the target has]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    faults: Vec<String>,
+    /// Duration of the load [default: 30s, and until each fault was injected]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+    span: Option<Duration>,
+    /// End the load when each fault was injected this many times
+    #[arg(long, value_name = "NUMBER", conflicts_with = "span", value_parser = value_parser!(u64).range(1..))]
+    rounds: Option<u64>,
+    /// Seed of the workload and the faults. It does not repeat the run, whose timing differs [default:
+    /// random]
+    #[arg(long, value_name = "NUMBER")]
+    seed: Option<u64>,
+    /// Number of nodes, from 1 to 9 [default: 3 for synod and etcd]
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=target::NODES_MAX as i64))]
+    nodes: Option<u8>,
+    /// Program of the nodes [default: etcd or postgres from PATH, or this program]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Consensus protocol of synod: raft, multi-paxos, zab or viewstamped [default: raft]
+    #[arg(long, value_name = "NAME", value_parser = protocol)]
+    protocol: Option<String>,
+    /// Isolation level of postgres [default: serializable]
+    #[arg(long, value_name = "LEVEL", value_enum)]
+    isolation: Option<Isolation>,
+    /// Addresses of a running system, separated by commas; URLs for postgres. Nothing is started, and nothing
+    /// is injected or compacted
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',',
+          conflicts_with_all = ["faults", "rounds", "nodes", "program", "protocol", "arguments"])]
+    endpoints: Vec<String>,
+    /// Shell command that injects faults, with the nodes in SYNOD_ENDPOINTS. It starts after a quarter of the
+    /// time, and its output becomes notes in the history
+    #[arg(long, value_name = "COMMAND")]
+    nemesis: Option<String>,
+    /// Number of clients, from 1 to 1000 [default: two for each node, at least 6]
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u16).range(1..=1000))]
+    clients: Option<u16>,
+    /// Maximum operations per second of all clients together
+    #[arg(long, value_name = "NUMBER", default_value_t = 200,
+          value_parser = value_parser!(u32).range(1..=1_000_000))]
+    rate: u32,
+    /// Timeout of a request, after which its outcome is unknown
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
+    timeout: Duration,
+    /// New folder for the report, the history, and the nodes' logs and data [default: a temporary folder,
+    /// from which the data is deleted]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// File for the history, which is written during the run [default: history.jsonl in --dir]
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
+    #[command(flatten)]
+    judging: Judging,
+    #[command(flatten)]
+    #[allow(dead_code, reason = "`client::tls` reads them before the command starts")]
+    tls: TlsOptions,
+}
+
+impl Test {
+    fn target(&self) -> &str {
+        self.target.as_deref().unwrap_or("etcd")
+    }
+}
+
+/// Runs the test, and returns the exit code.
+pub fn run(options: &Test) -> ExitCode {
+    ExitCode::from(test(options).unwrap_or_else(|problem| {
+        eprintln!("synod: {problem}");
+        UNUSABLE
+    }))
+}
+
+fn test(options: &Test) -> Result<u8, String> {
+    let (plan, prefix) = (Plan::of(options)?, random_prefix("synod-test/"));
+    let files = Files::create(options, &prefix)?;
+    if !options.judging.json {
+        println!("{}", report::introduction(options, &plan));
+    }
+    let recorded = block_on(LocalSet::new().run_until(async {
+        let (interrupt, progress) = (interruption(), Progress::spinner());
+        Run { options, plan: &plan, files: &files, prefix: &prefix, interrupt, progress }.record().await
+    }));
+    let problem = recorded.as_ref().ok().and_then(|recording| recording.problem.clone());
+    // The files of a node that has crashed or lost a write are evidence.
+    let has_failed = matches!(problem, Some(cluster::Problem::Violation(_)));
+    if options.dir.is_none() && !has_failed {
+        // Ignore the error: a running system has no data here.
+        let _ = fs::remove_dir_all(files.folder.join("data"));
+    }
+    let recording = recorded?;
+    // The handlers of the signals stay installed, and the check must still be interruptible.
+    std::thread::spawn(|| {
+        block_on(asked_to_stop());
+        std::process::exit(UNKNOWN.into());
+    });
+    let subject = check::Subject {
+        shown: recording.history.header.source.clone().unwrap_or_default(),
+        model: Some(plan.required),
+        inconclusive: problem.map(|problem| problem.words().to_owned()),
+        ..check::Subject::default()
+    };
+    let progress = Progress::spinner();
+    progress.set_message("the history is checked");
+    let check::Decision { judgement, code, .. } =
+        check::decide(&recording.history, &subject, &options.judging)?;
+    drop(progress);
+    let code = if has_failed { INVALID } else { code };
+    let report =
+        Report { options, plan: &plan, files: &files, recording: &recording, judgement: &judgement, code };
+    println!("{}", if options.judging.json { report.json().to_string() } else { report.text() });
+    fs::write(&files.report, report.html()).map_err(|error| cannot_write(&files.report, &error))?;
+    Ok(code)
+}
+
+/// Returns a flag that Ctrl-C, SIGTERM and the loss of the terminal set from now on.
+fn interruption() -> Flag {
+    let flag = Flag::default();
+    // A test under `nohup` has no terminal, and must go on.
+    let has_terminal = std::io::stdout().is_terminal() || std::io::stderr().is_terminal();
+    let hangup = has_terminal.then(SignalKind::hangup);
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup) {
+        let (mut signals, flag) = (signal(kind).expect("these signals can be handled"), flag.clone());
+        spawn_local(async move {
+            signals.recv().await;
+            flag.set();
+        });
+    }
+    flag
+}
+
+/// Files of a run. The folder is always new, so nothing in it belongs to somebody else.
+struct Files {
+    folder: PathBuf,
+    history: PathBuf,
+    report: PathBuf,
+}
+
+impl Files {
+    fn create(options: &Test, prefix: &str) -> Result<Files, String> {
+        let temporary = || std::env::temp_dir().join(prefix.trim_end_matches('/').replace('/', "-"));
+        let folder = options.dir.clone().unwrap_or_else(temporary);
+        let folder =
+            fs::create_dir(&folder).and_then(|()| std::path::absolute(&folder)).map_err(|error| {
+                format!("Cannot create {}: {error}. Choose a new folder with --dir.", folder.display())
+            })?;
+        let history = options.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
+        let report = options.judging.html.clone().unwrap_or_else(|| folder.join("report.html"));
+        let files = Files { folder, history, report };
+        // A wrong path must not show only after the run.
+        for path in options.judging.html.iter().chain(&options.judging.junit) {
+            fs::write(path, "").map_err(|error| cannot_write(path, &error))?;
+        }
+        Ok(files)
+    }
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        // Ignore the error: only an empty folder is removed.
+        let _ = fs::remove_dir(&self.folder);
+    }
+}
+
+fn cannot_write(path: &Path, error: &std::io::Error) -> String {
+    format!("Cannot write {}: {error}.", path.display())
+}

@@ -1,0 +1,182 @@
+//! The result of a run as text, as JSON, and as one HTML file.
+
+use super::cluster::{Problem, tail};
+use super::load::Band;
+use super::plan::Plan;
+use super::run::Recording;
+use super::{Files, Test, chart};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use synod_check::answer::Answer;
+use synod_check::history::Outcome;
+use synod_check::judge::Judgement;
+use synod_check::picture;
+use synod_check::report::{self, counted, escaped};
+
+/// Maximum size of a node's log in the page, in bytes. The beginning of a longer one is left out.
+const LOG_BYTES_MAX: u64 = 512 << 10;
+/// Maximum number of different errors in the page. The most frequent ones are shown.
+const ERRORS_MAX: usize = 20;
+/// Verdicts by exit code, with their classes in the page.
+const VERDICTS: [(&str, &str); 3] = [("valid", "yes"), ("violation", "no"), ("inconclusive", "unknown")];
+
+const STYLE: &str = "\
+.verdict{font-size:1.25rem;border-left:.3rem solid;padding-left:.8rem}.verdict.unknown{color:inherit}
+th{text-align:left;vertical-align:top;padding:.15rem 1rem .15rem 0}td{overflow-wrap:break-word}
+pre.log{font-size:12px;max-height:30rem;overflow:auto;border:1px solid var(--line);padding:.5rem}
+summary{cursor:pointer}";
+
+/// Returns the line that describes a run before it begins.
+pub fn introduction(options: &Test, plan: &Plan) -> String {
+    let (nodes, clients) = (counted(plan.nodes as u64, "node"), counted(plan.clients as u64, "client"));
+    let mut parts = vec![nodes, clients, format!("workload {}", plan.workload.name)];
+    parts.extend(options.protocol.clone());
+    let isolation = options.isolation.as_ref().and_then(clap::ValueEnum::to_possible_value);
+    parts.extend(isolation.map(|level| level.get_name().to_owned()));
+    format!("{}: {}, seed {}", options.target(), parts.join(", "), plan.seed)
+}
+
+pub(super) struct Report<'a> {
+    pub options: &'a Test,
+    pub plan: &'a Plan,
+    pub files: &'a Files,
+    pub recording: &'a Recording,
+    pub judgement: &'a Judgement,
+    pub code: u8,
+}
+
+impl Report<'_> {
+    pub fn text(&self) -> String {
+        let rows = self.rows().into_iter().chain([("report", self.files.report.display().to_string())]);
+        let rows: Vec<String> = rows.map(|(name, value)| format!("{name:<11}{value}")).collect();
+        let evidence = report::text(self.judgement);
+        format!("{}\n\n{}\n\n{}: {}", evidence.trim_end(), rows.join("\n"), self.verdict().0, self.reason())
+    }
+
+    pub fn json(&self) -> Value {
+        let band = |band: &Band| {
+            json!({
+                "fault": band.fault,
+                "nodes": band.nodes.split_whitespace().collect::<Vec<_>>(),
+                "from": band.from.as_secs_f64(),
+                "to": band.to.unwrap_or_default().as_secs_f64(),
+                "refused": band.is_refused,
+            })
+        };
+        let mut json = report::json(&self.recording.history, self.judgement);
+        json["verdict"] = self.verdict().0.into();
+        json["reason"] = self.reason().into();
+        json["exit"] = self.code.into();
+        json["required"] = self.plan.required.name().into();
+        json["system"] = self.recording.history.header.source.clone().into();
+        json["workload"] = self.plan.workload.name.into();
+        json["seed"] = self.plan.seed.into();
+        json["faults"] = self.recording.bands.iter().map(band).collect();
+        json["durability"] = self.recording.audit.clone().into();
+        json["history"] = self.files.history.display().to_string().into();
+        json["report"] = self.files.report.display().to_string().into();
+        json
+    }
+
+    pub fn html(&self) -> String {
+        let (Recording { history, bands, .. }, judgement) = (self.recording, self.judgement);
+        let (verdict, class) = self.verdict();
+        let rows = [("test", introduction(self.options, self.plan))].into_iter().chain(self.rows());
+        let rows: Vec<String> =
+            rows.map(|(name, value)| format!("<tr><th>{name}<td>{}", escaped(&value))).collect();
+        let witnesses = match judgement.of(self.plan.required).map(|finding| &finding.answer) {
+            Some(Answer::No(reason)) => &reason.operations[..],
+            _ => &[],
+        };
+        let parts = [
+            format!("<style>{STYLE}{}</style>", chart::STYLE),
+            format!("<p class=\"verdict {class}\"><b>{verdict}</b>: {}</p>", escaped(&self.reason())),
+            format!("<table>{}</table>", rows.join("\n")),
+            format!("<h2>Evidence</h2>{}", picture::evidence(history, judgement)),
+            format!("<h2>Faults, throughput and latency</h2>{}", chart::svg(history, bands, witnesses)),
+            self.errors(),
+            self.logs(),
+        ];
+        picture::page(&format!("synod test {}", self.options.target()), &parts.join("\n"))
+    }
+
+    fn verdict(&self) -> (&'static str, &'static str) {
+        VERDICTS[usize::from(self.code)]
+    }
+
+    fn reason(&self) -> String {
+        let model = self.plan.required;
+        match (&self.recording.problem, self.judgement.of(model).map(|finding| &finding.answer)) {
+            (Some(Problem::Violation(words)), _) => words.clone(),
+            (_, Some(Answer::No(_))) => format!("the required model, {model}, does not hold"),
+            (Some(Problem::Inconclusive(words)), _) | (_, Some(Answer::Unknown(words))) => words.clone(),
+            (None, Some(Answer::Yes(_))) => format!("the required model, {model}, holds"),
+            (None, None) => format!("{model} was not decided"),
+        }
+    }
+
+    fn rows(&self) -> Vec<(&'static str, String)> {
+        let Recording { history, audit, .. } = self.recording;
+        let mut outcomes = [0; 3];
+        history.operations.iter().for_each(|operation| outcomes[chart::series(&operation.outcome)] += 1);
+        let [succeeded, failed, unknown] = outcomes;
+        let mut rows = vec![
+            ("system", history.header.source.clone().unwrap_or_default()),
+            ("operations", format!("{succeeded} succeeded, {failed} failed, {unknown} of unknown outcome")),
+            ("faults", self.faults()),
+        ];
+        rows.extend(audit.clone().map(|audit| ("durability", audit)));
+        let seed = self.plan.seed;
+        rows.push(("seed", format!("--seed {seed} repeats the workload and the faults, but not the run")));
+        rows.push(("history", self.files.history.display().to_string()));
+        rows
+    }
+
+    /// Returns the number of injections of each fault, including those that the run did not reach.
+    fn faults(&self) -> String {
+        let nemesis = self.options.nemesis.iter().map(|_| super::nemesis::NAME.to_owned());
+        let counts = self.plan.faults.iter().map(ToString::to_string).chain(nemesis).map(|fault| {
+            let bands = self.recording.bands.iter().filter(|band| band.fault == fault);
+            match bands.clone().filter(|band| band.is_refused).count() {
+                0 => format!("{} {fault}", bands.count()),
+                refused => format!("{} {fault} ({refused} refused)", bands.count()),
+            }
+        });
+        counts.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "none".into())
+    }
+
+    fn errors(&self) -> String {
+        let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+        for operation in &self.recording.history.operations {
+            if let Outcome::Fail { error } | Outcome::Unknown { error } = &operation.outcome {
+                let outcome = chart::OUTCOMES[chart::series(&operation.outcome)];
+                *counts.entry((outcome, error.as_deref().unwrap_or("no answer"))).or_default() += 1;
+            }
+        }
+        let mut counts: Vec<_> = counts.into_iter().collect();
+        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        let rows = counts.iter().take(ERRORS_MAX).map(|((outcome, error), count)| {
+            format!("<tr><td>{count}<td>{outcome}<td>{}", escaped(&format!("{error:.300}")))
+        });
+        match rows.collect::<Vec<_>>().join("\n") {
+            rows if rows.is_empty() => rows,
+            rows => format!("<h2>Frequent errors</h2><table><tr><th>count<th>outcome<th>error{rows}</table>"),
+        }
+    }
+
+    fn logs(&self) -> String {
+        let logs = self.recording.logs.iter().map(|(name, path)| {
+            let (text, skipped) = tail(path, LOG_BYTES_MAX).unwrap_or_else(|error| (error.to_string(), 0));
+            let mut title = format!("{name}: {}", counted(text.lines().count() as u64, "line"));
+            if skipped > 0 {
+                title += &format!("; earlier ones are in {}", path.display());
+            }
+            let (title, text) = (escaped(&title), escaped(&text));
+            format!("<details><summary>{title}</summary><pre class=log tabindex=0>{text}</pre></details>")
+        });
+        match logs.collect::<Vec<_>>().join("\n") {
+            logs if logs.is_empty() => logs,
+            logs => format!("<h2>Logs</h2><p>The load began at {}.</p>{logs}", self.recording.began),
+        }
+    }
+}
