@@ -54,7 +54,7 @@ impl Workload {
         let all = &history.operations;
         let succeeded = all.iter().filter(|operation| matches!(operation.outcome, Outcome::Ok(_))).count();
         let lack = if succeeded < SUCCESSES_MIN || succeeded * 100 < all.len() * SUCCESSES_PERCENT_MIN {
-            format!("only {succeeded} of {} operations succeeded", all.len())
+            format!("too few operations succeeded: {succeeded} of {}", all.len())
         } else if !all.iter().any(is_change) {
             format!("no {} changed anything", self.changes.join(" or "))
         } else {
