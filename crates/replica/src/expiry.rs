@@ -9,7 +9,8 @@
 //!   linearizable reads. The request for the confirmation follows the arrival of the client's request. So any
 //!   later leader is elected after the client has sent its request.
 //! - A later leader gives every lease its full time to live, from the moment at which its own term began
-//!   ([`LeaseTerm`](crate::leases::LeaseTerm)).
+//!   ([`LeaseTerm`](crate::leases::LeaseTerm)). It counts less only if its predecessor tells it the time that
+//!   was left after the last renewal, see [`Expiry::inherit`].
 //! - A command that expires a lease names the term in which it was decided, and has no effect in a later one.
 //! - Once this leader has decided to expire a lease, it does not renew that lease any more.
 //! - The leader counts [`DRIFT_PPM`] more than the time to live. So its clock may run faster than the
@@ -19,8 +20,9 @@
 //!
 //! Under a lasting leader, a lease ends at most 0.1 % more than its time to live after the renewal, plus the
 //! time for two log entries. If thousands of leases are over at once, they end in several commands, one after
-//! the other, so that no member is busy for long. Each change of leader begins the time anew: it adds the
-//! time without a leader, and up to one TTL. Long steps also delay the end, see [`Expiry::suspend`].
+//! the other, so that no member is busy for long. A leadership transfer adds its own duration, and up to one
+//! election timeout. Any other change of leader begins the time anew: it adds the time without a leader, and
+//! up to one TTL. Long steps also delay the end, see [`Expiry::suspend`].
 
 use crate::types::LeaseTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,9 +42,15 @@ struct Counted {
     at: Time,
     /// True once its expiry was decided.
     is_expired: bool,
+    /// True if it was neither granted nor renewed in this term.
+    is_inherited: bool,
 }
 
 impl Counted {
+    fn new(now: Time, ttl: Duration) -> Counted {
+        Counted { ttl, at: now + with_drift(ttl), is_expired: false, is_inherited: false }
+    }
+
     /// False if this leader has decided the expiry, or if an earlier one has deleted some of the keys.
     fn is_alive(&self) -> bool {
         !self.is_expired && !self.ttl.is_zero()
@@ -76,7 +84,7 @@ impl Expiry {
     pub fn begin(now: Time, leases: impl IntoIterator<Item = (i64, Duration)>) -> Expiry {
         let mut expiry = Expiry::default();
         for (id, ttl) in leases {
-            expiry.set(now, id, Some(ttl));
+            expiry.count(id, Counted { is_inherited: true, ..Counted::new(now, ttl) });
         }
         expiry
     }
@@ -88,7 +96,7 @@ impl Expiry {
             self.expired = self.expired.checked_sub(old.is_expired.into()).expect("it was counted");
         }
         if let Some(ttl) = ttl {
-            self.count(id, Counted { ttl, at: now + with_drift(ttl), is_expired: false });
+            self.count(id, Counted::new(now, ttl));
         }
     }
 
@@ -98,8 +106,28 @@ impl Expiry {
     pub fn renew(&mut self, now: Time, id: i64) -> Option<LeaseTime> {
         let counted = self.leases.get(&id).copied().filter(|counted| counted.is_alive())?;
         self.order.remove(&(counted.at, id));
-        self.count(id, Counted { at: now + with_drift(counted.ttl), ..counted });
+        self.count(id, Counted { at: now + with_drift(counted.ttl), is_inherited: false, ..counted });
         Some(LeaseTime { granted: counted.ttl, left: counted.ttl })
+    }
+
+    /// Returns the time that this leader would still count for each lease.
+    pub fn remaining(&self, now: Time) -> impl Iterator<Item = (i64, Duration)> {
+        let earliest = self.suspension.map_or(now, |suspension| suspension.until.max(now));
+        self.leases.iter().map(move |(id, counted)| (*id, counted.at.max(earliest).since(now)))
+    }
+
+    /// Ends a lease at `end` at the latest, unless it was granted or renewed in this term.
+    ///
+    /// `end` must cover all renewals of earlier terms. So it must follow from the [remaining
+    /// time](Expiry::remaining) of the same grant, at the end of the term directly before this one.
+    pub fn inherit(&mut self, id: i64, end: Time) {
+        if let Some(counted) = self.leases.get(&id).copied()
+            && counted.is_inherited
+            && counted.is_alive()
+        {
+            self.order.remove(&(counted.at, id));
+            self.count(id, Counted { at: counted.at.min(end), ..counted });
+        }
     }
 
     /// Expires no lease before `until`, because clients cannot renew them. A suspension that has begun

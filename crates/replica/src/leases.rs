@@ -54,6 +54,19 @@ pub struct LeaseTerm {
 
 wire_format!(struct LeaseTerm { epoch, incarnation });
 
+/// The time that some leases had left at the end of a term, for the next leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseHandover {
+    /// Data model of the leases.
+    pub model: ModelId,
+    /// The term that has ended.
+    pub term: LeaseTerm,
+    /// Id of each lease, the number of its grant, and its remaining milliseconds.
+    pub leases: Vec<(i64, u64, u64)>,
+}
+
+wire_format!(struct LeaseHandover { model, term, leases });
+
 /// A lease as it was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Granted {
@@ -71,6 +84,8 @@ pub struct Leases {
     prefix: Bytes,
     granted: BTreeMap<i64, Granted>,
     term: LeaseTerm,
+    /// See [`Leases::take_predecessor`].
+    predecessor: Option<LeaseTerm>,
     /// Number of the last grant.
     last: u64,
     /// See [`Leases::take_changed`].
@@ -203,7 +218,9 @@ impl Leases {
 
     /// Begins a term, unless it is an earlier one.
     pub fn begin(&mut self, term: LeaseTerm) {
-        self.term = self.term.max(term);
+        if term > self.term {
+            self.predecessor = Some(mem::replace(&mut self.term, term));
+        }
         self.write_term();
     }
 
@@ -232,6 +249,11 @@ impl Leases {
     /// every batch of commands.
     pub fn take_changed(&mut self) -> Vec<i64> {
         mem::take(&mut self.changed)
+    }
+
+    /// Returns the term directly before the current one, once after [`Leases::begin`].
+    pub fn take_predecessor(&mut self) -> Option<LeaseTerm> {
+        self.predecessor.take()
     }
 
     /// Returns true once after [`Leases::leave_unfinished`].

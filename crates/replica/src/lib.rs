@@ -41,6 +41,7 @@ mod forward;
 pub mod founding;
 mod fragments;
 pub mod frame;
+mod handover;
 pub mod identity;
 pub mod incarnations;
 mod integrity;

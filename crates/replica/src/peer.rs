@@ -2,6 +2,7 @@
 
 use crate::any_log::{AnyMessage, LogProtocol};
 use crate::changes::{Change, Changed, decode_change, decode_changed, encode_change, encode_changed};
+use crate::leases::LeaseHandover;
 use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime};
 use bytes::Bytes;
 use synod_protocols::log::{Index, Refusal};
@@ -80,6 +81,8 @@ pub enum PeerMessage {
         /// Number of each question, with the time of the lease, or `None` if there is no such lease.
         answers: Vec<(u64, Option<LeaseTime>)>,
     },
+    /// The remaining time of leases, after a leadership transfer to the receiver.
+    LeaseHandover(LeaseHandover),
     /// The sender runs, but is in a long step. See [`crate::long_steps`].
     Busy {
         /// The sender's leader before the step, which may be the sender.
@@ -278,6 +281,7 @@ const COMPARE: u8 = 13;
 const DIGEST: u8 = 14;
 const PROGRESS_REQUEST: u8 = 15;
 const PROGRESS: u8 = 16;
+const LEASE_HANDOVER: u8 = 17;
 
 impl PeerMessage {
     /// True if later messages may overtake this one, except others for which this is true. These messages
@@ -375,6 +379,7 @@ impl PeerMessage {
                 put_varint(out, incarnation.0);
                 answers.encode(out);
             }
+            PeerMessage::LeaseHandover(handover) => tagged(LEASE_HANDOVER, handover, out),
             PeerMessage::Busy { leader } => {
                 out.push(BUSY);
                 put_varint(out, leader.0);
@@ -440,6 +445,7 @@ impl PeerMessage {
                 incarnation: Incarnation(input.varint("a question's incarnation")?),
                 asks: Wire::decode(input)?,
             }),
+            LEASE_HANDOVER => Wire::decode(input).map(PeerMessage::LeaseHandover),
             LEASE_ANSWERS => Ok(PeerMessage::LeaseAnswers {
                 incarnation: Incarnation(input.varint("an answer's incarnation")?),
                 answers: Wire::decode(input)?,
@@ -535,6 +541,7 @@ impl Describe for PeerMessage {
             PeerMessage::ChangeReply { .. } => "ChangeReply",
             PeerMessage::LeaseAsks { .. } => "LeaseAsks",
             PeerMessage::LeaseAnswers { .. } => "LeaseAnswers",
+            PeerMessage::LeaseHandover(_) => "LeaseHandover",
             PeerMessage::Busy { .. } => "Busy",
             PeerMessage::RangeRequest { .. } => "RangeRequest",
             PeerMessage::RangeReply(_) => "RangeReply",
@@ -575,6 +582,7 @@ impl Describe for PeerMessage {
                 format!("{} leases, {} renewed", asks.len(), asks.iter().filter(|ask| ask.renews).count())
             }
             PeerMessage::LeaseAnswers { answers, .. } => format!("{} leases", answers.len()),
+            PeerMessage::LeaseHandover(handover) => format!("{} leases", handover.leases.len()),
             PeerMessage::Busy { leader } => format!("leader {leader}"),
             PeerMessage::RangeRequest { index, .. } => format!("a part of the state at entry {index}"),
             PeerMessage::RangeReply(reply) => match &reply.answer {

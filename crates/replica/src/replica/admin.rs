@@ -148,7 +148,10 @@ impl<S: StateMachine> Replica<S> {
         let ticket = self.ticket();
         let request = match asked.change.clone() {
             Change::Members(change) => LogRequest::ChangeMembership { ticket, change },
-            Change::TransferLeadership(to) => LogRequest::TransferLeadership { ticket, to },
+            Change::TransferLeadership(to) => {
+                self.leases.handovers.plan(asked.deadline);
+                LogRequest::TransferLeadership { ticket, to }
+            }
             Change::RemoveIfKept { member, keepers } => {
                 let members = self.process.members();
                 let stays = |id: &NodeId| {

@@ -6,6 +6,7 @@
 
 use super::{LogInput, Replica, fail};
 use crate::expiry::Expiry;
+use crate::handover::Handovers;
 use crate::interface::*;
 use crate::leases::{LeaseOwner, LeaseTerm};
 use crate::machine::StateMachine;
@@ -63,10 +64,13 @@ pub(super) struct LeaseState {
     resend_at: Option<Time>,
     /// Term of this member while it is the leader.
     leads: Option<LeaseTerm>,
+    /// Last term in which this member has answered a request.
+    answered_in: Option<LeaseTerm>,
     /// Time of the leases of each data model, while this member is the leader.
     counters: LiteMap<ModelId, Counter>,
     /// Requests that wait for the confirmation of the leadership.
     confirming: Reads<Received>,
+    pub(super) handovers: Handovers,
 }
 
 /// The leader's count of the time of one data model's leases.
@@ -76,6 +80,8 @@ struct Counter {
     begin_at: Option<Time>,
     /// Time of the leases, once the term has begun.
     expiry: Option<Expiry>,
+    /// The term whose remaining times `expiry` may inherit.
+    predecessor: Option<LeaseTerm>,
 }
 
 impl Counter {
@@ -86,6 +92,7 @@ impl Counter {
         term: LeaseTerm,
         owner: &mut dyn LeaseOwner,
         retry: Duration,
+        has_renewed: bool,
     ) -> Option<Bytes> {
         let known = owner.leases();
         let (changed, is_unfinished) = (known.take_changed(), known.take_unfinished());
@@ -98,6 +105,8 @@ impl Counter {
                 }
             } else {
                 self.expiry = Some(Expiry::begin(now, known.iter()));
+                // A leader that counts anew, as after a repair, has forgotten its own renewals.
+                self.predecessor = known.take_predecessor().filter(|_| !has_renewed);
             }
             return None;
         }
@@ -124,8 +133,10 @@ impl LeaseState {
             unsent: 0,
             resend_at: None,
             leads: None,
+            answered_in: None,
             counters: LiteMap::new(),
             confirming: Reads::new(),
+            handovers: Handovers::default(),
         }
     }
 
@@ -239,7 +250,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// Sends clients' requests to the leader. If this member leads, answers requests and expires leases.
     pub(super) fn keep_leases(&mut self, now: Time, status: &LogStatus, out: &mut Outbox<S>) {
-        self.follow_terms(status);
+        self.follow_terms(now, status);
+        self.send_handovers(now, status, out);
         self.end_lease_requests(now, status.leader, out);
         self.send_lease_requests(now, status.leader, out);
         if !self.is_state_trusted() {
@@ -260,14 +272,32 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Forgets everything about an earlier term.
-    fn follow_terms(&mut self, status: &LogStatus) {
+    /// Forgets everything about an earlier term, except for what a transferee needs.
+    fn follow_terms(&mut self, now: Time, status: &LogStatus) {
         let (epoch, incarnation) = (status.epoch.0, self.start.incarnation.0);
         let leads = (status.role == Role::Leader).then_some(LeaseTerm { epoch, incarnation });
-        let leases = &mut self.leases;
-        if leases.leads != leads {
-            (leases.leads, leases.counters) = (leads, LiteMap::new());
-            leases.confirming = Reads::new();
+        if self.leases.leads == leads {
+            return;
+        }
+        let (is_trusted, leases) = (self.is_state_trusted(), &mut self.leases);
+        leases.handovers.discard_unsent();
+        if let Some(ended) = leases.leads.filter(|_| is_trusted) {
+            self.state.machine.lease_owners(&mut |owner| {
+                if let Some(Counter { expiry: Some(expiry), .. }) = leases.counters.get(&owner.model()) {
+                    leases.handovers.maybe_prepare(now, ended, (owner.model(), owner.leases()), expiry);
+                }
+            });
+        }
+        (leases.leads, leases.counters) = (leads, LiteMap::new());
+        leases.confirming = Reads::new();
+    }
+
+    fn send_handovers(&mut self, now: Time, status: &LogStatus, out: &mut Outbox<S>) {
+        self.leases.handovers.expire(now, self.config.limits.request_timeout);
+        if let Some(leader) = status.leader.filter(|leader| self.links.contains(leader)) {
+            for handover in self.leases.handovers.take_unsent(status.epoch) {
+                out.send(leader, PeerMessage::LeaseHandover(handover));
+            }
         }
     }
 
@@ -314,11 +344,17 @@ impl<S: StateMachine> Replica<S> {
                 // A new leader reads all leases, so it needs no earlier changes.
                 owner.leases().take_changed();
                 owner.leases().take_unfinished();
+                owner.leases().take_predecessor();
                 return;
             };
             let counter = self.leases.counters.entry(owner.model()).or_default();
-            if let Some(begin) = counter.follow(now, term, owner, retry) {
+            let has_renewed = self.leases.answered_in == Some(term);
+            if let Some(begin) = counter.follow(now, term, owner, retry, has_renewed) {
                 self.clients.outgoing.push(OWN_COMMANDS, begin, now + retry);
+            }
+            if let Counter { expiry: Some(expiry), predecessor: Some(predecessor), .. } = counter {
+                let (model, grace) = ((owner.model(), &*owner.leases()), self.config.timing.election);
+                self.leases.handovers.inherit(now, *predecessor, model, expiry, grace);
             }
         });
     }
@@ -327,6 +363,7 @@ impl<S: StateMachine> Replica<S> {
         if self.leases.confirming.waiting() == 0 {
             return;
         }
+        self.leases.answered_in = self.leases.leads;
         let applied = self.state.metadata.applied;
         let mut answers: LiteMap<(NodeId, Incarnation), Answers> = LiteMap::new();
         while let Some((requests, valid_until)) = self.leases.confirming.next_served(applied) {

@@ -154,6 +154,7 @@ impl<S: StateMachine> Replica<S> {
                 self.on_change_reply(from, (incarnation, number), result, out);
             }
             PeerMessage::LeaseAsks { incarnation, asks } => self.on_lease_asks(now, from, incarnation, asks),
+            PeerMessage::LeaseHandover(handover) => self.leases.handovers.receive(now, handover),
             PeerMessage::LeaseAnswers { incarnation, answers } => {
                 self.on_lease_answers(incarnation, answers, out);
             }

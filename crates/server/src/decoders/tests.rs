@@ -139,6 +139,11 @@ fn peer_messages() -> Vec<Vec<u8>> {
         PeerMessage::Progress { applied: Index(9), is_leader: true },
         PeerMessage::Compare { after: Index(9) },
         PeerMessage::Digest { index: Index(9), digest: u64::MAX, is_copy: true },
+        PeerMessage::LeaseHandover(synod_replica::leases::LeaseHandover {
+            model: synod_replica::ModelId(0),
+            term: Default::default(),
+            leases: vec![(-7, 1, 900)],
+        }),
         PeerMessage::LeaseAsks {
             incarnation: Incarnation(2),
             asks: vec![LeaseAsk { number: 1, model: synod_replica::ModelId(0), lease: -7, renews: true }],

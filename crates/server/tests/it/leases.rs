@@ -7,6 +7,7 @@ use synod_etcd::proto::etcdserverpb as pb;
 on_every_protocol! {
     a_lease_lives_as_long_as_any_member_is_asked_to_keep_it_alive;
     a_new_leader_gives_every_lease_its_full_time;
+    a_leadership_transfer_keeps_the_age_of_a_lease;
 }
 
 pub(crate) fn grant(endpoint: &str, ttl: i64) -> i64 {
@@ -142,4 +143,22 @@ fn leases_are_listed_revoked_and_survive_a_restart() {
         call::<_, pb::LeaseGrantResponse>(&endpoint, "/etcdserverpb.Lease/LeaseGrant", &again, CALL)
             .expect_err("it exists");
     assert_eq!((refused.code, &refused.message[..]), (9, "etcdserver: lease already exists"));
+}
+
+fn a_leadership_transfer_keeps_the_age_of_a_lease(protocol: &str) {
+    let cluster = Cluster::of(protocol, 3);
+    let endpoint = cluster.endpoint(cluster.leader());
+    let request = pb::LeaseTimeToLiveRequest { id: grant(&endpoint, 600), keys: false };
+    let left = || {
+        let time = call(&endpoint, "/etcdserverpb.Lease/LeaseTimeToLive", &request, CALL);
+        time.ok().map(|time: pb::LeaseTimeToLiveResponse| time.ttl)
+    };
+    // On a busy machine, an election may intervene.
+    until("a lease keeps its age", || {
+        let before = left().filter(|left| *left < 598)?;
+        let transfer = pb::MoveLeaderRequest { target_id: 0, pass_on: true };
+        let _: pb::MoveLeaderResponse =
+            call(&endpoint, "/etcdserverpb.Maintenance/MoveLeader", &transfer, CALL).ok()?;
+        left().filter(|after| (400..=before).contains(after))
+    });
 }
