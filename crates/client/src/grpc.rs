@@ -211,8 +211,12 @@ pub async fn call_as<Request: Message, Answer: Message + Default>(
 pub async fn connect(endpoint: &str) -> Result<Connection, NoAnswer> {
     let stream = tls::connect(endpoint, Protocol::Http2).await?;
     let scheme = if is_secure(endpoint) { "https" } else { "http" };
-    let mut connection =
-        Connection::new(stream, format!("{scheme}://{}", authority(endpoint)), Limits::default()).await?;
+    let mut connection = Connection::new(
+        stream,
+        format!("{scheme}://{}", authority(endpoint)),
+        Limits { message_max: synod_etcd::MESSAGE_BYTES_MAX, ..Limits::default() },
+    )
+    .await?;
     connection.ping().await?;
     Ok(connection)
 }

@@ -1,20 +1,12 @@
 //! Limits on the bytes that one command returns and deletes.
 
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Limit, Refusal};
 
-/// Maximum size of the keys and values that one command may return, in bytes: 64 MiB. Each pair also counts
-/// [`KEY_VALUE_OVERHEAD_BYTES`].
-///
-/// It is part of the replicated semantics and therefore not configurable: all members must refuse the same
-/// transactions.
-pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of a message in bytes. gRPC's clients accept no larger ones.
+pub const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Size that is counted for a key-value pair in addition to its key and value, in bytes.
 pub const KEY_VALUE_OVERHEAD_BYTES: usize = 48;
-
-/// Maximum size of the keys and values that one command may delete, in bytes, counted as in
-/// [`RESPONSE_BYTES_MAX`]: 256 MiB. They stay in memory until the batch is committed.
-pub const DELETE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Memory that is counted for the deletion of a key besides its key and value, in bytes. It has up to four
 /// writes and an event.
@@ -22,58 +14,62 @@ const DELETION_OVERHEAD_BYTES: usize = 1024;
 /// Number of copies that are counted for a deleted key. Each write has one before the commit, and one after.
 const DELETED_KEY_COPIES: usize = 10;
 
-/// Remaining number of bytes.
+/// Limits of one command, which every member executes in one step.
+///
+/// They are [in its log entry](crate::limited_entry), so that all members refuse the same commands. The
+/// default applies to an entry without limits, and is therefore part of the log's format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandLimits {
+    /// Maximum memory of its deletions in bytes. A deleted key counts 1 KiB, ten times its length, and its
+    /// record with the value. Zeros in keys count twice. Default: no limit.
+    pub deletion_bytes_max: u64,
+    /// Maximum size of the keys and values that it returns, in bytes. Each pair also counts
+    /// [`KEY_VALUE_OVERHEAD_BYTES`]. Default 64 MiB.
+    pub result_bytes_max: u64,
+    /// Maximum cost of a transaction: the number of its comparisons and operations, and of the keys in their
+    /// ranges. Both branches and nested transactions count. Default 100,000.
+    pub txn_cost_max: u64,
+}
+
+impl Default for CommandLimits {
+    fn default() -> Self {
+        Self { deletion_bytes_max: u64::MAX, result_bytes_max: 64 << 20, txn_cost_max: 100_000 }
+    }
+}
+
+/// Memory for a result that is built as a whole, in bytes.
 #[derive(Clone)]
 pub(crate) struct Budget {
-    left: usize,
-    refusal: fn() -> Refusal,
+    used: u64,
+    max: u64,
 }
 
 impl Budget {
-    pub(crate) fn of_response() -> Self {
-        Self {
-            left: RESPONSE_BYTES_MAX,
-            refusal: || {
-                Refusal::new(
-                    Code::ResourceExhausted,
-                    "the response would exceed 64 MiB: set a limit and continue after the last key, or \
-                     request keys only",
-                )
-            },
-        }
-    }
-
-    fn of_deletion() -> Self {
-        Self {
-            left: DELETE_BYTES_MAX,
-            refusal: || {
-                Refusal::new(
-                    Code::ResourceExhausted,
-                    "the request would delete more than 256 MiB of keys and values at once: delete smaller \
-                     ranges",
-                )
-            },
-        }
+    pub(crate) fn new(max: u64) -> Self {
+        Self { used: 0, max }
     }
 
     pub(crate) fn refund(&mut self, key: usize, value: usize) {
-        self.left += key + value + KEY_VALUE_OVERHEAD_BYTES;
+        self.used -= (key + value + KEY_VALUE_OVERHEAD_BYTES) as u64;
     }
 
     pub(crate) fn spend(&mut self, key: usize, value: usize) -> Result<(), Refusal> {
-        match self.left.checked_sub(key + value + KEY_VALUE_OVERHEAD_BYTES) {
-            Some(left) => {
-                self.left = left;
-                Ok(())
-            }
-            None => Err((self.refusal)()),
+        let used = self.used + (key + value + KEY_VALUE_OVERHEAD_BYTES) as u64;
+        if used > self.max {
+            let text = format!(
+                "the result would exceed result-size-max ({} MiB): read the keys in their own order and \
+                 outside of a transaction, or raise it",
+                self.max >> 20
+            );
+            return Err(Refusal::exhausted(Limit::ResultSize, text));
         }
+        self.used = used;
+        Ok(())
     }
 }
 
 /// Limits of the deletions of one command. The way of counting is part of the replicated semantics.
 pub(crate) struct DeletionBudget {
-    data: Budget,
     /// Estimated memory of the deletions so far, in bytes.
     memory: u64,
     memory_max: u64,
@@ -82,12 +78,11 @@ pub(crate) struct DeletionBudget {
 
 impl DeletionBudget {
     pub(crate) fn new(memory_max: u64) -> Self {
-        Self { data: Budget::of_deletion(), memory: 0, memory_max, keys: 0 }
+        Self { memory: 0, memory_max, keys: 0 }
     }
 
     /// The memory always suffices for the first key, so that the expiry of a lease makes progress.
     pub(crate) fn spend(&mut self, key: &[u8], value: usize) -> Result<(), Refusal> {
-        self.data.spend(key.len(), value)?;
         // Zeros take two bytes in the keys of versions.
         let key = key.len() + key.iter().filter(|byte| **byte == 0).count();
         self.memory += (DELETION_OVERHEAD_BYTES + DELETED_KEY_COPIES * key + value) as u64;
@@ -98,7 +93,7 @@ impl DeletionBudget {
                  {keys} of these keys: delete smaller ranges, as `synod del --prefix --batch` does. \
                  A lease with so many keys still expires"
             );
-            return Err(Refusal::new(Code::ResourceExhausted, text));
+            return Err(Refusal::exhausted(Limit::DeleteBuffer, text));
         }
         self.keys += 1;
         Ok(())

@@ -3,7 +3,8 @@
 //! After a compaction to revision C, reads before C are refused. A *sweep* removes the unreadable versions.
 //! It scans the table of versions in steps of a bounded number of entries, and stores its position in the
 //! same commit as the removals. It advances in proportion to new writes, and when the host has time for it.
-//! Clients cannot see how far the sweep is, so replicas may sweep at different speeds.
+//! Clients cannot see how far the sweep is, so replicas may sweep at different speeds. A sweep waits while
+//! a read in progress needs a compacted revision.
 //!
 //! A version is still needed if it is newer than C. It is also needed if it is the newest of its key up to C,
 //! is not a tombstone, and the current value is newer than C. All changes of revision C itself are kept until
@@ -60,6 +61,7 @@ impl<M: OrderedMap> Store<M> {
             return Err(Refusal::FUTURE_REVISION.into());
         }
         self.meta.compacted = target;
+        self.pins.on_compacted(target);
         self.pace.due += STEP_ENTRIES_DUE;
         // A sweep in progress continues; the next one starts after it.
         self.meta.sweep.get_or_insert_with(|| Sweep { target, cursor: Bytes::new() });
@@ -124,7 +126,8 @@ impl<M: OrderedMap> Store<M> {
 
     /// Same as [`Store::sweep`], but also ends when it has found `removals_max` versions to remove.
     fn sweep_at_most(&mut self, entries_max: usize, removals_max: usize) -> Result<(), Error<M::Error>> {
-        let Some(sweep) = self.meta.sweep.clone() else {
+        let Some(sweep) = self.meta.sweep.clone().filter(|_| !self.pins.hold_back(self.meta.compacted))
+        else {
             return Ok(());
         };
         let mut judge =

@@ -16,16 +16,9 @@ use crate::refusal::{Error, Refusal};
 use crate::store::Store;
 use synod_replica::map::OrderedMap;
 
-/// Maximum cost of a transaction. The cost is the number of its comparisons and operations, and of the keys
-/// in their ranges. Both branches and nested transactions count.
-///
-/// It is part of the replicated semantics and therefore not configurable: all members must refuse the same
-/// transactions.
-pub const TXN_COST_MAX: u64 = 100_000;
-
 /// Additional cost of a range at an earlier revision. It is fixed, because the number of old versions in the
 /// map differs between replicas.
-const PAST_RANGE_COST: u64 = TXN_COST_MAX / 16;
+const PAST_RANGE_COST: u64 = 6_250;
 
 /// A comparison or an operation of a transaction.
 #[derive(Clone, Copy)]
@@ -81,16 +74,16 @@ impl<M: OrderedMap> Store<M> {
     /// Checks the cost of a transaction in the current state.
     ///
     /// # Errors
-    /// [`Refusal::TXN_TOO_COSTLY`] if the cost exceeds [`TXN_COST_MAX`]. Also errors of the map.
-    pub fn check_cost(&self, txn: &TxnRequest) -> Result<(), Error<M::Error>> {
+    /// [`Refusal::TXN_TOO_COSTLY`] if the cost exceeds `cost_max`. Also errors of the map.
+    pub fn check_cost(&self, txn: &TxnRequest, cost_max: u64) -> Result<(), Error<M::Error>> {
         let parts = Parts::of(txn);
         let fixed = parts.fixed_cost();
         // Usually the number of all keys is small enough, so no key has to be counted.
         let ranges = parts.ranges + parts.past_ranges;
-        if ranges.saturating_mul(self.key_count()).saturating_add(fixed) <= TXN_COST_MAX {
+        if ranges.saturating_mul(self.key_count()).saturating_add(fixed) <= cost_max {
             return Ok(());
         }
-        self.cost(txn, TXN_COST_MAX).map(drop)
+        self.cost(txn, cost_max).map(drop)
     }
 
     /// Returns the cost of a transaction in the current state. Visits at most `cost_max` keys.

@@ -5,7 +5,7 @@
 //! | `20` | [`AuthChange`]: a change to users and roles |
 //! | `21` | revision in eight bytes, and the command or change that was checked against it |
 //! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
-//! | `23` | memory for deletions in eight bytes, and the command. It may be inside `21` or `22` |
+//! | `23` | the three [`CommandLimits`] in eight bytes each, and the command. It may be inside `21` or `22` |
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::auth::Auth;
+use crate::budget::CommandLimits;
 use crate::command::{Command, Response};
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::proto::etcdserverpb::request_op::Request;
@@ -58,20 +59,22 @@ pub fn checked_lease_entry(revision: u64, user: Option<&str>, entry: &[u8]) -> B
     out.freeze()
 }
 
-/// Adds a limit of memory to an encoded command, if the command can delete any number of keys.
+/// Adds limits to an encoded command, unless their default has the same effect on it.
 ///
-/// The limit is in the entry, so all replicas refuse the same commands, whatever their own settings are. A
-/// deleted key counts 1 KiB, ten times its length, and the length of its record. Zeros in keys count twice.
-/// `memory_max` is in bytes.
-pub fn limited_entry(command: &Command, encoded: Bytes, memory_max: u64) -> Bytes {
-    let needs_limit = match command {
+/// The limits are in the entry, so all replicas refuse the same commands, whatever their own settings are.
+pub fn limited_entry(command: &Command, encoded: Bytes, limits: CommandLimits) -> Bytes {
+    let CommandLimits { deletion_bytes_max, result_bytes_max, txn_cost_max } = limits;
+    let needs_limits = match command {
         Command::DeleteRange(delete) => !delete.range_end.is_empty(),
-        Command::Txn(txn) => deletes_range(txn),
+        Command::Txn(txn) => {
+            deletes_range(txn) || limits != CommandLimits { deletion_bytes_max, ..CommandLimits::default() }
+        }
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) => true,
         Command::Put(_) | Command::Compact(_) | Command::LeaseGrant(_) | Command::LeaseBegin(_) => false,
     };
-    match needs_limit {
-        true => [&[LIMITED][..], &memory_max.to_be_bytes(), &encoded].concat().into(),
+    let limits = [deletion_bytes_max, result_bytes_max, txn_cost_max].map(u64::to_be_bytes);
+    match needs_limits {
+        true => [&[LIMITED][..], limits.as_flattened(), &encoded].concat().into(),
         false => encoded,
     }
 }
@@ -84,17 +87,19 @@ fn deletes_range(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Splits an entry into its limit of memory and the rest.
-fn split_limit(entry: Bytes) -> (u64, Bytes) {
-    match entry.first_chunk::<9>() {
-        Some([LIMITED, limit @ ..]) => (u64::from_be_bytes(*limit), entry.slice(9..)),
-        _ => (u64::MAX, entry),
-    }
+/// Splits an entry into its limits and the rest.
+fn split_limits(mut entry: Bytes) -> (CommandLimits, Bytes) {
+    let Some([LIMITED, ..]) = entry.first_chunk::<{ 1 + 3 * size_of::<u64>() }>() else {
+        return (CommandLimits::default(), entry);
+    };
+    entry.advance(1);
+    let [deletion_bytes_max, result_bytes_max, txn_cost_max] = [(); 3].map(|()| entry.get_u64());
+    (CommandLimits { deletion_bytes_max, result_bytes_max, txn_cost_max }, entry)
 }
 
 /// Returns the encoded command or change of an entry, without its conditions.
 pub fn entry_content(entry: Bytes) -> Bytes {
-    split_limit(split(&entry).map_or(entry, |(_, _, rest)| rest)).1
+    split_limits(split(&entry).map_or(entry, |(_, _, rest)| rest)).1
 }
 
 /// Splits a checked entry into its revision, its user if it names one, and the rest.
@@ -167,7 +172,7 @@ impl<M: OrderedMap> Store<M> {
             None => (None, None, entry),
         };
         if entry.first() != Some(&CHANGE) {
-            let (memory_max, entry) = split_limit(entry);
+            let (limits, entry) = split_limits(entry);
             let command = Command::decode(entry)?;
             // Members compact the history and end expired leases by themselves.
             let needs_user =
@@ -180,7 +185,7 @@ impl<M: OrderedMap> Store<M> {
                     .into_iter()
                     .try_for_each(|lease| self.check_lease_keys(user, lease))?;
             }
-            return self.apply_within(&command, memory_max);
+            return self.apply_within(&command, limits);
         }
         let malformed = || {
             let text = "the change to users and roles cannot be decoded: this member may be older than the one \

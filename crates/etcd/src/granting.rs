@@ -1,15 +1,15 @@
 //! Commands about leases: grants, revocations and expiry.
 //!
 //! A key belongs to at most one lease, the one of its last put. When a lease ends, its keys are deleted, in
-//! one revision. If they exceed [`DELETE_BYTES_MAX`](crate::DELETE_BYTES_MAX) or the
-//! [limit of memory](crate::limited_entry), the lease cannot be revoked, and expires in several commands.
+//! one revision. If they exceed the [limit of memory](CommandLimits), the lease cannot be revoked, and
+//! expires in several commands.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::budget::DeletionBudget;
+use crate::budget::{CommandLimits, DeletionBudget};
 use crate::layout::{ATTACHED, Span, attached_key, key_of_attached};
 use crate::proto::authpb::permission::Type;
 use crate::proto::etcdserverpb::{
@@ -189,7 +189,7 @@ impl<M: OrderedMap> Store<M> {
     /// Deletes keys of a lease, and then the lease. If keys remain, so does the lease, but nobody renews it.
     fn end_lease(&mut self, id: i64, deletions: &LeaseDeletions) -> Result<(), Error<M::Error>> {
         // The keys were counted when they were collected.
-        let mut change = self.begin_change(u64::MAX);
+        let mut change = self.begin_change(CommandLimits::default());
         self.delete(&deletions.keys, &mut change)?;
         self.end_change(&change);
         if deletions.refusal.is_none() {

@@ -11,6 +11,7 @@ use synod_replica::model::{
     chain_digests,
 };
 
+use crate::budget::CommandLimits;
 use crate::command::{Command, Outcome, Response, message_len};
 use crate::entry::limited_entry;
 use crate::layout::{CURRENT, LARGE_VALUES, META, VERSIONS};
@@ -27,7 +28,7 @@ pub enum Query {
     /// Range of keys with their values.
     Range(RangeRequest),
     /// Read-only transaction.
-    Txn(TxnRequest),
+    Txn(TxnRequest, CommandLimits),
     /// Ids of all leases.
     Leases,
     /// Keys of a lease.
@@ -88,7 +89,7 @@ impl DataModel for Store<SharedMap> {
     fn query(&self, query: Query) -> Result<Self::Answer, ModelError> {
         settle(match query {
             Query::Range(range) => self.range(&range).map(Answer::Range),
-            Query::Txn(txn) => self.read_txn(&txn).map(Answer::Txn),
+            Query::Txn(txn, limits) => self.read_txn(&txn, limits).map(Answer::Txn),
             Query::Leases => {
                 let leases = self.leases.iter().map(|(id, _)| LeaseStatus { id }).collect();
                 Ok(Answer::Leases(LeaseLeasesResponse { header: header(self.meta.revision), leases }))
@@ -169,6 +170,7 @@ impl LeaseOwner for Store<SharedMap> {
     fn expire_command(&self, term: LeaseTerm, due: Vec<(i64, u64)>, memory_bytes_max: u64) -> Bytes {
         let (LeaseTerm { epoch, incarnation }, (ids, grants)) = (term, due.into_iter().unzip());
         let command = Command::LeaseExpire(LeaseExpire { epoch, incarnation, ids, grants });
-        limited_entry(&command, command.encode(), memory_bytes_max)
+        let limits = CommandLimits { deletion_bytes_max: memory_bytes_max, ..CommandLimits::default() };
+        limited_entry(&command, command.encode(), limits)
     }
 }

@@ -11,16 +11,13 @@
 //! and its last change, and the number of writes since its creation. All earlier revisions can be read until
 //! a compaction removes them.
 //!
-//! Requests, responses, messages and codes are those of etcd v3.4, including the quirks that clients can see.
+//! Requests, responses, messages and codes are those of etcd v3.6, including the quirks that clients can see.
 //! Comments in the code mark these quirks, and a fixture recorded from a real etcd tests them.
 //!
 //! Differences from etcd are refusals, where etcd would continue or crash:
 //! - Keys have at most [`KEY_BYTES_MAX`] bytes, where zeros count twice. Transactions are nested at most
-//!   [`TXN_DEPTH_MAX`] levels deep, a response has at most [`RESPONSE_BYTES_MAX`], and a deletion at most
-//!   [`DELETE_BYTES_MAX`]. [`limited_entry`] also limits the memory of a deletion.
-//! - A transaction costs at most [`TXN_COST_MAX`]: the number of its operations, and of the keys in their
-//!   ranges.
-//! - Unknown sort targets are refused. etcd 3.4 panics.
+//!   [`TXN_DEPTH_MAX`] levels deep.
+//! - [`CommandLimits`] bound the memory and the time of a transaction or a deletion.
 //! - A transaction that deletes a key and then puts it with `ignore_value` is refused. etcd panics.
 //!
 //! # Usage
@@ -102,17 +99,16 @@ mod values;
 mod watch;
 
 pub use browse::{Listing, Size};
-pub use budget::{DELETE_BYTES_MAX, KEY_VALUE_OVERHEAD_BYTES, RESPONSE_BYTES_MAX};
+pub use budget::{CommandLimits, KEY_VALUE_OVERHEAD_BYTES, MESSAGE_BYTES_MAX};
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
-pub use cost::TXN_COST_MAX;
 pub use entry::{change_entry, checked_entry, checked_lease_entry, entry_content, limited_entry};
 pub use export::{Readable, StoredChange};
 pub use granting::LEASE_TTL_MAX;
 pub use hash::HashReader;
 pub use history::HistoryReader;
 pub use layout::{CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, prefix_end};
-pub use range::RangeReader;
-pub use refusal::{Code, Error, Refusal};
+pub use range::{RangeProgress, RangeReader};
+pub use refusal::{Code, Error, Limit, Refusal};
 pub use store::{Revision, Store};
 pub use validate::{Limits, TXN_DEPTH_MAX, validate, validate_range};
 pub use watch::{RECENT_BYTES_MAX, Watched, WatcherId, Watchers};

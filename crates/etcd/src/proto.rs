@@ -31,6 +31,13 @@ pub mod v3electionpb {
     include!("../proto/generated/v3electionpb.rs");
 }
 
+/// gRPC's standard health checks.
+#[allow(missing_docs, reason = "generated")]
+#[allow(clippy::all, reason = "generated")]
+pub mod health {
+    include!("../proto/generated/grpc.health.v1.rs");
+}
+
 /// Commands in the log that no client sends.
 #[allow(missing_docs, reason = "generated")]
 #[allow(clippy::all, reason = "generated")]

@@ -1,39 +1,35 @@
 //! Reads of the current and of earlier revisions.
 
+mod counts;
+mod reader;
+mod selection;
+
+pub(crate) use counts::CountCache;
+pub(crate) use reader::Pins;
+pub use reader::{RangeProgress, RangeReader};
+pub(crate) use selection::sort_of;
+
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::budget::Budget;
+use crate::budget::{Budget, CommandLimits};
 use crate::layout::{
-    Record, Span, Stamp, Value, Version, current_key, split_version_key, unescape_version_prefix, user_key,
+    Record, Span, Stamp, Version, current_key, split_version_key, unescape_version_prefix, user_key,
     version_key,
 };
 use crate::parts::{PART_ENTRIES, Work};
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
-use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Error, Refusal};
 use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Store, corrupt, header};
 use crate::validate::check_range;
+use selection::{Pair, Selection};
 use synod_replica::map::{OrderedMap, end_of_prefix};
 
 /// Number of versions of one key after which a scan seeks instead. A seek takes about as long.
 const PASSED_VERSIONS_MAX: usize = 32;
-
-/// Minimum number of pairs beyond the limit of a sorted range at which they are sorted and cut.
-const SORTED_EXCESS_MIN: usize = 256;
-
-/// Highest limit of a sorted range whose large values are read only for the keys that remain. They are then
-/// read all at once. With a higher limit, each value is read with its key.
-const DEFERRED_VALUES_MAX: usize = 1000;
-
-/// Further pairs for which a sorted range needs room in the response, as a divisor of its limit. Without that
-/// room, it is refused as too large.
-const EXCESS_DIVISOR: usize = 16;
 
 /// A key and its value, found by a scan.
 pub(crate) struct Found<'a> {
@@ -63,77 +59,7 @@ struct Past {
     end: Option<Bytes>,
 }
 
-/// A range request that is read in parts, so that the caller can do other work in between.
-///
-/// All parts read the same revision, whatever is written meanwhile.
-pub struct RangeReader {
-    request: RangeRequest,
-    /// Current revision at the beginning.
-    now: i64,
-    /// Revision to read.
-    at: i64,
-    /// First key of the next part.
-    next: Option<Bytes>,
-    count: i64,
-    wanted: Wanted<'static>,
-    budget: Budget,
-}
-
-impl RangeReader {
-    /// Returns the response, once [`Store::read_part`] has returned true.
-    pub fn finish(self) -> RangeResponse {
-        let (kvs, more) = self.wanted.finish();
-        RangeResponse { header: header(self.now), kvs, more, count: self.count }
-    }
-}
-
 impl<M: OrderedMap> Store<M> {
-    /// Begins to read a range in parts. The response is the same as that of [`Store::range`] now.
-    ///
-    /// # Errors
-    /// A refusal if the request has no key, or if the revision is compacted or in the future.
-    pub fn begin_range(&self, request: &RangeRequest) -> Result<RangeReader, Refusal> {
-        check_range(request)?;
-        let now = self.meta.revision;
-        let at = self.revision_to_read(request.revision, now)?;
-        let (wanted, budget) = (Wanted::new(Cow::Owned(request.clone())), Budget::of_response());
-        Ok(RangeReader {
-            request: request.clone(),
-            now,
-            at,
-            next: Some(request.key.clone()),
-            count: 0,
-            wanted,
-            budget,
-        })
-    }
-
-    /// Reads the next part, with about `entries_max` entries of each table. Old versions and removed entries
-    /// count too, and large values count several times. Returns true if it was the last part.
-    ///
-    /// If a compaction removes the revision, a request without a revision begins again at the current one.
-    ///
-    /// # Errors
-    /// As [`Store::range`].
-    pub fn read_part(&self, reader: &mut RangeReader, entries_max: usize) -> Result<bool, Error<M::Error>> {
-        let now = self.meta.revision;
-        if reader.at < self.meta.compacted && reader.request.revision <= 0 {
-            *reader = self.begin_range(&reader.request)?;
-        }
-        let at = self.revision_to_read(reader.at, now)?;
-        let Some(first) = reader.next.take() else { return Ok(true) };
-        let RangeReader { request, next, count, wanted, budget, .. } = reader;
-        let span = Span::new(&first, &request.range_end);
-        *next = self.visit_part(span, (at, now), entries_max, &mut |found| {
-            *count += 1;
-            wanted.offer(self, &found, budget)
-        })?;
-        if next.is_none() {
-            wanted.complete(self, budget)?;
-        }
-        Ok(next.is_none())
-    }
-
     /// Reads keys with the semantics of etcd. Includes applied but uncommitted changes.
     ///
     /// The whole range is scanned even if `limit` is small, because the response has the number of all keys.
@@ -141,9 +67,13 @@ impl<M: OrderedMap> Store<M> {
     ///
     /// # Errors
     /// A refusal if the request has no key, if the revision is compacted or in the future, or if the response
-    /// exceeds [`RESPONSE_BYTES_MAX`](crate::RESPONSE_BYTES_MAX). Also errors of the map.
+    /// exceeds the default [`CommandLimits`]. Also errors of the map.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error<M::Error>> {
-        self.range_within(request, self.meta.revision, &mut Budget::of_response())
+        self.range_within(
+            request,
+            self.meta.revision,
+            &mut Budget::new(CommandLimits::default().result_bytes_max),
+        )
     }
 
     /// Reads keys. `now` is the current revision; within a transaction that has written, it is the new
@@ -156,22 +86,23 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<RangeResponse, Error<M::Error>> {
         check_range(request)?;
         let at = self.revision_to_read(request.revision, now)?;
-        let mut wanted = Wanted::new(Cow::Borrowed(request));
-        let mut count = 0;
+        let mut selection = Selection::new(Cow::Borrowed(request), budget.clone());
+        let (mut count, mut kvs) = (0, Vec::new());
         let mut next: Option<Bytes> = None;
         loop {
             let span = Span::new(next.as_ref().unwrap_or(&request.key), &request.range_end);
             next = self.visit_part(span, (at, now), PART_ENTRIES, &mut |found| {
                 count += 1;
-                wanted.offer(self, &found, budget)
+                selection.offer(self, &found)
             })?;
+            for Pair { key, version } in selection.take(next.is_none()) {
+                budget.spend(key.len(), version.value.len())?;
+                kvs.push(self.key_value(key, &version)?);
+            }
             if next.is_none() {
-                break;
+                return Ok(RangeResponse { header: header(now), kvs, more: selection.has_more(), count });
             }
         }
-        wanted.complete(self, budget)?;
-        let (kvs, more) = wanted.finish();
-        Ok(RangeResponse { header: header(now), kvs, more, count })
     }
 
     /// Returns the revision to read. 0 or less means the current one.
@@ -269,7 +200,7 @@ impl<M: OrderedMap> Store<M> {
             {
                 records.insert(entry.clone(), record.clone());
             }
-            Ok(0)
+            Ok(entry.len())
         })?;
         if let Some(next) = &next {
             records.split_off(next);
@@ -302,7 +233,7 @@ impl<M: OrderedMap> Store<M> {
                         past.records.insert(current_key(&key_of(&prefix)?), record.clone());
                     }
                 }
-                work.spend(0);
+                work.spend(entry.len());
                 passed += 1;
                 if passed < PASSED_VERSIONS_MAX {
                     return Ok(ControlFlow::Continue(()));
@@ -327,164 +258,4 @@ fn first_version_at(key: &[u8], at: i64) -> Bytes {
 /// removes a version only if all older ones are unreadable too.
 fn live(record: Option<&Bytes>) -> Option<&Bytes> {
     record.filter(|record| !Record::is_tombstone(record))
-}
-
-/// Collects the result of a range request.
-struct Wanted<'a> {
-    request: Cow<'a, RangeRequest>,
-    /// `None`: in order of the keys.
-    sort: Option<(SortTarget, SortOrder)>,
-    limit: Option<usize>,
-    /// Maximum number of pairs to collect before sorting; `None` for all.
-    kvs_max: Option<usize>,
-    filtered: bool,
-    /// Each pair, with its version if the value is not read yet.
-    kvs: Vec<(KeyValue, Option<Box<Version>>)>,
-    /// Number of visited keys that pass the filters.
-    matched: usize,
-}
-
-impl<'a> Wanted<'a> {
-    fn new(request: Cow<'a, RangeRequest>) -> Self {
-        let sort = match (request.sort_target(), request.sort_order()) {
-            // An unknown order means no order, as in etcd.
-            _ if SortOrder::try_from(request.sort_order).is_err() => None,
-            (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => None,
-            (target, SortOrder::None) => Some((target, SortOrder::Ascend)),
-            sort => Some(sort),
-        };
-        let filtered = [
-            request.min_mod_revision,
-            request.max_mod_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        ]
-        .iter()
-        .any(|bound| *bound != 0);
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let kvs_max = match sort {
-            None => limit,
-            // Quirk of etcd, if there is a sort target but no sort order, and no filter: it takes the first
-            // `limit` + 1 keys and sorts only those.
-            Some(_) if request.sort_order() == SortOrder::None && !filtered => {
-                limit.map(|limit| limit.saturating_add(1))
-            }
-            Some(_) => None,
-        };
-        Self { request, sort, limit, kvs_max, filtered, kvs: Vec::new(), matched: 0 }
-    }
-
-    /// Adds a key if it is wanted. Returns the size of the value that was read, in bytes.
-    fn offer<M: OrderedMap>(
-        &mut self,
-        store: &Store<M>,
-        found: &Found<'_>,
-        budget: &mut Budget,
-    ) -> Result<usize, Error<M::Error>> {
-        if self.request.count_only {
-            return Ok(0);
-        }
-        let full = self.kvs_max == Some(self.kvs.len());
-        if full && (!self.filtered || self.matched > self.kvs.len()) {
-            self.matched = self.kvs.len() + 1;
-            return Ok(0);
-        }
-        let version = found.version()?;
-        if !self.passes(&version) {
-            return Ok(0);
-        }
-        self.matched += 1;
-        if full {
-            return Ok(0);
-        }
-        let is_compared = self.request.sort_target() == SortTarget::Value;
-        let needs_value = !self.request.keys_only || is_compared;
-        let may_be_cut =
-            self.kvs_max.is_none() && self.limit.is_some_and(|limit| limit <= DEFERRED_VALUES_MAX);
-        let defers = needs_value && may_be_cut && !is_compared && matches!(version.value, Value::Large(_));
-        let value = if needs_value && !defers { store.value(&version)? } else { Bytes::new() };
-        let value_bytes = value.len();
-        let pair = (version.to_key_value(found.key(), value), defers.then(|| Box::new(version)));
-        if self.is_overfull(|limit| limit.max(SORTED_EXCESS_MIN)) {
-            self.sort_and_cut(budget);
-        }
-        if budget.spend(pair.0.key.len(), value_len(&pair)).is_err() {
-            // Sorting for every further pair would take quadratic time.
-            if self.is_overfull(|limit| limit.div_ceil(EXCESS_DIVISOR)) {
-                self.sort_and_cut(budget);
-            }
-            budget.spend(pair.0.key.len(), value_len(&pair))?;
-        }
-        self.kvs.push(pair);
-        Ok(value_bytes)
-    }
-
-    /// True if sorting and truncating now pays off, because `excess_min(limit)` pairs exceed the limit.
-    fn is_overfull(&self, excess_min: fn(usize) -> usize) -> bool {
-        let Some(limit) = self.limit else { return false };
-        self.kvs_max.is_none() && self.kvs.len().saturating_sub(limit) >= excess_min(limit)
-    }
-
-    fn passes(&self, version: &Version) -> bool {
-        let above = |bound: i64, revision: i64| bound != 0 && revision > bound;
-        let below = |bound: i64, revision: i64| bound != 0 && revision < bound;
-        let request = &self.request;
-        !(above(request.max_mod_revision, version.modified.main)
-            || below(request.min_mod_revision, version.modified.main)
-            || above(request.max_create_revision, version.created)
-            || below(request.min_create_revision, version.created))
-    }
-
-    fn sort_and_cut(&mut self, budget: &mut Budget) {
-        if let Some((target, order)) = self.sort {
-            self.kvs.sort_by(|(a, _), (b, _)| match order {
-                SortOrder::Descend => compare(target, b, a),
-                SortOrder::None | SortOrder::Ascend => compare(target, a, b),
-            });
-        }
-        if let Some(limit) = self.limit
-            && self.kvs.len() > limit
-        {
-            for pair in self.kvs.drain(limit..) {
-                budget.refund(pair.0.key.len(), value_len(&pair));
-            }
-        }
-    }
-
-    /// Selects the pairs of the response after the last key, and reads their remaining values.
-    fn complete<M: OrderedMap>(
-        &mut self,
-        store: &Store<M>,
-        budget: &mut Budget,
-    ) -> Result<(), Error<M::Error>> {
-        self.sort_and_cut(budget);
-        for (kv, unread) in &mut self.kvs {
-            if let Some(version) = unread.take() {
-                kv.value = store.value(&version)?;
-            } else if self.request.keys_only {
-                kv.value = Bytes::new();
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(self) -> (Vec<KeyValue>, bool) {
-        let more = self.limit.is_some_and(|limit| self.matched > limit);
-        (self.kvs.into_iter().map(|(kv, _)| kv).collect(), more)
-    }
-}
-
-/// Returns the length of a pair's value in bytes, also if it is not read yet.
-fn value_len((kv, unread): &(KeyValue, Option<Box<Version>>)) -> usize {
-    unread.as_ref().map_or(kv.value.len(), |version| version.value.len())
-}
-
-fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
-    match target {
-        SortTarget::Key => a.key.cmp(&b.key),
-        SortTarget::Version => a.version.cmp(&b.version),
-        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-        SortTarget::Value => a.value.cmp(&b.value),
-    }
 }

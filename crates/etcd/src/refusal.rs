@@ -82,16 +82,73 @@ pub struct Refusal {
     /// The problem, and unless the text is etcd's, how to solve it. Clients compare etcd's texts, so an
     /// explanation of one is in a second line.
     pub message: Cow<'static, str>,
+    /// The limit that the request has reached, if any. Members log and count such refusals.
+    pub limit: Option<Limit>,
+}
+
+macro_rules! limits {
+    ($($variant:ident = $name:literal,)*) => {
+        /// A limit at which requests are refused.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Limit {
+            $(#[doc = concat!("`", $name, "`.")] $variant,)*
+        }
+
+        impl Limit {
+            /// All limits, in the order of their declaration.
+            pub const ALL: &[Limit] = &[$(Limit::$variant,)*];
+
+            /// Returns the name in logs and metrics. It is that of the member's option, if there is one.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Limit::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+limits! {
+    AnswerBuffer = "answer-buffer",
+    AnswerTimeout = "answer-timeout",
+    AuthQuota = "auth-quota",
+    DeleteBuffer = "delete-buffer",
+    DiskSpace = "disk-space",
+    KeySize = "key-size",
+    Leases = "leases-max",
+    MessageSize = "message-size",
+    OpenStreams = "open-streams-max",
+    RequestBuffer = "request-buffer",
+    RequestSize = "request-size-max",
+    ResultSize = "result-size-max",
+    TxnDepth = "txn-depth",
+    TxnKeys = "txn-keys-max",
+    TxnOps = "txn-ops-max",
+    UsersAndRoles = "users-and-roles",
+    WaitingRequests = "waiting-requests",
+    Watchers = "watchers-max",
 }
 
 impl Refusal {
     /// Creates a refusal.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), limit: None }
     }
 
-    const fn fixed(code: Code, message: &'static str) -> Self {
-        Self { code, message: Cow::Borrowed(message) }
+    /// Creates a refusal with the code `ResourceExhausted`.
+    pub fn exhausted(limit: Limit, message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(Code::ResourceExhausted, message).at(limit)
+    }
+
+    /// Names the limit that has caused the refusal.
+    #[must_use]
+    pub const fn at(mut self, limit: Limit) -> Self {
+        self.limit = Some(limit);
+        self
+    }
+
+    pub(crate) const fn fixed(code: Code, message: &'static str) -> Self {
+        Self { code, message: Cow::Borrowed(message), limit: None }
     }
 
     /// The request has no key.
@@ -105,12 +162,26 @@ impl Refusal {
     pub const LEASE_PROVIDED: Self = Self::fixed(Code::InvalidArgument, "etcdserver: lease is provided");
     /// A transaction with more operations than [`Limits::txn_ops_max`](crate::Limits).
     pub const TOO_MANY_OPS: Self =
-        Self::fixed(Code::InvalidArgument, "etcdserver: too many operations in txn request");
-    /// A transaction that costs more than [`TXN_COST_MAX`](crate::TXN_COST_MAX).
+        Self::fixed(Code::InvalidArgument, "etcdserver: too many operations in txn request")
+            .at(Limit::TxnOps);
+    /// A transaction that costs more than its [limit](crate::CommandLimits).
     pub const TXN_TOO_COSTLY: Self = Self::fixed(
         Code::ResourceExhausted,
-        "the transaction would visit more than 100,000 keys: read and delete large ranges with separate \
-         requests",
+        "the transaction would visit more keys than txn-keys-max: read and delete large ranges with separate \
+         requests, or raise it",
+    )
+    .at(Limit::TxnKeys);
+    /// A response above [`MESSAGE_BYTES_MAX`](crate::MESSAGE_BYTES_MAX).
+    pub const MESSAGE_TOO_LARGE: Self = Self::fixed(
+        Code::ResourceExhausted,
+        "the response would exceed gRPC's limit of 2 GiB: read ranges in pages or with RangeStream, and \
+         watch with `fragment`",
+    )
+    .at(Limit::MessageSize);
+    /// The revision of a range was removed after a part of the response was sent.
+    pub const READ_INTERRUPTED: Self = Self::fixed(
+        Code::Unavailable,
+        "a snapshot or several compactions have removed the revision while it was sent: read it again",
     );
     /// A transaction that may put a key twice, or both put and delete it.
     pub const DUPLICATE_KEY: Self =
@@ -120,7 +191,7 @@ impl Refusal {
         Self::fixed(Code::InvalidArgument, "etcdserver: invalid sort option");
     /// A request larger than [`Limits::request_bytes_max`](crate::Limits).
     pub const REQUEST_TOO_LARGE: Self =
-        Self::fixed(Code::InvalidArgument, "etcdserver: request is too large");
+        Self::fixed(Code::InvalidArgument, "etcdserver: request is too large").at(Limit::RequestSize);
     /// A read or compaction at a compacted revision.
     pub const COMPACTED: Self =
         Self::fixed(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");

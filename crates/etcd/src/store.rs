@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::auth::Auth;
-use crate::budget::{Budget, DeletionBudget};
+use crate::budget::{Budget, CommandLimits, DeletionBudget};
 use crate::command::{Command, Response};
 use crate::layout::{
     Damage, LEASES, Meta, Record, Span, Stamp, Version, attached_key, current_key, user_key, version_key,
@@ -16,6 +16,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
+use crate::range::{CountCache, Pins};
 use crate::refusal::{Error, Refusal};
 use crate::validate::{check_key, check_range_end};
 use synod_replica::leases::Leases;
@@ -46,6 +47,8 @@ pub struct Store<M> {
     /// Metadata at the last commit to the map.
     committed_meta: Meta,
     pub(crate) pace: Pace,
+    pub(crate) pins: Pins,
+    pub(crate) counts: CountCache,
     pub(crate) leases: Leases,
     /// Changes since the last [`Store::take_events`]; `None` if they are not recorded.
     pub(crate) events: Option<Vec<Event>>,
@@ -159,6 +162,8 @@ impl<M: OrderedMap> Store<M> {
             meta,
             committed_meta,
             pace: Pace::default(),
+            pins: Pins::default(),
+            counts: CountCache::default(),
             leases,
             events: None,
             recorded_bytes: 0,
@@ -174,14 +179,14 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// [`Error::Refused`] with the reason for the client. After any other error the store must be dropped.
     pub fn apply(&mut self, command: &Command) -> Result<Response, Error<M::Error>> {
-        self.apply_within(command, u64::MAX)
+        self.apply_within(command, CommandLimits::default())
     }
 
-    /// Applies a command whose deletions may use `memory_max` bytes.
+    /// Applies a command with the limits of its entry.
     pub(crate) fn apply_within(
         &mut self,
         command: &Command,
-        memory_max: u64,
+        limits: CommandLimits,
     ) -> Result<Response, Error<M::Error>> {
         if self.recorded_bytes > RECORDED_BYTES_MAX {
             // Watchers notice the gap, and read the history.
@@ -190,23 +195,27 @@ impl<M: OrderedMap> Store<M> {
         match command {
             Command::Put(put) => {
                 self.check_lease(put)?;
-                let mut change = self.begin_change(memory_max);
+                let mut change = self.begin_change(limits);
                 let response = self.put(put, &mut change)?;
                 self.end_change(&change);
                 Ok(Response::Put(response))
             }
             Command::DeleteRange(delete) => {
-                let mut change = self.begin_change(memory_max);
+                let mut change = self.begin_change(limits);
                 let response = self.delete_range(delete, &mut change)?;
                 self.end_change(&change);
                 Ok(Response::DeleteRange(response))
             }
-            Command::Txn(txn) => self.apply_txn(txn, memory_max).map(Response::Txn),
+            Command::Txn(txn) => self.apply_txn(txn, limits).map(Response::Txn),
             Command::Compact(compaction) => self.compact(compaction).map(Response::Compact),
             Command::LeaseGrant(grant) => self.grant_lease(grant).map(Response::LeaseGrant),
-            Command::LeaseRevoke(revoke) => self.revoke_lease(revoke, memory_max).map(Response::LeaseRevoke),
+            Command::LeaseRevoke(revoke) => {
+                self.revoke_lease(revoke, limits.deletion_bytes_max).map(Response::LeaseRevoke)
+            }
             Command::LeaseBegin(begin) => Ok(Response::LeaseRevoke(self.begin_lease_term(begin))),
-            Command::LeaseExpire(expire) => self.expire_leases(expire, memory_max).map(Response::LeaseRevoke),
+            Command::LeaseExpire(expire) => {
+                self.expire_leases(expire, limits.deletion_bytes_max).map(Response::LeaseRevoke)
+            }
         }
     }
 
@@ -319,6 +328,7 @@ impl<M: OrderedMap> Store<M> {
         replace: impl FnOnce(&mut M) -> Result<(), M::Error>,
     ) -> Result<(), Error<M::Error>> {
         self.map.forget_pending();
+        (self.pins, self.counts) = Default::default();
         replace(self.map.base_mut()).map_err(Error::Map)?;
         self.meta = stored_meta(self.map.base())?;
         self.committed_meta = self.meta.clone();
@@ -330,12 +340,12 @@ impl<M: OrderedMap> Store<M> {
         Ok(())
     }
 
-    pub(crate) fn begin_change(&self, memory_max: u64) -> Change {
+    pub(crate) fn begin_change(&self, limits: CommandLimits) -> Change {
         Change {
             revision: self.meta.revision + 1,
             count: 0,
-            returned: Budget::of_response(),
-            deleted: DeletionBudget::new(memory_max),
+            returned: Budget::new(limits.result_bytes_max),
+            deleted: DeletionBudget::new(limits.deletion_bytes_max),
         }
     }
 

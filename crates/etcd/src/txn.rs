@@ -11,7 +11,7 @@ use std::slice;
 
 use bytes::Bytes;
 
-use crate::budget::Budget;
+use crate::budget::{Budget, CommandLimits};
 use crate::command::txn_is_read_only;
 use crate::layout::{Span, Stamp, Value, Version, current_key};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -31,7 +31,7 @@ impl<M: OrderedMap> Store<M> {
     ///
     /// # Errors
     /// As [`Store::range`], and a refusal if the transaction may write.
-    pub fn read_txn(&self, txn: &TxnRequest) -> Result<TxnResponse, Error<M::Error>> {
+    pub fn read_txn(&self, txn: &TxnRequest, limits: CommandLimits) -> Result<TxnResponse, Error<M::Error>> {
         if !txn_is_read_only(txn) {
             return Err(Refusal::new(
                 Code::InvalidArgument,
@@ -39,9 +39,9 @@ impl<M: OrderedMap> Store<M> {
             )
             .into());
         }
-        self.check_cost(txn)?;
+        self.check_cost(txn, limits.txn_cost_max)?;
         let sides = self.sides(txn)?;
-        let mut response = self.answer(txn, &mut sides.iter(), &mut Budget::of_response())?;
+        let mut response = self.answer(txn, &mut sides.iter(), &mut Budget::new(limits.result_bytes_max))?;
         response.header = header(self.meta.revision);
         Ok(response)
     }
@@ -49,13 +49,13 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn apply_txn(
         &mut self,
         txn: &TxnRequest,
-        memory_max: u64,
+        limits: CommandLimits,
     ) -> Result<TxnResponse, Error<M::Error>> {
-        self.check_cost(txn)?;
+        self.check_cost(txn, limits.txn_cost_max)?;
         let sides = self.sides(txn)?;
         let before = self.meta.clone();
         let events_before = self.events.as_ref().map_or(0, Vec::len);
-        let mut change = self.begin_change(memory_max);
+        let mut change = self.begin_change(limits);
         self.map.begin();
         match self.carry_out(txn, &mut sides.iter(), &mut change) {
             Ok(mut response) => {

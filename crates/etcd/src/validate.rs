@@ -12,7 +12,7 @@ use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
 };
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Code, Limit, Refusal};
 
 /// Maximum nesting depth of transactions, including the outermost. It bounds the stack.
 pub const TXN_DEPTH_MAX: usize = 32;
@@ -85,8 +85,7 @@ pub fn validate_range(range: &RangeRequest, limits: &Limits) -> Result<(), Refus
 pub(crate) fn check_range(range: &RangeRequest) -> Result<(), Refusal> {
     check_key(&range.key)?;
     check_range_end(&range.range_end)?;
-    // An unknown order means no order, as in etcd. For an unknown target alone, etcd panics.
-    if SortTarget::try_from(range.sort_target).is_err() && SortOrder::try_from(range.sort_order).is_ok() {
+    if SortTarget::try_from(range.sort_target).is_err() || SortOrder::try_from(range.sort_order).is_err() {
         return Err(Refusal::INVALID_SORT_OPTION);
     }
     Ok(())
@@ -109,7 +108,7 @@ pub(crate) fn check_range_end(end: &[u8]) -> Result<(), Refusal> {
         0 => format!("the key has {length} bytes: use at most {KEY_BYTES_MAX}"),
         _ => format!("the key has {length} bytes and {zeros} zeros: use at most {KEY_BYTES_MAX} together"),
     };
-    Err(Refusal::new(Code::InvalidArgument, text))
+    Err(Refusal::new(Code::InvalidArgument, text).at(Limit::KeySize))
 }
 
 fn validate_put(put: &PutRequest, limits: &Limits) -> Result<(), Refusal> {
@@ -169,6 +168,7 @@ pub(crate) fn nested_too_deep() -> Refusal {
         Code::InvalidArgument,
         format!("the transaction is nested too deeply: use at most {TXN_DEPTH_MAX} levels"),
     )
+    .at(Limit::TxnDepth)
 }
 
 pub(crate) fn check_compare(compare: &Compare) -> Result<(), Refusal> {

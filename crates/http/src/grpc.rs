@@ -277,10 +277,15 @@ pub fn frame_encoded(message: &[u8]) -> Bytes {
 /// If the message has 4 GiB or more.
 pub fn frame_with(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + len);
-    out.put_u8(0);
-    out.put_u32(u32::try_from(len).expect("messages are bounded far below 4 GiB"));
+    out.put_slice(&prefix(u32::try_from(len).expect("messages are bounded far below 4 GiB")));
     write(&mut out);
     out.freeze()
+}
+
+/// Returns gRPC's prefix for an uncompressed message of `len` bytes.
+pub fn prefix(len: u32) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = len.to_be_bytes();
+    [0, a, b, c, d]
 }
 
 /// Removes the first message from the received bytes, if it is complete.

@@ -12,6 +12,7 @@ pub use url::Url;
 use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_etcd::CommandLimits;
 use synod_replica::disk_space::Reserve;
 use synod_runtime::config::{
     Config as RuntimeConfig, MemberAddress, Start, check_listen, check_range, is_wildcard,
@@ -89,6 +90,21 @@ pub struct Config {
     pub quota_backend_bytes: u64,
     /// Maximum number of operations in each list of a transaction. Default 128, as in etcd.
     pub txn_ops_max: usize,
+    /// Maximum number of keys that a transaction visits, from 1,000 to 100,000,000. Default 100,000.
+    pub txn_keys_max: u64,
+    /// Maximum size of a result that is built as a whole, in bytes, from 32 MiB to 1 GiB: that of a
+    /// transaction or a deletion, or the keys of a sorted range. Default 64 MiB.
+    #[serde(deserialize_with = "size")]
+    pub result_size_max: u64,
+    /// Interval of progress notifications for watchers without changes, from 100 ms to 30 days. Default
+    /// 10 min, as in etcd.
+    #[serde(deserialize_with = "duration")]
+    pub watch_progress_notify_interval: Duration,
+    /// Maximum number of watchers. Default 1,000,000.
+    pub watchers_max: usize,
+    /// Maximum number of open streams from loopback. Any other client address may have half as many. Default
+    /// 262,144.
+    pub open_streams_max: usize,
     /// Maximum number of pending requests. More are refused, and clients are told to slow down. Default
     /// 65,536.
     pub requests_max: usize,
@@ -96,7 +112,7 @@ pub struct Config {
     /// Default 64 MiB.
     #[serde(deserialize_with = "size")]
     pub request_buffer: u64,
-    /// Maximum size of all answers that clients have not read yet, in bytes. More are refused. One connection
+    /// Maximum size of all answers that clients have not read yet, in bytes. More reads wait. One connection
     /// may have a quarter of it. Default 256 MiB.
     #[serde(deserialize_with = "size")]
     pub answer_buffer: u64,
@@ -214,6 +230,11 @@ impl Default for Config {
             auto_compaction_retention: "0".to_owned(),
             quota_backend_bytes: 0,
             txn_ops_max: 128,
+            txn_keys_max: CommandLimits::default().txn_cost_max,
+            result_size_max: CommandLimits::default().result_bytes_max,
+            watch_progress_notify_interval: Duration::from_secs(600),
+            watchers_max: 1_000_000,
+            open_streams_max: 1 << 18,
             requests_max: shared.requests_max,
             request_buffer: shared.request_buffer,
             answer_buffer: shared.answer_buffer,
@@ -288,9 +309,11 @@ impl Config {
             problems
                 .push(format!("answer-timeout: {:?} is out of range: use 100ms to 1h", self.answer_timeout));
         }
-        for (option, pause) in
-            [("scrub-interval", self.scrub_interval), ("compare-interval", self.compare_interval)]
-        {
+        for (option, pause) in [
+            ("scrub-interval", self.scrub_interval),
+            ("compare-interval", self.compare_interval),
+            ("watch-progress-notify-interval", self.watch_progress_notify_interval),
+        ] {
             if !(Duration::from_millis(100)..=Duration::from_secs(720 * 3600)).contains(&pause) {
                 problems.push(format!("{option}: {pause:?} is out of range: use 100ms to 720h"));
             }
@@ -309,6 +332,10 @@ impl Config {
         let mut within =
             |option: &str, value: u64, min: u64, max: u64| check_range(option, value, min..=max, problems);
         within("txn-ops-max", self.txn_ops_max as u64, 1, 1 << 16);
+        within("txn-keys-max", self.txn_keys_max, 1_000, 100_000_000);
+        within("result-size-max", self.result_size_max, 32 << 20, 1 << 30);
+        within("watchers-max", self.watchers_max as u64, 1, 1 << 30);
+        within("open-streams-max", self.open_streams_max as u64, 1, 1 << 30);
         within("client-connections-max", self.client_connections_max as u64, 1, 1 << 20);
         within("client-streams-max", u64::from(self.client_streams_max), 1, 1 << 20);
         within("state-buffer", self.state_buffer, 128 << 20, 4 << 30);

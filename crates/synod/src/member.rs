@@ -297,7 +297,7 @@ fn promote(options: &MemberName) -> Done {
 
 fn listed(cluster: &Cluster) -> Result<Vec<Member>, Failure> {
     let answer: MemberListResponse =
-        change(cluster, "/etcdserverpb.Cluster/MemberList", &MemberListRequest::default())?;
+        change(cluster, "/etcdserverpb.Cluster/MemberList", &MemberListRequest { linearizable: true })?;
     Ok(answer.members)
 }
 

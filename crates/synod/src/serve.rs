@@ -116,6 +116,9 @@ pub struct Serve {
     /// History to keep: a period such as 30m, a number of hours, or of revisions; 0 keeps all [default: 0]
     #[arg(long, env = "SYNOD_AUTO_COMPACTION_RETENTION", value_name = "HISTORY")]
     pub auto_compaction_retention: Option<String>,
+    /// Interval of progress notifications for watchers without changes [default: 10m]
+    #[arg(long, env = "SYNOD_WATCH_PROGRESS_NOTIFY_INTERVAL", value_name = "DURATION")]
+    pub watch_progress_notify_interval: Option<String>,
     /// Size of the state above which writes are refused, until `etcdctl alarm disarm`; 0 for no quota
     /// [default: 0]
     #[arg(long, env = "SYNOD_QUOTA_BACKEND_BYTES", value_name = "SIZE")]
@@ -253,6 +256,7 @@ pub fn configuration(options: &Serve, overrides: Table) -> Result<Config, Failur
         ("backup-dir", path(&options.backup_dir)),
         ("backup-interval", options.backup_interval.clone()),
         ("segment-size", options.segment_size.clone()),
+        ("watch-progress-notify-interval", options.watch_progress_notify_interval.clone()),
         ("auto-compaction-mode", options.auto_compaction_mode.clone()),
         ("auto-compaction-retention", options.auto_compaction_retention.clone()),
         ("quota-backend-bytes", options.quota_backend_bytes.clone()),

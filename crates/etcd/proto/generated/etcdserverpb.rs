@@ -151,6 +151,12 @@ pub struct RangeResponse {
     #[prost(int64, tag = "4")]
     pub count: i64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RangeStreamResponse {
+    /// The next keys. Only the last message has the header, `more` and `count`.
+    #[prost(message, optional, tag = "1")]
+    pub range_response: ::core::option::Option<RangeResponse>,
+}
 /// A write of one key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutRequest {
@@ -423,6 +429,9 @@ pub struct HashKvResponse {
     /// this is equal too.
     #[prost(int64, tag = "3")]
     pub compact_revision: i64,
+    /// Last revision that the hash covers.
+    #[prost(int64, tag = "4")]
+    pub hash_revision: i64,
 }
 /// Asks for the whole state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -439,6 +448,9 @@ pub struct SnapshotResponse {
     /// The piece.
     #[prost(bytes = "bytes", tag = "3")]
     pub blob: ::prost::bytes::Bytes,
+    /// Version of etcd that can restore the file.
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
 }
 /// Makes, ends or asks after a watcher.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -762,6 +774,9 @@ pub struct MemberUpdateResponse {
 /// Asks for the members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberListRequest {
+    /// True to include all changes that were acknowledged before. Otherwise the list may be stale.
+    #[prost(bool, tag = "1")]
+    pub linearizable: bool,
 }
 /// The members.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -910,6 +925,15 @@ pub struct StatusResponse {
     /// The member learns, and does not vote.
     #[prost(bool, tag = "10")]
     pub is_learner: bool,
+    /// `version` without its patch level.
+    #[prost(string, tag = "11")]
+    pub storage_version: ::prost::alloc::string::String,
+    /// Size in bytes at which writes are refused.
+    #[prost(int64, tag = "12")]
+    pub db_size_quota: i64,
+    /// Never enabled.
+    #[prost(message, optional, tag = "13")]
+    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
     /// Synod only: the cluster's name.
     #[prost(string, tag = "1001")]
     pub cluster: ::prost::alloc::string::String,
@@ -922,6 +946,59 @@ pub struct StatusResponse {
     /// Synod only: cause of the running or last repair of the state.
     #[prost(string, tag = "1004")]
     pub repair_cause: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DowngradeInfo {
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    #[prost(string, tag = "2")]
+    pub target_version: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DowngradeRequest {
+    #[prost(enumeration = "downgrade_request::DowngradeAction", tag = "1")]
+    pub action: i32,
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `DowngradeRequest`.
+pub mod downgrade_request {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum DowngradeAction {
+        Validate = 0,
+        Enable = 1,
+        Cancel = 2,
+    }
+    impl DowngradeAction {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Validate => "VALIDATE",
+                Self::Enable => "ENABLE",
+                Self::Cancel => "CANCEL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VALIDATE" => Some(Self::Validate),
+                "ENABLE" => Some(Self::Enable),
+                "CANCEL" => Some(Self::Cancel),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DowngradeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
 }
 /// Kind of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1023,7 +1100,7 @@ pub struct AuthUserAddRequest {
     /// Options for the user.
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<super::authpb::UserAddOptions>,
-    /// Internal field of etcd 3.5. Must be empty.
+    /// A bcrypt hash in base64. It is used if `password` is empty.
     #[prost(string, tag = "4")]
     pub hashed_password: ::prost::alloc::string::String,
 }
@@ -1084,7 +1161,7 @@ pub struct AuthUserChangePasswordRequest {
     /// New password.
     #[prost(string, tag = "2")]
     pub password: ::prost::alloc::string::String,
-    /// Internal field of etcd 3.5. Must be empty.
+    /// A bcrypt hash in base64. It is used if `password` is empty.
     #[prost(string, tag = "3")]
     pub hashed_password: ::prost::alloc::string::String,
 }

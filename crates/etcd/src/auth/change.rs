@@ -8,7 +8,7 @@ use crate::layout::AUTH;
 use crate::proto::authpb::permission::Type;
 use crate::proto::authpb::{Permission, Role, Settings, User};
 use crate::proto::etcdserverpb::auth_change::Change;
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Code, Limit, Refusal};
 
 /// Maximum length of the name of a user or role, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -252,6 +252,6 @@ fn check_name(name: &str, empty: Refusal) -> Result<(), Refusal> {
 fn check_count(count: usize, max: usize, what: &str) -> Result<(), Refusal> {
     match count < max {
         true => Ok(()),
-        false => Err(Refusal::new(Code::ResourceExhausted, format!("there are already {max} {what}"))),
+        false => Err(Refusal::exhausted(Limit::UsersAndRoles, format!("there are already {max} {what}"))),
     }
 }

@@ -6,7 +6,7 @@
 use super::{Auth, has_role};
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;
-use crate::refusal::{Code, Refusal};
+use crate::refusal::{Limit, Refusal};
 
 /// Estimated memory of a user or role without its name and grants, in bytes. It includes a password's hash.
 const RECORD_BYTES: u64 = 512;
@@ -26,7 +26,7 @@ impl Auth {
     /// applied yet. All sizes are in bytes.
     ///
     /// # Errors
-    /// [`Code::ResourceExhausted`] if the change adds memory beyond `quota`, or beyond 4 MiB in one role.
+    /// A refusal if the change adds memory beyond `quota`, or beyond 4 MiB in one role.
     pub fn check_room(&self, change: &Change, pending: u64, quota: u64) -> Result<u64, Refusal> {
         let Some(added) = self.added_bytes(change) else { return Ok(0) };
         if let Change::RoleGrantPermission(grant) = change
@@ -34,13 +34,13 @@ impl Auth {
         {
             let text = "the role and the changes in progress would exceed 4 MiB: grant one permission at \
                         a time, and divide them among several roles";
-            return Err(Refusal::new(Code::ResourceExhausted, text));
+            return Err(Refusal::exhausted(Limit::UsersAndRoles, text));
         }
         if self.memory_bytes() + pending + added > quota {
             let text = format!(
                 "users and roles would exceed auth-quota ({quota} bytes): delete unused ones, or raise it"
             );
-            return Err(Refusal::new(Code::ResourceExhausted, text));
+            return Err(Refusal::exhausted(Limit::AuthQuota, text));
         }
         Ok(added)
     }

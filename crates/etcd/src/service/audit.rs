@@ -28,7 +28,7 @@ pub(super) fn target(body: &Body) -> String {
 
 fn of_members(call: &MembersCall) -> String {
     match call {
-        MembersCall::List => String::new(),
+        MembersCall::List { .. } => String::new(),
         MembersCall::Add(add) => format!("{} at {}", add.name, add.peer_urls.join(", ")),
         MembersCall::Remove(remove) if remove.force => format!("member {}, forced", remove.id),
         MembersCall::Remove(remove) => format!("member {}", remove.id),

@@ -4,8 +4,10 @@ use super::operation::Operation;
 use super::recipes::{Next, Recipe};
 use super::request::{Body, Decoded, MembersCall};
 use super::{Access, Context, HostCall, Login, Reply, Request, Response, Rpc, ServiceState, StreamId, audit};
+use crate::kv::Query;
 use crate::{Refusal, Store};
 use bytes::Bytes;
+use synod_protocols::Time;
 use synod_protocols::log::Epoch;
 use synod_replica::map::ModelError;
 use synod_replica::model::SharedMap;
@@ -36,6 +38,9 @@ pub enum Step {
     ReadPart,
     /// Call [`ServiceState::read_history`] for the call's [stream](Call::stream) until it is done.
     ReadHistory,
+    /// Wait until this time, because the member has accepted much work. The host steps such calls in the order
+    /// of their arrival.
+    Throttle(Time),
     /// Let the event loop run.
     Yield,
     /// Wait until the call's [stream](Call::stream) is woken.
@@ -45,7 +50,8 @@ pub enum Step {
     /// Execute the call, which is permitted now. If the host finds that users or roles have changed since,
     /// and the call [restarts](Call::restarts), it steps the call again.
     Serve(HostCall),
-    /// Send the result, and then [end](Call::end) the call.
+    /// Send the result, and then [end](Call::end) the call. A host without room for the result of a unary
+    /// read may drop it instead. Its next step then repeats the read.
     Done(Result<Response, Refusal>),
     /// Report to the replica that the state cannot be read, and refuse the call.
     Unreadable(ModelError),
@@ -134,7 +140,20 @@ impl Call {
     /// True if the call reports about the member or the cluster. Only such calls are served during a repair.
     pub fn is_monitoring(&self) -> bool {
         let Some(body @ Body::Host(call)) = self.body() else { return false };
-        body.lists_alarms() || matches!(**call, HostCall::Status | HostCall::Members(MembersCall::List))
+        body.lists_alarms()
+            || matches!(
+                **call,
+                HostCall::Status | HostCall::Members(MembersCall::List { linearizable: false })
+            )
+    }
+
+    /// True for a read that may need [`result_bytes_max`](crate::CommandLimits) of memory, and not just that of
+    /// a part.
+    pub fn needs_much_memory(&self) -> bool {
+        match self.body() {
+            Some(Body::LongRead(read)) => read.sorts_much(),
+            body => !matches!(body, Some(Body::Query(Query::Range(_), _))),
+        }
     }
 
     /// True if the call may propose a command that needs disk space.

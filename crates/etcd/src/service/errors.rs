@@ -1,7 +1,6 @@
 //! Errors of the service, with the texts and codes of etcd. Its clients compare them.
 
-use crate::{Code, Refusal};
-use std::borrow::Cow;
+use crate::{Code, Limit, Refusal};
 use synod_protocols::log::ChangeRefusal;
 use synod_replica::ClientError;
 use synod_replica::map::MapError;
@@ -9,29 +8,28 @@ use synod_replica::map::MapError;
 /// Error of a member's store.
 pub(super) type StoreError = crate::Error<MapError>;
 
-const fn refusal(code: Code, text: &'static str) -> Refusal {
-    Refusal { code, message: Cow::Borrowed(text) }
-}
-
 impl Refusal {
     /// The member stops. The request may take effect. Clients retry with another member.
-    pub const STOPPED: Self = refusal(Code::Unavailable, "etcdserver: server stopped");
+    pub const STOPPED: Self = Self::fixed(Code::Unavailable, "etcdserver: server stopped");
     /// The replica got no answer in time. The request may take effect.
-    pub const TIMEOUT: Self = refusal(Code::Unavailable, "etcdserver: request timed out");
+    pub const TIMEOUT: Self = Self::fixed(Code::Unavailable, "etcdserver: request timed out");
     /// The client's own deadline has passed. The request may take effect.
-    pub const DEADLINE_EXCEEDED: Self = refusal(Code::DeadlineExceeded, "context deadline exceeded");
+    pub const DEADLINE_EXCEEDED: Self = Self::fixed(Code::DeadlineExceeded, "context deadline exceeded");
     /// The member knows no leader.
-    pub const NO_LEADER: Self = refusal(Code::Unavailable, "etcdserver: no leader");
+    pub const NO_LEADER: Self = Self::fixed(Code::Unavailable, "etcdserver: no leader");
     /// Too many requests are waiting.
-    pub const BUSY: Self = refusal(Code::ResourceExhausted, "etcdserver: too many requests");
+    pub const BUSY: Self =
+        Self::fixed(Code::ResourceExhausted, "etcdserver: too many requests").at(Limit::WaitingRequests);
     /// The disks are too full for the command.
-    pub const NO_SPACE: Self = refusal(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+    pub const NO_SPACE: Self =
+        Self::fixed(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+            .at(Limit::DiskSpace);
     /// The alarm `CORRUPT` is raised.
-    pub const CORRUPT: Self = refusal(Code::DataLoss, "etcdserver: corrupt cluster");
+    pub const CORRUPT: Self = Self::fixed(Code::DataLoss, "etcdserver: corrupt cluster");
     /// The key of a candidate for a lock or an election was deleted while it waited.
-    pub const SESSION_EXPIRED: Self = refusal(Code::Unknown, "mutex: session is expired");
+    pub const SESSION_EXPIRED: Self = Self::fixed(Code::Unknown, "mutex: session is expired");
     /// The client has left.
-    pub const CANCELLED: Self = refusal(Code::Cancelled, "context canceled");
+    pub const CANCELLED: Self = Self::fixed(Code::Cancelled, "context canceled");
 
     /// True if a request was refused for lack of a permission.
     pub fn is_denial(&self) -> bool {
@@ -51,14 +49,14 @@ impl From<ClientError> for Refusal {
             ClientError::Busy => Refusal::BUSY,
             ClientError::DiskFull => Refusal::NO_SPACE,
             // Clients retry with another member.
-            ClientError::Damaged => refusal(
+            ClientError::Damaged => Self::fixed(
                 Code::Unavailable,
                 "etcdserver: this member's data is damaged: use another member. `synod status` shows if this \
                  one repairs itself, or what to do",
             ),
             ClientError::TooLarge => Refusal::REQUEST_TOO_LARGE,
             ClientError::Timeout => Refusal::TIMEOUT,
-            ClientError::Unsupported => refusal(
+            ClientError::Unsupported => Self::fixed(
                 Code::Unimplemented,
                 "the consensus protocol of this cluster does not support this request",
             ),

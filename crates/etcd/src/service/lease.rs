@@ -4,7 +4,7 @@ use super::{Context, Response};
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
-use crate::{Code, Command, LEASE_TTL_MAX, Refusal};
+use crate::{Command, LEASE_TTL_MAX, Limit, Refusal};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_replica::LeaseTime;
@@ -24,7 +24,7 @@ pub(super) fn grant(
     let leases_max = config.leases_max;
     if cx.store.leases().len() >= leases_max {
         let text = format!("the cluster has reached leases-max ({leases_max}): revoke leases, or raise it");
-        return Err(Refusal::new(Code::ResourceExhausted, text));
+        return Err(Refusal::exhausted(Limit::Leases, text));
     }
     while id == 0 {
         id = ((cx.random)()? >> 1).cast_signed();

@@ -53,8 +53,9 @@ pub use watch_stream::{WatchStep, WatchStream};
 
 use crate::kv::{Answer, Query};
 use crate::proto::etcdserverpb::ResponseHeader;
-use crate::{Limits, Outcome, Refusal, Revision, Store};
+use crate::{CommandLimits, Limits, Outcome, Refusal, Revision, Store};
 use bytes::Bytes;
+use std::time::Duration;
 use synod_protocols::log::Epoch;
 use synod_protocols::{NodeId, Time};
 use synod_replica::model::SharedMap;
@@ -74,8 +75,12 @@ pub struct ServiceConfig {
     pub member: NodeId,
     /// Limits of a request.
     pub limits: Limits,
-    /// Maximum memory of one deletion in bytes, see [`limited_entry`](crate::limited_entry).
-    pub deletion_bytes_max: u64,
+    /// Limits of the commands that this member proposes, and of its reads that are executed at once.
+    pub command_limits: CommandLimits,
+    /// Maximum number of watchers. Further ones are cancelled at once, with the reason.
+    pub watchers_max: usize,
+    /// Interval of progress notifications for watchers without changes.
+    pub progress_interval: Duration,
     /// Maximum number of leases. Further grants are refused.
     pub leases_max: usize,
     /// Maximum memory of users and roles, in bytes. Changes that need more are refused.

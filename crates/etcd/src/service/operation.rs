@@ -1,17 +1,19 @@
 //! One operation on behalf of a user: authorisation, execution, and the second check of permissions.
 
-use super::errors::StoreError;
-use super::long_read::Reader;
+use super::long_read::Reading;
 use super::request::{Body, HostCall};
+use super::txn_work::CHEAP;
+use super::users::Password;
 use super::{Access, Context, Freshness, Login, Reply, Request, Response, ServiceState, Step, lease, users};
 use crate::kv::{Answer, Query};
 use crate::proto::etcdserverpb::{RequestOp, ResponseHeader, TxnRequest, request_op};
 use crate::{
-    Code, Command, Error, Refusal, Revision, Store, TXN_COST_MAX, change_entry, checked_entry,
-    checked_lease_entry, limited_entry, validate,
+    Code, Command, Error, Refusal, Revision, Store, change_entry, checked_entry, checked_lease_entry,
+    limited_entry, validate,
 };
 use bytes::Bytes;
 use std::mem;
+use synod_protocols::Time;
 use synod_protocols::log::Epoch;
 use synod_replica::LeaseTime;
 use synod_replica::map::ModelError;
@@ -51,7 +53,7 @@ enum Phase {
     ListingKeys(LeaseTime),
     /// The barrier of a long read was passed.
     Reached,
-    Reading(Option<Box<Reader>>),
+    Reading(Reading),
 }
 
 const BEGINNING: Phase = Phase::Unauthorized { has_caught_up: false };
@@ -191,7 +193,12 @@ impl Operation {
     fn execute(&mut self, cx: &mut Context<'_>, login: &Login) -> Result<Step, Refusal> {
         let (request, phase) = match &self.body {
             Body::Command(command, message) => {
-                admit(cx, command)?;
+                check_space(cx, command)?;
+                if let Command::Txn(txn) = command
+                    && let Some(until) = admit_cost(cx, txn)?
+                {
+                    return Ok(Step::Throttle(until));
+                }
                 let encoded = message.as_ref().map(|message| Command::wrap(command.kind(), message));
                 let entry = self.entry(cx, login, command, encoded.unwrap_or_else(|| command.encode()))?;
                 if !self.restarts() {
@@ -203,35 +210,39 @@ impl Operation {
             Body::Grant(request) => {
                 let command = lease::grant(cx, *request)?;
                 validate(&command, &cx.state.config.limits)?;
-                admit(cx, &command)?;
+                check_space(cx, &command)?;
                 let entry = self.entry(cx, login, &command, command.encode())?;
                 (Request::Propose(entry), Phase::Proposed { reserved: 0 })
             }
-            Body::Query(query, freshness) => {
-                // A candidate reads its whole queue, and must not be refused for the length of it.
-                if let (Query::Txn(txn), false) = (query, self.is_nested) {
-                    admit_cost(cx, txn)?;
+            Body::Query(query, freshness) => (Request::Query(query.clone(), *freshness), Phase::Asked),
+            Body::ReadTxn(txn, freshness) => {
+                // A candidate reads its whole queue, and must not wait for the length of it.
+                if !self.is_nested
+                    && let Some(until) = admit_cost(cx, txn)?
+                {
+                    return Ok(Step::Throttle(until));
                 }
-                (Request::Query(query.clone(), *freshness), Phase::Asked)
+                let query = Query::Txn(txn.clone(), cx.state.config.command_limits);
+                (Request::Query(query, *freshness), Phase::Asked)
             }
             Body::LongRead(read) => (Request::Barrier(read.freshness()), Phase::Asked),
             Body::Users(_) => (Request::Barrier(Freshness::Linearizable), Phase::Asked),
             Body::Renew(id) => (Request::Lease { id: *id, renews: true }, Phase::Renewing(cx.header())),
             Body::TimeToLive(asked) => (Request::Lease { id: asked.id, renews: false }, Phase::Asked),
-            Body::ChangeUsers(change) => {
-                let Some(password) = users::password(change)?.map(str::to_owned) else {
-                    return self.change_users(cx, String::new());
-                };
-                self.phase = Phase::Hashing;
-                return Ok(Step::Hash(password));
-            }
+            Body::ChangeUsers(change) => match users::password(change)? {
+                Password::Hashed(hash) => return self.change_users(cx, hash),
+                Password::Plain(password) => {
+                    self.phase = Phase::Hashing;
+                    return Ok(Step::Hash(password));
+                }
+            },
             Body::Host(call) => return Ok(Step::Serve((**call).clone())),
             Body::Malformed(_) | Body::Proposed => unreachable!("it is never permitted"),
         };
         Ok(self.send(request, phase))
     }
 
-    /// Adds to a command that it is permitted now, and this member's limit for deletions.
+    /// Adds to a command that it is permitted now, and this member's limits.
     fn entry(
         &self,
         cx: &Context<'_>,
@@ -239,7 +250,7 @@ impl Operation {
         command: &Command,
         encoded: Bytes,
     ) -> Result<Bytes, Refusal> {
-        let encoded = limited_entry(command, encoded, cx.state.config.deletion_bytes_max);
+        let encoded = limited_entry(command, encoded, cx.state.config.command_limits);
         Ok(match self.checked {
             None => encoded,
             Some(revision) if command.guarded_leases().is_empty() => checked_entry(revision, &encoded),
@@ -260,17 +271,22 @@ impl Operation {
     }
 
     /// Reads the next part of a long read.
-    fn read(&mut self, cx: &Context<'_>, phase: Phase) -> Step {
+    fn read(&mut self, cx: &mut Context<'_>, phase: Phase) -> Step {
         let Body::LongRead(read) = &self.body else { unreachable!("only a long read has parts") };
-        let (part, reader): (Result<_, StoreError>, _) = match phase {
-            Phase::Reading(mut reader) => (read.read_part(cx, &mut reader), reader),
-            _ => (read.read_if_short(cx), None),
+        let (has_responded, part, reading) = match phase {
+            Phase::Reading(mut reading) => (reading.has_responded, read.read_part(cx, &mut reading), reading),
+            _ => (false, read.read_if_short(cx), Reading::default()),
         };
+        // Later parts are of the same revision, so the permission for the first one covers them.
+        let part = part.and_then(|part| match part {
+            Some(_) if !has_responded => Ok(self.recheck(cx.store).map(|()| part)?),
+            _ => Ok(part),
+        });
         let result = match part {
-            Ok(Some(response)) => self.recheck(cx.store).map(|()| response),
-            Ok(None) => {
-                self.phase = Phase::Reading(reader);
-                return Step::ReadPart;
+            Ok(Some((response, true))) => Ok(response),
+            Ok(part) => {
+                self.phase = Phase::Reading(reading);
+                return part.map_or(Step::ReadPart, |(response, _)| Step::Send(response));
             }
             Err(Error::Refused(refusal)) => Err(refusal),
             Err(Error::Map(error)) => return Step::Unreadable(ModelError::Map(error)),
@@ -282,31 +298,29 @@ impl Operation {
     }
 }
 
-/// Checks that the member has the disk space and the time for a command.
-fn admit(cx: &mut Context<'_>, command: &Command) -> Result<(), Refusal> {
+/// Checks that the member has the disk space for a command.
+fn check_space(cx: &Context<'_>, command: &Command) -> Result<(), Refusal> {
     // As in etcd, everything that ends leases or deletes keys is accepted without free space.
     let grows = match command {
         Command::Put(_) | Command::LeaseGrant(_) => true,
         Command::Txn(txn) => may_put(txn),
         _ => false,
     };
-    match command {
-        _ if grows && cx.is_out_of_space => Err(Refusal::NO_SPACE),
-        Command::Txn(txn) => admit_cost(cx, txn),
-        _ => Ok(()),
-    }
+    if grows && cx.is_out_of_space { Err(Refusal::NO_SPACE) } else { Ok(()) }
 }
 
-/// Checks the cost of a transaction before it is executed, here or on every member.
-fn admit_cost(cx: &mut Context<'_>, txn: &TxnRequest) -> Result<(), Refusal> {
-    let cost_max = cx.state.txn_work.cost_max(cx.now);
-    let (cost, result) = match cx.store.cost(txn, cost_max) {
-        Ok(cost) => (cost, Ok(())),
-        Err(Error::Refused(_)) if cost_max < TXN_COST_MAX => return Err(Refusal::BUSY),
+/// Checks the cost of a transaction before it is executed, here or on every member. Returns the time until
+/// which it has to wait, if it has to.
+fn admit_cost(cx: &mut Context<'_>, txn: &TxnRequest) -> Result<Option<Time>, Refusal> {
+    let (limit, busy_until) =
+        (cx.state.config.command_limits.txn_cost_max, cx.state.txn_work.busy_until(cx.now));
+    let (cost, result) = match cx.store.cost(txn, if busy_until.is_some() { CHEAP } else { limit }) {
+        Ok(cost) => (cost, Ok(None)),
+        Err(Error::Refused(_)) if busy_until.is_some() => return Ok(busy_until),
         // Counting was work too.
-        Err(Error::Refused(refusal)) => (TXN_COST_MAX, Err(refusal)),
+        Err(Error::Refused(refusal)) => (limit, Err(refusal)),
         // If the state cannot be read, the member stops when it applies its next command.
-        Err(_) => return Ok(()),
+        Err(_) => return Ok(None),
     };
     cx.state.txn_work.add(cx.now, cost);
     result

@@ -9,7 +9,6 @@
 use super::request::{Body, Decoded};
 use super::watch_sets::Polled;
 use super::{Context, Freshness, Response, ServiceState, Step, StreamId};
-use crate::kv::Query;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request;
@@ -257,8 +256,8 @@ impl Candidate {
         let newest = newest_of(&prefix_of(&self.name));
         let before = RangeRequest { max_create_revision: self.created - 1, ..newest };
         let success = [before, only(self.key())].map(|range| op(Request::RequestRange(range))).into();
-        let both = Query::Txn(TxnRequest { success, ..TxnRequest::default() });
-        self.execute(Stage::Reading, Body::Query(both, Freshness::Linearizable))
+        let both = TxnRequest { success, ..TxnRequest::default() };
+        self.execute(Stage::Reading, Body::ReadTxn(both, Freshness::Linearizable))
     }
 
     /// Succeeds if no older key with the prefix exists. Otherwise watches the key before the own one.

@@ -1,7 +1,7 @@
 //! Decoded requests: their classes, their validation, and the permissions that they need.
 
 use super::errors::unreadable;
-use super::long_read::LongRead;
+use super::long_read::{Framing, LongRead};
 use super::recipes::Recipe;
 use super::{Access, Freshness, Login};
 use crate::auth::Auth;
@@ -39,7 +39,10 @@ pub enum HostCall {
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembersCall {
     /// Lists the members.
-    List,
+    List {
+        /// True if the list must have all changes that were acknowledged before.
+        linearizable: bool,
+    },
     /// Adds a member.
     Add(MemberAddRequest),
     /// Removes a member.
@@ -67,6 +70,8 @@ pub(super) enum Body {
     Grant(LeaseGrantRequest),
     /// A read that the replica executes at once.
     Query(Query, Freshness),
+    /// A transaction without writes.
+    ReadTxn(TxnRequest, Freshness),
     LongRead(LongRead),
     Renew(i64),
     TimeToLive(LeaseTimeToLiveRequest),
@@ -102,8 +107,12 @@ impl Body {
         let freshness = freshness(range.serializable);
         match range.range_end.is_empty() {
             true => Body::Query(Query::Range(range), freshness),
-            false => Body::LongRead(LongRead::Range(range)),
+            false => Body::LongRead(LongRead::Range(range, Framing::OneMessage)),
         }
+    }
+
+    pub(super) fn range_stream(range: RangeRequest) -> Body {
+        Body::LongRead(LongRead::Range(range, Framing::Stream))
     }
 
     pub(super) fn hash(HashKvRequest { revision }: HashKvRequest) -> Body {
@@ -117,7 +126,7 @@ impl Body {
         Ok(match command {
             Command::Txn(txn) if is_read_only => {
                 let freshness = freshness(is_serializable(&txn));
-                Body::Query(Query::Txn(txn), freshness)
+                Body::ReadTxn(txn, freshness)
             }
             command => Body::Command(command, Some(message)),
         })
@@ -126,9 +135,14 @@ impl Body {
     /// True if this member responds from its own state, without a quorum.
     pub(super) fn is_local_read(&self) -> bool {
         match self {
-            Body::Query(_, freshness) => *freshness == Freshness::Local,
-            Body::LongRead(LongRead::Range(range)) => range.serializable,
-            Body::Host(call) => **call == HostCall::Status || self.lists_alarms(),
+            Body::Query(_, freshness) | Body::ReadTxn(_, freshness) => *freshness == Freshness::Local,
+            Body::LongRead(LongRead::Range(range, _)) => range.serializable,
+            Body::Host(call) => {
+                matches!(
+                    **call,
+                    HostCall::Status | HostCall::Members(MembersCall::List { linearizable: false })
+                ) || self.lists_alarms()
+            }
             _ => false,
         }
     }
@@ -147,7 +161,9 @@ impl Body {
             Body::Host(call) => match &**call {
                 HostCall::Snapshot => false,
                 // A transfer of the leadership must also work if the leader is too slow to catch up.
-                HostCall::Members(call) => matches!(call, MembersCall::List | MembersCall::MoveLeader(_)),
+                HostCall::Members(call) => {
+                    matches!(call, MembersCall::List { linearizable: false } | MembersCall::MoveLeader(_))
+                }
                 _ => true,
             },
             _ => true,
@@ -180,7 +196,7 @@ impl Body {
     /// Replaces a transaction that exceeds the limits by its refusal.
     pub(super) fn without_invalid_txn(self, limits: &Limits) -> Body {
         match &self {
-            Body::Command(Command::Txn(_), _) | Body::Query(Query::Txn(_), _) => {
+            Body::Command(Command::Txn(_), _) | Body::ReadTxn(_, _) => {
                 self.validate(limits).map_or_else(Body::Malformed, |()| self)
             }
             _ => self,
@@ -190,10 +206,10 @@ impl Body {
     fn validate(&self, limits: &Limits) -> Result<(), Refusal> {
         match self {
             Body::Command(command, _) => validate(command, limits),
-            Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range)) => {
+            Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range, _)) => {
                 validate_range(range, limits)
             }
-            Body::Query(Query::Txn(txn), _) => validate_read_txn(txn, limits),
+            Body::ReadTxn(txn, _) => validate_read_txn(txn, limits),
             Body::Malformed(refusal) => Err(refusal.clone()),
             _ => Ok(()),
         }
@@ -203,10 +219,10 @@ impl Body {
         let auth = store.auth();
         match self {
             Body::Command(command, _) => auth.check_command(user, command),
-            Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range)) => {
+            Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range, _)) => {
                 auth.check_read(user, &range.key, &range.range_end)
             }
-            Body::Query(Query::Txn(txn), _) => auth.check_txn(user, txn),
+            Body::ReadTxn(txn, _) => auth.check_txn(user, txn),
             Body::Query(Query::Leases, _) => store.check_keys_of_all_leases(user).map_err(unreadable),
             Body::Renew(lease) => store.check_lease_keys(user, *lease).map_err(unreadable),
             // A new lease has no keys. The keys of a time to live are checked when they have been read.
@@ -251,7 +267,7 @@ mod tests {
                 Body::of_command(CommandKind::Txn, b"\x12\x05\x0a\x03\x0a\x01k".repeat(operations).into());
             body.expect("ranges of one key").without_invalid_txn(&Limits::default())
         };
-        assert!(matches!(kept(2), Body::Query(..)));
+        assert!(matches!(kept(2), Body::ReadTxn(..)));
         assert!(matches!(kept(100_000), Body::Malformed(_)));
     }
 }

@@ -3,7 +3,7 @@
 use crate::proto::etcdserverpb::{
     AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
     HashKvResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse,
-    TxnResponse,
+    RangeStreamResponse, TxnResponse,
 };
 use crate::proto::v3electionpb::{CampaignResponse, LeaderResponse, ProclaimResponse, ResignResponse};
 use crate::proto::v3lockpb::{LockResponse, UnlockResponse};
@@ -17,6 +17,13 @@ macro_rules! responses {
         pub enum Response {
             /// Response to a command, or to a change of users and roles.
             Command(crate::Response),
+            /// A piece of a large `RangeResponse`. The encoded pieces together are one message.
+            RangePiece {
+                /// Some fields of the message.
+                piece: RangeResponse,
+                /// Length of the whole message in bytes, in its first piece only.
+                whole_len: Option<u32>,
+            },
             $(#[doc = concat!("A `", stringify!($message), "`.")] $variant($message),)*
         }
 
@@ -25,6 +32,7 @@ macro_rules! responses {
             pub fn message_len(&self) -> usize {
                 match self {
                     Response::Command(response) => response.message_len(),
+                    Response::RangePiece { piece, .. } => piece.encoded_len(),
                     $(Response::$variant(message) => message.encoded_len(),)*
                 }
             }
@@ -33,6 +41,7 @@ macro_rules! responses {
             pub fn encode_message(&self, out: &mut BytesMut) {
                 match self {
                     Response::Command(response) => response.encode_message(out),
+                    Response::RangePiece { piece, .. } => piece.encode_raw(out),
                     $(Response::$variant(message) => message.encode_raw(out),)*
                 }
             }
@@ -42,6 +51,7 @@ macro_rules! responses {
 
 responses! {
     Range(RangeResponse),
+    RangeStream(RangeStreamResponse),
     ReadTxn(TxnResponse),
     Hash(HashKvResponse),
     Leases(LeaseLeasesResponse),

@@ -4,14 +4,20 @@ use super::recipes;
 use super::request::{Body, Decoded, HostCall, MembersCall, UsersQuery};
 use super::{Freshness, Route};
 use crate::kv::Query;
-use crate::proto::etcdserverpb::LeaseKeepAliveRequest;
 use crate::proto::etcdserverpb::auth_change::Change;
+use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, MemberListRequest};
 use crate::{Code, CommandKind, Refusal};
 use bytes::Bytes;
 use prost::Message;
 
 /// Decodes and classifies the request of one method.
 type Decoder = fn(Bytes) -> Result<Decoded, Refusal>;
+
+const NO_DOWNGRADE: Refusal = Refusal::fixed(
+    Code::FailedPrecondition,
+    "this is Synod, whose data cannot be downgraded to a version of etcd: to return to etcd, save a snapshot \
+     and restore it with etcdutl",
+);
 
 /// A supported gRPC method.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +32,8 @@ pub struct Rpc {
 /// Pattern of messages of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RpcKind {
-    /// One [`Call`](super::Call) that ends within the request timeout, or a long read.
+    /// One [`Call`](super::Call) that ends within the request timeout, or a long read. Only a long read may
+    /// have several responses.
     Unary,
     /// One [`Call`](super::Call) with several requests to the replica. It may wait for any time, and may have
     /// several responses.
@@ -35,6 +42,11 @@ pub enum RpcKind {
     Pipelined,
     /// A [`WatchStream`](super::WatchStream).
     Watch,
+    /// A health check, which the host answers: once, or after each change.
+    Health {
+        /// True for a response after each change.
+        follows: bool,
+    },
 }
 
 impl Rpc {
@@ -51,6 +63,9 @@ impl Rpc {
                 "etcdserverpb.Lease" => lease(method)?,
                 "etcdserverpb.Watch" => (RpcKind::Watch, not_a_call as Decoder),
                 "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" => (RpcKind::Unary, cluster(method)?),
+                "grpc.health.v1.Health" => {
+                    (RpcKind::Health { follows: method == "Watch" }, not_a_call as Decoder)
+                }
                 "etcdserverpb.Auth" => (RpcKind::Unary, users(method)?),
                 "v3lockpb.Lock" | "v3electionpb.Election" => (RpcKind::Waiting, recipe(method)?),
                 _ => return None,
@@ -76,6 +91,7 @@ pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Refusal> {
 fn key_value(method: &str) -> Option<Decoder> {
     Some(match method {
         "Range" => |message| Ok(Body::range(decode(message)?).into()),
+        "RangeStream" => |message| Ok(Body::range_stream(decode(message)?).into()),
         "Put" => |message| command(CommandKind::Put, message),
         "DeleteRange" => |message| command(CommandKind::DeleteRange, message),
         "Txn" => |message| command(CommandKind::Txn, message),
@@ -99,7 +115,9 @@ fn lease(method: &str) -> Option<(RpcKind, Decoder)> {
 
 fn cluster(method: &str) -> Option<Decoder> {
     Some(match method {
-        "MemberList" => |_| members(MembersCall::List),
+        "MemberList" => |message| {
+            members(MembersCall::List { linearizable: decode::<MemberListRequest>(message)?.linearizable })
+        },
         "MemberAdd" => |message| members(MembersCall::Add(decode(message)?)),
         "MemberRemove" => |message| members(MembersCall::Remove(decode(message)?)),
         "MemberPromote" => |message| members(MembersCall::Promote(decode(message)?)),
@@ -109,7 +127,8 @@ fn cluster(method: &str) -> Option<Decoder> {
         "Alarm" => |message| host(HostCall::Alarm(decode(message)?)),
         "Defragment" => |_| host(HostCall::Defragment),
         "Snapshot" => |_| host(HostCall::Snapshot),
-        // The messages of Hash have the same fields as those of HashKV, and one less.
+        "Downgrade" => |_| Err(NO_DOWNGRADE),
+        // The messages of Hash have the first fields of those of HashKV.
         "Hash" | "HashKV" => |message| Ok(Body::hash(decode(message)?).into()),
         _ => return None,
     })
@@ -172,7 +191,7 @@ fn change(change: Change) -> Result<Decoded, Refusal> {
 }
 
 fn not_a_call(_: Bytes) -> Result<Decoded, Refusal> {
-    Err(Refusal::new(Code::Internal, "a watch is a stream: open a `WatchStream`"))
+    Err(Refusal::new(Code::Internal, "watches and health checks have no `Call`"))
 }
 
 #[cfg(test)]
@@ -189,7 +208,7 @@ mod tests {
 
     #[test]
     fn unsupported_methods_are_named() {
-        for path in ["/etcdserverpb.Maintenance/Downgrade", "/nonsense", "GET /health"] {
+        for path in ["/etcdserverpb.Maintenance/Upgrade", "/nonsense", "GET /health"] {
             let refusal = Rpc::of(path).expect_err("not offered");
             assert_eq!(refusal.code, Code::Unimplemented);
             assert!(refusal.message.starts_with(&format!("{path} is not supported")), "{refusal}");

@@ -2,14 +2,13 @@
 //!
 //! A member executes a transaction at once, and sends no heartbeat meanwhile. A transaction that visits many
 //! keys can be a short message, so a client could send thousands of them in a moment. A member therefore
-//! accepts only as many costly transactions as it can execute beside its other work.
+//! accepts only as many costly transactions as it can execute beside its other work. The others wait.
 
-use crate::TXN_COST_MAX;
 use std::time::Duration;
 use synod_protocols::Time;
 
 /// Cost up to which a transaction is always accepted.
-const CHEAP: u64 = 1_000;
+pub(super) const CHEAP: u64 = 1_000;
 /// Time that is allotted to one unit of cost. The transaction is counted twice and then executed, which takes
 /// about half of it.
 const UNIT: Duration = Duration::from_micros(2);
@@ -24,9 +23,9 @@ pub(super) struct TxnWork {
 }
 
 impl TxnWork {
-    /// Returns the maximum cost of a transaction that arrives now.
-    pub(super) fn cost_max(self, now: Time) -> u64 {
-        if self.until > now + AHEAD_MAX { CHEAP } else { TXN_COST_MAX }
+    /// Returns the time until which a costly transaction has to wait, if it has to.
+    pub(super) fn busy_until(self, now: Time) -> Option<Time> {
+        (self.until > now + AHEAD_MAX).then(|| now + self.until.since(now + AHEAD_MAX))
     }
 
     /// Adds a transaction of this cost.
@@ -45,12 +44,12 @@ mod tests {
     fn costly_transactions_are_spread_over_time_and_cheap_ones_are_always_accepted() {
         let (mut work, now) = (TxnWork::default(), Time(1 << 40));
         let accepted = (0..1_000).filter(|_| {
-            let has_room = work.cost_max(now) == TXN_COST_MAX;
-            work.add(now, if has_room { TXN_COST_MAX } else { CHEAP });
+            let has_room = work.busy_until(now).is_none();
+            work.add(now, if has_room { 100_000 } else { CHEAP });
             has_room
         });
         assert_eq!(accepted.count(), 2, "a burst is short");
-        assert_eq!(work.cost_max(now), CHEAP);
-        assert_eq!(work.cost_max(now + UNIT * 100_000), TXN_COST_MAX);
+        assert_eq!(work.busy_until(now), Some(now + UNIT * 100_000));
+        assert_eq!(work.busy_until(now + UNIT * 100_000), None);
     }
 }

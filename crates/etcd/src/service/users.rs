@@ -12,6 +12,23 @@ use crate::proto::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserGetResponse, AuthUserListResponse, ResponseHeader,
 };
 use crate::{Code, Refusal};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use std::ops::RangeInclusive;
+
+/// Maximum length of a password in bytes. bcrypt would ignore the rest.
+const PASSWORD_BYTES_MAX: usize = 72;
+/// Accepted costs of a client's hash. Each step doubles the time of a login, which anybody can try.
+const HASH_COSTS: RangeInclusive<u8> = 4..=14;
+/// Length of the salt and the digest of a bcrypt hash, in characters.
+const SALT_AND_DIGEST_LEN: usize = 53;
+
+/// The password in a change of users or roles.
+pub(super) enum Password {
+    Plain(String),
+    /// Empty if there is none.
+    Hashed(String),
+}
 
 /// Responds with users, roles or the status.
 pub(super) fn look_up(query: &UsersQuery, auth: &Auth, header: ResponseHeader) -> Result<Response, Refusal> {
@@ -35,31 +52,45 @@ pub(super) fn look_up(query: &UsersQuery, auth: &Auth, header: ResponseHeader) -
     })
 }
 
-/// Returns the password of a change that must be hashed, if any.
-pub(super) fn password(change: &Change) -> Result<Option<&str>, Refusal> {
-    match change {
-        // If the field were ignored, the user would get an empty password.
-        Change::UserAdd(AuthUserAddRequest { hashed_password, .. })
-        | Change::UserChangePassword(AuthUserChangePasswordRequest { hashed_password, .. })
-            if !hashed_password.is_empty() =>
-        {
-            let why = "hashedPassword is not supported: send the password itself in `password`";
-            Err(Refusal::new(Code::InvalidArgument, why))
+/// Returns the password of a change. As in etcd, the password itself takes precedence over a hash.
+pub(super) fn password(change: &Change) -> Result<Password, Refusal> {
+    let (password, hash) = match change {
+        Change::UserAdd(add) if !add.options.is_some_and(|options| options.no_password) => {
+            (&add.password, &add.hashed_password)
         }
-        Change::UserAdd(add) if add.options.as_ref().is_some_and(|options| options.no_password) => Ok(None),
-        Change::UserAdd(add) => Ok(Some(&add.password)),
-        Change::UserChangePassword(change) => Ok(Some(&change.password)),
-        _ => Ok(None),
+        Change::UserChangePassword(change) => (&change.password, &change.hashed_password),
+        _ => return Ok(Password::Hashed(String::new())),
+    };
+    if password.len() > PASSWORD_BYTES_MAX {
+        let text = format!("the password is too long: use at most {PASSWORD_BYTES_MAX} bytes");
+        return Err(Refusal::new(Code::InvalidArgument, text));
     }
+    if !password.is_empty() || hash.is_empty() {
+        return Ok(Password::Plain(password.clone()));
+    }
+    decode_hash(hash).map(Password::Hashed).ok_or_else(|| {
+        let (least, most) = HASH_COSTS.into_inner();
+        let text =
+            format!("hashedPassword is invalid: send a bcrypt hash of cost {least} to {most}, in base64");
+        Refusal::new(Code::InvalidArgument, text)
+    })
+}
+
+fn decode_hash(encoded: &str) -> Option<String> {
+    let hash = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
+    let (cost, rest) =
+        ["$2a$", "$2b$", "$2y$"].iter().find_map(|kind| hash.strip_prefix(kind))?.split_once('$')?;
+    (HASH_COSTS.contains(&cost.parse().ok()?) && rest.len() == SALT_AND_DIGEST_LEN).then_some(hash)
 }
 
 /// Returns a change for the log: `hash` replaces its password.
 pub(super) fn with_hash(change: &Change, hash: String) -> Change {
     let mut change = change.clone();
-    if let Change::UserAdd(AuthUserAddRequest { password, .. })
-    | Change::UserChangePassword(AuthUserChangePasswordRequest { password, .. }) = &mut change
+    if let Change::UserAdd(AuthUserAddRequest { password, hashed_password, .. })
+    | Change::UserChangePassword(AuthUserChangePasswordRequest { password, hashed_password, .. }) =
+        &mut change
     {
-        *password = hash;
+        (*password, *hashed_password) = (hash, String::new());
     }
     change
 }

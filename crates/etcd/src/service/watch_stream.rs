@@ -5,23 +5,19 @@ use super::{Context, Login, ServiceState, StreamId};
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::mvccpb::Event;
-use crate::{KEY_BYTES_MAX, Refusal, Revision, Watched};
+use crate::{KEY_BYTES_MAX, Limit, MESSAGE_BYTES_MAX, Refusal, Revision, Watched};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use synod_protocols::Time;
 
-/// Interval of progress notifications for watchers without changes, as in etcd.
-const PROGRESS_EVERY: Duration = Duration::from_secs(10 * 60);
 /// Pause before a deferred progress request or a failed confirmation is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Pause before a stream looks again if its client has room for changes.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
-/// Maximum number of watchers of a member. More are cancelled at once, with the reason.
-const WATCHERS_MAX: usize = 1_000_000;
-/// Maximum size of the keys and ends of ranges of all watchers of a member, in bytes.
-const WATCHED_BYTES_MAX: usize = 256 << 20;
+/// Room for the keys and ends of ranges of a member's watchers, in bytes for each permitted watcher.
+const WATCHED_BYTES: usize = 256;
 /// Maximum number of unsent responses at which a stream takes further requests.
 const READY_MAX: usize = 1_024;
 /// Reason for the end of a watcher that needs compacted history.
@@ -53,7 +49,7 @@ pub enum WatchStep {
     Notice(WatchResponse),
     /// Send a response with changes, or its fragments. The client had room when their read began.
     Changes(Vec<WatchResponse>),
-    /// Write to the audit log that a watcher was refused.
+    /// Log that a watcher was refused.
     Refused(Refusal),
     /// Begin a linearizable barrier, and pass its result to [`WatchStream::on_caught_up`]. The stream
     /// continues meanwhile.
@@ -117,7 +113,7 @@ impl WatchStream {
             denied: None,
             confirmations: Confirmations::default(),
             progress_asked: 0,
-            progress_at: now + PROGRESS_EVERY,
+            progress_at: now + state.config.progress_interval,
         }
     }
 
@@ -296,8 +292,11 @@ impl WatchStream {
             return Err("mvcc: watcher range is empty");
         }
         let watchers = &cx.state.watches.watchers;
-        if watchers.len() >= WATCHERS_MAX || watchers.key_bytes() >= WATCHED_BYTES_MAX {
-            return Err("this member has the maximum number of watchers: use another member");
+        let watchers_max = cx.state.config.watchers_max;
+        if watchers.len() >= watchers_max || watchers.key_bytes() / WATCHED_BYTES >= watchers_max {
+            let reason = "this member has reached watchers-max: use another member, or raise it";
+            self.ready.push_back(WatchStep::Refused(Refusal::exhausted(Limit::Watchers, reason)));
+            return Err(reason);
         }
         if request.watch_id != 0 {
             let is_new = !self.watches.contains_key(&request.watch_id);
@@ -314,7 +313,7 @@ impl WatchStream {
         Ok(self.next_id - 1)
     }
 
-    /// Returns the responses with a watcher's changes, unless it has lost its permission.
+    /// Returns a watcher's changes as responses, unless it has lost its permission or they are too large.
     fn on_events(
         &mut self,
         cx: &mut Context<'_>,
@@ -331,6 +330,11 @@ impl WatchStream {
         watch.is_idle = false;
         Some(match watch.has_fragments {
             true => fragments(response, cx.state.config.fragment_bytes_max),
+            false if response.encoded_len() > MESSAGE_BYTES_MAX => {
+                self.ready.push_back(WatchStep::Refused(Refusal::MESSAGE_TOO_LARGE));
+                self.cancel(cx, id, reason_of(&Refusal::MESSAGE_TOO_LARGE));
+                return None;
+            }
             false => vec![response],
         })
     }
@@ -375,7 +379,7 @@ impl WatchStream {
 
     /// Reports the progress of the watchers that had no changes since the last time. None is behind.
     fn notify_progress(&mut self, cx: &Context<'_>) {
-        self.progress_at = cx.now + PROGRESS_EVERY;
+        self.progress_at = cx.now + cx.state.config.progress_interval;
         let (seen, have_all_begun) = (cx.state.watches.watchers.seen(), self.have_all_begun(cx));
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.has_progress) {
             if watch.is_idle && have_all_begun {
@@ -419,7 +423,7 @@ fn response(cx: &Context<'_>, watch_id: i64, revision: Option<i64>) -> WatchResp
 }
 
 /// Returns the text of an error in Go, as in etcd. Its clients compare it.
-fn reason_of(Refusal { code, message }: &Refusal) -> String {
+fn reason_of(Refusal { code, message, .. }: &Refusal) -> String {
     format!("rpc error: code = {code:?} desc = {message}")
 }
 

@@ -1,10 +1,11 @@
 //! Bounds on the work that one request causes: the cost of transactions, and reads in parts.
 
+use crate::large_ranges::read_in_parts;
 use crate::support::{compact, delete, op, put, put_op, range, txn, txn_op};
 use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::request_op::Request;
-use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
-use synod_etcd::{Command, Error, Limits, Refusal, Revision, Store, TXN_COST_MAX, validate};
+use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use synod_etcd::{Command, CommandLimits, Error, Limits, Refusal, Revision, Store, limited_entry, validate};
 use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
@@ -50,7 +51,7 @@ fn refused(store: &mut Memory, txn: TxnRequest) -> bool {
 #[test]
 fn a_transaction_pays_for_every_key_in_its_ranges() {
     // Each count costs 1,002: itself, the keys, and the key that the transaction puts.
-    let most = (TXN_COST_MAX as usize - 1) / 1002;
+    let most = (100_000 - 1) / 1002;
     let mut store = with_keys(1000, &["k"]);
     assert!(refused(&mut store, counts(most + 1)));
     assert!(!refused(&mut store, counts(most)));
@@ -72,8 +73,11 @@ fn thousands_of_nested_counts_are_refused_although_each_list_is_short() {
     let outer = txn(vec![], std::iter::repeat_with(inner).take(62).collect(), vec![]);
     assert_eq!(validate(&Command::Txn(outer.clone()), &Limits::default()), Ok(()));
     let mut store = with_keys(30, &["k"]);
-    assert_eq!(store.check_cost(&outer), Err(Error::Refused(Refusal::TXN_TOO_COSTLY)));
-    assert_eq!(store.read_txn(&outer), Err(Error::Refused(Refusal::TXN_TOO_COSTLY)));
+    assert_eq!(store.check_cost(&outer, 100_000), Err(Error::Refused(Refusal::TXN_TOO_COSTLY)));
+    assert_eq!(
+        store.read_txn(&outer, CommandLimits::default()),
+        Err(Error::Refused(Refusal::TXN_TOO_COSTLY))
+    );
     assert!(refused(&mut store, outer));
 }
 
@@ -81,7 +85,7 @@ fn thousands_of_nested_counts_are_refused_although_each_list_is_short() {
 fn replicas_refuse_a_transaction_alike_if_keys_were_added_after_its_check() {
     let mut replicas = [with_keys(900, &["k"]), with_keys(900, &["k"])];
     let txn = counts(100);
-    assert_eq!(replicas[0].check_cost(&txn), Ok(()));
+    assert_eq!(replicas[0].check_cost(&txn, 100_000), Ok(()));
     for store in &mut replicas {
         add_keys(store, 200, "kk");
         assert!(refused(store, txn.clone()));
@@ -99,18 +103,18 @@ fn ranges_at_earlier_revisions_have_a_fixed_cost_and_pay_for_the_current_keys() 
     assert!(refused(&mut store, past(15)));
 }
 
-/// Reads a range in parts, and calls `meanwhile` after each part but the last.
-fn read_in_parts(
-    store: &mut Memory,
-    request: &RangeRequest,
-    keys_max: usize,
-    mut meanwhile: impl FnMut(&mut Memory),
-) -> Result<RangeResponse, Error<std::convert::Infallible>> {
-    let mut reader = store.begin_range(request)?;
-    while !store.read_part(&mut reader, keys_max)? {
-        meanwhile(store);
-    }
-    Ok(reader.finish())
+#[test]
+fn the_limits_in_an_entry_decide_a_transaction() {
+    let (mut store, default) = (with_keys(1000, &["k"]), CommandLimits::default());
+    let mut is_applied = |txn, limits| {
+        let command = Command::Txn(txn);
+        store.apply_entry(limited_entry(&command, command.encode(), limits)).is_ok()
+    };
+    assert!(!is_applied(counts(101), default));
+    assert!(is_applied(counts(101), CommandLimits { txn_cost_max: 200_000, ..default }));
+    let read = txn(vec![], vec![put_op("a", ""), op(Request::RequestRange(range("k", "l")))], vec![]);
+    assert!(is_applied(read.clone(), default));
+    assert!(!is_applied(read, CommandLimits { result_bytes_max: 10_000, ..default }));
 }
 
 #[test]
@@ -129,7 +133,7 @@ fn a_range_read_in_parts_is_that_of_its_beginning() {
             let mut store = with_keys(50, &["k"]);
             let expected = store.range(&request).unwrap();
             let mut changes = 0;
-            let response = read_in_parts(&mut store, &request, keys_max, |store| {
+            let response = read_in_parts(&mut store, &request, keys_max, |store, _| {
                 changes += 1;
                 let key = Bytes::from(format!("k{:05}", changes * 13 % 60));
                 store.apply(&Command::Put(PutRequest { key, ..PutRequest::default() })).unwrap();
@@ -162,28 +166,6 @@ fn a_hash_in_parts_is_that_of_its_beginning() {
         }
         assert_eq!(Ok(reader.finish()), expected, "in parts of {entries_max}");
     }
-}
-
-#[test]
-fn a_range_read_in_parts_survives_a_compaction_unless_it_asked_for_a_revision() {
-    let compact_once = |is_done: &mut bool, store: &mut Memory| {
-        if !std::mem::replace(is_done, true) {
-            store.apply(&Command::Put(put("kk", "new"))).unwrap();
-            store.apply(&compact(store.revision().0)).unwrap();
-        }
-    };
-    let mut store = with_keys(50, &["k"]);
-    let mut is_done = false;
-    let response =
-        read_in_parts(&mut store, &range("k", "l"), 20, |store| compact_once(&mut is_done, store)).unwrap();
-    assert_eq!((response.count, response.kvs.len()), (51, 51));
-    assert_eq!(response, store.range(&range("k", "l")).unwrap());
-
-    let mut store = with_keys(50, &["k"]);
-    let mut is_done = false;
-    let past = RangeRequest { revision: 30, ..range("k", "l") };
-    let response = read_in_parts(&mut store, &past, 20, |store| compact_once(&mut is_done, store));
-    assert_eq!(response, Err(Error::Refused(Refusal::COMPACTED)));
 }
 
 #[test]

@@ -42,6 +42,7 @@ fn etcd_answered_the_same() {
         };
         refusals += usize::from(expected.is_err());
         let (answer, shown) = answer(&mut store, method, request);
+        let answer = answer.map_err(|refusal| Refusal { limit: None, ..refusal });
         assert_eq!(answer, expected, "line {}: {shown}", number + 1);
     }
     assert!(store.revision().0 > 500 && refusals > 500, "the recording is not the one this test is for");

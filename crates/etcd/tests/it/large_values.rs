@@ -1,5 +1,6 @@
 //! Values that are stored apart from their records. The random commands of the other tests have some, too.
 
+use crate::large_ranges::read_in_parts;
 use crate::support::{compact, delete, put, range};
 use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -62,9 +63,7 @@ fn a_sorted_range_reads_only_the_values_within_its_limit() {
     let response = store.range(&newest).unwrap();
     assert_eq!((response.count, response.more, response.kvs.len()), (2, true, 1));
     assert_eq!((&response.kvs[0].key[..], &response.kvs[0].value[..]), (&b"z"[..], VALUE));
-    let mut reader = store.begin_range(&newest).unwrap();
-    while !store.read_part(&mut reader, 1).unwrap() {}
-    assert_eq!(reader.finish(), response);
+    assert_eq!(read_in_parts(&mut store, &newest, 1, |_, _| {}).unwrap(), response);
 }
 
 #[test]

@@ -7,7 +7,8 @@ use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp};
 use synod_etcd::proto::synodpb::{LeaseBegin, LeaseExpire};
 use synod_etcd::{
-    Command, LEASE_TTL_MAX, Refusal, Response, Revision, Store, checked_entry, entry_content, limited_entry,
+    Command, CommandLimits, LEASE_TTL_MAX, Refusal, Response, Revision, Store, checked_entry, entry_content,
+    limited_entry,
 };
 use synod_replica::leases::LeaseTerm;
 use synod_replica::map::MemoryMap;
@@ -212,11 +213,11 @@ fn a_lease_with_very_large_keys_expires_in_several_commands() {
         apply(&mut store, Command::Put(PutRequest { key, value: value.clone(), lease: 7, ..put("", "") }))
             .unwrap();
     }
-    let revoked = apply(&mut store, Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    let revoked = apply_limited(&mut store, &Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }), 256 << 20);
     assert!(revoked.is_err_and(|refusal| refusal.message.contains("256 MiB")));
     assert_eq!((store.key_count(), store.leases().ttl(7)), (257, Some(Duration::from_secs(10))));
     apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
-    apply(&mut store, expire(2, 1, 1)).unwrap();
+    apply_limited(&mut store, &expire(2, 1, 1), 256 << 20).unwrap();
     assert!(store.leases_mut().take_unfinished());
     assert!((1..10).contains(&store.key_count()));
     store.commit().unwrap();
@@ -226,7 +227,7 @@ fn a_lease_with_very_large_keys_expires_in_several_commands() {
         [Some(Duration::from_secs(0)); 2],
         "no leader may renew it"
     );
-    apply(&mut store, expire(2, 1, 1)).unwrap();
+    apply_limited(&mut store, &expire(2, 1, 1), 256 << 20).unwrap();
     assert!(!store.leases_mut().take_unfinished());
     assert_eq!((store.key_count(), store.leases().ttl(7)), (0, None));
 }
@@ -242,9 +243,9 @@ fn a_small_lease_expires_as_a_whole_beside_a_large_one() {
     }
     apply(&mut store, Command::LeaseBegin(LeaseBegin { epoch: 2, incarnation: 1 })).unwrap();
     let both = LeaseExpire { epoch: 2, incarnation: 1, ids: vec![7, -1], grants: vec![1, 2] };
-    apply(&mut store, Command::LeaseExpire(both.clone())).unwrap();
+    apply_limited(&mut store, &Command::LeaseExpire(both.clone()), 256 << 20).unwrap();
     assert_eq!((store.key_count(), store.leases_mut().take_unfinished()), (4, true));
-    apply(&mut store, Command::LeaseExpire(both)).unwrap();
+    apply_limited(&mut store, &Command::LeaseExpire(both), 256 << 20).unwrap();
     assert_eq!((store.key_count(), store.leases().ttl(-1)), (0, None));
 }
 
@@ -265,7 +266,8 @@ fn leases_with_many_keys_expire_one_after_the_other() {
 
 /// Applies a command as a member does whose deletions may use `memory_max` bytes.
 fn apply_limited(store: &mut Memory, command: &Command, memory_max: u64) -> Result<Response, Refusal> {
-    let entry = checked_entry(0, &limited_entry(command, command.encode(), memory_max));
+    let limits = CommandLimits { deletion_bytes_max: memory_max, ..CommandLimits::default() };
+    let entry = checked_entry(0, &limited_entry(command, command.encode(), limits));
     assert_eq!(entry_content(entry.clone()), command.encode());
     store.apply_entry(entry).map_err(|error| error.refusal().expect("memory does not fail").clone())
 }
@@ -312,8 +314,15 @@ fn a_lease_expires_under_any_limit_of_memory() {
 #[test]
 fn the_bytes_of_a_limit_never_change() {
     let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
-    let entry = limited_entry(&revoke, revoke.encode(), 0x0102);
-    assert_eq!(entry[..], [0x23, 0, 0, 0, 0, 0, 0, 1, 2, 6, 8, 7]);
+    let entry = limited_entry(
+        &revoke,
+        revoke.encode(),
+        CommandLimits { deletion_bytes_max: 0x0102, ..CommandLimits::default() },
+    );
+    assert_eq!(
+        entry[..],
+        [0x23, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0x86, 0xa0, 6, 8, 7]
+    );
     for len in 0..entry.len() {
         assert!(with_leases().apply_entry(entry.slice(..len)).is_err(), "{len} bytes");
     }

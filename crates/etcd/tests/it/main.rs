@@ -9,6 +9,7 @@ mod cost;
 mod engine;
 mod etcd;
 mod import;
+mod large_ranges;
 mod large_values;
 mod leases;
 mod model;

@@ -1,6 +1,7 @@
 //! Work of reads in parts, among many old versions, removed entries and large values.
 
 use crate::engine::Engine;
+use crate::large_ranges::read_in_parts;
 use crate::support::{Random, compact, delete, each_seed, range};
 use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use synod_etcd::{Command, Revision, Store, WatcherId, Watchers};
@@ -43,13 +44,13 @@ fn short_parts(store: &Store<Engine>, mut part: impl FnMut() -> bool) -> usize {
 
 #[test]
 fn each_part_of_a_range_passes_few_entries() {
-    for store in stores() {
+    for mut store in stores() {
         for revision in [0, store.revision().0 - 1] {
             for (request, count) in [(range("a", "z"), 1), (range("k0", ""), 0)] {
                 let request = RangeRequest { revision, ..request };
-                let mut reader = store.begin_range(&request).unwrap();
-                short_parts(&store, || store.read_part(&mut reader, PART).unwrap());
-                assert_eq!(reader.finish().count, count);
+                let check = |store: &mut _, _| _ = short_parts(store, || true);
+                assert_eq!(read_in_parts(&mut store, &request, PART, check).unwrap().count, count);
+                check(&mut store, 0);
             }
         }
     }
@@ -90,8 +91,9 @@ fn a_part_reads_few_large_values() {
     (0..11).for_each(|i| put(&mut store, format!("k{i}"), 1 << 20));
     for revision in [0, 11] {
         let request = RangeRequest { revision, ..range("k", "l") };
-        let mut reader = store.begin_range(&request).unwrap();
-        assert!(short_parts(&store, || store.read_part(&mut reader, PART).unwrap()) >= 10);
+        let mut parts = 1;
+        read_in_parts(&mut store, &request, PART, |_, _| parts += 1).unwrap();
+        assert!(parts >= 10);
     }
     let mut reader = store.begin_hash(Revision(0)).unwrap();
     assert!(short_parts(&store, || store.hash_part(&mut reader, PART).unwrap()) >= 10);
@@ -120,13 +122,14 @@ fn writes_and_the_sweep_between_parts_do_not_change_a_range_or_a_hash() {
         store.apply(&compact(1 + random.below(revision as u64) as i64)).unwrap();
         let request = RangeRequest { revision, ..range("\0", "\0") };
         let expected = (store.range(&request).unwrap().kvs, store.fingerprint().unwrap());
-        let mut range = store.begin_range(&request).unwrap();
         let mut hash = store.begin_hash(Revision(0)).unwrap();
-        while !(store.read_part(&mut range, random.pick(&[1, 2, 50])).unwrap()
-            & store.hash_part(&mut hash, random.pick(&[1, 2, 50])).unwrap())
-        {
+        let range = read_in_parts(&mut store, &request, random.pick(&[1, 2, 50]), |store, _| {
+            store.hash_part(&mut hash, 1).unwrap();
+            change(store, random);
+        });
+        while !store.hash_part(&mut hash, random.pick(&[1, 2, 50])).unwrap() {
             change(&mut store, random);
         }
-        assert_eq!((range.finish().kvs, hash.finish()), expected);
+        assert_eq!((range.unwrap().kvs, hash.finish()), expected);
     });
 }

@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "kv.proto",
     "etcd.proto",
     "permissions.proto",
     "auth.proto",
     "lock.proto",
     "election.proto",
+    "health.proto",
     "synod.proto",
 ];
 /// Highest number of a field that etcd may have. Synod's own fields have higher ones.

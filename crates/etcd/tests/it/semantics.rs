@@ -518,11 +518,14 @@ fn a_read_only_transaction_needs_no_log() {
     let nested = txn(vec![], vec![range_op("a", "")], vec![]);
     let request = txn(vec![], vec![range_op("a", "\0"), txn_op(nested)], vec![]);
     assert!(Command::Txn(request.clone()).is_read_only());
-    let read = store.read_txn(&request).unwrap();
+    let read = store.read_txn(&request, Default::default()).unwrap();
     assert_eq!(read, do_txn(&mut store, request).unwrap());
     let writing = txn(vec![], vec![], vec![txn_op(txn(vec![], vec![put_op("a", "")], vec![]))]);
     assert!(!Command::Txn(writing.clone()).is_read_only());
-    assert_eq!(refusal(store.read_txn(&writing).unwrap_err()).code, Code::InvalidArgument);
+    assert_eq!(
+        refusal(store.read_txn(&writing, Default::default()).unwrap_err()).code,
+        Code::InvalidArgument
+    );
 }
 
 #[test]
@@ -600,7 +603,7 @@ fn an_answer_that_grows_too_large_is_refused_with_advice() {
     }
     let error = refusal(store.range(&range("k", "l")).unwrap_err());
     assert_eq!(error.code, Code::ResourceExhausted);
-    assert!(error.message.contains("set a limit"), "{error}");
+    assert!(error.message.contains("outside of a transaction"), "{error}");
     assert_eq!(do_range(&store, RangeRequest { limit: 60, ..range("k", "l") }).count, 65);
     assert_eq!(do_range(&store, RangeRequest { keys_only: true, ..range("k", "l") }).kvs.len(), 65);
     let newest = RangeRequest { limit: 1, sort_order: 2, sort_target: 3, ..range("k", "l") };
@@ -612,21 +615,6 @@ fn an_answer_that_grows_too_large_is_refused_with_advice() {
     assert_eq!(store.fingerprint(), before);
     twice.success.pop();
     do_txn(&mut store, twice).unwrap();
-}
-
-#[test]
-fn a_deletion_that_grows_too_large_is_refused_with_advice() {
-    let mut store = empty();
-    let value = Bytes::from(vec![7; 1024 * 1024]);
-    for i in 0..257 {
-        let key = Bytes::from(format!("k{i:03}"));
-        do_put(&mut store, PutRequest { key, value: value.clone(), ..PutRequest::default() }).unwrap();
-    }
-    let error = refusal(store.apply(&Command::DeleteRange(delete("k", "l"))).unwrap_err());
-    assert_eq!(error.code, Code::ResourceExhausted);
-    assert!(error.message.contains("delete smaller ranges"), "{error}");
-    assert_eq!(store.key_count(), 257);
-    assert_eq!(do_delete(&mut store, delete("k", "k2")).deleted, 200);
 }
 
 #[test]
@@ -702,10 +690,10 @@ fn a_nested_transaction_spends_the_operations_of_the_outer_one() {
 }
 
 #[test]
-fn unknown_orders_and_comparisons_are_accepted_as_in_etcd() {
+fn unknown_orders_are_refused_and_unknown_comparisons_accepted_as_in_etcd() {
     let mut store = with(&[("b", "1"), ("a", "2")]);
     let request = RangeRequest { sort_order: 9, sort_target: 4, ..range("a", "z") };
-    assert_eq!(keys(&do_range(&store, request)), ["a", "b"], "in the order of the keys");
+    assert_eq!(refusal(store.range(&request).unwrap_err()), Refusal::INVALID_SORT_OPTION);
     let mut holds = |given: Compare| {
         let request = txn(vec![given], vec![], vec![]);
         validate(&Command::Txn(request.clone()), &Limits::default()).unwrap();

@@ -8,7 +8,7 @@ use crate::engine::InFiles;
 use crate::transport::grpc::{self, Accepted, Bounds, Responder};
 use crate::transport::{Caller, policy};
 use std::rc::Rc;
-use synod_etcd::proto::etcdserverpb::{MoveLeaderRequest, ResponseHeader, StatusResponse};
+use synod_etcd::proto::etcdserverpb::{DowngradeInfo, MoveLeaderRequest, ResponseHeader, StatusResponse};
 use synod_etcd::service::{HostCall, MembersCall, Rpc, RpcKind};
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
@@ -18,9 +18,10 @@ use synod_runtime::task::spawn_local;
 use synod_service::Query;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix. From this
-/// version on, Kubernetes requests the progress of watches.
-pub const VERSION: &str = "3.4.31";
+/// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix.
+pub const VERSION: &str = "3.6.14";
+/// [`VERSION`] without its patch level, as etcd reports it for a cluster and for its files.
+pub(crate) const MINOR_VERSION: &str = "3.6.0";
 
 /// Starts a task that serves gRPC on a connection in memory.
 // Inlined, the whole API would be compiled again in the caller's crate.
@@ -86,11 +87,11 @@ fn has_leader(member: &Member) -> bool {
 /// Converts a call about the members to a request for the replica.
 fn members(member: &Member, call: MembersCall) -> Result<(ResponseKind, Request<Query>), Refusal> {
     // Without a leader the membership may be stale: this member may have been removed.
-    if !has_leader(member) {
+    if !has_leader(member) && call != (MembersCall::List { linearizable: false }) {
         return Err(Refusal::NO_LEADER);
     }
     let (kind, change) = match call {
-        MembersCall::List => return Ok((ResponseKind::MemberList, Request::Members)),
+        MembersCall::List { .. } => return Ok((ResponseKind::MemberList, Request::Members)),
         MembersCall::MoveLeader(request) => {
             return Ok((ResponseKind::MoveLeader, transfer(member, request)?));
         }
@@ -129,6 +130,17 @@ pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
     (size, if in_use == 0 { size } else { in_use.min(size) })
 }
 
+/// Returns the size of the state above which writes are refused, given its `size` now. Without a quota, the
+/// disk decides. `None` until the disk has been measured.
+pub(crate) fn quota_bytes(member: &Member, size: u64) -> Option<u64> {
+    let space = member.service().disk_alarm().space;
+    match member.config.quota_backend_bytes {
+        0 => (space.total > 0)
+            .then(|| size + space.free.saturating_sub(space.limit(member.config.disk_reserve))),
+        quota => Some(quota),
+    }
+}
+
 /// True if this member does not vote.
 pub(crate) fn is_learning(member: &Member) -> bool {
     let members = member.members();
@@ -154,6 +166,9 @@ fn status(member: &Member) -> StatusResponse {
         errors,
         db_size_in_use: i64::try_from(in_use).unwrap_or(i64::MAX),
         is_learner: is_learning(member),
+        storage_version: MINOR_VERSION.to_owned(),
+        db_size_quota: i64::try_from(quota_bytes(member, size).unwrap_or(0)).unwrap_or(i64::MAX),
+        downgrade_info: Some(DowngradeInfo::default()),
         cluster: member.config.cluster.clone(),
         protocol: member.protocol.to_owned(),
         repairs: state_repairs + log_repairs,

@@ -4,7 +4,7 @@ use super::Member;
 use super::auth::Logins;
 use super::changes::Schemes;
 use super::disk_alarm::DiskAlarm;
-use super::driver::LONG_READS_MAX;
+use super::driver::READ_PARTS_MAX;
 use super::integrity::Trust;
 use super::maintenance::backups::BackupStats;
 use super::unary::{self, Recipient};
@@ -20,8 +20,8 @@ use synod_etcd::proto::etcdserverpb::{
     Member as EtcdMember, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, MoveLeaderResponse, ResponseHeader,
 };
-use synod_etcd::service::{self, Call, ServiceConfig, ServiceState};
-use synod_etcd::{Code, Limits, Refusal, Revision};
+use synod_etcd::service::{self, Call, ServiceConfig, ServiceState, Step};
+use synod_etcd::{Code, CommandLimits, Limits, Refusal, Revision};
 use synod_keyspaces::MustRun;
 use synod_keyspaces::transactions::ProposalId;
 use synod_protocols::log::{Index, Member as LogMember, Ticket};
@@ -66,8 +66,10 @@ pub(crate) struct EtcdService {
     pub(super) disk_alarm: DiskAlarm,
     pub(crate) backups: BackupStats,
     pub(super) trust: Trust,
-    /// Permits for long reads.
-    pub(super) read_permits: Arc<Semaphore>,
+    /// Permits for the parts of long reads.
+    pub(super) read_parts: Arc<Semaphore>,
+    /// Queue of the transactions that wait because the member has accepted much work.
+    pub(super) throttled: Arc<Semaphore>,
     pub(crate) stats: Stats,
     pub(super) subscriptions: Subscriptions,
     /// Sends events to the host of transactions and sagas. Does nothing until that host has started.
@@ -143,7 +145,8 @@ impl EtcdService {
             clients: Clients::new(config),
             disk_alarm: DiskAlarm::default(),
             trust: Trust::default(),
-            read_permits: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            throttled: Arc::new(Semaphore::new(1)),
+            read_parts: Arc::new(Semaphore::new(READ_PARTS_MAX)),
             stats: Stats::default(),
             backups: BackupStats::default(),
             subscriptions: Subscriptions::default(),
@@ -278,6 +281,9 @@ impl EtcdService {
                     status.log.epoch,
                     etcd_reply(reply.outcome),
                 ) {
+                    Some(Ok(response)) if recipient.must_wait_for(&response) => {
+                        return unary::resume(member, call, Some(Step::ReadPart), recipient);
+                    }
                     Some(result) => (result, recipient),
                     None => return unary::resume(member, call, None, recipient),
                 }
@@ -326,7 +332,13 @@ fn service_state(config: &Config, cluster: ClusterId, member: NodeId) -> Service
         cluster,
         member,
         limits: Limits { request_bytes_max: bytes, value_bytes_max: bytes, txn_ops_max: config.txn_ops_max },
-        deletion_bytes_max: config.delete_buffer,
+        command_limits: CommandLimits {
+            deletion_bytes_max: config.delete_buffer,
+            result_bytes_max: config.result_size_max,
+            txn_cost_max: config.txn_keys_max,
+        },
+        watchers_max: config.watchers_max,
+        progress_interval: config.watch_progress_notify_interval,
         leases_max: config.leases_max,
         auth_bytes_max: config.auth_quota,
         ttl_min: service::ttl_min(config.election_timeout),

@@ -3,6 +3,7 @@
 use super::maintenance::disk_alarm;
 use super::watch::Subscription;
 use super::{Member, integrity, refusal_of};
+use crate::transport::{ClientConnection, ReadSlot};
 use futures_util::future::LocalBoxFuture;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,9 +14,10 @@ use synod_runtime::os::clock;
 use synod_service::{etcd_reply, etcd_request};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
+use tokio::time::sleep;
 
-/// Maximum number of long reads at the same time. Others wait.
-pub(super) const LONG_READS_MAX: usize = 4;
+/// Maximum number of parts of long reads between two turns of the event loop. The reads take turns.
+pub(super) const READ_PARTS_MAX: usize = 4;
 
 /// A call that runs in a task.
 pub(super) struct Driver {
@@ -25,8 +27,11 @@ pub(super) struct Driver {
     first: Option<Step>,
     /// Reply to the request in progress.
     reply: Option<LocalBoxFuture<'static, Reply>>,
-    /// Held from the first part of a long read to its last.
-    read_permit: Option<OwnedSemaphorePermit>,
+    connection: Rc<ClientConnection>,
+    /// Held from the first part of a long read until its response is sent.
+    pub(super) slot: Option<ReadSlot>,
+    /// Held while this is the first of the throttled calls.
+    throttled: Option<OwnedSemaphorePermit>,
     subscription: Option<Subscription>,
 }
 
@@ -38,15 +43,45 @@ pub(super) enum Output {
     Done(Result<Response, Refusal>),
 }
 
+impl Output {
+    /// Returns the response of a call that needs nothing from the host, and true if it is the last one.
+    pub(super) fn into_response(self) -> Result<(Response, bool), Refusal> {
+        match self {
+            Output::Send(response) => Ok((response, false)),
+            Output::Done(result) => Ok((result?, true)),
+            Output::Hash(_) | Output::Serve(_) => unreachable!("neither streams nor reads need the host"),
+        }
+    }
+}
+
 impl Driver {
-    pub(super) fn new(member: &Rc<Member>, call: Call, first: Option<Step>) -> Driver {
+    pub(super) fn new(
+        member: &Rc<Member>,
+        connection: Rc<ClientConnection>,
+        call: Call,
+        first: Option<Step>,
+    ) -> Driver {
         let subscription = call.stream().map(|stream| Subscription::new(member, stream, None));
-        Driver { member: Rc::clone(member), call, first, reply: None, read_permit: None, subscription }
+        Driver {
+            member: Rc::clone(member),
+            call,
+            first,
+            reply: None,
+            connection,
+            slot: None,
+            throttled: None,
+            subscription,
+        }
     }
 
     /// Runs the call until its next output. If this is cancelled, a request in progress keeps its reply.
     pub(super) async fn next(&mut self) -> Output {
         self.run().await.unwrap_or_else(|refusal| Output::Done(Err(refusal)))
+    }
+
+    /// Makes the call wait for a slot and for its turn, before its next step.
+    pub(super) fn queue(&mut self) {
+        self.first = Some(Step::ReadPart);
     }
 
     /// Ends the call. A candidate that still waits leaves its queue.
@@ -71,8 +106,11 @@ impl Driver {
                 return Err(Refusal::STOPPED);
             }
             let step = self.first.take().unwrap_or_else(|| step(&self.member, &mut self.call));
-            if !matches!(step, Step::ReadPart) {
-                self.read_permit = None;
+            if !matches!(step, Step::Throttle(_)) {
+                self.throttled = None;
+            }
+            if matches!(step, Step::Wait | Step::ReadHistory) {
+                self.slot = None;
             }
             if let Some(output) = self.carry_out(step).await? {
                 return Ok(output);
@@ -87,11 +125,22 @@ impl Driver {
                 let member = Rc::clone(&self.member);
                 self.reply = Some(Box::pin(async move { send(&member, request).await }));
             }
-            Step::ReadPart if self.read_permit.is_none() => {
-                self.read_permit = Some(read_permit(&self.member).await?);
+            Step::ReadPart => {
+                if self.slot.is_none() {
+                    self.slot = Some(self.connection.read_slot(self.call.needs_much_memory()).await);
+                }
+                let parts = Arc::clone(&self.member.service().read_parts);
+                let _part = parts.acquire().await;
                 yield_now().await;
             }
-            Step::ReadPart | Step::Yield => yield_now().await,
+            Step::Throttle(until) => {
+                if self.throttled.is_none() {
+                    let queue = Arc::clone(&self.member.service().throttled);
+                    self.throttled = queue.acquire_owned().await.ok();
+                }
+                sleep(until.since(clock::now())).await;
+            }
+            Step::Yield => yield_now().await,
             Step::ReadHistory => stream.expect("only a stream reads the history").read_history().await,
             Step::Wait => stream.expect("only a stream is woken").woken().await,
             Step::Hash(password) => return Ok(Some(Output::Hash(password))),
@@ -140,15 +189,6 @@ pub(super) async fn catch_up(member: &Member) -> Result<(), Refusal> {
 async fn send(member: &Member, request: Request) -> Reply {
     let outcome = member.request(etcd_request(request)).await;
     outcome.map_or_else(|error| Reply::Failed(refusal_of(error)), etcd_reply)
-}
-
-async fn read_permit(member: &Member) -> Result<OwnedSemaphorePermit, Refusal> {
-    let permits = Arc::clone(&member.service().read_permits);
-    // Each read that is waiting or in progress has a reference, and so has the service.
-    if Arc::strong_count(&permits) > member.config.requests_max {
-        return Err(Refusal::BUSY);
-    }
-    permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)
 }
 
 fn random() -> Result<u64, Refusal> {

@@ -21,6 +21,7 @@ mod changes;
 mod client;
 mod defragment;
 mod driver;
+mod health;
 pub(crate) mod integrity;
 mod label;
 pub(crate) mod maintenance;

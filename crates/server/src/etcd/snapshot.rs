@@ -5,6 +5,7 @@
 
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
+use crate::etcd::api::MINOR_VERSION;
 use crate::etcd::calls::{Machine, refusal_of};
 use crate::etcd::{Member, integrity};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
@@ -90,7 +91,12 @@ impl Sink<'_> {
     async fn send(&mut self, blob: Bytes, remaining_bytes: u64) -> Result<(), Disconnected> {
         match self {
             Sink::Client(messages) => {
-                let response = SnapshotResponse { header: None, remaining_bytes, blob };
+                let response = SnapshotResponse {
+                    header: None,
+                    remaining_bytes,
+                    blob,
+                    version: MINOR_VERSION.to_owned(),
+                };
                 messages.send(&response).await
             }
             Sink::Thread(thread) => thread.send((blob, remaining_bytes)).await.map_err(|_| Disconnected),

@@ -1,8 +1,8 @@
 //! gRPC calls with a task of their own: streams, and calls that may wait for any time.
 
-use super::driver::{Driver, Output};
+use super::driver::Driver;
 use super::unary::until;
-use super::{Client, Credentials, Member, audit, integrity, watch};
+use super::{Client, Credentials, Member, audit, health, integrity, watch};
 use crate::transport::Caller;
 use crate::transport::grpc::{Disconnected, Messages, Requests, StreamedCall};
 use bytes::Bytes;
@@ -27,22 +27,26 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
     let client = Client { member: Rc::clone(member), credentials: Credentials::new(caller, token.as_ref()) };
     spawn_local(async move {
         let (member, mut driver) = (&client.member, None);
+        let needs_state = !matches!(rpc.kind, RpcKind::Health { .. });
         let serving = async {
-            client.credentials.verify(member).await?;
+            if needs_state {
+                client.credentials.verify(member).await?;
+            }
             match rpc.kind {
+                RpcKind::Health { follows } => {
+                    health::serve(member, only_message(&mut requests).await?, follows, &mut responses).await
+                }
                 RpcKind::Watch => watch::serve(&client, &mut requests, &mut responses).await,
                 RpcKind::Pipelined => pipeline(&client, rpc, &mut requests, &mut responses).await,
                 RpcKind::Unary | RpcKind::Waiting => {
-                    let missing =
-                        || Refusal::new(Code::Internal, "grpc: the call has no message: send exactly one");
-                    let message = requests.next().await?.ok_or_else(missing)?;
-                    serve(driver.insert(begin(&client, rpc, message)), &mut responses).await
+                    let message = only_message(&mut requests).await?;
+                    serve(driver.insert(begin(&client, rpc, message, &responses)), &mut responses).await
                 }
             }
         };
         let ended = tokio::select! {
             biased;
-            () = member.distrusted() => Err(Some(integrity::refusal(member))),
+            () = member.distrusted(), if needs_state => Err(Some(integrity::refusal(member))),
             () = until(deadline) => Err(Some(Refusal::DEADLINE_EXCEEDED)),
             () = leader_lost(member), if needs_leader => Err(Some(Refusal::NO_LEADER)),
             ended = serving => ended,
@@ -64,6 +68,11 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
     });
 }
 
+async fn only_message(requests: &mut Requests) -> Result<Bytes, Option<Refusal>> {
+    let missing = || Refusal::new(Code::Internal, "grpc: the call has no message: send exactly one");
+    Ok(requests.next().await?.ok_or_else(missing)?)
+}
+
 /// Waits until the member has no leader: at once if there is none now, later only if none is found for some
 /// time. A client that reconnects costs more than an election.
 async fn leader_lost(member: &Member) {
@@ -75,10 +84,10 @@ async fn leader_lost(member: &Member) {
     }
 }
 
-fn begin(Client { member, credentials }: &Client, rpc: Rpc, message: Bytes) -> Driver {
+fn begin(Client { member, credentials }: &Client, rpc: Rpc, message: Bytes, responses: &Messages) -> Driver {
     let login = credentials.login(member);
     let call = Call::new(&mut member.service_mut().state, rpc, message, login);
-    Driver::new(member, call, None)
+    Driver::new(member, responses.connection(), call, None)
 }
 
 /// Sends the responses of a call, until its result or until the client disconnects.
@@ -107,7 +116,7 @@ async fn pipeline(
         tokio::select! {
             request = requests.next(), if is_open && calls.len() < PIPELINED_MAX => match request? {
                 Some(message) => {
-                    let mut driver = begin(client, rpc, message);
+                    let mut driver = begin(client, rpc, message, responses);
                     calls.push_back(async move { next_response(&mut driver).await });
                 }
                 None => is_open = false,
@@ -122,9 +131,8 @@ async fn pipeline(
 
 /// Returns a call's next response, and true if it is the last one.
 async fn next_response(driver: &mut Driver) -> Result<(Response, bool), Refusal> {
-    match driver.next().await {
-        Output::Send(response) => Ok((response, false)),
-        Output::Done(result) => Ok((result?, true)),
-        Output::Hash(_) | Output::Serve(_) => unreachable!("only unary calls need the host"),
-    }
+    let output = driver.next().await;
+    // The response has at most one key.
+    driver.slot = None;
+    output.into_response()
 }

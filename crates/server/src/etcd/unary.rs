@@ -1,4 +1,4 @@
-//! Calls with one request and one response.
+//! Calls with one request and one response, which may be sent in parts.
 //!
 //! Most of them need one request to the replica, and have no task: [`EtcdService`](super::EtcdService) keeps
 //! them until the reply. The others continue in a task.
@@ -97,7 +97,7 @@ fn dispatch(member: &Rc<Member>, mut call: Call, recipient: Recipient) {
 pub(super) fn resume(member: Rc<Member>, call: Call, first: Option<Step>, mut recipient: Recipient) {
     spawn_local(async move {
         let is_cancellable = !call.changes_users();
-        let mut driver = Driver::new(&member, call, first);
+        let mut driver = Driver::new(&member, recipient.responder.connection(), call, first);
         let result = loop {
             let output = tokio::select! {
                 biased;
@@ -111,12 +111,50 @@ pub(super) fn resume(member: Rc<Member>, call: Call, first: Option<Step>, mut re
                     Err(refusal) => break Err(refusal),
                 },
                 Output::Serve(served) => return serve(&member, driver.call, served, recipient),
+                Output::Done(Ok(_)) | Output::Send(_) if driver.slot.is_some() => {
+                    return send_parts(&member, driver, output, recipient).await;
+                }
+                // The result is dropped, and read again when there is room for it.
+                Output::Done(Ok(response)) if recipient.must_wait_for(&response) => driver.queue(),
                 Output::Done(result) => break result,
-                Output::Send(_) => unreachable!("a unary call has one response"),
+                Output::Send(_) => unreachable!("a response has parts only after its read has got a slot"),
             }
         };
         respond(&member, recipient, result);
     });
+}
+
+/// Sends the answer to a read that has a slot. Each part is read when the client has taken the one before.
+async fn send_parts(member: &Member, mut driver: Driver, mut output: Output, recipient: Recipient) {
+    let (deadline, slot) = (recipient.deadline, driver.slot.clone().expect("the read has a slot"));
+    let Ok(mut messages) = recipient.responder_at(member.applied_index()).stream() else { return };
+    let sending = async {
+        loop {
+            let (part, is_last) = output.into_response()?;
+            messages.send_part(part, &slot, member.config.answer_timeout).await?;
+            if is_last {
+                return Ok(());
+            }
+            driver.queue();
+            output = driver.next().await;
+        }
+    };
+    let sent = tokio::select! {
+        sent = sending => sent,
+        () = until(deadline) => Err(Some(Refusal::DEADLINE_EXCEEDED)),
+    };
+    match sent {
+        Ok(()) => {
+            member.service_mut().stats.reads += 1;
+            messages.end();
+        }
+        Err(Some(refusal)) => {
+            member.service_mut().stats.count(Err(&refusal));
+            messages.fail(&refusal);
+        }
+        // The client has disconnected.
+        Err(None) => {}
+    }
 }
 
 /// Waits until a client's deadline, or forever if it has none.
@@ -147,6 +185,11 @@ fn respond(member: &Member, recipient: Recipient, result: Result<Response, Refus
 }
 
 impl Recipient {
+    /// True if this is the result of a read, and clients have too many unread answers for it.
+    pub(super) fn must_wait_for(&self, response: &Response) -> bool {
+        !matches!(response, Response::Command(_)) && !self.responder.has_room(response.message_len())
+    }
+
     /// Sends a result that reflects the log up to `index`.
     pub(super) fn respond(self, index: Index, result: Result<Response, Refusal>) {
         let responder = self.responder_at(index);

@@ -7,7 +7,7 @@ use super::{
     Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
     keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
 };
-use crate::etcd::api::VERSION;
+use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};
 use axum::body::Body;
 use axum::response::Redirect;
@@ -118,7 +118,8 @@ impl Routes {
 }
 
 async fn version(_: &Call) -> Answer {
-    let versions = json!({"etcdserver": VERSION, "etcdcluster": "3.4.0", "synod": env!("CARGO_PKG_VERSION")});
+    let synod = env!("CARGO_PKG_VERSION");
+    let versions = json!({"etcdserver": VERSION, "etcdcluster": MINOR_VERSION, "storage": MINOR_VERSION, "synod": synod});
     Ok(json_response(StatusCode::OK, &versions))
 }
 

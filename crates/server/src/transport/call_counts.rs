@@ -1,11 +1,12 @@
 //! Numbers and durations of gRPC calls for each method and status code, for metrics.
 
+use super::limit_counts::LimitCounts;
 use super::metered::Traffic;
 use litemap::LiteMap;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Instant;
-use synod_etcd::Code;
+use synod_etcd::{Code, Refusal};
 use synod_runtime::metrics::Histogram;
 
 /// Names of the status codes, in the order of their numbers. These are the names that gRPC's libraries for
@@ -35,6 +36,7 @@ const CODES: [&str; 17] = [
 pub(crate) struct CallCounts {
     methods: RefCell<LiteMap<Box<str>, Rc<MethodCounts>>>,
     pub(crate) traffic: Traffic,
+    pub(crate) limits: Rc<LimitCounts>,
 }
 
 /// Calls of one method.
@@ -67,7 +69,12 @@ impl CallCounts {
         let method =
             known.unwrap_or_else(|| Rc::clone(self.methods.borrow_mut().entry(path.into()).or_default()));
         method.started.set(method.started.get() + 1);
-        CountedCall { method, code: Some(Code::Cancelled), begun: Instant::now() }
+        CountedCall {
+            method,
+            limits: Rc::clone(&self.limits),
+            code: Some(Code::Cancelled),
+            begun: Instant::now(),
+        }
     }
 
     /// Calls `visit` with the path and the counts of each method that was called.
@@ -81,6 +88,7 @@ impl CallCounts {
 /// A call in progress. It ends when this value is dropped.
 pub(super) struct CountedCall {
     method: Rc<MethodCounts>,
+    limits: Rc<LimitCounts>,
     code: Option<Code>,
     begun: Instant,
 }
@@ -89,6 +97,12 @@ impl CountedCall {
     /// Sets the status of the response, `None` after a success. Without it, the call counts as cancelled.
     pub(super) fn set_status(&mut self, code: Option<Code>) {
         self.code = code;
+    }
+
+    /// Sets the status of a refused call, and counts the limit that it has reached.
+    pub(super) fn set_refusal(&mut self, refusal: &Refusal) {
+        self.set_status(Some(refusal.code));
+        self.limits.note(refusal);
     }
 }
 

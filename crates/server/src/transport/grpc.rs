@@ -4,6 +4,7 @@
 //! as few writes as possible. Unary calls get no task of their own. Streamed calls are passed on when their
 //! headers have arrived.
 
+mod compression;
 mod messages;
 mod requests;
 
@@ -12,9 +13,10 @@ pub(crate) use requests::{Requests, StreamedCall};
 
 use super::authority::Corrected;
 use super::call_counts::CountedCall;
-use super::limits::{ClientConnection, InProgress};
+use super::limits::{ClientConnection, Held, InProgress, too_many_incomplete};
 use super::origin;
 use bytes::{Bytes, BytesMut};
+use compression::Encoding;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -25,8 +27,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use synod_etcd::{Code, Refusal};
-use synod_http::grpc::{PREFIX_BYTES, frame, frame_with};
+use synod_etcd::{Code, Limit, Refusal};
+use synod_http::grpc::{PREFIX_BYTES, frame};
 use synod_http::origin::{Policy, Refused};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
@@ -46,9 +48,8 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 /// Maximum size of a response that is queued whole, in bytes. Larger ones are sent in pieces, under flow
 /// control.
 const ANSWER_AT_ONCE_BYTES: usize = 64 << 10;
-/// Maximum size of all incomplete request bodies on one connection, in bytes. The newest calls are refused
-/// above it.
-const BODIES_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of messages that a connection decompresses before other tasks run.
+const DECOMPRESSIONS_MAX: usize = 4;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -159,42 +160,19 @@ pub(crate) async fn serve<M>(
                 Poll::Pending => break,
             }
         }
-        let mut i = 0;
-        while i < incoming.len() {
-            match incoming[i].poll(cx, body_max, &mut received) {
-                Poll::Pending => i += 1,
-                Poll::Ready(result) => {
-                    let Incoming { method, respond, deadline, session, token, mut counted, .. } =
-                        incoming.swap_remove(i);
-                    let begun = result
-                        .and_then(|message| client.begin().map(|request| (message, request)).map_err(Some));
-                    match begun {
-                        Ok((message, request)) => {
-                            let responder = Responder {
-                                respond,
-                                session: None,
-                                told: None,
-                                again: None,
-                                request,
-                                counted,
-                            };
-                            take(Accepted::Unary(Call {
-                                method,
-                                message,
-                                responder,
-                                deadline,
-                                session,
-                                token,
-                            }));
-                        }
-                        Err(Some(refusal)) => {
-                            counted.set_status(Some(refusal.code));
-                            refuse(respond, &refusal);
-                        }
-                        Err(None) => {}
-                    }
-                }
+        let (mut i, mut decompressions) = (0, 0);
+        while i < incoming.len() && decompressions < DECOMPRESSIONS_MAX {
+            let Poll::Ready(result) = incoming[i].poll(cx, body_max, &mut received) else {
+                i += 1;
+                continue;
+            };
+            decompressions += usize::from(result.as_ref().is_ok_and(|frame| is_compressed(frame)));
+            if let Some(call) = incoming.swap_remove(i).complete(client, result, body_max) {
+                take(Accepted::Unary(call));
             }
+        }
+        if i < incoming.len() {
+            cx.waker().wake_by_ref();
         }
         bound_bodies(&mut incoming, client);
         if sending.poll(cx, (!incoming.is_empty()).then_some(received)).is_ready() {
@@ -245,16 +223,13 @@ fn refuse_page(mut respond: SendResponse<Bytes>, refused: &Refused) {
     }
 }
 
-/// Refuses the newest calls while incomplete bodies exceed [`BODIES_BYTES_MAX`], or the limit for all
-/// connections.
+/// Refuses the newest calls while incomplete bodies exceed their limits.
 fn bound_bodies<M>(incoming: &mut Vec<Incoming<M>>, client: &ClientConnection) {
     let mut bytes: usize = incoming.iter().map(|call| call.bytes().len()).sum();
-    while !client.hold(bytes) || bytes > BODIES_BYTES_MAX {
-        let Some(mut call) = incoming.pop() else { return };
+    while !client.hold(bytes) {
+        let Some(call) = incoming.pop() else { return };
         bytes -= call.bytes().len();
-        call.counted.set_status(Some(Code::ResourceExhausted));
-        let text = "too many incomplete requests are waiting for their rest: send fewer at a time";
-        refuse(call.respond, &Refusal::new(Code::ResourceExhausted, text));
+        refuse_counted(call.respond, call.counted, &too_many_incomplete());
     }
 }
 
@@ -265,6 +240,7 @@ struct Incoming<M> {
     body: Option<RecvStream>,
     received: BytesMut,
     first: Bytes,
+    encoding: Encoding,
     deadline: Option<Time>,
     session: Option<HeaderValue>,
     token: Option<HeaderValue>,
@@ -309,6 +285,7 @@ impl<M> Incoming<M> {
             body: None,
             received: BytesMut::new(),
             first: Bytes::new(),
+            encoding: Encoding::of(request.headers()),
             deadline,
             session: request.headers().get(SESSION).cloned(),
             token: TOKEN.iter().find_map(|name| request.headers().get(name)).cloned(),
@@ -321,7 +298,45 @@ impl<M> Incoming<M> {
         self
     }
 
-    /// Returns the message when it has arrived. Returns a refusal if the body is invalid, and `Err(None)` if
+    /// Begins the call with the result of [`Incoming::poll`], or refuses it.
+    fn complete(
+        self,
+        client: &Rc<ClientConnection>,
+        frame: Result<Bytes, Option<Refusal>>,
+        body_max: usize,
+    ) -> Option<Call<M>> {
+        let Incoming { method, respond, encoding, deadline, session, token, counted, .. } = self;
+        let begun = frame.and_then(|frame| {
+            let (request, message) = (client.begin()?, frame.slice(PREFIX_BYTES..));
+            if !is_compressed(&frame) {
+                return Ok((request, message, None));
+            }
+            let (message, mut held) = (encoding.decompress(&message, body_max)?, Held::new(client));
+            held.set(message.len())
+                .then_some((request, message, Some(held)))
+                .ok_or_else(|| Some(too_many_incomplete()))
+        });
+        match begun {
+            Ok((request, message, _decompressed)) => {
+                let responder = Responder {
+                    respond,
+                    session: None,
+                    told: None,
+                    again: None,
+                    request,
+                    counted,
+                    _decompressed,
+                };
+                Some(Call { method, message, responder, deadline, session, token })
+            }
+            Err(refusal) => {
+                refuse_counted(respond, counted, &refusal?);
+                None
+            }
+        }
+    }
+
+    /// Returns the frame when it has arrived. Returns a refusal if the body is invalid, and `Err(None)` if
     /// the client has disconnected. Adds the number of bytes that have arrived to `received`.
     fn poll(
         &mut self,
@@ -334,8 +349,8 @@ impl<M> Incoming<M> {
                 return Poll::Ready(Err(Some(refusal)));
             }
             // Do not wait for the end of the stream: a unary call is complete with its first message.
-            if let Some(message) = self.message() {
-                return Poll::Ready(message.map_err(Some));
+            if let Some(frame) = self.frame() {
+                return Poll::Ready(frame.map_err(Some));
             }
             let Some(body) = &mut self.body else { return Poll::Ready(Err(None)) };
             match body.poll_data(cx) {
@@ -374,16 +389,10 @@ impl<M> Incoming<M> {
         Some(u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize)
     }
 
-    fn message(&mut self) -> Option<Result<Bytes, Refusal>> {
+    fn frame(&mut self) -> Option<Result<Bytes, Refusal>> {
         let len = self.announced()?;
         if self.bytes().len() < PREFIX_BYTES + len {
             return None;
-        }
-        if self.bytes()[0] != 0 {
-            return Some(Err(Refusal::new(
-                Code::Unimplemented,
-                "grpc: compressed messages are not supported: send them uncompressed",
-            )));
         }
         if self.bytes().len() > PREFIX_BYTES + len {
             return Some(Err(Refusal::new(
@@ -392,14 +401,18 @@ impl<M> Incoming<M> {
             )));
         }
         let all = if self.received.is_empty() { self.first.clone() } else { self.received.split().freeze() };
-        Some(Ok(all.slice(PREFIX_BYTES..)))
+        Some(Ok(all))
     }
+}
+
+fn is_compressed(frame: &[u8]) -> bool {
+    frame.first().is_some_and(|flag| *flag != 0)
 }
 
 /// Returns the refusal of a message that exceeds the limit.
 fn too_long(len: usize, max: usize) -> Option<Refusal> {
     let text = || format!("grpc: received message larger than max ({len} vs. {max})");
-    (len > max).then(|| Refusal::new(Code::ResourceExhausted, text()))
+    (len > max).then(|| Refusal::exhausted(Limit::RequestSize, text()))
 }
 
 /// Parses `grpc-timeout`: up to eight digits and a unit.
@@ -432,6 +445,8 @@ pub(crate) struct Responder {
     again: Option<(Refusal, Again)>,
     request: InProgress,
     counted: CountedCall,
+    /// A decompressed request counts as incomplete until its response, because it costs its client little.
+    _decompressed: Option<Held>,
 }
 
 /// Handles a call again.
@@ -445,6 +460,15 @@ impl Responder {
     pub(crate) fn in_session(mut self, token: &str) -> Responder {
         self.session = HeaderValue::from_str(token).ok();
         self
+    }
+
+    pub(crate) fn connection(&self) -> Rc<ClientConnection> {
+        Rc::clone(self.request.connection())
+    }
+
+    /// True if the client may have one more unread message of this size, in bytes.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        self.request.has_room(PREFIX_BYTES + bytes)
     }
 
     /// True if the client has cancelled the call or disconnected.
@@ -486,7 +510,7 @@ impl Responder {
 
     /// Sends a response of the etcd service.
     pub(crate) fn respond(self, response: &synod_etcd::service::Response) {
-        let frame = frame_with(response.message_len(), |out| response.encode_message(out));
+        let frame = messages::encode(response);
         match response {
             synod_etcd::service::Response::Command(_) => self.send_result(frame),
             _ => self.send_read(frame),
@@ -505,7 +529,7 @@ impl Responder {
     fn send_result(self, frame: Bytes) {
         match self.request.count(frame) {
             Ok(frame) => self.send(frame),
-            Err(_) => self.refuse(&Refusal::new(Code::Unavailable, "etcdserver: request timed out")),
+            Err(_) => self.refuse(&Refusal::TIMEOUT.at(Limit::AnswerBuffer)),
         }
     }
 
@@ -515,12 +539,7 @@ impl Responder {
         if let Some(told) = self.told.take() {
             told(None);
         }
-        let mut response = Response::new(());
-        response.headers_mut().insert(CONTENT_TYPE, APPLICATION_GRPC);
-        if let Some(token) = self.session {
-            response.headers_mut().insert(SESSION, token);
-        }
-        let Ok(mut stream) = self.respond.send_response(response, false) else { return };
+        let Ok(mut stream) = self.respond.send_response(head(self.session), false) else { return };
         if frame.len() > ANSWER_AT_ONCE_BYTES {
             messages::send_large(stream, self.request, self.counted, frame);
         } else if stream.send_data(frame, false).is_ok() {
@@ -533,18 +552,32 @@ impl Responder {
         if let Some((_, handle)) = self.again.take_if(|(expected, _)| *expected == *refusal) {
             return handle(self);
         }
-        self.counted.set_status(Some(refusal.code));
         if let Some(told) = self.told.take() {
             told(Some(refusal));
         }
-        refuse(self.respond, refusal);
+        refuse_counted(self.respond, self.counted, refusal);
     }
+}
+
+/// Returns the headers of a response.
+fn head(session: Option<HeaderValue>) -> Response<()> {
+    let mut response = Response::new(());
+    response.headers_mut().insert(CONTENT_TYPE, APPLICATION_GRPC);
+    if let Some(token) = session {
+        response.headers_mut().insert(SESSION, token);
+    }
+    response
+}
+
+fn refuse_counted(respond: SendResponse<Bytes>, mut counted: CountedCall, refusal: &Refusal) {
+    counted.set_refusal(refusal);
+    refuse(respond, refusal);
 }
 
 /// Responds with an error, in a response without a body.
 fn refuse(mut respond: SendResponse<Bytes>, refusal: &Refusal) {
-    let mut response = Response::new(());
-    response.headers_mut().insert(CONTENT_TYPE, APPLICATION_GRPC);
+    let mut response = head(None);
+    response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
     add_error(response.headers_mut(), refusal);
     // Ignore send errors: the client has disconnected.
     let _ = respond.send_response(response, true);

@@ -1,6 +1,6 @@
 //! HTTP/1.1 server for clients: connections, bodies, and errors as JSON.
 
-use super::limits::{ClientConnection, InProgress};
+use super::limits::{ClientConnection, InProgress, too_many_incomplete};
 use super::origin;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
@@ -16,6 +16,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use synod_etcd::Refusal;
 use synod_http::origin::Policy;
 use synod_runtime::tls::Stream;
 use tokio::sync::mpsc;
@@ -58,19 +59,14 @@ pub(crate) async fn serve(
             request.body().size_hint().upper().unwrap_or(UNKNOWN_BODY_BYTES).min(body_bytes_max as u64);
         let has_room = client.hold(bytes as usize) || bytes == 0;
         let response = match (sender, client.begin()) {
-            (Ok(_), Ok(_)) if !has_room => {
-                let why = "too many incomplete requests are waiting for their rest: try again later";
-                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why).response()
-            }
+            (Ok(_), Ok(_)) if !has_room => busy(client, &too_many_incomplete()),
             (Ok(page), Ok(in_progress)) => {
                 let is_read = request.method().is_safe();
                 let response = answer(request, page).await;
                 client.hold(0);
                 return Ok::<_, Infallible>(counted(response, in_progress, is_read));
             }
-            (Ok(_), Err(refusal)) => {
-                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()).response()
-            }
+            (Ok(_), Err(refusal)) => busy(client, &refusal),
             (Err(refused), _) => origin::refusal(&refused).response(),
         };
         client.hold(0);
@@ -88,6 +84,11 @@ pub(crate) async fn serve(
     }
 }
 
+fn busy(client: &ClientConnection, refusal: &Refusal) -> Response<Content> {
+    client.note(refusal);
+    ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()).response()
+}
+
 /// Counts the body of a response as unread. If there are too many unread answers, replaces it by an error.
 /// For anything but a read, the error says that the outcome is unknown.
 fn counted(response: Response<Content>, request: InProgress, is_read: bool) -> Response<Counted> {
@@ -96,6 +97,7 @@ fn counted(response: Response<Content>, request: InProgress, is_read: bool) -> R
         && bytes.len() > PIECE_BYTES
     {
         *bytes = request.count(bytes.clone()).unwrap_or_else(|refusal| {
+            request.connection().note(&refusal);
             let error = match is_read {
                 true => ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()),
                 false => ApiError::new(

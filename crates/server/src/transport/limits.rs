@@ -5,10 +5,11 @@
 //! connections and of the requests, except loopback.
 
 use super::call_counts::{CallCounts, CountedCall};
+use super::read_slots::{ReadSlot, ReadSlots};
 use crate::config::Config;
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Limit, Refusal};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_storage::files::file_limit;
@@ -34,12 +35,9 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 /// Minimum size of an answer that is counted, in bytes. The number of concurrent calls bounds smaller ones.
 /// Streams have any number of answers, so all of theirs are counted.
 const COUNTED_BYTES: usize = 256;
-/// Maximum size of all incomplete requests, in bytes. One client address may have half of it, except
-/// loopback.
-const INCOMING_BYTES_MAX: usize = 128 << 20;
-/// Maximum number of open streams, such as watches. One client address may have half of them, except
-/// loopback.
-const STREAMS_MAX: usize = 1 << 18;
+/// Room for all incomplete requests in bytes, unless twice `request-buffer` is more. One connection may have
+/// half of it, and so may one client address, except loopback.
+const INCOMING_BYTES_MIN: usize = 128 << 20;
 /// Fraction of all unread answers that one connection may have.
 const CONNECTION_SHARE: usize = 4;
 /// Fraction of each limit on unread answers that watchers leave to other calls.
@@ -53,6 +51,8 @@ pub(crate) struct Clients {
     pub connections_max: usize,
     requests_max: usize,
     streams_max: usize,
+    incoming_bytes_max: usize,
+    read_slots: ReadSlots,
     unread_bytes_max: usize,
     /// Size of all answers that clients have not read, in bytes.
     unread_bytes: Arc<Total>,
@@ -95,6 +95,7 @@ struct Load {
     incoming_bytes: Cell<usize>,
     /// Size of the unread answers, in bytes.
     unread_bytes: Arc<Total>,
+    read_slots: OnceCell<ReadSlots>,
 }
 
 impl Load {
@@ -107,11 +108,14 @@ impl Clients {
     pub(crate) fn new(config: &Config) -> Rc<Clients> {
         // The rest is for the log, the state, and connections with members and participants.
         let files = usize::try_from(file_limit()).unwrap_or(usize::MAX);
+        let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
         Rc::new(Clients {
             connections_max: config.client_connections_max.min(files - files / 4).max(1),
             requests_max: config.requests_max,
-            streams_max: STREAMS_MAX,
-            unread_bytes_max: usize::try_from(config.answer_buffer).unwrap_or(usize::MAX),
+            streams_max: config.open_streams_max,
+            incoming_bytes_max: bytes(config.request_buffer).saturating_mul(2).max(INCOMING_BYTES_MIN),
+            read_slots: ReadSlots::new(bytes(config.answer_buffer)),
+            unread_bytes_max: bytes(config.answer_buffer),
             unread_bytes: Arc::default(),
             incoming_bytes: Cell::new(0),
             open: RefCell::default(),
@@ -133,7 +137,7 @@ impl Clients {
 
     /// Returns the size of all incomplete requests and its limit, in bytes.
     pub(crate) fn incoming_bytes(&self) -> (usize, usize) {
-        (self.incoming_bytes.get(), INCOMING_BYTES_MAX)
+        (self.incoming_bytes.get(), self.incoming_bytes_max)
     }
 
     /// Admits a new connection. Closes idle ones if there are too many. Returns `None` if none is idle.
@@ -168,6 +172,7 @@ impl Clients {
             active_at: Cell::new(now),
             close: Notify::new(),
             history_reads: Semaphore::new(HISTORY_READS_MAX),
+            read_slots: ReadSlots::new(self.unread_bytes_max / CONNECTION_SHARE),
             driver: RefCell::default(),
             unread: Arc::new(Unread {
                 at_address: Arc::clone(&at_address.load.unread_bytes),
@@ -178,6 +183,12 @@ impl Clients {
         open.connections.insert(number, Rc::clone(&client));
         Some(Admitted(client))
     }
+}
+
+/// Returns the refusal of a request for which [`ClientConnection::hold`] has no room.
+pub(super) fn too_many_incomplete() -> Refusal {
+    let text = "too many incomplete requests are waiting for their rest: send fewer at a time";
+    Refusal::exhausted(Limit::RequestBuffer, text)
 }
 
 /// Returns half of a limit, at least 1.
@@ -268,6 +279,7 @@ pub(crate) struct ClientConnection {
     close: Notify,
     /// Permits for the reads of the history by this connection's watchers.
     pub(crate) history_reads: Semaphore,
+    read_slots: ReadSlots,
     unread: Arc<Unread>,
     /// Task that drives the connection, if it needs to know of waiting answers.
     driver: RefCell<Option<Waker>>,
@@ -287,13 +299,25 @@ impl ClientConnection {
         self.all.calls.start(path)
     }
 
+    /// Counts and logs a refusal outside of a gRPC call's status, if a limit has caused it.
+    pub(crate) fn note(&self, refusal: &Refusal) {
+        self.all.calls.limits.note(refusal);
+    }
+
+    /// Waits for a slot. It `is_large` if the read's result is built or sorted as a whole.
+    pub(crate) async fn read_slot(&self, is_large: bool) -> ReadSlot {
+        let at_address =
+            self.load.read_slots.get_or_init(|| ReadSlots::new(self.share(self.all.unread_bytes_max)));
+        ReadSlot::acquire([&self.read_slots, at_address, &self.all.read_slots], is_large).await
+    }
+
     /// Counts a request until the result is dropped.
     ///
     /// # Errors
     /// A refusal if this client address has too many requests in progress.
     pub(crate) fn begin(self: &Rc<Self>) -> Result<InProgress, Refusal> {
         if self.load.requests.get() >= self.share(self.all.requests_max) {
-            return Err(Refusal::new(Code::ResourceExhausted, "etcdserver: too many requests"));
+            return Err(Refusal::BUSY);
         }
         Ok(self.begin_as(false))
     }
@@ -306,7 +330,7 @@ impl ClientConnection {
     pub(crate) fn begin_stream(self: &Rc<Self>) -> Result<InProgress, Refusal> {
         if self.load.streams.get() >= self.share(self.all.streams_max) {
             let text = "too many streams are open: use one stream for several watches or leases";
-            return Err(Refusal::new(Code::ResourceExhausted, text));
+            return Err(Refusal::exhausted(Limit::OpenStreams, text));
         }
         Ok(self.begin_as(true))
     }
@@ -319,18 +343,18 @@ impl ClientConnection {
     }
 
     /// Records the size of the incomplete requests on this connection, in bytes, without streams. Returns
-    /// false if those of this client address, or of all clients, are too large.
+    /// false if they, those of this client address, or those of all clients, are too large.
     pub(crate) fn hold(&self, bytes: usize) -> bool {
         let before = self.incoming_bytes.replace(bytes);
-        self.hold_instead(before, bytes)
+        self.hold_instead(before, bytes) && bytes <= half(self.all.incoming_bytes_max)
     }
 
     fn hold_instead(&self, before: usize, bytes: usize) -> bool {
         for total in [&self.load.incoming_bytes, &self.all.incoming_bytes] {
             total.set(total.get() - before + bytes);
         }
-        self.load.incoming_bytes.get() <= self.share(INCOMING_BYTES_MAX)
-            && self.all.incoming_bytes.get() <= INCOMING_BYTES_MAX
+        self.load.incoming_bytes.get() <= self.share(self.all.incoming_bytes_max)
+            && self.all.incoming_bytes.get() <= self.all.incoming_bytes_max
     }
 
     /// Returns the part of a limit for this client address.
@@ -383,8 +407,8 @@ impl ClientConnection {
     /// A refusal if there are too many unread answers on this connection, of this client address, or in all.
     fn count(&self, answer: Bytes) -> Result<Bytes, Refusal> {
         if !self.has_room(answer.len()) {
-            return Err(Refusal::new(
-                Code::ResourceExhausted,
+            return Err(Refusal::exhausted(
+                Limit::AnswerBuffer,
                 "too many answers are waiting for slow clients: read them, or ask for less at a time",
             ));
         }
@@ -409,6 +433,12 @@ impl ClientConnection {
     /// Counts changes for a watcher as unread, whatever the limits. Their size is in bytes.
     pub(crate) fn charge_changes(&self, bytes: usize) -> Charge {
         self.unread.charge(bytes, bytes)
+    }
+
+    /// Counts a part of a response as unread, whatever the limits: its read has waited for room. It counts
+    /// like changes for a watcher, so it does not keep further requests waiting.
+    pub(crate) fn count_streamed(&self, part: Bytes) -> Bytes {
+        self.charge_changes(part.len()).attach(part)
     }
 
     /// Returns the unread answers and their limit: of this connection, of its address, and in all.
@@ -436,8 +466,12 @@ impl InProgress {
 
     /// Like [`InProgress::count`], but creates the answer only if there is room for its `bytes`.
     pub(crate) fn count_if_room(&self, bytes: usize, answer: impl FnOnce() -> Bytes) -> Option<Bytes> {
-        let is_small = bytes < COUNTED_BYTES && !self.is_stream;
-        (is_small || self.client.has_room(bytes)).then(|| self.count(answer()).ok())?
+        self.has_room(bytes).then(|| self.count(answer()).ok())?
+    }
+
+    /// True if an answer of this size, in bytes, can be counted.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        bytes < COUNTED_BYTES && !self.is_stream || self.client.has_room(bytes)
     }
 
     pub(crate) fn connection(&self) -> &Rc<ClientConnection> {
@@ -678,7 +712,7 @@ mod tests {
         let clients = clients(9);
         let open: Vec<Admitted> = (0..3).filter_map(|i| clients.admit(address(i))).collect();
         let hold = |i: usize, bytes| open[i].client().hold(bytes);
-        let most = INCOMING_BYTES_MAX / 2;
+        let most = INCOMING_BYTES_MIN / 2;
         assert!(hold(0, most) && !hold(0, most + 1) && hold(0, most));
         assert!(hold(1, most) && !hold(2, 1), "together they have the limit for all");
         assert!(hold(2, 0) && hold(1, 5) && hold(2, most - 5));

@@ -7,11 +7,14 @@ mod call_counts;
 mod caller;
 pub(crate) mod grpc;
 pub(crate) mod http1;
+mod limit_counts;
 mod limits;
 mod metered;
 mod origin;
+mod read_slots;
 
 pub(crate) use caller::Caller;
 pub(crate) use limits::{Charge, ClientConnection, Clients};
 pub(crate) use metered::Metered;
 pub(crate) use origin::policy;
+pub(crate) use read_slots::ReadSlot;

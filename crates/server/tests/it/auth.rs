@@ -7,7 +7,7 @@ use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb as pb;
 
 /// Calls a method of the Auth service whose response has only a header.
-fn change(endpoint: &str, method: &str, request: &impl prost::Message) {
+pub(crate) fn change(endpoint: &str, method: &str, request: &impl prost::Message) {
     let path = format!("/etcdserverpb.Auth/{method}");
     let _: pb::AuthEnableResponse = call(endpoint, &path, request, CALL).expect(method);
 }
@@ -151,7 +151,7 @@ fn a_watch_that_began_before_permissions_were_enabled_continues() {
     assert_eq!(watch.values(1)[0].1, "2");
 }
 
-fn authenticate(endpoint: &str, name: &str, password: &str) -> Answer<String> {
+pub(crate) fn authenticate(endpoint: &str, name: &str, password: &str) -> Answer<String> {
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
     call(endpoint, "/etcdserverpb.Auth/Authenticate", &request, CALL)
         .map(|response: pb::AuthenticateResponse| response.token)

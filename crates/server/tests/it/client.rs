@@ -173,3 +173,17 @@ fn exchange_with_leader(
     }
     Some(answer)
 }
+
+/// Posts a request whose response may be streamed, and returns all of it as JSON.
+pub(crate) fn whole_body(endpoint: &str, path: &str, body: &str) -> serde_json::Value {
+    let mut stream = TcpStream::connect(endpoint).expect("the port is open");
+    // HTTP/1.0 has no chunks.
+    write!(
+        stream,
+        "POST {path} HTTP/1.0\r\nhost: {endpoint}\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .expect("sent");
+    let response = std::io::read_to_string(stream).expect("a response");
+    serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
+}

@@ -241,7 +241,7 @@ fn the_http_pages_show_the_members_status() {
     let checks = "[+]data_corruption ok\n[+]disk_space ok\n[+]serializable_read ok\n\
                   [+]linearizable_read ok\n[+]state_storage ok\n[+]keyspaces ok\nok\n";
     assert_eq!(page("/readyz?verbose"), (200, checks.into()));
-    assert!(page("/version").1.contains("\"etcdserver\":\"3.4.31\""));
+    assert!(page("/version").1.contains("\"etcdserver\":\"3.6.14\""));
     let status: serde_json::Value = serde_json::from_str(&page("/status").1).expect("JSON");
     assert_eq!((status["role"].as_str(), status["keys"].as_u64()), (Some("leader"), Some(1)));
     let metrics = page("/metrics").1;

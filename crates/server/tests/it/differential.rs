@@ -40,13 +40,13 @@ const CALLS: [(u64, RandomCall); 16] = [
         let revoke = pb::LeaseRevokeRequest { id: LEASE };
         both.same::<_, pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &revoke);
     }),
-    // The hash covers the format of the storage.
+    // The hash covers the format of the storage. Its revision is from etcd 3.6.
     (2, |both, _| {
         both.same_except(
             "Maintenance/HashKV",
             &pb::HashKvRequest { revision: 0 },
             |hash: &mut pb::HashKvResponse| {
-                hash.hash = 0;
+                (hash.hash, hash.hash_revision) = (0, 0);
             },
         );
     }),
@@ -67,7 +67,7 @@ const CALLS: [(u64, RandomCall); 16] = [
     (1, |both, _| {
         both.same_except(
             "Cluster/MemberList",
-            &pb::MemberListRequest {},
+            &pb::MemberListRequest { linearizable: true },
             |list: &mut pb::MemberListResponse| {
                 for member in &mut list.members {
                     *member = pb::Member { is_learner: member.is_learner, ..Default::default() };

@@ -55,10 +55,22 @@ fn a_transaction_with_thousands_of_nested_counts_is_refused_before_it_enters_the
     for request in [reads, writes] {
         let refused = txn(&endpoint, request).expect_err("it would visit 378,200 keys");
         assert_eq!(refused.code, 8, "{refused:?}");
-        assert!(refused.message.contains("would visit more than 100,000 keys"), "{refused:?}");
+        assert!(refused.message.contains("txn-keys-max"), "{refused:?}");
     }
     let after = range(&endpoint, &all_keys()).expect("read").header.expect("a header").revision;
     assert_eq!(after, revision, "nothing was written");
+    assert_eq!(figure(&endpoint, r#"synod_limit_refusals_total{limit="txn-keys-max"}"#), 2);
+    assert!(cluster.said("the limit txn-keys-max has refused a request"));
+}
+
+#[test]
+fn costly_transactions_within_a_raised_limit_wait_for_each_other() {
+    let cluster = Cluster::with(1, |config| (config.txn_keys_max, config.request_timeout) = (200_000, CALL));
+    let endpoint = cluster.endpoint(0);
+    write_keys(&endpoint, 1_000);
+    let count = op(Request::RequestRange(pb::RangeRequest { count_only: true, ..all_keys() }));
+    let counts = || txn(&endpoint, vec![count.clone(); 128]).expect("it is not refused");
+    std::thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(counts))));
 }
 
 #[test]
@@ -231,7 +243,7 @@ fn answers_that_clients_do_not_read_are_limited_and_their_memory_is_given_back()
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     for _ in 0..4 {
         let begun = runtime.block_on(reads_without_reading(&endpoint, "large", 60));
-        assert!((1..=16).contains(&begun), "{begun} answers of 1 MiB wait, but a connection may have 16 MiB");
+        assert!((1..=18).contains(&begun), "{begun} answers of 1 MiB exceed 16 MiB and two slots");
     }
     until("the memory is given back", || (figure(&endpoint, "synod_unread_answer_bytes") == 0).then_some(()));
     assert_eq!(get_surely(&endpoint, "large").map(|value| value.len()), Some(1 << 20));
@@ -351,15 +363,9 @@ fn a_write_whose_answer_has_no_room_is_not_reported_as_refused() {
     put_surely(&endpoint, "large", &"x".repeat(1 << 20));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let read = pb::RangeRequest { key: "large".into(), ..Default::default() };
-    let mut unread = Vec::new();
-    loop {
-        let response = runtime.block_on(unread_response(&endpoint, "/etcdserverpb.KV/Range", &read));
-        if response.headers().contains_key("grpc-status") {
-            break;
-        }
-        unread.push(response);
-        assert!(unread.len() < 64, "64 answers of 1 MiB exceed the limit");
-    }
+    let unread: Vec<_> = (0..64)
+        .map(|_| runtime.block_on(unread_response(&endpoint, "/etcdserverpb.KV/Range", &read)))
+        .collect();
     let write =
         pb::PutRequest { key: "large".into(), value: "new".into(), prev_kv: true, ..Default::default() };
     let lost = call::<_, pb::PutResponse>(&endpoint, "/etcdserverpb.KV/Put", &write, TIMEOUT);

@@ -13,6 +13,7 @@ mod backup;
 mod client;
 mod cluster;
 mod clusters;
+mod current_etcd;
 mod differential;
 #[allow(dead_code, reason = "other crates use all of it")]
 #[path = "../../../bench/tests/it/etcd_process.rs"]
@@ -23,6 +24,7 @@ mod full_disk;
 mod hostile_clients;
 mod http_api;
 mod identity;
+mod large_answers;
 mod leases;
 mod limits;
 mod migration;

@@ -41,7 +41,7 @@ fn foreign_or_lost_data_directories_are_refused() {
     );
     let identity = config.data_dir.join("IDENTITY");
     let text = std::fs::read_to_string(&identity).expect("read");
-    std::fs::write(&identity, text.replace("synod-data 7", "synod-data 2")).expect("written");
+    std::fs::write(&identity, text.replace("synod-data 8", "synod-data 2")).expect("written");
     let said = refusal(config.clone());
     assert!(said.to_string().contains("has format 2, but this version of Synod reads format 7"), "{said}");
     std::fs::write(&identity, text).expect("written");
@@ -167,7 +167,7 @@ fn garbage_closes_only_its_own_connection() {
         [preface, vec![0, 0, 0, 0xFF, 0, 0, 0, 0, 0]].concat(),
         b"GET / HTTP/1.1\r\n".iter().copied().chain(std::iter::repeat_n(b'a', 100_000)).collect(),
         b"SYNODP\0\x01".iter().copied().chain([0xFF; 64]).collect(),
-        b"SYNODP\0\x09".iter().copied().chain([0; 64]).collect(),
+        b"SYNODP\0\x7F".iter().copied().chain([0; 64]).collect(),
     ];
     let mut open = Vec::new();
     for address in [config.client_address(), config.peer_address()] {
@@ -296,9 +296,9 @@ fn invalid_requests_are_refused_with_etcds_messages() {
     assert_eq!(raw("/etcdserverpb.KV/Put", b"\0\0\0\0\x09abc").code, 13, "cut short");
     assert_eq!(raw("/etcdserverpb.KV/Put", b"\0\0\0\0\0more").code, 13, "too much");
     assert_eq!(raw("/v3lockpb.Lock/Lock", b"\0\0\0\0\x02\xFF\xFF").code, 3);
-    let refused = raw("/etcdserverpb.Maintenance/Downgrade", b"\0\0\0\0\0");
+    let refused = raw("/etcdserverpb.Maintenance/Upgrade", b"\0\0\0\0\0");
     assert_eq!(refused.code, 12);
-    let expected = "/etcdserverpb.Maintenance/Downgrade is not supported by this version of Synod";
+    let expected = "/etcdserverpb.Maintenance/Upgrade is not supported by this version of Synod";
     assert!(refused.message.contains(expected), "{refused:?}");
     assert_eq!(raw("/no.Such/Method", b"").code, 12);
     assert_eq!(get_surely(&endpoint, "a"), Some("1".into()), "nothing was harmed");

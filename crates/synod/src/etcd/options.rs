@@ -2,7 +2,7 @@
 
 use super::sources::Given;
 use crate::serve::merge;
-use Form::{Limit, List, Millis, Origins, Retention, Switch, Text};
+use Form::{Interval, Limit, List, Millis, Origins, Retention, Switch, Text};
 use Rule::{Ignored, Key, Separate, Tls, Unsupported};
 use synod_server::REQUEST_BYTES_MAX_MAX;
 use toml::{Table, Value};
@@ -35,6 +35,8 @@ enum Form {
     Millis,
     /// A number that is lowered to this maximum. Zero and less select the default.
     Limit(i64),
+    /// A duration of Go, or a number of nanoseconds.
+    Interval,
     /// A duration of Go, or a number of hours or revisions.
     Retention,
 }
@@ -55,7 +57,7 @@ const RULES: &[(&str, Rule)] = &[
     ("max-concurrent-streams", Key("client-streams-max", Limit(1 << 20))),
     ("auto-compaction-mode", Key("auto-compaction-mode", Text)),
     ("auto-compaction-retention", Key("auto-compaction-retention", Retention)),
-    ("watch-progress-notify-interval", Ignored("the interval is fixed")),
+    ("watch-progress-notify-interval", Key("watch-progress-notify-interval", Interval)),
     ("cors", Key("allow-origin", Origins)),
     ("cert-file", Tls(&[CLIENTS], "cert-file", Text)),
     ("key-file", Tls(&[CLIENTS], "key-file", Text)),
@@ -222,7 +224,8 @@ impl Form {
                 }
                 (number > 0).then(|| number.min(max).into())
             }
-            (Retention, Err(_)) => {
+            (Interval, Ok(nanos)) => (nanos > 0).then(|| format!("{nanos}ns").into()),
+            (Interval | Retention, Err(_)) => {
                 let time = humantime::parse_duration(text).map_err(|_| "a duration such as 1h30m")?;
                 (!time.is_zero()).then(|| format!("{}s", time.as_secs_f64()).into())
             }

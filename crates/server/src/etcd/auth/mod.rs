@@ -127,13 +127,10 @@ pub(super) async fn hash(
     recipient: &mut Recipient,
 ) -> Result<String, Refusal> {
     let _permit = hashing_permit(member, Waiting::of(recipient)).await?;
-    let hashed = spawn_blocking(|| bcrypt::non_truncating_hash(password, HASH_COST)).await;
-    hashed.map_err(|_| Refusal::STOPPED)?.map_err(|error| match error {
-        bcrypt::BcryptError::Truncation(_) => {
-            Refusal::new(Code::InvalidArgument, "the password is too long: use at most 71 bytes")
-        }
-        error => Refusal::new(Code::Unavailable, format!("the password cannot be hashed: {error}")),
-    })
+    let hashed = spawn_blocking(|| bcrypt::hash(password, HASH_COST)).await;
+    hashed
+        .map_err(|_| Refusal::STOPPED)?
+        .map_err(|error| Refusal::new(Code::Unavailable, format!("the password cannot be hashed: {error}")))
 }
 
 /// A call that waits for a hash.

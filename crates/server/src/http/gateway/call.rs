@@ -71,8 +71,7 @@ impl Responses {
         let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
         // As in etcd, calls of the JSON API need a token, also with a certificate.
         api::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
-        let is_stream = method.is_server_streaming();
-        let stream_window = if is_stream { STREAM_WINDOW_BYTES } else { WINDOW_BYTES };
+        let stream_window = if is_stream(method) { STREAM_WINDOW_BYTES } else { WINDOW_BYTES };
         // The member limits its answers itself.
         let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };
         let mut connection =
@@ -87,7 +86,7 @@ impl Responses {
             _room: room,
             _long_room: long_room,
             large: None,
-            is_stream,
+            is_stream: method.is_server_streaming(),
             answers,
             _connection: connection,
         })
@@ -121,7 +120,12 @@ async fn enter(
 /// True for streams, and for calls that wait for a lock or an election. They must not keep others from being
 /// served.
 fn is_long(method: &MethodDescriptor) -> bool {
-    method.is_server_streaming() || !method.parent_service().full_name().starts_with("etcdserverpb.")
+    is_stream(method) || !method.parent_service().full_name().starts_with("etcdserverpb.")
+}
+
+/// True if the HTTP client gets a stream. The parts of a range are joined.
+fn is_stream(method: &MethodDescriptor) -> bool {
+    method.is_server_streaming() && method.name() != "RangeStream"
 }
 
 /// Converts an error of the connection, which breaks only when the member stops.

@@ -5,6 +5,7 @@
 
 mod call;
 mod convert;
+mod range;
 mod routes;
 mod schema;
 
@@ -53,11 +54,18 @@ async fn forward(
     let (head, incoming) = request.into_parts();
     let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
         |error| match error.response().status() {
-            StatusCode::PAYLOAD_TOO_LARGE => Refusal::REQUEST_TOO_LARGE,
+            StatusCode::PAYLOAD_TOO_LARGE => {
+                caller.connection.note(&Refusal::REQUEST_TOO_LARGE);
+                Refusal::REQUEST_TOO_LARGE
+            }
             _ => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time"),
         },
     )?;
     let requests = convert::run(body.len(), move || schema::requests(&body, method)).await?;
+    if let Some(streamed) = range::streamed_method(method, &requests) {
+        let responses = Responses::to(member, caller, &streamed, &head.headers, requests).await?;
+        return range::join(responses, method, Rc::clone(&caller.connection)).await;
+    }
     let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
         return Ok(stream(responses, method).await);
@@ -69,7 +77,7 @@ async fn forward(
 
 /// Responds with an error. The fields have etcd's order, because some clients compare the text.
 fn refused(refusal: &Refusal) -> Response<Content> {
-    let Refusal { code, message } = refusal;
+    let Refusal { code, message, .. } = refusal;
     let (message, number) = (json!(message), code.number());
     let text = format!(r#"{{"error":{message},"message":{message},"code":{number}}}"#);
     respond(http_status(*code), "application/json", text)
@@ -122,26 +130,26 @@ async fn next_line(
     .await
 }
 
-/// Returns the last line of a response whose call has failed.
+/// Returns the last line of a response whose call has failed. It has the fields of etcd 3.5 and 3.6.
 fn last_line(refusal: &Refusal) -> String {
     let status = http_status(refusal.code);
     let (message, reason) = (json!(refusal.message), json!(status.canonical_reason()));
-    let codes = format!(r#""grpc_code":{},"http_code":{}"#, refusal.code.number(), status.as_u16());
+    let codes =
+        format!(r#""code":{0},"grpc_code":{0},"http_code":{1}"#, refusal.code.number(), status.as_u16());
     format!("{{\"error\":{{{codes},\"message\":{message},\"http_status\":{reason}}}}}\n")
 }
 
-/// Returns the HTTP status for a gRPC code, as in etcd 3.4.
+/// Returns the HTTP status for a gRPC code, as in etcd.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
-        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,

@@ -5,8 +5,7 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::sync::LazyLock;
 use synod_etcd::proto::SCHEMA;
 
-/// Paths below `/v3/`, as in etcd 3.4, and `auth/status` of etcd 3.5. A path without a method in the schema
-/// does not exist.
+/// Paths below `/v3/`, as in etcd 3.6. A path without a method in the schema does not exist.
 const ROUTES: &[(&str, &str)] = &[
     ("auth/authenticate", "etcdserverpb.Auth/Authenticate"),
     ("auth/disable", "etcdserverpb.Auth/AuthDisable"),
@@ -52,8 +51,9 @@ const ROUTES: &[(&str, &str)] = &[
     ("lock/unlock", "v3lockpb.Lock/Unlock"),
     ("maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
     ("maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
-    // etcd gives HashKV the same path, which only Hash gets.
+    ("maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
     ("maintenance/hash", "etcdserverpb.Maintenance/Hash"),
+    ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
     ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
     ("maintenance/status", "etcdserverpb.Maintenance/Status"),
     ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn every_method_of_the_schema_has_a_path() {
         let schema = DescriptorPool::decode(SCHEMA).expect("a schema");
-        let without = ["etcdserverpb.Maintenance/HashKV"];
+        let without =
+            ["etcdserverpb.KV/RangeStream", "grpc.health.v1.Health/Check", "grpc.health.v1.Health/Watch"];
         for method in schema.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
             let name = format!("{}/{}", method.parent_service().full_name(), method.name());
             let has_path = ROUTES.iter().any(|(_, known)| *known == name);

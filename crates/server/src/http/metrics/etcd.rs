@@ -3,7 +3,7 @@
 
 use crate::engine::InFiles;
 use crate::etcd::Member;
-use crate::etcd::api::{VERSION, is_learning};
+use crate::etcd::api::{VERSION, is_learning, quota_bytes};
 use crate::transport::Clients;
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::os::{clock, descriptors, resident_bytes};
@@ -117,13 +117,7 @@ fn write_disk(member: &Member, size: u64, out: &mut Metrics) {
         "Durations of the syncs that end a flush or a merge of the state.",
         &member.state().files().commit_times(),
     );
-    let space = member.service().disk_alarm().space;
-    let quota = match member.config.quota_backend_bytes {
-        // The disk has not been measured yet.
-        0 if space.total == 0 => return,
-        0 => size + space.free.saturating_sub(space.limit(member.config.disk_reserve)),
-        quota => quota,
-    };
+    let Some(quota) = quota_bytes(member, size) else { return };
     let help = "Size of the state above which writes are refused. Without a quota, the disk decides.";
     out.gauge("etcd_server_quota_backend_bytes", help, quota);
 }

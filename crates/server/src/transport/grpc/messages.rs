@@ -1,21 +1,22 @@
 //! Responses of several messages, and large ones. Both are sent in pieces, under the client's flow control.
 
-use super::{ANSWER_AT_ONCE_BYTES, APPLICATION_GRPC, Responder, add_error, finish};
+use super::{ANSWER_AT_ONCE_BYTES, Responder, add_error, finish, head};
+use crate::transport::ReadSlot;
 use crate::transport::call_counts::CountedCall;
 use crate::transport::limits::{ClientConnection, InProgress};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use h2::SendStream;
 use h2::server::SendResponse;
-use http::Response;
-use http::header::{CONTENT_TYPE, HeaderMap};
+use http::header::{HeaderMap, HeaderValue};
 use prost::Message;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_etcd::Refusal;
-use synod_http::grpc::{PREFIX_BYTES, frame, frame_with};
+use synod_etcd::service::Response;
+use synod_etcd::{Code, Limit, Refusal};
+use synod_http::grpc::{PREFIX_BYTES, frame, frame_with, prefix};
 use synod_runtime::task::spawn_local;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Time between two attempts to add a message to the unread answers, while there are too many of them.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
@@ -37,7 +38,7 @@ impl Responder {
         if let Some(told) = self.told {
             told(None);
         }
-        Messages::begin(self.respond, self.request, self.counted)
+        Messages::begin(self.respond, self.session, self.request, self.counted)
     }
 }
 
@@ -55,12 +56,11 @@ impl Messages {
     /// Sends the headers of a response.
     pub(super) fn begin(
         mut respond: SendResponse<Bytes>,
+        session: Option<HeaderValue>,
         request: InProgress,
         counted: CountedCall,
     ) -> Result<Messages, Disconnected> {
-        let mut response = Response::new(());
-        response.headers_mut().insert(CONTENT_TYPE, APPLICATION_GRPC);
-        let stream = respond.send_response(response, false).map_err(|_| Disconnected)?;
+        let stream = respond.send_response(head(session), false).map_err(|_| Disconnected)?;
         Ok(Messages { stream, request, counted })
     }
 
@@ -71,12 +71,29 @@ impl Messages {
     }
 
     /// Same as [`Messages::send`], for a response of the etcd service.
-    pub(crate) async fn respond(
+    pub(crate) async fn respond(&mut self, response: &Response) -> Result<(), Disconnected> {
+        self.send_encoded(response.message_len(), || encode(response)).await
+    }
+
+    /// Sends a part of the answer to a read that has a slot. Fails if the client reads nothing of it for
+    /// `wait`, because other reads may need the slot. The error is `None` if the client has disconnected.
+    pub(crate) async fn send_part(
         &mut self,
-        response: &synod_etcd::service::Response,
-    ) -> Result<(), Disconnected> {
-        let len = response.message_len();
-        self.send_encoded(len, || frame_with(len, |out| response.encode_message(out))).await
+        part: Response,
+        slot: &ReadSlot,
+        wait: Duration,
+    ) -> Result<(), Option<Refusal>> {
+        let mut bytes = slot.attach(self.request.connection().count_streamed(encode(&part)));
+        drop(part);
+        while !bytes.is_empty() {
+            let piece = bytes.split_to(bytes.len().min(ANSWER_AT_ONCE_BYTES));
+            let sent = timeout(wait, self.send_frame(piece)).await.map_err(|_| {
+                let text = format!("the answer was not read for {wait:?}: request it again");
+                Refusal::new(Code::DeadlineExceeded, text).at(Limit::AnswerTimeout)
+            })?;
+            sent.map_err(|Disconnected| None)?;
+        }
+        Ok(())
     }
 
     async fn send_encoded(&mut self, len: usize, encode: impl Fn() -> Bytes) -> Result<(), Disconnected> {
@@ -97,7 +114,7 @@ impl Messages {
     /// Sends changes for a watcher, which were read while the connection had room. All of them count as
     /// unread at once, also beyond the limits.
     pub(crate) async fn send_changes(&mut self, messages: Vec<impl Message>) -> Result<(), Disconnected> {
-        let charged = |frame: Bytes| self.request.connection().charge_changes(frame.len()).attach(frame);
+        let charged = |frame: Bytes| self.request.connection().count_streamed(frame);
         let frames: Vec<Bytes> = messages.into_iter().map(|message| charged(frame(&message))).collect();
         for frame in frames {
             self.send_frame(frame).await?;
@@ -145,9 +162,20 @@ impl Messages {
 
     /// Ends the response with an error.
     pub(crate) fn fail(mut self, refusal: &Refusal) {
-        self.counted.set_status(Some(refusal.code));
+        self.counted.set_refusal(refusal);
         let mut trailers = HeaderMap::with_capacity(3);
         add_error(&mut trailers, refusal);
         let _ = self.stream.send_trailers(trailers);
     }
+}
+
+/// Encodes a response of the etcd service. Of the pieces of a message, only the first has gRPC's prefix.
+pub(super) fn encode(response: &Response) -> Bytes {
+    let Response::RangePiece { whole_len, .. } = response else {
+        return frame_with(response.message_len(), |out| response.encode_message(out));
+    };
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + response.message_len());
+    out.extend(whole_len.iter().flat_map(|len| prefix(*len)));
+    response.encode_message(&mut out);
+    out.freeze()
 }

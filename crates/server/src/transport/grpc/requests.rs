@@ -1,8 +1,8 @@
 //! Calls with any number of messages in both directions.
 
-use super::{Incoming, Messages, NEEDS_LEADER, refuse, too_long};
-use crate::transport::limits::{ClientConnection, Held};
-use bytes::{Buf, Bytes, BytesMut};
+use super::{Encoding, Incoming, Messages, NEEDS_LEADER, is_compressed, refuse_counted, too_long};
+use crate::transport::limits::{ClientConnection, Held, too_many_incomplete};
+use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
 use http::{HeaderValue, Request};
 use std::rc::Rc;
@@ -32,22 +32,22 @@ impl<M> StreamedCall<M> {
         request: Request<RecvStream>,
         message_max: usize,
     ) -> Option<StreamedCall<M>> {
-        let Incoming { method, respond, deadline, token, mut counted, .. } = call;
+        let Incoming { method, respond, deadline, token, encoding, counted, .. } = call;
         let in_progress = match client.begin_stream() {
             Ok(in_progress) => in_progress,
             Err(refusal) => {
-                counted.set_status(Some(refusal.code));
-                refuse(respond, &refusal);
+                refuse_counted(respond, counted, &refusal);
                 return None;
             }
         };
         let needs_leader = request.headers().get(NEEDS_LEADER).is_some_and(|is| is == "true");
-        let responses = Messages::begin(respond, in_progress, counted).ok()?;
+        let responses = Messages::begin(respond, None, in_progress, counted).ok()?;
         let requests = Requests {
             body: request.into_body(),
             received: BytesMut::new(),
             held: Held::new(client),
             message_max,
+            encoding,
         };
         Some(StreamedCall { method, requests, responses, deadline, token, needs_leader })
     }
@@ -60,6 +60,7 @@ pub(crate) struct Requests {
     /// Size of `received`, as counted for the limit on incomplete requests.
     held: Held,
     message_max: usize,
+    encoding: Encoding,
 }
 
 impl Requests {
@@ -70,10 +71,13 @@ impl Requests {
     /// has disconnected.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Option<Refusal>> {
         loop {
+            if is_compressed(&self.received) {
+                // A few bytes can cause much work, so other tasks run first.
+                tokio::task::yield_now().await;
+            }
             let message = self.take_message()?;
             if !self.held.set(self.received.len()) {
-                let text = "too many incomplete requests are waiting for their rest: send fewer at a time";
-                return Err(Some(Refusal::new(Code::ResourceExhausted, text)));
+                return Err(Some(too_many_incomplete()));
             }
             if message.is_some() {
                 return Ok(message);
@@ -99,15 +103,15 @@ impl Requests {
         if let Some(refusal) = too_long(len, self.message_max) {
             return Err(refusal);
         }
-        if prefix[0] != 0 {
-            let text = "grpc: compressed messages are not supported: send them uncompressed";
-            return Err(Refusal::new(Code::Unimplemented, text));
-        }
         if self.received.len() < PREFIX_BYTES + len {
             return Ok(None);
         }
-        let mut message = self.received.split_to(PREFIX_BYTES + len).freeze();
-        message.advance(PREFIX_BYTES);
-        Ok(Some(message))
+        let frame = self.received.split_to(PREFIX_BYTES + len).freeze();
+        let message = frame.slice(PREFIX_BYTES..);
+        Ok(Some(if is_compressed(&frame) {
+            self.encoding.decompress(&message, self.message_max)?
+        } else {
+            message
+        }))
     }
 }

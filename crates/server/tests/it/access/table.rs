@@ -32,7 +32,7 @@ struct Case(String, Request, Least);
 const LEASE: i64 = 7;
 
 fn grpc(method: &str, request: &impl Message, least: Least) -> Case {
-    let package = if method.starts_with("v3") { "" } else { "etcdserverpb." };
+    let package = if method.contains('.') { "" } else { "etcdserverpb." };
     Case(format!("/{package}{method}"), Request::Grpc(framed(request)), least)
 }
 
@@ -69,6 +69,11 @@ fn calls_about_keys() -> Vec<Case> {
         grpc("KV/Put", &put, store("key", &[Write])),
         grpc(
             "KV/Range",
+            &pb::RangeRequest { key: "key".into(), ..Default::default() },
+            store("key", &[Read]),
+        ),
+        grpc(
+            "KV/RangeStream",
             &pb::RangeRequest { key: "key".into(), ..Default::default() },
             store("key", &[Read]),
         ),
@@ -114,12 +119,15 @@ fn calls_about_the_cluster() -> Vec<Case> {
         pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Deactivate.into(), ..Default::default() };
     let mut cases = vec![
         grpc("Auth/Authenticate", &login, Nobody),
+        grpc("grpc.health.v1.Health/Check", &(), Nobody),
+        grpc("grpc.health.v1.Health/Watch", &(), Nobody),
         grpc("Auth/UserGet", &pb::AuthUserGetRequest { name: "plain".into() }, User),
         grpc("Maintenance/Alarm", &disarm, Root),
         grpc("Auth/UserAdd", &pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }, Root),
     ];
     let of_users = "Cluster/MemberList Maintenance/Status Maintenance/Alarm";
-    let of_root = "KV/Compact Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote \
+    let of_root = "KV/Compact Maintenance/Downgrade \
+        Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote \
         Cluster/MemberUpdate Maintenance/Defragment Maintenance/Hash Maintenance/HashKV Maintenance/Snapshot \
         Maintenance/MoveLeader Auth/UserGet Auth/UserList Auth/UserDelete Auth/UserChangePassword \
         Auth/UserGrantRole Auth/UserRevokeRole Auth/RoleAdd Auth/RoleGet Auth/RoleList Auth/RoleDelete \
@@ -214,7 +222,7 @@ fn refusal(client: &As, Case(name, request, _): &Case, is_expected: bool) -> Opt
             return [401, 403].contains(&status).then(|| status.to_string());
         }
         // The refusal of a watcher is in its first response.
-        Request::Grpc(_) if name.ends_with("/Watch") => {
+        Request::Grpc(_) if name.ends_with("Watch/Watch") => {
             let create = json!({"create_request": {"key": "a2V5"}}).to_string();
             let first = client::exchange(&client.endpoint, "POST", "/v3/watch", &client.headers(), &create);
             first.expect("a response").text

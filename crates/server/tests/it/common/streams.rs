@@ -25,6 +25,20 @@ impl Stream {
 
     /// Opens a call with metadata.
     pub fn open_with(endpoint: &str, method: &str, metadata: &[(&'static str, &str)]) -> Stream {
+        Stream::begin(endpoint, method, metadata, None)
+    }
+
+    /// Opens a call with its first request. Waits for the response's headers.
+    pub fn answering(endpoint: &str, method: &str, request: &impl Message) -> Stream {
+        Stream::begin(endpoint, method, &[], Some(super::framed(request)))
+    }
+
+    fn begin(
+        endpoint: &str,
+        method: &str,
+        metadata: &[(&'static str, &str)],
+        first: Option<bytes::Bytes>,
+    ) -> Stream {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let (connection, (requests, answers)) = runtime.block_on(async {
             let stream = tokio::net::TcpStream::connect(endpoint).await.expect("the member listens");
@@ -35,7 +49,7 @@ impl Stream {
             for (name, value) in metadata {
                 connection.metadata.insert(*name, value.parse().expect("text"));
             }
-            let call = connection.send(method, [], false).await.expect("headers");
+            let call = connection.send(method, first, false).await.expect("headers");
             (connection, call)
         });
         Stream { requests, answers, _connection: connection, runtime }

@@ -48,7 +48,7 @@ fn users_may_do_what_their_roles_permit_at_every_member() {
     let (_cluster, endpoints) = cluster();
     let (first, second) = (&endpoints[0], &endpoints[1]);
     let denied = |text: &str| json!(format!("etcdserver: {text}"));
-    assert_eq!(call(first, "", "auth/enable", &json!({})), (412, denied("root user does not exist")));
+    assert_eq!(call(first, "", "auth/enable", &json!({})), (400, denied("root user does not exist")));
     enable(first);
     assert_eq!(call(first, "", "auth/status", &json!({})), (400, denied("user name is empty")));
 
@@ -231,9 +231,9 @@ fn passwords_are_not_stored() {
     let at = cluster.endpoint(0);
     let user = json!({"name": "ann", "password": "correct horse battery staple"});
     assert_eq!(call(&at, "", "auth/user/add", &user), (200, json!({})));
-    let long = json!({"name": "bob", "password": "x".repeat(80)});
+    let long = json!({"name": "bob", "password": "x".repeat(73)});
     let (status, why) = call(&at, "", "auth/user/add", &long);
-    assert!(status == 400 && why.as_str().is_some_and(|why| why.contains("at most 71 bytes")), "{why}");
+    assert!(status == 400 && why.as_str().is_some_and(|why| why.contains("at most 72 bytes")), "{why}");
     let mut folders = vec![cluster.configs[0].data_dir.clone()];
     let mut files = 0;
     while let Some(folder) = folders.pop() {

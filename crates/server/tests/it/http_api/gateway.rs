@@ -57,7 +57,7 @@ fn keys_are_written_and_read_in_the_form_of_etcd() {
     let url = format!("http://{endpoint}");
     assert_eq!(members["members"][0]["clientURLs"], json!([url]), "{members}");
     assert_eq!(members["members"][0]["ID"], "1", "{members}");
-    assert_eq!(call(&endpoint, "/v3/maintenance/status", &json!({}))["version"], "3.4.31");
+    assert_eq!(call(&endpoint, "/v3/maintenance/status", &json!({}))["version"], "3.6.14");
 }
 
 #[test]

@@ -10,12 +10,12 @@ use crate::worlds::cluster::World;
 use crate::worlds::cluster::clients::Machine;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
-use synod_etcd::proto::etcdserverpb::{RangeRequest, WatchRequest};
+use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, WatchRequest};
 use synod_etcd::service::{
-    AutoCompaction, Call, Context, Freshness, Login, Reply, Request, Rpc, ServiceConfig, ServiceState, Step,
-    StreamId, WatchStep, WatchStream,
+    AutoCompaction, Call, Context, Freshness, Login, Reply, Request, Response, Rpc, ServiceConfig,
+    ServiceState, Step, StreamId, WatchStep, WatchStream,
 };
-use synod_etcd::{Command, Limits, Refusal};
+use synod_etcd::{Command, CommandLimits, Limits, Refusal};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Rng};
 use synod_replica::map::StateMap;
@@ -55,6 +55,8 @@ struct Task {
     /// Virtual time of the request to the replica that has no reply yet.
     asked_at: Option<u64>,
     rng: Rng,
+    /// The parts of a range that the client has received.
+    parts: Vec<Response>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most jobs are calls")]
@@ -105,7 +107,9 @@ impl Hosted {
             cluster: ClusterId(1),
             member: NodeId(u64::from(index) + 1),
             limits: Limits::default(),
-            deletion_bytes_max: u64::MAX,
+            command_limits: CommandLimits::default(),
+            watchers_max: usize::MAX,
+            progress_interval: std::time::Duration::from_secs(600),
             leases_max: usize::MAX,
             auth_bytes_max: u64::MAX,
             ttl_min: 1,
@@ -330,7 +334,8 @@ impl World<'_> {
         let host = &mut self.services.host;
         host.started += 1;
         let rng = dice(self.run.script.seed, Purpose::Task, 0, 0, host.started.into());
-        let task = Task { member, caller: Some(caller), job, due_at: NEVER, asked_at: None, rng };
+        let task =
+            Task { member, caller: Some(caller), job, due_at: NEVER, asked_at: None, rng, parts: Vec::new() };
         host.tasks.insert(host.started, task);
         host.started
     }
@@ -397,9 +402,17 @@ impl World<'_> {
                 let Job::Call { call, .. } = &mut self.task(id).job else { unreachable!("it is a call") };
                 call.on_hashed(format!("hash of {password}"));
             }
+            Step::Send(part @ (Response::RangePiece { .. } | Response::RangeStream(_))) => {
+                self.run.reach(situations::SENT_IN_PARTS);
+                self.task(id).parts.push(part);
+                if self.task(id).rng.chance(1, 4) {
+                    // The client is slow.
+                    return self.schedule_after(id, self.run.script.election.0);
+                }
+            }
             Step::Send(response) => self.output(id, Output::Sent(response)),
             Step::ReadPart => self.run.reach(situations::READ_IN_PARTS),
-            Step::ReadHistory | Step::Yield => {}
+            Step::ReadHistory | Step::Throttle(_) | Step::Yield => {}
             Step::Serve(call) => unreachable!("no simulated client makes the call {call:?}"),
             Step::Unreadable(error) => panic!("the simulated state cannot be read: {error}"),
         }
@@ -436,9 +449,10 @@ impl World<'_> {
         }
     }
 
-    fn finish_task(&mut self, id: u32, result: Result<synod_etcd::service::Response, Refusal>) {
+    fn finish_task(&mut self, id: u32, result: Result<Response, Refusal>) {
         let task = self.task(id);
         let (index, caller) = (task.member, task.caller.take());
+        let result = result.map(|last| joined(std::mem::take(&mut task.parts), last));
         if matches!(task.job, Job::Call { has_ended: true, .. }) {
             self.remove_task(id);
         } else {
@@ -471,4 +485,22 @@ impl World<'_> {
             host.members[usize::from(task.member)].state.close(stream);
         }
     }
+}
+
+/// Joins the parts of a range, as a client's library does. Returns any other response as it is.
+fn joined(parts: Vec<Response>, last: Response) -> Response {
+    let (mut bytes, mut announced) = (Vec::new(), None);
+    for part in parts.into_iter().chain([last]) {
+        let piece = match part {
+            Response::RangePiece { piece, whole_len } => {
+                announced = announced.or(whole_len);
+                piece
+            }
+            Response::RangeStream(message) => message.range_response.unwrap_or_default(),
+            other => return other,
+        };
+        bytes.extend(piece.encode_to_vec());
+    }
+    assert!(announced.is_none_or(|len| len as usize == bytes.len()), "a range has its announced length");
+    Response::Range(RangeResponse::decode(bytes::Bytes::from(bytes)).expect("the pieces are one message"))
 }

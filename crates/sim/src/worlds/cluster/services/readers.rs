@@ -19,13 +19,19 @@ const HASHED_EVERY: i64 = 32;
 pub(super) struct Readers {
     /// Last request of each client, with the revision that it must see. A hash uses only its revision.
     asked: Vec<(RangeRequest, i64)>,
+    /// Request for the next page of each client that reads a list.
+    pages: BTreeMap<u16, RangeRequest>,
     /// Hashes by their revision and compaction, each with the first member that has returned it.
     hashes: BTreeMap<(i64, i64), (u32, u8)>,
 }
 
 impl Readers {
     pub(super) fn new(script: &Script) -> Readers {
-        Readers { asked: vec![Default::default(); script.readers.into()], hashes: BTreeMap::new() }
+        Readers {
+            asked: vec![Default::default(); script.readers.into()],
+            pages: BTreeMap::new(),
+            hashes: BTreeMap::new(),
+        }
     }
 }
 
@@ -51,15 +57,23 @@ impl World<'_> {
         let range = RangeRequest {
             key,
             range_end,
-            revision: if rng.chance(1, 2) { 0 } else { (ledger.revision() - rng.below(60) as i64).max(1) },
+            revision: match rng.below(4) {
+                0 => (ledger.revision() - rng.below(60) as i64).max(1),
+                // The next compaction passes this one.
+                1 => self.revisions_of(index).1.max(1),
+                _ => 0,
+            },
             limit: if rng.chance(1, 4) { rng.between(1, 4) as i64 } else { 0 },
             serializable: rng.chance(1, 4),
             keys_only: rng.chance(1, 8),
             ..RangeRequest::default()
         };
+        let page = self.services.readers.pages.remove(&client);
+        let range = page.inspect(|_| self.run.reach(situations::LIST_CONTINUED)).unwrap_or(range);
         let seen = if range.serializable { 0 } else { acknowledged };
         self.services.readers.asked[usize::from(client)] = (range.clone(), seen);
-        self.call_range((index, caller), &range);
+        let path = if rng.chance(1, 4) { "/etcdserverpb.KV/RangeStream" } else { "/etcdserverpb.KV/Range" };
+        self.call((index, caller), path, &range, root());
     }
 
     pub(super) fn on_reader_output(&mut self, index: u8, client: u16, output: Output) {
@@ -71,6 +85,17 @@ impl World<'_> {
                 let revision = response.header.unwrap_or_default().revision;
                 if revision < now && !range.range_end.is_empty() {
                     self.run.reach(situations::READ_BESIDE_WRITES);
+                }
+                let read = if range.revision > 0 { range.revision } else { revision };
+                if read < compacted && !range.range_end.is_empty() {
+                    self.run.reach(situations::READ_BESIDE_COMPACTION);
+                }
+                if let Some(last) = response.kvs.last().filter(|_| response.more) {
+                    let key = [&last.key[..], &[0]].concat().into();
+                    self.services
+                        .readers
+                        .pages
+                        .insert(client, RangeRequest { key, revision: read, ..range.clone() });
                 }
                 ensure(revision >= seen, || {
                     format!("has revision {revision}, but {seen} was acknowledged before")

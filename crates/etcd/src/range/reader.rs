@@ -1,0 +1,248 @@
+//! Ranges of any size, in bounded steps and in bounded memory.
+//!
+//! gRPC needs the length of a response before its first byte. So a read has two passes. The *survey* scans
+//! the records of the keys, which have the lengths of the values. It finds the count and the length. The
+//! *delivery* then reads the values, and returns them in parts. The survey keeps only the first records, so
+//! the delivery scans the others again. Only a sorted range has all its records in memory.
+//!
+//! Both passes read one revision. It is *pinned*: a compaction does not remove it while the reader exists.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+
+use super::counts::Counter;
+use super::selection::{Pair, Selection};
+use crate::budget::Budget;
+use crate::layout::Span;
+use crate::parts::Work;
+use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::proto::mvccpb::KeyValue;
+use crate::refusal::{Error, Refusal};
+use crate::store::{Store, header};
+use crate::validate::check_range;
+use synod_replica::map::OrderedMap;
+
+/// Number of [marks](super::counts) among the keys of one part.
+const MARKS_PER_PART: usize = 16;
+/// Number of compactions that a pinned revision survives. Then its read fails, so that a slow client cannot
+/// fill the disk.
+const PINNED_COMPACTIONS_MAX: u32 = 8;
+
+/// A range request that is read in parts, so that the caller can do other work in between.
+///
+/// All parts read the same revision, whatever is written or compacted meanwhile.
+pub struct RangeReader {
+    request: RangeRequest,
+    sorted_bytes_max: u64,
+    /// Revision to read. It is pinned while the store has a weak reference.
+    at: Arc<i64>,
+    /// `None` once the delivery has begun.
+    survey: Option<Survey>,
+    /// The response without its pairs.
+    summary: RangeResponse,
+    /// Length of the encoded pairs, in bytes.
+    pairs_len: u64,
+    /// The next pairs of the response.
+    queue: VecDeque<Pair>,
+    /// First key after `queue`, and the number of the response's pairs from there on.
+    rest: Option<(Bytes, usize)>,
+}
+
+/// Result of one step of a [`RangeReader`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum RangeProgress {
+    /// No pairs are ready yet.
+    Pending,
+    /// The next pairs of the response. Others follow.
+    Pairs(Vec<KeyValue>),
+    /// The response, without the pairs that were returned before.
+    Last(RangeResponse),
+}
+
+struct Survey {
+    /// First key of the next part.
+    next: Bytes,
+    selection: Selection<'static>,
+    /// `None` before the first part.
+    counter: Option<Counter>,
+}
+
+/// The revisions that readers need, each with the number of compactions that it has survived.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pins(Vec<(Weak<i64>, u32)>);
+
+impl RangeReader {
+    /// Returns the response without its pairs, and the length of all encoded pairs in bytes. Both are final
+    /// when the first pairs have been returned.
+    pub fn summary(&self) -> (RangeResponse, u64) {
+        (self.summary.clone(), self.pairs_len)
+    }
+
+    /// Adds pairs that the survey has selected. It keeps those of one part.
+    fn on_selected(&mut self, pairs: Vec<Pair>) {
+        self.pairs_len += pairs.iter().map(|pair| pair.encoded_len() as u64).sum::<u64>();
+        match pairs.first() {
+            Some(_) if self.queue.is_empty() => self.queue = pairs.into(),
+            Some(first) => self.rest.get_or_insert((first.key.clone(), 0)).1 += pairs.len(),
+            None => {}
+        }
+    }
+}
+
+impl<M: OrderedMap> Store<M> {
+    /// Begins to read a range in parts. Together, they are the response of [`Store::range`] now. Sorting may
+    /// use `sorted_bytes_max`, which is counted like [`CommandLimits::result_bytes_max`](crate::CommandLimits).
+    ///
+    /// # Errors
+    /// A refusal if the request has no key, or if the revision is compacted or in the future.
+    pub fn begin_range(
+        &mut self,
+        request: &RangeRequest,
+        sorted_bytes_max: u64,
+    ) -> Result<RangeReader, Refusal> {
+        check_range(request)?;
+        let at = self.revision_to_read(request.revision, self.meta.revision)?;
+        let selection = Selection::new(Cow::Owned(request.clone()), Budget::new(sorted_bytes_max));
+        Ok(RangeReader {
+            request: request.clone(),
+            sorted_bytes_max,
+            at: self.pins.pin(at),
+            survey: Some(Survey { next: request.key.clone(), selection, counter: None }),
+            summary: RangeResponse { header: header(self.meta.revision), ..RangeResponse::default() },
+            pairs_len: 0,
+            queue: VecDeque::new(),
+            rest: None,
+        })
+    }
+
+    /// Reads the next part, with about `entries_max` entries of each table. Old versions and removed entries
+    /// count too, and each KiB of keys and values counts as one more.
+    ///
+    /// A snapshot, or many compactions, remove the revision. The read then begins again if it has not
+    /// returned any pairs.
+    ///
+    /// # Errors
+    /// As [`Store::range`], and [`Refusal::READ_INTERRUPTED`] if the read cannot begin again.
+    pub fn read_part(
+        &mut self,
+        reader: &mut RangeReader,
+        entries_max: usize,
+    ) -> Result<RangeProgress, Error<M::Error>> {
+        if !self.pins.has(&reader.at) {
+            if reader.survey.is_none() {
+                return Err(Refusal::READ_INTERRUPTED.into());
+            }
+            *reader = self.begin_range(&reader.request, reader.sorted_bytes_max)?;
+        }
+        if let Some(survey) = reader.survey.take() {
+            reader.survey = self.survey_part(reader, survey, entries_max)?;
+        } else if reader.queue.is_empty() {
+            self.refill(reader, entries_max)?;
+        }
+        match reader.survey {
+            Some(_) => Ok(RangeProgress::Pending),
+            None => self.deliver(reader, entries_max),
+        }
+    }
+
+    /// Continues the survey. Returns it unless it is complete.
+    fn survey_part(
+        &mut self,
+        reader: &mut RangeReader,
+        Survey { next, mut selection, counter }: Survey,
+        mut entries_max: usize,
+    ) -> Result<Option<Survey>, Error<M::Error>> {
+        let (range_end, spacing) = (&reader.request.range_end, entries_max / MARKS_PER_PART);
+        let mut counter = counter.unwrap_or_else(|| {
+            let counter = self.counts.counter(&next, range_end, *reader.at, spacing);
+            if counter.has_marks() {
+                // Usually this reaches both the end of the page and a mark.
+                entries_max = entries_max.min(selection.missing().saturating_add(spacing));
+            }
+            counter
+        });
+        let revisions = (*reader.at, self.meta.revision);
+        let next = self.visit_part(Span::new(&next, range_end), revisions, entries_max, &mut |found| {
+            counter.visit(found.entry);
+            selection.offer(self, &found)
+        })?;
+        let next = next.filter(|_| !(selection.is_complete() && counter.is_complete()));
+        reader.on_selected(selection.take(next.is_none()));
+        if let Some(next) = next {
+            return Ok(Some(Survey { next, selection, counter: Some(counter) }));
+        }
+        (reader.summary.count, reader.summary.more) = (counter.count() as i64, selection.has_more());
+        if reader.summary.more && counter.count() > entries_max {
+            self.counts.keep(counter);
+        }
+        Ok(None)
+    }
+
+    /// Scans the next records that the survey has not kept.
+    fn refill(&self, reader: &mut RangeReader, entries_max: usize) -> Result<(), Error<M::Error>> {
+        let Some((first, count)) = reader.rest.take() else { return Ok(()) };
+        let request = RangeRequest { limit: count as i64, ..reader.request.clone() };
+        let mut selection = Selection::new(Cow::Borrowed(&request), Budget::new(reader.sorted_bytes_max));
+        let (span, revisions) = (Span::new(&first, &request.range_end), (*reader.at, self.meta.revision));
+        let next =
+            self.visit_part(span, revisions, entries_max, &mut |found| selection.offer(self, &found))?;
+        reader.queue = selection.take(true).into();
+        reader.rest = next.map(|next| (next, count - reader.queue.len())).filter(|(_, count)| *count > 0);
+        Ok(())
+    }
+
+    /// Reads the values of the next pairs.
+    fn deliver(
+        &self,
+        reader: &mut RangeReader,
+        entries_max: usize,
+    ) -> Result<RangeProgress, Error<M::Error>> {
+        let (mut work, mut kvs) = (Work::new(entries_max), Vec::new());
+        while !work.is_spent()
+            && let Some(Pair { key, version }) = reader.queue.pop_front()
+        {
+            work.spend(key.len() + version.value.len());
+            kvs.push(self.key_value(key, &version)?);
+        }
+        Ok(if reader.queue.is_empty() && reader.rest.is_none() {
+            RangeProgress::Last(RangeResponse { kvs, ..reader.summary.clone() })
+        } else if kvs.is_empty() {
+            RangeProgress::Pending
+        } else {
+            RangeProgress::Pairs(kvs)
+        })
+    }
+}
+
+impl Pins {
+    /// True if a reader needs a revision before `compacted`. The sweep waits meanwhile.
+    pub(crate) fn hold_back(&self, compacted: i64) -> bool {
+        self.0.iter().any(|(pin, _)| is_before(pin, compacted))
+    }
+
+    /// Releases the revisions that have survived too many compactions.
+    pub(crate) fn on_compacted(&mut self, compacted: i64) {
+        self.0.retain_mut(|(pin, survived)| {
+            *survived += u32::from(is_before(pin, compacted));
+            *survived <= PINNED_COMPACTIONS_MAX
+        });
+    }
+
+    fn pin(&mut self, revision: i64) -> Arc<i64> {
+        let pin = Arc::new(revision);
+        self.0.retain(|(pin, _)| pin.strong_count() > 0);
+        self.0.push((Arc::downgrade(&pin), 0));
+        pin
+    }
+
+    fn has(&self, pin: &Arc<i64>) -> bool {
+        self.0.iter().any(|(known, _)| known.as_ptr() == Arc::as_ptr(pin))
+    }
+}
+
+fn is_before(pin: &Weak<i64>, compacted: i64) -> bool {
+    pin.upgrade().is_some_and(|revision| *revision < compacted)
+}

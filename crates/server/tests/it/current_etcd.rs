@@ -1,0 +1,185 @@
+//! Calls and fields of etcd 3.5 and 3.6, and faults that their changelogs list.
+
+use crate::auth::{authenticate, change, enable};
+use crate::client::exchange;
+use crate::common::streams::{Stream, Watch};
+use crate::common::*;
+use base64::Engine;
+use bytes::Bytes;
+use prost::Message;
+use std::io::Read;
+use std::time::Duration;
+use synod_etcd::proto::authpb::Permission;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
+
+fn member() -> (Cluster, String) {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    (cluster, endpoint)
+}
+
+fn call_compressed(endpoint: &str, method: &str, request: &impl Message) -> Answer<Bytes> {
+    let (plain, mut packed) = (request.encode_to_vec(), Vec::new());
+    flate2::read::GzEncoder::new(&*plain, flate2::Compression::fast())
+        .read_to_end(&mut packed)
+        .expect("in memory");
+    let frame = [&[1][..], &(packed.len() as u32).to_be_bytes(), &packed].concat();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let answer = runtime.block_on(async {
+        let socket = tokio::net::TcpStream::connect(endpoint).await?;
+        call_with_metadata(socket, method, &[("grpc-encoding", "gzip")], frame.into(), CALL).await
+    });
+    answer.expect("the connection lasts").map(|(_, messages)| messages.slice(5..))
+}
+
+#[test]
+fn requests_may_be_compressed_but_not_beyond_the_limit() {
+    let (_cluster, endpoint) = member();
+    let put = |len| pb::PutRequest { key: "z".into(), value: vec![b'x'; len].into(), ..Default::default() };
+    call_compressed(&endpoint, "/etcdserverpb.KV/Put", &put(9_000)).expect("written");
+    let refused = call_compressed(&endpoint, "/etcdserverpb.KV/Put", &put(9 << 20)).expect_err("too large");
+    assert!(refused.code == 8 && refused.message.contains("after decompression"), "{refused:?}");
+    assert_eq!(get_surely(&endpoint, "z"), Some("x".repeat(9_000)));
+    let renewal = pb::LeaseKeepAliveRequest { id: 5 };
+    let streamed =
+        call_compressed(&endpoint, "/etcdserverpb.Lease/LeaseKeepAlive", &renewal).expect("answered");
+    assert_eq!(pb::LeaseKeepAliveResponse::decode(streamed).map(|kept| kept.id), Ok(5));
+}
+
+#[test]
+fn health_checks_know_only_the_whole_server() {
+    let (_cluster, endpoint) = member();
+    for (service, checked, watched) in [("", Ok(1), 1), ("other", Err(5), 3)] {
+        let request = HealthCheckRequest { service: service.into() };
+        let answer: Answer<HealthCheckResponse> =
+            call(&endpoint, "/grpc.health.v1.Health/Check", &request, CALL);
+        assert_eq!(answer.map(|health| health.status).map_err(|status| status.code), checked);
+        let mut watch = Stream::answering(&endpoint, "/grpc.health.v1.Health/Watch", &request);
+        assert_eq!(watch.next::<HealthCheckResponse>().status, watched);
+    }
+}
+
+#[test]
+fn the_json_api_has_the_newer_paths_and_fields() {
+    let (_cluster, endpoint) = member();
+    let post = |path: &str, body| {
+        exchange(&endpoint, "POST", &format!("/v3/maintenance/{path}"), &[], body).expect(path)
+    };
+    assert_eq!(post("hashkv", r#"{"revision":1}"#).json()["hash_revision"], "1");
+    until("the disk is measured", || post("status", "").json().get("dbSizeQuota").cloned());
+    assert_eq!(post("status", "").json()["storageVersion"], "3.6.0");
+    let refused = post("downgrade", r#"{"action":"ENABLE","version":"3.5"}"#);
+    assert!(refused.status == 400 && refused.text.contains("save a snapshot"), "{refused:?}");
+}
+
+#[test]
+fn without_a_quorum_only_a_serializable_list_of_the_members_is_answered() {
+    let mut cluster = Cluster::start(2);
+    cluster.leader();
+    cluster.down(1);
+    let list = |linearizable| -> Answer<pb::MemberListResponse> {
+        call(
+            &cluster.endpoint(0),
+            "/etcdserverpb.Cluster/MemberList",
+            &pb::MemberListRequest { linearizable },
+            CALL,
+        )
+    };
+    assert_eq!(list(true).expect_err("it may be stale").code, 14);
+    assert_eq!(list(false).expect("a local read").members.len(), 2);
+}
+
+#[test]
+fn a_password_may_have_72_bytes_or_be_a_hash() {
+    let (_cluster, endpoint) = member();
+    let long = "x".repeat(72);
+    let hash = base64::engine::general_purpose::STANDARD.encode(bcrypt::hash("hashed", 4).expect("a hash"));
+    let user = |name: &str| pb::AuthUserAddRequest { name: name.into(), ..Default::default() };
+    change(&endpoint, "UserAdd", &pb::AuthUserAddRequest { password: long.clone(), ..user("ann") });
+    change(&endpoint, "UserAdd", &pb::AuthUserAddRequest { hashed_password: hash, ..user("bob") });
+    enable(&endpoint);
+    let logins = [("ann", &*long), ("ann", &long[1..]), ("bob", "hashed"), ("bob", "")];
+    assert_eq!(
+        logins.map(|(name, password)| authenticate(&endpoint, name, password).is_ok()),
+        [true, false, true, false]
+    );
+}
+
+/// etcd#17567.
+#[test]
+fn a_watcher_that_never_had_an_event_gets_progress_at_the_configured_interval() {
+    let cluster =
+        Cluster::with(1, |config| config.watch_progress_notify_interval = Duration::from_millis(100));
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "a", "1");
+    let mut watch = Watch::open(&endpoint);
+    watch.create(pb::WatchCreateRequest { key: "b".into(), progress_notify: true, ..Default::default() });
+    put_surely(&endpoint, "a", "2");
+    until("it hears of the put", || {
+        watch.0.next::<pb::WatchResponse>().header.filter(|header| header.revision > 2)
+    });
+}
+
+/// GHSA-xg4h-6gfc-h4m8, and etcd#20711.
+#[test]
+fn a_permission_for_one_key_permits_no_watch_from_that_key_on() {
+    let (_cluster, endpoint) = member();
+    let (name, perm) = (String::from("ann"), Some(Permission { key: "a".into(), ..Default::default() }));
+    change(
+        &endpoint,
+        "UserAdd",
+        &pb::AuthUserAddRequest { name: name.clone(), password: "p".into(), ..Default::default() },
+    );
+    change(&endpoint, "RoleAdd", &pb::AuthRoleAddRequest { name: name.clone() });
+    change(
+        &endpoint,
+        "RoleGrantPermission",
+        &pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm },
+    );
+    change(&endpoint, "UserGrantRole", &pb::AuthUserGrantRoleRequest { user: name.clone(), role: name });
+    enable(&endpoint);
+    let token = authenticate(&endpoint, "ann", "p").expect("a token");
+    let mut watch = Watch(Stream::open_with(&endpoint, "/etcdserverpb.Watch/Watch", &[("token", &token)]));
+    let mut reason = |end: &'static str, start_revision| {
+        watch
+            .create(pb::WatchCreateRequest {
+                key: "a".into(),
+                range_end: end.into(),
+                start_revision,
+                ..Default::default()
+            })
+            .cancel_reason
+    };
+    assert_eq!(reason("", 0), "");
+    assert!(reason("\0", 0).contains("permission denied"));
+    assert!(reason("", -1).contains("compacted"));
+}
+
+/// etcd#21737.
+#[test]
+fn a_new_address_does_not_promote_a_learner() {
+    let (_cluster, endpoint) = member();
+    let urls = |port: u16| vec![format!("http://127.0.0.1:{port}")];
+    let add = pb::MemberAddRequest { peer_urls: urls(1), is_learner: true, ..Default::default() };
+    let added: pb::MemberAddResponse =
+        call(&endpoint, "/etcdserverpb.Cluster/MemberAdd", &add, CALL).expect("added");
+    let update = pb::MemberUpdateRequest { id: added.member.expect("the learner").id, peer_urls: urls(2) };
+    let updated: pb::MemberUpdateResponse =
+        until("it has moved", || call(&endpoint, "/etcdserverpb.Cluster/MemberUpdate", &update, CALL).ok());
+    assert!(updated.members.iter().any(|member| member.is_learner && member.peer_urls == urls(2)));
+}
+
+/// etcd#22167.
+#[test]
+fn a_nested_put_does_not_pass_the_alarm() {
+    let (_cluster, endpoint) = member();
+    let post = |path, body| exchange(&endpoint, "POST", path, &[], body).expect(path);
+    assert_eq!(
+        post("/v3/maintenance/alarm", r#"{"action":"ACTIVATE","memberID":1,"alarm":"NOSPACE"}"#).status,
+        200
+    );
+    let nested = r#"{"success":[{"request_txn":{"success":[{"request_put":{"key":"YQ=="}}]}}]}"#;
+    assert!(post("/v3/kv/txn", nested).text.contains("database space exceeded"));
+}

@@ -1,0 +1,106 @@
+//! Answers that exceed the member's buffers, alone or together.
+
+use crate::common::streams::Stream;
+use crate::common::*;
+use crate::limits::figure;
+use futures_util::future::join_all;
+use prost::Message;
+use std::time::Duration;
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_http::grpc::{Connection, Limits};
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+
+/// Starts a member with the smallest buffer for answers, and writes values of 1 MiB.
+fn with_mebibytes(count: usize) -> (Cluster, String) {
+    let cluster = Cluster::with(1, |config| {
+        (config.answer_buffer, config.answer_timeout, config.request_timeout) = (64 << 20, TIMEOUT, CALL);
+    });
+    let endpoint = cluster.endpoint(0);
+    (0..count).for_each(|i| put_surely(&endpoint, &format!("k{i:02}"), &format!("{i:02}").repeat(1 << 19)));
+    (cluster, endpoint)
+}
+
+fn all_keys() -> pb::RangeRequest {
+    pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
+}
+
+fn is_complete(response: &pb::RangeResponse, count: usize) -> bool {
+    let are_right = response.kvs.iter().all(|kv| kv.value == kv.key[1..].repeat(1 << 19));
+    are_right && (response.kvs.len(), response.count, response.more) == (count, count as i64, false)
+}
+
+#[test]
+fn a_range_may_be_larger_than_the_buffer() {
+    let (_cluster, endpoint) = with_mebibytes(70);
+    for (sort_order, first) in [(0, "k00"), (2, "k69")] {
+        let found =
+            call(&endpoint, RANGE, &pb::RangeRequest { sort_order, ..all_keys() }, TIMEOUT).expect("read");
+        assert!(is_complete(&found, 70) && found.kvs[0].key == first);
+    }
+}
+
+#[test]
+fn a_slow_client_needs_little_memory_and_sees_one_revision() {
+    let (_cluster, endpoint) = with_mebibytes(12);
+    let mut slow = Stream::answering(&endpoint, RANGE, &all_keys());
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let deleted: pb::DeleteRangeResponse =
+        call(&endpoint, "/etcdserverpb.KV/DeleteRange", &all, CALL).expect("deleted");
+    let compaction =
+        pb::CompactionRequest { revision: deleted.header.expect("a header").revision, physical: false };
+    let _: pb::CompactionResponse =
+        call(&endpoint, "/etcdserverpb.KV/Compact", &compaction, CALL).expect("compacted");
+    assert!(figure(&endpoint, "synod_unread_answer_bytes") < 3 << 20);
+    assert!(is_complete(&slow.next(), 12));
+    until("the history is removed", || (figure(&endpoint, "synod_state_sweeping") == 0).then_some(()));
+}
+
+#[test]
+fn concurrent_reads_wait_for_room_and_none_is_refused() {
+    let (_cluster, endpoint) = with_mebibytes(5);
+    let one = pb::RangeRequest { key: "k01".into(), ..Default::default() };
+    let requests = [vec![(all_keys(), 5); 20], vec![(one, 1); 60]].concat();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let socket = tokio::net::TcpStream::connect(&endpoint).await.expect("the port is open");
+        let connection =
+            Connection::new(socket, format!("http://{endpoint}"), Limits::default()).await.expect("HTTP/2");
+        join_all(requests.iter().map(async |(request, count)| {
+            let found = connection.call(RANGE, request).await.expect("an answer").expect("no refusal");
+            assert!(is_complete(&found, *count));
+        }))
+        .await;
+    });
+}
+
+#[test]
+fn a_read_without_a_slot_waits_until_its_deadline_while_short_ones_continue() {
+    let (_cluster, endpoint) = with_mebibytes(3);
+    let mut slow: Vec<Stream> = (0..8).map(|_| Stream::answering(&endpoint, RANGE, &all_keys())).collect();
+    let late = call::<_, pb::RangeResponse>(&endpoint, RANGE, &all_keys(), Duration::from_millis(300));
+    assert_eq!(late.err().map(|status| status.code), Some(4));
+    assert!(get_surely(&endpoint, "k00").is_some());
+    slow.pop();
+    assert!(is_complete(&range(&endpoint, &all_keys()).expect("there is a slot"), 3));
+}
+
+#[test]
+fn a_stream_and_the_json_api_have_the_same_range() {
+    let (_cluster, endpoint) = with_mebibytes(6);
+    let request = pb::RangeRequest { limit: 5, ..all_keys() };
+    let messages: Vec<pb::RangeStreamResponse> =
+        stream(&endpoint, RANGE_STREAM, &request, CALL).expect("read");
+    let parts: Vec<_> = messages.into_iter().filter_map(|message| message.range_response).collect();
+    assert_eq!(parts.iter().map(|part| part.header.is_some()).collect::<Vec<_>>(), [false, false, true]);
+    let mut merged = pb::RangeResponse::default();
+    parts.iter().for_each(|part| merged.merge(&*part.encode_to_vec()).expect("a message"));
+    assert!(merged == range(&endpoint, &request).expect("read"));
+
+    let body = r#"{"key":"aw==","range_end":"bA==","limit":5}"#;
+    let json = crate::client::whole_body(&endpoint, "/v3/kv/range", body);
+    assert_eq!(json["kvs"].as_array().map(Vec::len), Some(5));
+    assert!(json["count"] == "6" && json["more"] == true && json["header"]["member_id"] == "1");
+    assert!(json["kvs"][4]["key"] == "azA0");
+}
