@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Measures etcd and Synod one after the other, without and with TLS. Each has three members on this machine.
 #
-#   bash benches/etcd.sh [--quick] [--overwriting | --small-values | --large-values] [FOLDER]
+#   bash benches/etcd.sh [--quick] [--kubernetes | --overwriting | --small-values | --large-values] [FOLDER]
 #
 # `etcd` and `synod` must be in the PATH. FOLDER is a folder on the disk to measure; the default is the current
-# one. --quick checks in seconds that everything works; its figures mean nothing.
+# one. --quick checks in seconds that everything works; its figures mean nothing. On Debian,
+# `.ci/current-etcd` prints a folder with a current etcd.
 #
+# --kubernetes measures only puts, conditional updates and a list of 100,000 keys, without TLS.
 # --overwriting measures only puts without TLS, after ten minutes of them with compaction of the history. It
 # takes half an hour. On Linux, it also prints the bytes that the disk has received.
 # --small-values measures the same rows on a new cluster, without compaction. It takes nine minutes.
@@ -17,6 +19,7 @@ set -euo pipefail
 rows=(--for 3s)
 watchers=(--for 5s)
 leases=(--for 20s)
+objects=(--keys 100000)
 load_seconds=600
 row_seconds=60
 pause_seconds=20
@@ -25,11 +28,13 @@ if [ "${1:-}" = --quick ]; then
   rows=(--clients 4 --for 200ms --warmup 100ms)
   watchers=(--watchers 20 --clients 4 --for 200ms --warmup 0s)
   leases=(--leases 20 --ttl 5s --for 200ms --warmup 0s)
+  objects=(--keys 1200 --clients 4 --for 200ms)
   load_seconds=1
   row_seconds=3
   pause_seconds=0
 fi
 case ${1:-} in
+  --kubernetes) load=kubernetes schemes=(http) settings=() && shift ;;
   --overwriting) load=overwriting schemes=(http) settings=(--auto-compaction-retention 1m) && shift ;;
   # etcd's default quota of 2 GiB would end the load.
   --small-values) load=small_values schemes=(http) settings=(--quota-backend-bytes 8000000000) && shift ;;
@@ -41,6 +46,7 @@ read -r c1 c2 c3 p1 p2 p3 <<< "${PORTS:-12371 12372 12373 12381 12382 12383}"
 
 source "$(dirname "$0")/processes.sh" "${1:-.}"
 
+etcd --version | sed -n 1p
 synod cert --out certs --host 127.0.0.1 > /dev/null
 export SYNOD_CACERT=certs/ca.pem SYNOD_CERT=certs/client.pem SYNOD_KEY=certs/client.key
 
@@ -116,6 +122,11 @@ measure_large_values() { # title
   synod status
 }
 
+measure_kubernetes() { # title
+  measure "$1" bench "${rows[@]}"
+  measure "$1" bench kubernetes "${objects[@]}" --keep
+}
+
 measure_all() { # title
   measure "$1" bench "${rows[@]}"
   measure "$1" bench "${rows[@]}" --reads 100
@@ -123,6 +134,7 @@ measure_all() { # title
     measure "$1" bench watchers "${watchers[@]}"
     measure "$1" bench watchers "${watchers[@]}" --rate 10
     measure "$1" bench leases "${leases[@]}"
+    measure "$1" bench kubernetes "${objects[@]}" --keep
   fi
 }
 

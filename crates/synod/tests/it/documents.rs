@@ -61,6 +61,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod bench", With("--clients 4 --for 1s --warmup 100ms", &[0])),
     ("synod bench --endpoints https", Not("needs a cluster with TLS; tls.rs measures one")),
     ("synod bench watchers", With("--watchers 50 --for 200ms --warmup 100ms", &[0])),
+    ("synod bench kubernetes", With("--keys 300 --clients 4 --for 200ms", &[0])),
     ("synod bench leases", With("--leases 20 --ttl 5s --for 200ms --warmup 100ms", &[0])),
     ("bash benches/etcd.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("bash benches/state.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),

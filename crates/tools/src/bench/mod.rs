@@ -1,5 +1,6 @@
 //! `synod bench`: the load generator on the command line.
 
+mod kubernetes;
 mod leases;
 mod levels;
 mod processes;
@@ -111,6 +112,9 @@ pub struct Bench {
 /// Other benchmarks.
 #[derive(Subcommand, Debug)]
 pub enum BenchCommand {
+    /// Measure conditional updates, and a list in pages, as Kubernetes makes them
+    #[command(after_help = kubernetes::EXAMPLE)]
+    Kubernetes(kubernetes::BenchKubernetes),
     /// Measure how changes reach many watchers of one prefix, and how that affects writes
     #[command(after_help = watchers::EXAMPLE)]
     Watchers(watchers::BenchWatchers),
@@ -127,6 +131,7 @@ pub enum BenchCommand {
 
 pub fn run(options: &Bench) -> Done {
     match &options.command {
+        Some(BenchCommand::Kubernetes(options)) => kubernetes::run(options),
         Some(BenchCommand::Watchers(options)) => watchers::run(options),
         Some(BenchCommand::Leases(options)) => leases::run(options),
         Some(BenchCommand::Transfers(options)) => transfers::run(options),
