@@ -1,7 +1,7 @@
 //! Faults, throughput and latency on one axis of time, as SVG.
 
 use super::load::Band;
-use super::target::Fault;
+use super::targets::Fault;
 use synod_check::history::{History, Moment, Operation, OperationIndex, Outcome};
 
 /// Names of the outcomes, by [`series`].

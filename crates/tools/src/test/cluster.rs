@@ -1,7 +1,7 @@
 //! The nodes of a target: their addresses, files and processes.
 
 use super::proxy::{Network, Source};
-use super::target::{Fault, Target};
+use super::targets::{Fault, Target};
 use super::wait::{BACKOFF, eventually};
 use super::workload::Endpoint;
 use std::fs::{self, File};

@@ -6,7 +6,7 @@
 use super::cluster::{Cluster, Problem};
 use super::load::Load;
 use super::proxy::Condition;
-use super::target::Fault;
+use super::targets::Fault;
 use super::workload::Endpoint;
 use std::time::Duration;
 use synod_launcher::Signal;

@@ -14,7 +14,7 @@ mod plan;
 mod proxy;
 mod report;
 mod run;
-mod target;
+mod targets;
 mod wait;
 mod workload;
 
@@ -98,7 +98,7 @@ pub struct Test {
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     /// Number of nodes, from 1 to 9 [default: 3 for synod and etcd]
-    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=target::NODES_MAX as i64))]
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=targets::NODES_MAX as i64))]
     nodes: Option<u8>,
     /// Program of the nodes [default: etcd or postgres from PATH, or this program]
     #[arg(long, value_name = "FILE")]

@@ -1,7 +1,7 @@
 //! The options of a run, validated and with their defaults.
 
 use super::Test;
-use super::target::{self, Fault, Target};
+use super::targets::{self, Fault, Target};
 use super::workload::{Endpoint, Workload};
 use crate::check;
 use std::hash::{BuildHasher, RandomState};
@@ -32,7 +32,7 @@ pub struct Plan {
 
 impl Plan {
     pub fn of(options: &Test) -> Result<Plan, String> {
-        let target = target::of(options)?;
+        let target = targets::of(options)?;
         let workload = workload(options, target.workloads())?;
         let endpoint =
             |address: &String| Endpoint { name: without_secrets(address), address: address.clone() };

@@ -3,7 +3,7 @@
 use super::cluster::{CALL_TIMEOUT, Cluster, Problem};
 use super::load::{Band, Load};
 use super::plan::Plan;
-use super::target::Fault;
+use super::targets::Fault;
 use super::wait::{Flag, insist};
 use super::workload::{Actor, Client, Endpoint, Route, Shared};
 use super::{Files, Test, faults, nemesis};

@@ -1,0 +1,123 @@
+//! One server of PostgreSQL.
+
+use super::{Fault, Target, isolated, program};
+use crate::test::Test;
+use crate::test::cluster::Node;
+use crate::test::wait::Boxed;
+use crate::test::workload::Workload;
+use crate::test::workload::postgres::{self, Isolation};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::{OpenOptionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::rc::Rc;
+use synod_client::api::new_key;
+use synod_launcher::Signal;
+
+/// Id of the user and the group `nobody`. PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65_534;
+/// Debian's folder of PostgreSQL's versions, whose programs are not in `PATH`.
+const VERSIONS: &str = "/usr/lib/postgresql";
+/// Settings of the server. It keeps all files in its data directory, and ends the workloads' deadlocks soon.
+const SETTINGS: [&str; 6] = [
+    "--listen_addresses=127.0.0.1",
+    "--unix_socket_directories=",
+    "--dynamic_shared_memory_type=mmap",
+    "--deadlock_timeout=20ms",
+    "--log_error_verbosity=terse",
+    "--log_min_error_statement=panic",
+];
+
+pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
+    if options.nodes.is_some_and(|nodes| nodes != 1) {
+        return Err(
+            "The target postgres has one node. Remove --nodes, or write a recipe for replicas.".into()
+        );
+    }
+    let is_url =
+        |text: &String| text.starts_with("postgres") && text.parse::<tokio_postgres::Config>().is_ok();
+    if !options.endpoints.iter().all(is_url) {
+        return Err("An endpoint of PostgreSQL is a URL: postgres://USER@HOST:PORT/DATABASE.".into());
+    }
+    let versions = fs::read_dir(VERSIONS).into_iter().flatten().flatten();
+    let mut folders: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
+    folders.sort_by(|one, other| other.cmp(one));
+    let program = program(options, "postgres".as_ref(), folders)?;
+    Ok(Rc::new(Postgres {
+        program: program.canonicalize().unwrap_or(program),
+        isolation: options.isolation.unwrap_or(Isolation::Serializable),
+        password: new_key(),
+        user: rustix::process::geteuid().is_root().then_some(NOBODY),
+    }))
+}
+
+struct Postgres {
+    program: PathBuf,
+    isolation: Isolation,
+    /// Without a password, other users of the machine could run commands through the server.
+    password: String,
+    /// Owner of the processes and files, if that is not the current user.
+    user: Option<u32>,
+}
+
+impl Target for Postgres {
+    fn workloads(&self) -> Vec<Workload> {
+        postgres::workloads(self.isolation)
+    }
+
+    fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
+        vec![Fault::Kill, Fault::Pause, Fault::Partition, Fault::Delay]
+    }
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn version(&self) -> Option<Command> {
+        Some(self.unprivileged(&self.program, &["--version"]))
+    }
+
+    fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
+        let data = &nodes[node].data;
+        let password = data.with_extension("password");
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&password)?;
+        file.write_all(self.password.as_bytes())?;
+        [data, &password].into_iter().try_for_each(|path| chown(path, self.user, self.user))?;
+        let fixed = ["--no-sync", "--encoding=UTF8", "--locale=C", "--auth=password", "--username=postgres"];
+        let mut command = self.unprivileged(&self.program.with_file_name("initdb"), &fixed);
+        command.arg("--pwfile").arg(password).arg("--pgdata").arg(data);
+        Ok(Some(command))
+    }
+
+    fn command(&self, nodes: &[Node], node: usize) -> Command {
+        let mut command = self.unprivileged(&self.program, &["-p", &nodes[node].client.port().to_string()]);
+        command.arg("-D").arg(&nodes[node].data).args(SETTINGS);
+        command
+    }
+
+    fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
+        Box::pin(async move { postgres::connect(&self.endpoint(nodes[node].client)).await.is_ok() })
+    }
+
+    fn endpoint(&self, address: SocketAddr) -> String {
+        format!("postgres://postgres:{}@{address}/postgres", self.password)
+    }
+
+    /// The immediate shutdown, which frees the shared memory.
+    fn stop_signal(&self) -> Option<Signal> {
+        Some(Signal::QUIT)
+    }
+}
+
+impl Postgres {
+    fn unprivileged(&self, program: &Path, arguments: &[&str]) -> Command {
+        let mut command = isolated(program, "PG", arguments);
+        if let Some(user) = self.user {
+            command.uid(user).gid(user).current_dir("/");
+        }
+        command
+    }
+}

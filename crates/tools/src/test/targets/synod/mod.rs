@@ -1,0 +1,194 @@
+//! Synod. A member that has lost data must be refused, and every member must keep every acknowledged write.
+
+mod log_cut;
+mod writes;
+
+use super::{Fault, Target, etcd, isolated, program};
+use crate::test::Test;
+use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT, spawn};
+use crate::test::wait::{Boxed, eventually, insist};
+use crate::test::workload::{self, Workload};
+use log_cut::{Cut, cut_log};
+use serde_json::Value;
+use std::cell::RefCell;
+use std::mem::replace;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::rc::Rc;
+use synod_check::judge::Consistency;
+use synod_client::http::HttpClient;
+use synod_protocols::rng::Rng;
+use writes::Writers;
+
+/// With small segments, a member often stores its state and truncates its log, and a new member needs a
+/// snapshot.
+const SEGMENT_SIZE: &str = "128KiB";
+/// Exit code of a member whose data directory is refused.
+const REFUSED: i32 = 4;
+
+pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
+    let own = std::env::current_exe().unwrap_or_else(|_| "synod".into());
+    let protocol = options.protocol.clone().unwrap_or_else(|| "raft".into());
+    Ok(Rc::new(Synod { program: program(options, &own, Vec::new())?, protocol, writers: RefCell::default() }))
+}
+
+struct Synod {
+    program: PathBuf,
+    protocol: String,
+    writers: RefCell<Option<Writers>>,
+}
+
+impl Target for Synod {
+    fn workloads(&self) -> Vec<Workload> {
+        workload::etcd::workloads().into_iter().chain(workload::keyspaces::workloads()).collect()
+    }
+
+    fn faults(&self, workload: &Workload, nodes: usize) -> Vec<Fault> {
+        use Fault::*;
+        // A weak keyspace acknowledges a write that is on one disk.
+        let is_weak = matches!(workload.model, Consistency::CausalConvergence | Consistency::Eventual);
+        let losses: &[Fault] =
+            if nodes < 3 || is_weak { &[] } else { &[Member, LostDisk, OlderCopy, LogCut, TwoProcesses] };
+        [&Fault::COMMON[..], &[Compact], losses].concat()
+    }
+
+    fn version(&self) -> Option<Command> {
+        Some(self.synod(&["--version"]))
+    }
+
+    fn command(&self, nodes: &[Node], node: usize) -> Command {
+        let Node { name, client, peer, peers, data, .. } = &nodes[node];
+        let member = |(node, proxy): (&Node, _)| format!("--member={}={proxy},{}", node.name, node.client);
+        let mut command = self.synod(&["serve", "--until-stdin-closes", "--protocol", &self.protocol]);
+        command.args(["--name", name, "--data-dir"]).arg(data).args(nodes.iter().zip(peers).map(member));
+        // These are variables, so that options can override them.
+        command.env("SYNOD_SEGMENT_SIZE", SEGMENT_SIZE);
+        command.env("SYNOD_LISTEN_PEERS", peer.to_string()).env("SYNOD_LISTEN_CLIENTS", client.to_string());
+        command
+    }
+
+    fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
+        Box::pin(async move {
+            let mut client = HttpClient::new(&nodes[node].client.to_string());
+            let answer = client.ask(&http::Method::GET, "/readyz", &[], String::new()).await;
+            answer.is_ok_and(|answer| answer.status.is_success())
+        })
+    }
+
+    /// The sender's name in a hello, after its length.
+    fn signature(&self, name: &str, _: SocketAddr) -> Option<Vec<u8>> {
+        Some([&[name.len() as u8], name.as_bytes()].concat())
+    }
+
+    fn compact<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, bool> {
+        Box::pin(etcd::compact(endpoint))
+    }
+
+    fn inject<'a>(
+        &'a self,
+        cluster: &'a mut Cluster,
+        fault: Fault,
+        node: usize,
+        mut rng: Rng,
+    ) -> Boxed<'a, Result<bool, Problem>> {
+        Box::pin(async move {
+            // A new data directory would hide an earlier loss.
+            let acknowledged = self.writers.borrow().as_ref().map(Writers::acknowledged);
+            writes::check(&cluster.nodes[node], &acknowledged.unwrap_or_default()).await?;
+            match fault {
+                Fault::Member => return self.replace(cluster, node).await.map(|()| false),
+                Fault::TwoProcesses => return start_twin(cluster, node).await.map(|()| true),
+                Fault::LogCut => {
+                    cluster.kill(node);
+                    let cut = Cut::ALL[rng.below(Cut::ALL.len() as u64) as usize];
+                    cut_log(&cluster.nodes[node].data.join("log"), cut, &mut rng)?;
+                }
+                _ => cluster.lose_data(node, fault).await?,
+            }
+            cluster.start(node)?;
+            match cluster.ready_or_ended(node).await? {
+                // If the lost records were never acknowledged, the member may start.
+                None if fault == Fault::LogCut => Ok(false),
+                None => Err(Problem::Violation("the member took part although it had lost data".into())),
+                Some(status) if status.code() == Some(REFUSED) => {
+                    self.replace(cluster, node).await.map(|()| true)
+                }
+                Some(status) => Err(cluster.crashed(node, status)),
+            }
+        })
+    }
+
+    fn begin_audit(&self, cluster: &Cluster, workload: &Workload) {
+        // The history of the object `etcd` must have every write.
+        self.writers.replace((workload.object != "etcd").then(|| Writers::start(&cluster.endpoints)));
+    }
+
+    fn end_audit<'a>(&'a self, cluster: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
+        Box::pin(async move {
+            let Some(acknowledged) = self.writers.take().as_ref().map(Writers::acknowledged) else {
+                return Ok(None);
+            };
+            for node in &cluster.nodes {
+                writes::check(node, &acknowledged).await?;
+            }
+            acknowledged.summary().map(Some)
+        })
+    }
+}
+
+impl Synod {
+    fn synod(&self, arguments: &[&str]) -> Command {
+        isolated(&self.program, "SYNOD_", arguments)
+    }
+
+    /// Replaces a member as an operator would, and waits until its successor votes. Before that, another
+    /// fault could cost the quorum.
+    async fn replace(&self, cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
+        let (name, others) = (cluster.nodes[node].name.clone(), cluster.others(node));
+        let attempt = async || {
+            let mut command =
+                tokio::process::Command::from(self.synod(&["member", "replace", &name, "--json"]));
+            command.args(["--timeout", "30s", "--endpoints", &others.join(",")]);
+            let output = command.kill_on_drop(true).output().await?;
+            let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            said["token"].as_str().map(str::to_owned).zip(said["id"].as_u64()).ok_or_else(|| {
+                let why = String::from_utf8_lossy(&output.stderr);
+                Problem::Inconclusive(format!("{name} cannot be replaced: {}", why.trim()))
+            })
+        };
+        let (token, id) = insist(SETTLE_TIMEOUT, attempt).await?;
+        cluster.lose_data(node, Fault::LostDisk).await?;
+        cluster.nodes[node].joining = vec!["--token".into(), token];
+        cluster.start(node)?;
+        cluster.settle().await?;
+        let votes = async || {
+            etcd::members(&others[0])
+                .await
+                .iter()
+                .flatten()
+                .any(|member| member.id == id && !member.is_learner)
+        };
+        match eventually(SETTLE_TIMEOUT, votes).await {
+            true => Ok(()),
+            false => {
+                Err(Problem::Inconclusive(format!("the new {name} did not vote within {SETTLE_TIMEOUT:?}")))
+            }
+        }
+    }
+}
+
+/// Starts a second process on a copy of a member's data. Fails unless it is refused.
+async fn start_twin(cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
+    let copy = cluster.copy_data(node).await?;
+    let original = replace(&mut cluster.nodes[node].data, copy.clone());
+    let mut command = cluster.command(node);
+    cluster.nodes[node].data = original;
+    command.args(["--listen-peers", "127.0.0.1:0", "--listen-clients", "127.0.0.1:0"]);
+    let mut twin = spawn(&mut command, Some(&cluster.nodes[node].log))?;
+    match tokio::time::timeout(SETTLE_TIMEOUT, twin.ended()).await {
+        Ok(Ok(status)) if status.code() == Some(REFUSED) => Ok(std::fs::remove_dir_all(copy)?),
+        Ok(status) => Err(Problem::Violation(format!("the second process failed with {}", status?))),
+        Err(_) => Err(Problem::Violation("the second process was not refused".into())),
+    }
+}
