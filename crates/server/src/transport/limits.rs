@@ -683,7 +683,7 @@ mod tests {
         let Err(refused) = last.begin() else { panic!("these are too many") };
         assert_eq!(
             (refused.code, &refused.message[..]),
-            (Code::ResourceExhausted, "etcdserver: too many requests")
+            (synod_etcd::Code::ResourceExhausted, "etcdserver: too many requests")
         );
         assert!(other.client().begin().is_ok());
     }

@@ -153,6 +153,9 @@ impl Checkers {
     ) {
         let shadow = &mut self.members[usize::from(member)];
         let promised = shadow.writing.map_or(shadow.promised, |last| last.min(shadow.promised));
+        // Zab truncates in memory first, and a compaction can make that durable. The member had already given
+        // these entries up, which the checks of the running log have judged.
+        let promised = promised.min(shadow.last);
         *shadow = Shadow {
             before: shadow.before.take(),
             delivered: applied.0,

@@ -354,3 +354,10 @@ fn an_unknown_protocol_is_refused_by_name() {
         "there is no protocol `rumour`; use one of raft, multi-paxos, zab, viewstamped"
     );
 }
+
+#[test]
+fn a_compaction_may_remove_entries_that_zab_has_truncated_in_memory() {
+    let script = include_str!("truncated_while_healing.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script);
+    assert!(outcome.passed(), "{outcome}");
+}
