@@ -358,6 +358,6 @@ fn an_unknown_protocol_is_refused_by_name() {
 #[test]
 fn a_compaction_may_remove_entries_that_zab_has_truncated_in_memory() {
     let script = include_str!("truncated_while_healing.synod").parse().expect("a script");
-    let outcome = synod_sim::run(&script);
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
     assert!(outcome.passed(), "{outcome}");
 }
