@@ -90,7 +90,9 @@ pub(crate) async fn serve(
     audience: Audience,
 ) {
     let config = &transactions.member.config;
-    let bounds = (body_bytes_max(config), config.answer_timeout);
+    // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
+    let reads_bodies = audience == Audience::Clients;
+    let bounds = (if reads_bodies { body_bytes_max(config) } else { 0 }, config.answer_timeout);
     let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client))));
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
         let area = request.uri().path().split('/').nth(1);
@@ -108,7 +110,8 @@ pub(crate) async fn serve(
         }
         request.extensions_mut().insert(connection.clone());
         let is_from_script = request.headers().contains_key("x-requested-with");
-        let mut response = routes::dispatch(request.map(Body::new)).await;
+        let request = request.map(|body| if reads_bodies { Body::new(body) } else { Body::empty() });
+        let mut response = routes::dispatch(request).await;
         // Responses contain hostile keys and values, and have the origin of the console.
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         // For the scheme `Basic`, a browser would show a login dialog of its own.

@@ -5,6 +5,7 @@ use crate::common::*;
 use crate::limits::figure;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::path::Path;
 use synod_etcd::proto::etcdserverpb as pb;
 
@@ -252,4 +253,20 @@ fn the_port_for_metrics_serves_the_probes_of_etcd_and_no_data() {
     cluster.down(1);
     answers(503, &["/readyz", "/readyz/linearizable_read", "/health?exclude=NOSPACE"]);
     answers(200, &["/readyz?exclude=linearizable_read", "/health?exclude=NOSPACE&serializable=true"]);
+}
+
+#[test]
+fn a_request_to_the_port_for_metrics_holds_no_buffer_for_its_body() {
+    let mut cluster = Cluster::stopped(1);
+    let port = synod_server::local_addresses(1).expect("a free port")[0].to_string();
+    cluster.configs[0].listen_metrics_urls = vec![format!("http://{port}").parse().expect("a URL")];
+    cluster.up(0);
+    until("it is ready", || page(&port, "/readyz").filter(|(status, _)| *status == 200));
+    let mut stream = std::net::TcpStream::connect(&port).expect("connected");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    let head = "GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Length: 999\r\n\r\n";
+    stream.write_all(head.as_bytes()).expect("sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response before the body");
+    assert!(response.contains("\nsynod_incoming_request_bytes 0\n"), "{response}");
 }
