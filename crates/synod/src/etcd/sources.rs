@@ -77,7 +77,10 @@ impl Given {
             return Err(format!("has more than {FILE_BYTES_MAX} bytes: it is the wrong file"));
         }
         let documents = YamlLoader::load_from_str(&text).map_err(|error| format!("is not YAML: {error}"))?;
-        for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
+        let mut pairs = entries(documents.first().unwrap_or(&Yaml::Null))?;
+        // etcd ignores these sections' keys at the top level, so the sections must override them.
+        pairs.sort_by_key(|(key, _)| matches!(*key, CLIENTS | PEERS));
+        for (key, value) in pairs {
             match key {
                 CLIENTS | PEERS => {
                     for (inner, value) in entries(value)? {

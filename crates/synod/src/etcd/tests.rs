@@ -58,6 +58,14 @@ fn an_option_without_meaning_gives_a_warning_without_its_value() {
 }
 
 #[test]
+fn a_key_at_the_top_level_does_not_turn_off_the_protection_of_a_section() {
+    let file = "client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: t, \
+                client-cert-auth: true}\nclient-cert-auth: false\ntrusted-ca-file:";
+    let security = from_file(file).expect("valid").0.client_transport_security;
+    assert!(security.client_cert_auth && security.trusted_ca_file.is_some());
+}
+
+#[test]
 fn options_that_cannot_be_kept_stop_the_start() {
     for (line, expected) in [
         ("--auto-tls", "auto-tls is not supported"),
