@@ -14,7 +14,7 @@ use crate::serve::{self, Serve};
 use clap::{Args, FromArgMatches};
 use sources::Given;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use synod_client::failure::{Done, Failure};
 use synod_replica::identity::shell_word;
 use synod_server::{Config, ETCD_VERSION, has_etcd_data};
@@ -78,8 +78,8 @@ pub fn run(options: &Etcd) -> Done {
 fn configuration(given: &mut Given, own: &mut Serve) -> Result<Config, Failure> {
     let mut config = serve::configuration(own, options::convert(given).map_err(Failure::Usage)?)?;
     config.name = given.get("name").unwrap_or("default").to_owned();
-    config.data_dir =
-        given.get("data-dir").map_or_else(|| format!("{}.etcd", config.name), str::to_owned).into();
+    let data_dir = given.get("data-dir").map(PathBuf::from).or_else(|| own.data_dir.clone());
+    config.data_dir = data_dir.unwrap_or_else(|| format!("{}.etcd", config.name).into());
     if given.get("election-timeout").is_some() {
         // As in etcd, a request outlasts an election.
         config.request_timeout = config.request_timeout.max(config.election_timeout.saturating_mul(2));

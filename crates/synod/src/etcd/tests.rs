@@ -66,6 +66,13 @@ fn a_key_at_the_top_level_does_not_turn_off_the_protection_of_a_section() {
 }
 
 #[test]
+fn the_variable_of_synod_for_the_data_directory_overrides_the_default_of_etcd() {
+    let mut own = Serve { data_dir: Some("volume".into()), ..Serve::default() };
+    let config = configuration(&mut Given::default(), &mut own).map_err(|why| why.text().to_owned());
+    assert_eq!(config.expect("valid").data_dir, Path::new("volume"));
+}
+
+#[test]
 fn options_that_cannot_be_kept_stop_the_start() {
     for (line, expected) in [
         ("--auto-tls", "auto-tls is not supported"),
