@@ -48,6 +48,12 @@ export function quorumOf(members) {
 export function healthOf(cluster) {
   const { members, 'view-of': viewer } = cluster;
   const { voters, working, majority } = quorumOf(members);
+  // These members were not asked, so they must not count as lost.
+  if (working < majority && members.some(({ missing }) => missing === 'busy')) {
+    const remedy = 'The others may be healthy. Open the console of another member.';
+    const problems = [problem('warning', 'Too many requests wait for other members', remedy)];
+    return { tone: 'warning', word: 'Unknown', rest: `${viewer.name} cannot ask all members`, problems };
+  }
   const problems = members
     .flatMap((member) => [...problemsOf(cluster, member)])
     .sort((a, b) => a.tone.localeCompare(b.tone));

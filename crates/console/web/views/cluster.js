@@ -54,7 +54,8 @@ function draw() {
 }
 
 /** @param {Member} member */
-export function roleBadge({ status, started }) {
+export function roleBadge({ missing, status, started }) {
+  if (missing === 'busy') return badge('not asked', 'warning');
   if (!status) return badge(started ? 'unreachable' : 'not started', 'bad');
   return badge(status.role, status.role === 'leader' ? 'info' : status.ready ? 'plain' : 'warning');
 }

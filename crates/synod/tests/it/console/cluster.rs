@@ -47,6 +47,7 @@ fn assert_problems_are_explained(page: &mut Page) {
         ("a.alarms = b.alarms = ['disk']", "Read-only"),
         ("a.alarms = ['corrupt']", "Stopped"),
         ("a.role = b.role = 'abstaining'", "No quorum"),
+        ("for (const m of c.members.slice(1)) [m.status, m.missing] = [null, 'busy']", "Unknown"),
         ("a.backup.failing = true", "backup of n1 has failed"),
         ("a.committed += 1e6", "n2 lags behind"),
         ("a.peers.n2.connected = false", "n1 and n2 cannot reach each other"),
