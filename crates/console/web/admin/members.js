@@ -50,7 +50,7 @@ const transfer = ({ id, name }) => ({
   title: `Make ${name} the leader?`,
   verb: 'Move the leader',
   done: 'The leader has handed over.',
-  consequence: 'Writes pause for the moment of one election. Every lease gets its full time again.',
+  consequence: 'Writes pause for the moment of one election.',
   command: () => cli('move-leader', [], { to: name }),
   run: () => change('/v3/maintenance/transfer-leadership', { targetID: id, pass_on: true }),
 });
