@@ -6,6 +6,7 @@ use crate::common::streams::{Stream, Watch};
 use crate::common::*;
 use base64::Engine;
 use bytes::Bytes;
+use futures_util::future::select_all;
 use prost::Message;
 use std::io::Read;
 use std::time::Duration;
@@ -20,17 +21,27 @@ fn member() -> (Cluster, String) {
     (cluster, endpoint)
 }
 
-fn call_compressed(endpoint: &str, method: &str, request: &impl Message) -> Answer<Bytes> {
+fn compressed_frame(request: &impl Message) -> Bytes {
     let (plain, mut packed) = (request.encode_to_vec(), Vec::new());
     flate2::read::GzEncoder::new(&*plain, flate2::Compression::fast())
         .read_to_end(&mut packed)
         .expect("in memory");
-    let frame = [&[1][..], &(packed.len() as u32).to_be_bytes(), &packed].concat();
+    let frame: Vec<u8> = [&[1][..], &(packed.len() as u32).to_be_bytes(), &packed].concat();
+    frame.into()
+}
+
+fn call_compressed(endpoint: &str, method: &str, request: &impl Message) -> Answer<Bytes> {
+    call_compressed_concurrently(endpoint, method, &compressed_frame(request), 1)
+}
+
+/// Makes `count` equal calls, and returns the answer of the first one that ends.
+fn call_compressed_concurrently(endpoint: &str, method: &str, frame: &Bytes, count: usize) -> Answer<Bytes> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let answer = runtime.block_on(async {
+    let calls = (0..count).map(|_| async move {
         let socket = tokio::net::TcpStream::connect(endpoint).await?;
-        call_with_metadata(socket, method, &[("grpc-encoding", "gzip")], frame.into(), CALL).await
+        call_with_metadata(socket, method, &[("grpc-encoding", "gzip")], frame.clone(), CALL).await
     });
+    let answer = runtime.block_on(async { select_all(calls.map(Box::pin)).await.0 });
     answer.expect("the connection lasts").map(|(_, messages)| messages.slice(5..))
 }
 
@@ -46,6 +57,16 @@ fn requests_may_be_compressed_but_not_beyond_the_limit() {
     let streamed =
         call_compressed(&endpoint, "/etcdserverpb.Lease/LeaseKeepAlive", &renewal).expect("answered");
     assert_eq!(pb::LeaseKeepAliveResponse::decode(streamed).map(|kept| kept.id), Ok(5));
+}
+
+#[test]
+fn the_messages_of_waiting_calls_count_with_their_decompressed_size() {
+    let (_cluster, endpoint) = member();
+    // For Observe, the key is the election's name, and the value is an unknown field.
+    let padded = pb::PutRequest { key: "e".into(), value: vec![0; 1_400_000].into(), ..Default::default() };
+    let (method, frame) = ("/v3electionpb.Election/Observe", compressed_frame(&padded));
+    let refused = call_compressed_concurrently(&endpoint, method, &frame, 110).expect_err("too many");
+    assert!(refused.code == 8 && refused.message.contains("incomplete requests"), "{refused:?}");
 }
 
 #[test]

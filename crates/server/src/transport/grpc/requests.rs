@@ -53,11 +53,15 @@ impl<M> StreamedCall<M> {
     }
 }
 
+/// Minimum size in bytes of a message that counts as incomplete until the next one is requested. A call that
+/// waits, such as Lock, keeps its message. Smaller ones, such as lease renewals, need no room.
+const HELD_MESSAGE_BYTES_MIN: usize = 4 << 10;
+
 /// Messages from the client.
 pub(crate) struct Requests {
     body: RecvStream,
     received: BytesMut,
-    /// Size of `received`, as counted for the limit on incomplete requests.
+    /// Size of `received` and of a large last message, as counted for the limit on incomplete requests.
     held: Held,
     message_max: usize,
     encoding: Encoding,
@@ -76,7 +80,8 @@ impl Requests {
                 tokio::task::yield_now().await;
             }
             let message = self.take_message()?;
-            if !self.held.set(self.received.len()) {
+            let kept = message.as_ref().map(Bytes::len).filter(|len| *len >= HELD_MESSAGE_BYTES_MIN);
+            if !self.held.set(self.received.len() + kept.unwrap_or(0)) {
                 return Err(Some(too_many_incomplete()));
             }
             if message.is_some() {
