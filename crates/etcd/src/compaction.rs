@@ -4,7 +4,7 @@
 //! It scans the table of versions in steps of a bounded number of entries, and stores its position in the
 //! same commit as the removals. It advances in proportion to new writes, and when the host has time for it.
 //! Clients cannot see how far the sweep is, so replicas may sweep at different speeds. A sweep waits while
-//! a read in progress needs a compacted revision.
+//! a read in progress needs a revision before its target.
 //!
 //! A version is still needed if it is newer than C. It is also needed if it is the newest of its key up to C,
 //! is not a tombstone, and the current value is newer than C. All changes of revision C itself are kept until
@@ -126,12 +126,13 @@ impl<M: OrderedMap> Store<M> {
 
     /// Same as [`Store::sweep`], but also ends when it has found `removals_max` versions to remove.
     fn sweep_at_most(&mut self, entries_max: usize, removals_max: usize) -> Result<(), Error<M::Error>> {
-        let Some(sweep) = self.meta.sweep.clone().filter(|_| !self.pins.hold_back(self.meta.compacted))
-        else {
+        let is_held_back = |target: i64| self.pins.hold_back(target);
+        let Some(sweep) = self.meta.sweep.clone().filter(|sweep| !is_held_back(sweep.target)) else {
             return Ok(());
         };
-        let mut judge =
-            Judge { next_target: self.meta.compacted, ..Judge::resume(sweep.target, &sweep.cursor)? };
+        // Overlapping reads can hold back the newest compaction forever, so the sweep does not wait for it.
+        let next_target = if is_held_back(self.meta.compacted) { sweep.target } else { self.meta.compacted };
+        let mut judge = Judge { next_target, ..Judge::resume(sweep.target, &sweep.cursor)? };
         let mut from = BytesMut::from(&sweep.cursor[..]);
         // The first entry after the cursor, or the first of the table if the cursor is empty.
         from.put_u8(if sweep.cursor.is_empty() { VERSIONS } else { 0 });

@@ -110,6 +110,21 @@ fn a_read_keeps_its_revision_from_the_sweep_until_it_ends() {
 }
 
 #[test]
+fn overlapping_reads_do_not_stop_the_sweep() {
+    let mut store = with_keys(50, 1);
+    let first = store.begin_range(&range("k", "l"), SORTED_BYTES_MAX).unwrap();
+    delete_and_compact(&mut store);
+    let expected = store.range(&range("k", "l")).unwrap();
+    let mut second = store.begin_range(&range("k", "l"), SORTED_BYTES_MAX).unwrap();
+    delete_and_compact(&mut store);
+    drop(first);
+    store.sweep(usize::MAX).unwrap();
+    store.commit().unwrap();
+    assert!(store.map().entries.values().flatten().count() < 50);
+    assert_eq!(store.read_part(&mut second, 1_000).unwrap(), RangeProgress::Last(expected));
+}
+
+#[test]
 fn a_read_fails_after_many_compactions_and_never_mixes_revisions() {
     let found = read_in_parts(&mut with_keys(50, 200), &range("k", "l"), 2, |store, pairs| {
         if pairs > 0 {
