@@ -62,7 +62,7 @@ impl Handovers {
         self.unsent.clear();
     }
 
-    /// Returns the messages for the leader of `epoch`. Their term is of an earlier epoch, so it cannot resume.
+    /// Returns the messages for the leader of `epoch`. Their term is earlier, so it cannot resume.
     pub(crate) fn take_unsent(&mut self, Epoch(epoch): Epoch) -> impl Iterator<Item = LeaseHandover> {
         self.unsent.extract_if(.., move |handover| handover.term.epoch < epoch)
     }

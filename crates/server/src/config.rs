@@ -56,6 +56,8 @@ pub struct Config {
     pub listen_peers: Option<String>,
     /// TLS of the client port, and of connections to other clusters, services and databases. Default none.
     pub client_transport_security: Security,
+    /// True if the common name of a client's certificate counts as a user. Default on.
+    pub certificate_login: bool,
     /// TLS of the connections between members. Default none.
     pub peer_transport_security: Security,
     /// File with a secret that all members share, instead of certificates for the connections between them.
@@ -219,6 +221,7 @@ impl Default for Config {
             listen_metrics_urls: Vec::new(),
             listen_peers: shared.listen_peers,
             client_transport_security: Security::default(),
+            certificate_login: true,
             peer_transport_security: shared.peer_transport_security,
             peer_secret_file: shared.peer_secret_file,
             allows_plain_peers: shared.allows_plain_peers,

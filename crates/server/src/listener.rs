@@ -170,7 +170,7 @@ async fn serve_client(
     };
     match begun {
         Some((stream, true)) if audience == Audience::Clients => {
-            let caller = Caller::new(&stream, client);
+            let caller = Caller::new(&stream, client, &member.config);
             let clients = Rc::clone(&member.service().clients);
             api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
         }

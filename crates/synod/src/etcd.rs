@@ -85,10 +85,8 @@ fn configuration(given: &mut Given, own: &mut Serve) -> Result<Config, Failure> 
         config.request_timeout = config.request_timeout.max(config.election_timeout.saturating_mul(2));
     }
     addresses::apply(given, &mut config).map_err(Failure::Usage)?;
-    let clients = &config.client_transport_security;
-    if clients.trusted_ca_file.is_some() && !clients.client_cert_auth {
-        given.warn("trusted-ca-file implies client-cert-auth: a certificate's common name counts as a user");
-    }
+    // With only `trusted-ca-file`, etcd requires certificates, but takes no user from them.
+    config.certificate_login &= config.client_transport_security.client_cert_auth;
     if let Some(level) = given.get("log-level") {
         let level = match level {
             "debug" => "info",

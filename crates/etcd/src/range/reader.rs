@@ -94,7 +94,7 @@ impl RangeReader {
 
 impl<M: OrderedMap> Store<M> {
     /// Begins to read a range in parts. Together, they are the response of [`Store::range`] now. Sorting may
-    /// use `sorted_bytes_max`, which is counted like [`CommandLimits::result_bytes_max`](crate::CommandLimits).
+    /// use `sorted_bytes_max`, counted like the [result of a command](crate::CommandLimits).
     ///
     /// # Errors
     /// A refusal if the request has no key, or if the revision is compacted or in the future.

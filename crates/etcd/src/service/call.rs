@@ -38,8 +38,8 @@ pub enum Step {
     ReadPart,
     /// Call [`ServiceState::read_history`] for the call's [stream](Call::stream) until it is done.
     ReadHistory,
-    /// Wait until this time, because the member has accepted much work. The host steps such calls in the order
-    /// of their arrival.
+    /// Wait until this time, because the member has accepted much work. The host steps such calls in the
+    /// order of their arrival.
     Throttle(Time),
     /// Let the event loop run.
     Yield,
@@ -147,8 +147,8 @@ impl Call {
             )
     }
 
-    /// True for a read that may need [`result_bytes_max`](crate::CommandLimits) of memory, and not just that of
-    /// a part.
+    /// True for a read that may need [`result_bytes_max`](crate::CommandLimits) of memory, and not just
+    /// that of a part.
     pub fn needs_much_memory(&self) -> bool {
         match self.body() {
             Some(Body::LongRead(read)) => read.sorts_much(),

@@ -97,6 +97,9 @@ fn dispatch(member: &Rc<Member>, mut call: Call, recipient: Recipient) {
 pub(super) fn resume(member: Rc<Member>, call: Call, first: Option<Step>, mut recipient: Recipient) {
     spawn_local(async move {
         let is_cancellable = !call.changes_users();
+        if is_cancellable && let Err(refusal) = recipient.responder.hold_request() {
+            return respond(&member, recipient, Err(refusal));
+        }
         let mut driver = Driver::new(&member, recipient.responder.connection(), call, first);
         let result = loop {
             let output = tokio::select! {

@@ -111,7 +111,10 @@ pub(super) async fn serve(
                 WatchStep::Changes(parts) => {
                     responses.send_changes(parts).await.map_err(|Disconnected| None)?;
                 }
-                WatchStep::Refused(refusal) => { responses.connection().note(&refusal); audit::refused(client, "Watch", &refusal); }
+                WatchStep::Refused(refusal) => {
+                    responses.connection().note(&refusal);
+                    audit::refused(client, "Watch", &refusal);
+                }
                 WatchStep::CatchUp => {
                     let member = Rc::clone(member);
                     catching_up = Some(tokio::task::spawn_local(async move { catch_up(&member).await }));

@@ -93,7 +93,7 @@ pub(crate) async fn serve(
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
     let reads_bodies = audience == Audience::Clients;
     let bounds = (if reads_bodies { body_bytes_max(config) } else { 0 }, config.answer_timeout);
-    let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client))));
+    let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client, config))));
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
         let area = request.uri().path().split('/').nth(1);
         if audience == Audience::Monitoring

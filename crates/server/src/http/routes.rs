@@ -119,7 +119,9 @@ impl Routes {
 
 async fn version(_: &Call) -> Answer {
     let synod = env!("CARGO_PKG_VERSION");
-    let versions = json!({"etcdserver": VERSION, "etcdcluster": MINOR_VERSION, "storage": MINOR_VERSION, "synod": synod});
+    let versions = json!({
+        "etcdserver": VERSION, "etcdcluster": MINOR_VERSION, "storage": MINOR_VERSION, "synod": synod,
+    });
     Ok(json_response(StatusCode::OK, &versions))
 }
 

@@ -1,6 +1,7 @@
 //! Identity of a client.
 
 use super::limits::ClientConnection;
+use crate::config::Config;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use synod_runtime::tls::Stream;
@@ -14,11 +15,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(stream: &Stream, connection: &Rc<ClientConnection>) -> Caller {
+    pub(crate) fn new(stream: &Stream, connection: &Rc<ClientConnection>, config: &Config) -> Caller {
         Caller {
             connection: Rc::clone(connection),
             address: stream.socket().peer_addr().ok(),
-            common_name: stream.common_name().map(Rc::from),
+            common_name: stream.common_name().filter(|_| config.certificate_login).map(Rc::from),
         }
     }
 

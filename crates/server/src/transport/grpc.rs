@@ -48,6 +48,9 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 /// Maximum size of a response that is queued whole, in bytes. Larger ones are sent in pieces, under flow
 /// control.
 const ANSWER_AT_ONCE_BYTES: usize = 64 << 10;
+/// Minimum size in bytes of a message that counts as incomplete while its call waits. Smaller ones, such as
+/// lease renewals, need no room.
+const HELD_MESSAGE_BYTES_MIN: usize = 4 << 10;
 /// Maximum number of messages that a connection decompresses before other tasks run.
 const DECOMPRESSIONS_MAX: usize = 4;
 
@@ -308,25 +311,24 @@ impl<M> Incoming<M> {
         let Incoming { method, respond, encoding, deadline, session, token, counted, .. } = self;
         let begun = frame.and_then(|frame| {
             let (request, message) = (client.begin()?, frame.slice(PREFIX_BYTES..));
-            if !is_compressed(&frame) {
-                return Ok((request, message, None));
-            }
-            let (message, mut held) = (encoding.decompress(&message, body_max)?, Held::new(client));
-            held.set(message.len())
-                .then_some((request, message, Some(held)))
-                .ok_or_else(|| Some(too_many_incomplete()))
+            let is_compressed = is_compressed(&frame);
+            Ok((
+                request,
+                if is_compressed { encoding.decompress(&message, body_max)? } else { message },
+                is_compressed,
+            ))
         });
         match begun {
-            Ok((request, message, _decompressed)) => {
-                let responder = Responder {
-                    respond,
-                    session: None,
-                    told: None,
-                    again: None,
-                    request,
-                    counted,
-                    _decompressed,
-                };
+            Ok((request, message, was_compressed)) => {
+                let held =
+                    (message.len() >= HELD_MESSAGE_BYTES_MIN).then(|| (Held::new(client), message.len()));
+                let mut responder =
+                    Responder { respond, session: None, told: None, again: None, request, counted, held };
+                // A compressed request costs its client little, so it counts from the start.
+                if was_compressed && let Err(refusal) = responder.hold_request() {
+                    responder.refuse(&refusal);
+                    return None;
+                }
                 Some(Call { method, message, responder, deadline, session, token })
             }
             Err(refusal) => {
@@ -445,8 +447,8 @@ pub(crate) struct Responder {
     again: Option<(Refusal, Again)>,
     request: InProgress,
     counted: CountedCall,
-    /// A decompressed request counts as incomplete until its response, because it costs its client little.
-    _decompressed: Option<Held>,
+    /// The count of a large request, and its size in bytes.
+    held: Option<(Held, usize)>,
 }
 
 /// Handles a call again.
@@ -464,6 +466,12 @@ impl Responder {
 
     pub(crate) fn connection(&self) -> Rc<ClientConnection> {
         Rc::clone(self.request.connection())
+    }
+
+    /// Counts a large request as incomplete until its response, because it may stay in memory for long.
+    pub(crate) fn hold_request(&mut self) -> Result<(), Refusal> {
+        let has_room = self.held.as_mut().is_none_or(|(held, bytes)| held.set(*bytes));
+        if has_room { Ok(()) } else { Err(too_many_incomplete()) }
     }
 
     /// True if the client may have one more unread message of this size, in bytes.

@@ -1,8 +1,8 @@
 //! Admission of reads whose answers need memory.
 //!
 //! A read with a slot may have one part of its answer in memory, until its client has read that part. Other
-//! reads wait in the order of their arrival, and hold nothing meanwhile. One connection gets at most a quarter
-//! of the slots, and one address half of them, so slow clients do not stop the others.
+//! reads wait in the order of their arrival, and hold nothing meanwhile. One connection gets at most a
+//! quarter of the slots, and one address half of them, so slow clients do not stop the others.
 
 use bytes::Bytes;
 use std::sync::Arc;

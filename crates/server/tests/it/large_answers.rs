@@ -82,8 +82,15 @@ fn a_read_without_a_slot_waits_until_its_deadline_while_short_ones_continue() {
     let late = call::<_, pb::RangeResponse>(&endpoint, RANGE, &all_keys(), Duration::from_millis(300));
     assert_eq!(late.err().map(|status| status.code), Some(4));
     assert!(get_surely(&endpoint, "k00").is_some());
-    slow.pop();
-    assert!(is_complete(&range(&endpoint, &all_keys()).expect("there is a slot"), 3));
+    let long = pb::RangeRequest { range_end: vec![b'l'; 60_000].into(), ..all_keys() };
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| call(&endpoint, RANGE, &long, TIMEOUT).expect("it gets a slot"));
+        until("its request counts", || {
+            (figure(&endpoint, "synod_incoming_request_bytes") > 60_000).then_some(())
+        });
+        slow.pop();
+        assert!(is_complete(&waiting.join().expect("no panic"), 3));
+    });
 }
 
 #[test]

@@ -144,3 +144,12 @@ fn every_flag_of_the_installed_etcd_has_a_rule() {
         assert_eq!(options::is_switch(name), ["'true'", "'false'"].contains(&default), "{name}");
     }
 }
+
+#[test]
+fn a_certificate_names_a_user_only_with_client_cert_auth() {
+    for is_on in [false, true] {
+        let keys = format!("cert-file: c, key-file: k, trusted-ca-file: t, client-cert-auth: {is_on}");
+        let (config, _) = from_file(&format!("client-transport-security: {{{keys}}}")).expect("valid");
+        assert_eq!(config.certificate_login, is_on);
+    }
+}

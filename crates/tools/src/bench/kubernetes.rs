@@ -242,7 +242,8 @@ fn print(reports: &[Report]) {
         let (rate, used) =
             (*requests as f64 / seconds, share.map_or("-".into(), |all| format!("{:.2}", all * seconds)));
         println!(
-            "{phase:<6} {requests:>8} {seconds:>7.2} {rate:>10.0} {p50:>8.2} {p999:>8.2} {max:>8.2} {used:>14}"
+            "{phase:<6} {requests:>8} {seconds:>7.2} {rate:>10.0} \
+             {p50:>8.2} {p999:>8.2} {max:>8.2} {used:>14}"
         );
     }
 }

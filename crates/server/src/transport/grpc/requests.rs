@@ -1,6 +1,9 @@
 //! Calls with any number of messages in both directions.
 
-use super::{Encoding, Incoming, Messages, NEEDS_LEADER, is_compressed, refuse_counted, too_long};
+use super::{
+    Encoding, HELD_MESSAGE_BYTES_MIN, Incoming, Messages, NEEDS_LEADER, is_compressed, refuse_counted,
+    too_long,
+};
 use crate::transport::limits::{ClientConnection, Held, too_many_incomplete};
 use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
@@ -52,10 +55,6 @@ impl<M> StreamedCall<M> {
         Some(StreamedCall { method, requests, responses, deadline, token, needs_leader })
     }
 }
-
-/// Minimum size in bytes of a message that counts as incomplete until the next one is requested. A call that
-/// waits, such as Lock, keeps its message. Smaller ones, such as lease renewals, need no room.
-const HELD_MESSAGE_BYTES_MIN: usize = 4 << 10;
 
 /// Messages from the client.
 pub(crate) struct Requests {
