@@ -1,11 +1,8 @@
 //! Reads of the current and of earlier revisions.
 
-mod counts;
 mod reader;
 mod selection;
 
-pub(crate) use counts::CountCache;
-pub(crate) use reader::Pins;
 pub use reader::{RangeProgress, RangeReader};
 pub(crate) use selection::sort_of;
 

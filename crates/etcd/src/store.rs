@@ -8,15 +8,16 @@ use bytes::Bytes;
 use crate::auth::Auth;
 use crate::budget::{Budget, CommandLimits, DeletionBudget};
 use crate::command::{Command, Response};
+use crate::counts::CountCache;
 use crate::layout::{
     Damage, LEASES, Meta, Record, Span, Stamp, Version, attached_key, current_key, user_key, version_key,
 };
+use crate::pins::Pins;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader,
 };
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
-use crate::range::{CountCache, Pins};
 use crate::refusal::{Error, Refusal};
 use crate::validate::{check_key, check_range_end};
 use synod_replica::leases::Leases;

@@ -9,13 +9,13 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::counts::Counter;
 use super::selection::{Pair, Selection};
 use crate::budget::Budget;
+use crate::counts::Counter;
 use crate::layout::Span;
 use crate::parts::Work;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -25,11 +25,8 @@ use crate::store::{Store, header};
 use crate::validate::check_range;
 use synod_replica::map::OrderedMap;
 
-/// Number of [marks](super::counts) among the keys of one part.
+/// Number of [marks](crate::counts) among the keys of one part.
 const MARKS_PER_PART: usize = 16;
-/// Number of compactions that a pinned revision survives. Then its read fails, so that a slow client cannot
-/// fill the disk.
-const PINNED_COMPACTIONS_MAX: u32 = 8;
 
 /// A range request that is read in parts, so that the caller can do other work in between.
 ///
@@ -69,10 +66,6 @@ struct Survey {
     /// `None` before the first part.
     counter: Option<Counter>,
 }
-
-/// The revisions that readers need, each with the number of compactions that it has survived.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Pins(Vec<(Weak<i64>, u32)>);
 
 impl RangeReader {
     /// Returns the response without its pairs, and the length of all encoded pairs in bytes. Both are final
@@ -215,34 +208,4 @@ impl<M: OrderedMap> Store<M> {
             RangeProgress::Pairs(kvs)
         })
     }
-}
-
-impl Pins {
-    /// True if a reader needs a revision before `compacted`. The sweep waits meanwhile.
-    pub(crate) fn hold_back(&self, compacted: i64) -> bool {
-        self.0.iter().any(|(pin, _)| is_before(pin, compacted))
-    }
-
-    /// Releases the revisions that have survived too many compactions.
-    pub(crate) fn on_compacted(&mut self, compacted: i64) {
-        self.0.retain_mut(|(pin, survived)| {
-            *survived += u32::from(is_before(pin, compacted));
-            *survived <= PINNED_COMPACTIONS_MAX
-        });
-    }
-
-    fn pin(&mut self, revision: i64) -> Arc<i64> {
-        let pin = Arc::new(revision);
-        self.0.retain(|(pin, _)| pin.strong_count() > 0);
-        self.0.push((Arc::downgrade(&pin), 0));
-        pin
-    }
-
-    fn has(&self, pin: &Arc<i64>) -> bool {
-        self.0.iter().any(|(known, _)| known.as_ptr() == Arc::as_ptr(pin))
-    }
-}
-
-fn is_before(pin: &Weak<i64>, compacted: i64) -> bool {
-    pin.upgrade().is_some_and(|revision| *revision < compacted)
 }

@@ -22,7 +22,7 @@ const RANGES_MAX: usize = 256;
 pub(crate) struct CountCache(VecDeque<Arc<Marks>>);
 
 /// Counts the keys of a range, which it is given in order.
-pub(super) struct Counter {
+pub(crate) struct Counter {
     visited: usize,
     method: Method,
 }
@@ -53,7 +53,7 @@ struct Marks {
 
 impl CountCache {
     /// Begins to count a range at a revision. New marks are `spacing` keys apart, at least one.
-    pub(super) fn counter(
+    pub(crate) fn counter(
         &mut self,
         first: &[u8],
         range_end: &[u8],
@@ -79,7 +79,7 @@ impl CountCache {
     }
 
     /// Keeps the marks of a counter that has seen its whole range.
-    pub(super) fn keep(&mut self, Counter { visited, method }: Counter) {
+    pub(crate) fn keep(&mut self, Counter { visited, method }: Counter) {
         let Method::Marking { marks, .. } = method else { return };
         if marks.keys.is_empty() {
             return;
@@ -94,7 +94,7 @@ impl CountCache {
 
 impl Counter {
     /// Counts the key of `entry`, a map key of the table of current values.
-    pub(super) fn visit(&mut self, entry: &Bytes) {
+    pub(crate) fn visit(&mut self, entry: &Bytes) {
         let key = &entry[1..];
         match &mut self.method {
             Method::Marking { marks, spacing }
@@ -119,17 +119,17 @@ impl Counter {
     }
 
     /// True if the count is known without the remaining keys.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         matches!(self.method, Method::Known(_))
     }
 
     /// True if the range has marks.
-    pub(super) fn has_marks(&self) -> bool {
+    pub(crate) fn has_marks(&self) -> bool {
         !matches!(self.method, Method::Marking { .. })
     }
 
     /// Returns the number of keys, once it is complete or has seen all of them.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         if let Method::Known(count) = self.method { count } else { self.visited }
     }
 }
