@@ -110,6 +110,8 @@ struct Shadow {
     /// Last index of the records being written. A crash may keep them although they are not synced, and they
     /// may replace a longer log.
     writing: Option<u64>,
+    /// True if the member has truncated its log in this incarnation.
+    has_truncated: bool,
 }
 
 impl Checkers {
@@ -155,7 +157,7 @@ impl Checkers {
         let promised = shadow.writing.map_or(shadow.promised, |last| last.min(shadow.promised));
         // Zab truncates in memory first, and a compaction can make that durable. The member had already given
         // these entries up, which the checks of the running log have judged.
-        let promised = promised.min(shadow.last);
+        let promised = if shadow.has_truncated { promised.min(shadow.last) } else { promised };
         *shadow = Shadow {
             before: shadow.before.take(),
             delivered: applied.0,
@@ -312,6 +314,7 @@ impl Checkers {
                 self.violation(t, "leader completeness", detail);
             }
             self.members[at].log.truncate(last as usize);
+            self.members[at].has_truncated = true;
         }
         // Goes back from the end to the unchanged part of the log. With `by_position`, every entry that is
         // not known to be committed may have changed.
