@@ -43,7 +43,7 @@ fn foreign_or_lost_data_directories_are_refused() {
     let text = std::fs::read_to_string(&identity).expect("read");
     std::fs::write(&identity, text.replace("synod-data 8", "synod-data 2")).expect("written");
     let said = refusal(config.clone());
-    assert!(said.to_string().contains("has format 2, but this version of Synod reads format 7"), "{said}");
+    assert!(said.to_string().contains("has format 2, but this version of Synod reads format 8"), "{said}");
     std::fs::write(&identity, text).expect("written");
 
     let key = config.data_dir.join("KEY");
