@@ -14,6 +14,7 @@
 //! Most models keep their data in a [`Table`]. The crate `synod-service` has the list of all models.
 
 mod digest;
+pub mod locks;
 mod shared;
 mod table;
 
@@ -28,7 +29,7 @@ use crate::machine::DigestTask;
 use crate::types::WallTime;
 use bytes::Bytes;
 use std::fmt::Debug;
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use synod_protocols::log::Index;
 
 /// A deterministic state machine on a part of the [`SharedMap`]. See [the module](self).
@@ -56,6 +57,12 @@ pub trait DataModel: Sized {
     /// Applies a committed command, which includes its tag. An invalid command is answered in the response,
     /// never by an error.
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Self::Response, ModelError>;
+
+    /// Checks a command of this model that only puts a condition on a command of any model. Continues with
+    /// the command to apply, or breaks with the refusal. All other commands continue unchanged.
+    fn guard(&self, command: Bytes) -> Result<ControlFlow<Self::Response, Bytes>, ModelError> {
+        Ok(ControlFlow::Continue(command))
+    }
 
     /// Answers a query from the applied state, committed or not.
     fn query(&self, query: Self::Query) -> Result<Self::Answer, ModelError>;
