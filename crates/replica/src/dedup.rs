@@ -85,7 +85,7 @@ pub(crate) fn stamp(entries: &mut [Bytes], time: WallTime) {
 }
 
 /// Returns the leader's time in an envelope.
-pub(crate) fn stamped(envelope: &[u8]) -> WallTime {
+pub fn stamped(envelope: &[u8]) -> WallTime {
     let mut time = [0; 8];
     time[..TIME_BYTES].copy_from_slice(envelope.get(1..=TIME_BYTES).unwrap_or(&[0; TIME_BYTES]));
     WallTime(u64::from_le_bytes(time))
