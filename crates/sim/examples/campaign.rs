@@ -5,7 +5,7 @@
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
-use synod_sim::{Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, keyspaces, swarm, weak};
+use synod_sim::{Api, Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, keyspaces, swarm, weak};
 
 /// Runs one seed of a campaign. Returns the violation, with a summary in its first line.
 type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;
@@ -17,7 +17,7 @@ fn campaign(name: &str) -> Option<Run> {
         "cluster" | "leases" => {
             let only = fault.map(str::parse).transpose().ok()?;
             let leases = if world == "leases" { 4 } else { 0 };
-            Some(Box::new(move |seed| cluster(seed, only, leases)))
+            Some(Box::new(move |seed| cluster(seed, only, leases, None)))
         }
         "keyspaces" => {
             let faults = Faults::parse(fault.unwrap_or("all"), &keyspaces::FAULTS).ok()?;
@@ -27,15 +27,18 @@ fn campaign(name: &str) -> Option<Run> {
             let faults = Faults::parse(fault.unwrap_or("all"), &weak::FAULTS).ok()?;
             Some(Box::new(move |seed| weak_keyspace(seed, faults)))
         }
-        _ => None,
+        api => {
+            let (api, only) = (api.parse().ok()?, fault.map(str::parse).transpose().ok()?);
+            Some(Box::new(move |seed| cluster(seed, only, 0, Some(api))))
+        }
     }
 }
 
 /// Runs a cluster of three members. The protocols take turns. `leases` is a number of additional clients.
-fn cluster(seed: u64, only: Option<Fault>, leases: u16) -> Option<String> {
+fn cluster(seed: u64, only: Option<Fault>, leases: u16, api: Option<Api>) -> Option<String> {
     let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();
     let common = Swarm { protocol, nodes: 3, until: Span::secs(4), only };
-    let mut script = swarm(seed, &common);
+    let mut script = swarm(seed, &common).with_api(api);
     script.leases += leases;
     let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
     let Failure { violation, script, .. } = Failure::of(&common, &outcome)?;

@@ -9,8 +9,9 @@ use crate::Invalid;
 use crate::report::event::NoTrace;
 use crate::report::outcome::{Counts, Linearizable, Outcome, Violation};
 use crate::report::situations::{Situation, Situations};
+use crate::script::Api;
 use crate::script::swarm::{Swarm, swarm};
-use crate::worlds::cluster::{run_world, situations};
+use crate::worlds::cluster::{apis, run_world, situations};
 use crate::worlds::{UnknownProtocol, protocol_named};
 use serde::Serialize;
 use std::ops::Range;
@@ -52,6 +53,8 @@ impl std::str::FromStr for Shard {
 pub struct Campaign {
     /// Settings that all scripts share.
     pub swarm: Swarm,
+    /// A further API whose clients run in all scripts.
+    pub api: Option<Api>,
     /// Seeds of all shards.
     pub seeds: Range<u64>,
     /// Part of the seeds to run.
@@ -65,13 +68,23 @@ pub struct Campaign {
 impl Campaign {
     /// Creates a campaign that runs all these seeds on one thread and does not stop at failures.
     pub fn new(swarm: Swarm, seeds: Range<u64>) -> Campaign {
-        Campaign { swarm, seeds, shard: Shard { index: 1, count: 1 }, threads: 1, stop_at_first: false }
+        Campaign {
+            swarm,
+            api: None,
+            seeds,
+            shard: Shard { index: 1, count: 1 },
+            threads: 1,
+            stop_at_first: false,
+        }
     }
 
     /// Returns the situations that a long campaign with these settings must reach. They need a cluster of at
     /// least three members, and some hundred seeds.
     pub fn situations(&self) -> Vec<Situation> {
-        situations::listed(self.swarm.only)
+        match (self.api, self.swarm.only) {
+            (Some(api), None) => apis::situations(api).to_vec(),
+            (_, only) => situations::listed(only),
+        }
     }
 
     /// Returns the seeds of this shard: every `count`-th one.
@@ -106,7 +119,7 @@ impl Campaign {
         let work = || {
             while !stop.load(Ordering::Relaxed) {
                 let Some(seed) = next.lock().expect("no thread panics holding it").next() else { return };
-                let script = swarm(seed, &self.swarm);
+                let script = swarm(seed, &self.swarm).with_api(self.api);
                 let outcome = run_world(protocol, &script, &mut NoTrace);
                 let failures = if outcome.passed() { 0 } else { 1 };
                 let failures = failed.fetch_add(failures, Ordering::Relaxed) + failures;
@@ -170,12 +183,13 @@ impl Failure {
             promise: "linearizability",
             detail: outcome.verdict.detail.clone(),
         };
+        let api = outcome.script.api.map_or(String::new(), |api| format!(" --api {}", api.name()));
         Some(Failure {
             seed: outcome.script.seed,
             violation: outcome.verdict.violations.first().cloned().unwrap_or_else(contradiction),
             script: outcome.script.to_string(),
             hash: outcome.hash_text(),
-            replay: replay_command(swarm, outcome.script.seed),
+            replay: replay_command(swarm, outcome.script.seed) + &api,
         })
     }
 }

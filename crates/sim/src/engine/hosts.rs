@@ -225,6 +225,7 @@ pub(crate) trait World<'a>: Sized {
             | Due::Seek { .. }
             | Due::Lease { .. }
             | Due::Actor { .. }
+            | Due::ApiRequests { .. }
             | Due::Task { .. }
             | Due::Mvcc { .. }
             | Due::Drill

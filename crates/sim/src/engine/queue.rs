@@ -42,7 +42,9 @@ pub(crate) enum Due {
     Task { task: u32, is_left: bool },
     /// The liveness probe sends its next request.
     Probe,
-    /// An event that a world of bare processes scheduled.
+    /// A member receives the requests of a further API.
+    ApiRequests { member: u8 },
+    /// An event that a world of bare processes or the workload of an API scheduled.
     Alarm { slot: u32 },
 }
 

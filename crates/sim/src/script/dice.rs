@@ -27,6 +27,7 @@ pub(crate) enum Purpose {
     Drill,
     Actor,
     Task,
+    Api,
 }
 
 /// Creates the generator for the `count`-th use for a purpose. `a` and `b` are members or clients.

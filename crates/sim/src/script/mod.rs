@@ -4,6 +4,7 @@
 //! default values are not printed, so equal scripts print the same text. It is short enough for a URL.
 //! `docs/scripts.md` documents the language, and `parse.rs` parses it.
 
+mod api;
 pub(crate) mod dice;
 pub(crate) mod parse;
 mod print;
@@ -11,6 +12,7 @@ pub(crate) mod swarm;
 pub(crate) mod units;
 
 use crate::script::units::{Factor, Share, Span};
+pub use api::Api;
 
 /// Maximum number of members of a cluster, including those that join later.
 pub const NODES_MAX: u8 = 15;
@@ -83,6 +85,8 @@ pub struct Script {
     pub readers: u16,
     /// Number of users whose permissions an administrator changes, up to [`CLIENTS_MAX`].
     pub users: u16,
+    /// A further API whose clients run too.
+    pub api: Option<Api>,
     /// Period whose history the automatic compaction keeps, if there is one.
     pub auto_compaction: Option<Span>,
     /// Pause between two comparisons of the replicas, and between two passes that scrub a log. Default
@@ -125,6 +129,7 @@ impl Default for Script {
             watchers: 0,
             readers: 0,
             users: 0,
+            api: None,
             auto_compaction: None,
             verify: None,
             mvcc: 0,

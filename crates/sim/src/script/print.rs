@@ -228,6 +228,9 @@ impl fmt::Display for Script {
         if self.users != default.users {
             writeln!(f, "users {}", self.users)?;
         }
+        if let Some(api) = self.api {
+            writeln!(f, "api {}", api.name())?;
+        }
         if let Some(pause) = self.verify {
             writeln!(f, "verify {pause}")?;
         }

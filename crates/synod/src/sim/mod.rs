@@ -21,7 +21,7 @@ use synod_client::progress::Progress;
 use synod_server::parse_duration;
 use synod_sim::script::{Mix, Progress as Expected, Workload};
 use synod_sim::{
-    Campaign, CampaignReport, Counts, Fault, Faults, NoTrace, Outcome, PROTOCOLS, Script, Shard, Sink,
+    Api, Campaign, CampaignReport, Counts, Fault, Faults, NoTrace, Outcome, PROTOCOLS, Script, Shard, Sink,
     Situation, Span, Swarm, Trace, swarm,
 };
 
@@ -139,6 +139,9 @@ pub struct Run {
     /// Inject random faults of all kinds, or of one kind only, as in --swarm=crash-leader
     #[arg(long, value_name = "FAULT", num_args = 0..=1, require_equals = true)]
     pub swarm: Option<Option<Fault>>,
+    /// Run and check the clients of a further API: zookeeper
+    #[arg(long, value_name = "NAME")]
+    pub api: Option<Api>,
     /// Script to run instead of the options above: see docs/scripts.md
     #[arg(long, value_name = "FILE")]
     pub script: Option<PathBuf>,
@@ -199,7 +202,7 @@ pub fn script(options: &Run) -> Result<Script, Failure> {
         return text.parse().map_err(|e| Failure::Usage(format!("{}: {e}", path.display())));
     }
     if options.swarm.is_some() {
-        return Ok(swarm(options.seed, &swarm_of(options)));
+        return Ok(swarm(options.seed, &swarm_of(options)).with_api(options.api));
     }
     let mut quiet = Script {
         protocol: options.protocol.clone(),
@@ -207,6 +210,7 @@ pub fn script(options: &Run) -> Result<Script, Failure> {
         seed: options.seed,
         until: span(options, ALONE),
         clients: Some(Workload { clients: CLIENTS, every: EVERY, keys: KEYS, mix: Mix::default() }),
+        api: options.api,
         progress: Some(Expected { elections: PROGRESS_ELECTIONS }),
         ..Script::default()
     };
@@ -287,6 +291,7 @@ pub fn save(path: &Path, write: impl FnOnce(&mut BufWriter<File>) -> std::io::Re
 
 fn campaign(options: &Sim, count: u64) -> Done {
     let campaign = Campaign {
+        api: options.run.api,
         shard: options.shard,
         threads: threads(options.threads),
         stop_at_first: !options.keep_going,

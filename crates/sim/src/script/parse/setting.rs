@@ -3,6 +3,7 @@
 use super::Parsed;
 use super::line::{Line, unknown};
 use super::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+use crate::Invalid;
 use crate::script::units::Span;
 use crate::script::{
     CLIENTS_MAX, DELAY_MAX, DURATION_MAX, KEYS_MAX, Mix, NODES_MAX, Progress, Script, Timed, Transport,
@@ -89,6 +90,9 @@ impl Line<'_> {
             "users" => {
                 script.users = self.number("a number of users", 0, CLIENTS_MAX.into(), "users 2")? as u16;
             }
+            "api" => {
+                script.api = Some(self.word("an API", "api zookeeper")?.parse().map_err(|Invalid(why)| why)?)
+            }
             "verify" => {
                 script.verify = Some(self.span("a pause", Span::millis(1), DURATION_MAX, "verify 1s")?)
             }
@@ -114,7 +118,7 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `auto-compaction`, `verify`, `expect` or `at`",
+                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `api`, `auto-compaction`, `verify`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }

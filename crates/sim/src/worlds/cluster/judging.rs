@@ -32,6 +32,7 @@ impl World<'_> {
             self.judge_leases();
             self.check_repairs();
         }
+        self.finish_api(live == Some(true));
         let watched = self.coordination.finish();
         if let Some(why) = coordination::violation(&watched) {
             self.checkers.violation(self.run.now, "coordination", why);

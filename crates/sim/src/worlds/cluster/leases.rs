@@ -66,9 +66,14 @@ impl Leases {
 /// Returns the time for which a lease must last in this script. Members whose clocks run faster than allowed
 /// end it earlier, and so do clocks that jump ahead.
 pub(super) fn lasts(script: &Script) -> u64 {
+    guaranteed(script, TTL.unsigned_abs() * SECOND)
+}
+
+/// Returns the same for any time to live, in nanoseconds.
+pub(super) fn guaranteed(script: &Script, ttl: u64) -> u64 {
     let allowed = 1_000_000 + u64::from(DRIFT_PPM);
     let mut fastest = allowed;
-    let mut left = TTL.unsigned_abs() * SECOND;
+    let mut left = ttl;
     for timed in &script.actions {
         match timed.action {
             Action::Clock(_, ClockFault::Rate(rate)) => fastest = fastest.max(rate.0),

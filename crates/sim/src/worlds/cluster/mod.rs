@@ -4,6 +4,7 @@
 //! The main loop takes the next event from the queue, passes it to a member or client, applies the effects,
 //! and checks all safety properties. The script alone determines the result.
 
+pub(crate) mod apis;
 mod asking;
 mod clients;
 mod coordination;
@@ -31,6 +32,7 @@ use crate::invariants::log::Checkers;
 use crate::report::event::{Event, Sink};
 use crate::report::outcome::Outcome;
 use crate::script::Script;
+use apis::ApiHost;
 use asking::Progress;
 use clients::{Clients, Ending, Machine, Who};
 use drills::Drills;
@@ -62,6 +64,7 @@ pub(crate) struct World<'a> {
     mvcc: MvccClients,
     leases: Leases,
     services: Services,
+    api: Option<ApiHost>,
     /// History of the clients with leases, and of those that watch.
     coordination: Recorder,
     pub(crate) checkers: Checkers,
@@ -92,6 +95,7 @@ impl<'a> World<'a> {
             mvcc: MvccClients::new(script.mvcc),
             leases: Leases::new(script),
             services: Services::new(script),
+            api: ApiHost::new(script),
             coordination: coordination::recorder(script),
             checkers: Checkers::new(protocol, script.nodes, script.size(), script.limits.alpha),
             reported: 0,
@@ -132,6 +136,7 @@ impl<'a> World<'a> {
         self.begin_leases();
         self.begin_services();
         self.begin_mvcc();
+        self.begin_api();
         self.schedule_drill();
         if let Some((from, due)) = self.run.script.progress_window() {
             self.progress = Progress::new(from.0, due.0);
@@ -189,8 +194,8 @@ impl<'a> World<'a> {
             }
             Due::Drill => self.on_drill(),
             Due::Probe => self.on_probe(),
-            // Used only by worlds of bare processes.
-            Due::Alarm { .. } => {}
+            Due::Alarm { slot } => self.on_api_alarm(slot),
+            Due::ApiRequests { member } => self.on_api_requests(member),
         }
     }
 
@@ -293,6 +298,7 @@ impl<'a> World<'a> {
     /// Ends the operations that wait for a member, with an unknown outcome.
     fn disconnect_clients(&mut self, index: u8) {
         self.lose_tasks(index);
+        self.lose_api(index);
         for operation in self.clients.open_at(index) {
             self.end_operation(operation, Ending::Unknown("connection lost"));
             if let Who::Client(client) = self.clients.operations[operation as usize].who {
@@ -320,6 +326,11 @@ impl<'a> World<'a> {
     fn resume_member(&mut self, index: u8) {
         let member = &mut self.members[usize::from(index)];
         (member.state.paused, member.resumed_at) = (false, self.run.now);
+        self.feed_inbox(index);
+    }
+
+    fn feed_inbox(&mut self, index: u8) {
+        let member = &mut self.members[usize::from(index)];
         let Some(node) = &mut member.node else { return };
         let now = member.state.clock.at(self.run.now);
         while let Some(input) = member.inbox.pop_front() {
@@ -372,6 +383,7 @@ impl<'a> World<'a> {
         self.observe_revisions(index);
         self.members[at].map.hide_damage(false);
         self.on_applied(index);
+        self.on_api_turn(index);
         if !self.outbox.replies.is_empty() {
             let mut replies = std::mem::take(&mut self.outbox.replies);
             replies.drain(..).for_each(|reply| self.on_reply(index, reply));
@@ -412,6 +424,7 @@ impl<'a> World<'a> {
             match notice {
                 Notice::Committed(committed) => {
                     self.checkers.on_committed(self.run.now, index, &committed, status);
+                    self.on_api_committed(&committed);
                     self.run.counts.applied += committed.entries.len() as u64;
                     let (from, to) = (committed.first.0, committed.last().0);
                     self.run.note_digest(6, index.into(), to);

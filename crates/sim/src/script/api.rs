@@ -1,0 +1,46 @@
+//! The APIs besides etcd's whose clients a script can run.
+
+use super::Script;
+use crate::Invalid;
+
+/// An API with simulated clients and checks of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {}
+
+impl Api {
+    /// All APIs.
+    pub const ALL: &[Api] = &[];
+
+    /// False on the static site, whose download would grow by the services and their clients.
+    pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
+
+    /// Name in scripts and on the command line.
+    pub fn name(self) -> &'static str {
+        match self {}
+    }
+}
+
+impl std::str::FromStr for Api {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Api, Invalid> {
+        if !Api::IS_LINKED {
+            return Err(Invalid("the static site cannot run `api`; use `synod lab`".into()));
+        }
+        Api::ALL.iter().copied().find(|api| api.name() == text).ok_or_else(|| {
+            let names: Vec<_> = Api::ALL.iter().map(|api| api.name()).collect();
+            Invalid(format!("there is no API `{text}`; use one of {}", names.join(", ")))
+        })
+    }
+}
+
+impl Script {
+    /// Replaces the clients of etcd's services by those of `api`, if there is one. The plain clients stay.
+    #[must_use]
+    pub fn with_api(self, api: Option<Api>) -> Script {
+        match api {
+            None => self,
+            Some(_) => Script { api, leases: 0, watchers: 0, readers: 0, users: 0, mvcc: 0, ..self },
+        }
+    }
+}
