@@ -37,6 +37,8 @@ pub(crate) enum Failure {
     Status(u32),
     /// The server returned an HTTP status other than 200, and no gRPC status.
     Http(u16),
+    /// The server returned this error code of an API other than gRPC.
+    Code(i32),
     /// The response ended without a status.
     NoStatus,
     /// The server reset the stream with this HTTP/2 error code.
@@ -56,6 +58,47 @@ pub(crate) struct Finished {
     pub(crate) started: Instant,
     /// `None` if the call succeeded; otherwise the reason and the server's message.
     pub(crate) failure: Option<(Failure, String)>,
+}
+
+/// One connection of an API, without I/O.
+pub(crate) trait Protocol: std::fmt::Debug {
+    /// Bytes to send.
+    fn out(&self) -> &[u8];
+
+    /// Takes the reason for which the connection ends, if it is known.
+    fn take_goodbye(&mut self) -> Option<String>;
+
+    /// Number of calls in progress.
+    fn open(&self) -> usize;
+
+    /// True if the handshake is complete.
+    fn is_ready(&self) -> bool;
+
+    /// True if the connection has no calls in progress and cannot start new ones.
+    fn is_spent(&self) -> bool;
+
+    /// True if `out` has more than responses to pings. Those can wait for the next write: grpc-go sends a
+    /// ping for every request, and separate writes would double our cost.
+    fn is_flush_due(&self) -> bool;
+
+    /// Clears `out` after all of it was sent.
+    fn flushed(&mut self);
+
+    /// True if another call may start now.
+    fn can_start(&self) -> bool;
+
+    /// Starts a call of the mix. Panics unless [`can_start`](Self::can_start) is true.
+    fn start(&mut self, requests: &mut Requests, now: Instant);
+
+    /// Cancels every call that started before `limit`.
+    fn time_out(&mut self, limit: Instant, finished: &mut Vec<Finished>);
+
+    /// Fails all calls, because the connection is lost for the given reason.
+    fn lose(&mut self, why: &str, finished: &mut Vec<Finished>);
+
+    /// Processes received bytes. After an error, the caller should try to send `out`, and
+    /// close the connection.
+    fn receive(&mut self, bytes: &[u8], finished: &mut Vec<Finished>) -> Result<(), Fault>;
 }
 
 #[derive(Debug)]
@@ -84,7 +127,7 @@ struct HeaderBlock {
 #[derive(Debug)]
 pub(crate) struct Connection {
     /// Bytes to send.
-    pub(crate) out: Vec<u8>,
+    out: Vec<u8>,
     /// Number of bytes in `out` that are responses to pings.
     pong_bytes: usize,
     /// True once the peer's settings have arrived, so that calls may start.
@@ -92,7 +135,7 @@ pub(crate) struct Connection {
     /// True if no new calls may start: after a GOAWAY, or if the stream ids are used up.
     draining: bool,
     /// Text of a GOAWAY with an error code.
-    pub(crate) goodbye: Option<String>,
+    goodbye: Option<String>,
     /// The open streams, ordered by id. The ids are consecutive odd numbers.
     streams: VecDeque<Stream>,
     /// Id of the first entry of `streams`, or of the next stream if there are none.
@@ -149,41 +192,43 @@ impl Connection {
             header_block: None,
         }
     }
+}
 
-    /// Number of calls in progress.
-    pub(crate) fn open(&self) -> usize {
+impl Protocol for Connection {
+    fn out(&self) -> &[u8] {
+        &self.out
+    }
+
+    fn take_goodbye(&mut self) -> Option<String> {
+        self.goodbye.take()
+    }
+
+    fn open(&self) -> usize {
         self.open
     }
 
-    /// True if the peer's settings have arrived.
-    pub(crate) fn is_ready(&self) -> bool {
+    fn is_ready(&self) -> bool {
         self.ready
     }
 
-    /// True if the connection has no calls in progress and cannot start new ones.
-    pub(crate) fn is_spent(&self) -> bool {
+    fn is_spent(&self) -> bool {
         self.draining && self.open == 0
     }
 
-    /// True if `out` has more than responses to pings. Those can wait for the next write: grpc-go sends a
-    /// ping for every request, and separate writes would double our cost.
-    pub(crate) fn is_flush_due(&self) -> bool {
+    fn is_flush_due(&self) -> bool {
         self.out.len() > self.pong_bytes
     }
 
-    /// Clears `out` after all of it was sent.
-    pub(crate) fn flushed(&mut self) {
+    fn flushed(&mut self) {
         self.out.clear();
         self.pong_bytes = 0;
     }
 
-    /// True if another call may start now.
-    pub(crate) fn can_start(&self) -> bool {
+    fn can_start(&self) -> bool {
         self.ready && !self.draining && self.open < self.streams_max
     }
 
-    /// Starts a call of the mix. Panics unless [`can_start`](Self::can_start) is true.
-    pub(crate) fn start(&mut self, requests: &mut Requests, now: Instant) {
+    fn start(&mut self, requests: &mut Requests, now: Instant) {
         assert!(self.can_start(), "a call was started on a connection that takes none");
         let id = self.next_id();
         let operation = requests.draw();
@@ -227,8 +272,7 @@ impl Connection {
         }
     }
 
-    /// Cancels every call that started before `limit`.
-    pub(crate) fn time_out(&mut self, limit: Instant, finished: &mut Vec<Finished>) {
+    fn time_out(&mut self, limit: Instant, finished: &mut Vec<Finished>) {
         for index in 0..self.streams.len() {
             let stream = &self.streams[index];
             if stream.started >= limit {
@@ -243,8 +287,7 @@ impl Connection {
         self.forget_finished();
     }
 
-    /// Fails all calls, because the connection is lost for the given reason.
-    pub(crate) fn lose(&mut self, why: &str, finished: &mut Vec<Finished>) {
+    fn lose(&mut self, why: &str, finished: &mut Vec<Finished>) {
         for index in 0..self.streams.len() {
             if self.streams[index].open {
                 self.finish(index, Some((Failure::ConnectionLost, why.to_owned())), finished);
@@ -254,9 +297,7 @@ impl Connection {
         self.draining = true;
     }
 
-    /// Processes received bytes. After an error, the caller should try to send `out`, which has a GOAWAY, and
-    /// close the connection.
-    pub(crate) fn receive(&mut self, bytes: &[u8], finished: &mut Vec<Finished>) -> Result<(), Fault> {
+    fn receive(&mut self, bytes: &[u8], finished: &mut Vec<Finished>) -> Result<(), Fault> {
         let result = if self.partial.is_empty() {
             self.frames(bytes, finished).map(|consumed| self.partial.extend_from_slice(&bytes[consumed..]))
         } else {
@@ -275,7 +316,9 @@ impl Connection {
         }
         result
     }
+}
 
+impl Connection {
     /// Processes all complete frames; returns their total size.
     fn frames(&mut self, bytes: &[u8], finished: &mut Vec<Finished>) -> Result<usize, Fault> {
         let mut rest = bytes;

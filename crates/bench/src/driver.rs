@@ -11,12 +11,12 @@ use mio::{Events, Interest, Poll, Token};
 use rustix::io::Errno;
 use rustls::pki_types::ServerName;
 
-use crate::connection::{Connection, Finished};
+use crate::connection::{Finished, Protocol};
 use crate::request::Requests;
 use crate::socket::Socket;
 use crate::stats::Stats;
 use crate::usage::Usage;
-use crate::{Error, Limit, Options, Report};
+use crate::{Api, Error, Limit, Options, Report, api};
 
 /// Interval for checking timeouts, reconnections and pauses.
 const TICK: Duration = Duration::from_millis(10);
@@ -28,8 +28,8 @@ const START_MAX: Duration = Duration::from_secs(5);
 /// Maximum time until the peer's settings arrive on a new connection.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
 /// Maximum time until a connection with TLS is ready: a member needs up to a millisecond of processor time
-/// for each handshake.
-const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+/// for each handshake. It also applies to the other APIs, whose handshake may need the log.
+const SLOW_HANDSHAKE_MAX: Duration = Duration::from_secs(3);
 /// Minimum and maximum pause before reconnecting. The pause doubles with each consecutive failure.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// Maximum time to wait for pending calls at the end, so that the next run starts on an idle server.
@@ -119,7 +119,7 @@ enum LinkState {
 #[derive(Debug)]
 struct Wire {
     socket: Socket,
-    connection: Connection,
+    connection: Box<dyn Protocol>,
     /// Number of bytes of the connection's `out` already written.
     written: usize,
     writable: bool,
@@ -337,7 +337,11 @@ impl<'a> Driver<'a> {
                 link.health.last_success = now;
                 link.state = LinkState::Connected(Box::new(Wire {
                     socket,
-                    connection: Connection::new(&endpoint.name, 1, endpoint.certified.is_some()),
+                    connection: api::connect(
+                        self.shared.options.api,
+                        &endpoint.name,
+                        endpoint.certified.is_some(),
+                    ),
                     written: 0,
                     writable: false,
                     closing: false,
@@ -413,9 +417,10 @@ impl Link {
         let LinkState::Connected(wire) = &mut self.state else {
             return Ok(());
         };
-        let handshake_max = if shared.options.tls.is_some() { TLS_HANDSHAKE_MAX } else { HANDSHAKE_MAX };
+        let is_slow = shared.options.tls.is_some() || shared.options.api != Api::Etcd;
+        let handshake_max = if is_slow { SLOW_HANDSHAKE_MAX } else { HANDSHAKE_MAX };
         if !wire.connection.is_ready() && now - wire.began > handshake_max.min(shared.options.timeout) {
-            return Err(format!("no HTTP/2 settings received within {} ms", (now - wire.began).as_millis()));
+            return Err(format!("no handshake within {} ms", (now - wire.began).as_millis()));
         }
         if let Some(limit) = now.checked_sub(shared.options.timeout) {
             wire.connection.time_out(limit, &mut shared.finished);
@@ -446,8 +451,7 @@ impl Link {
         }
         if connection.is_spent() {
             return Err(connection
-                .goodbye
-                .take()
+                .take_goodbye()
                 .unwrap_or_else(|| "the connection has no stream ids left".into()));
         }
         if tick || wire.connection.is_flush_due() || wire.socket.holds_data() {
@@ -462,7 +466,7 @@ impl Wire {
         loop {
             match self.socket.read(&mut shared.buffer) {
                 Ok(0) => {
-                    let goodbye = self.connection.goodbye.take();
+                    let goodbye = self.connection.take_goodbye();
                     return Err(goodbye.unwrap_or_else(|| "the connection was closed".into()));
                 }
                 Ok(bytes) => {
@@ -483,15 +487,15 @@ impl Wire {
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
-        while self.writable && self.written < self.connection.out.len() {
-            match self.socket.write(&self.connection.out[self.written..]) {
+        while self.writable && self.written < self.connection.out().len() {
+            match self.socket.write(&self.connection.out()[self.written..]) {
                 Ok(bytes) => self.written += bytes,
                 Err(error) if is_not_yet(&error) => self.writable = false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        if self.written == self.connection.out.len() {
+        if self.written == self.connection.out().len() {
             self.connection.flushed();
             self.written = 0;
         }

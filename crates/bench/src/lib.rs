@@ -1,4 +1,4 @@
-//! Load generator for etcd v3 endpoints.
+//! Load generator for etcd v3 endpoints, and for the other APIs of [`Api`].
 //!
 //! If a load generator runs on the same machine as the servers, it takes processor time from them. So this
 //! one is optimized for low overhead: one thread, non-blocking sockets, its own HTTP/2 implementation, and
@@ -23,6 +23,7 @@
 //! # Ok::<(), synod_bench::Error>(())
 //! ```
 
+mod api;
 mod connection;
 mod driver;
 mod histogram;
@@ -38,7 +39,8 @@ mod wire;
 pub use driver::{Phase, Progress, run};
 pub use histogram::Histogram;
 pub use options::{
-    CLIENTS_MAX, KEY_BYTES_MAX, Limit, Mix, OUTSTANDING_MAX, Options, Row, VALUE_BYTES_MAX, standard_rows,
+    Api, CLIENTS_MAX, KEY_BYTES_MAX, Limit, Mix, OUTSTANDING_MAX, Options, Row, VALUE_BYTES_MAX,
+    standard_rows,
 };
 pub use report::{ErrorCount, Gap, Latency, Member, Report, Servers, Table};
 pub use request::Operation;

@@ -15,6 +15,17 @@ pub const KEY_BYTES_MAX: usize = 4096;
 /// Maximum length of a value in bytes. By default etcd rejects requests above 1.5 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
+/// The API of the endpoints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Api {
+    /// etcd's gRPC API.
+    Etcd,
+    /// ZooKeeper's protocol. A put is `setData` of the node `/KEY`, which must exist. A serializable get is
+    /// `getData`, and a get is `sync` and `getData`.
+    ZooKeeper,
+}
+
 /// Relative frequency of each operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Mix {
@@ -46,6 +57,8 @@ pub enum Limit {
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Options {
+    /// API of the endpoints.
+    pub api: Api,
     /// `host:port` of each member's client port, with or without `http://`; with `https://` for TLS.
     /// Connections are distributed round-robin.
     pub endpoints: Vec<String>,
@@ -85,6 +98,7 @@ impl Default for Options {
     /// second of warm-up. There is no default for the endpoints.
     fn default() -> Self {
         Self {
+            api: Api::Etcd,
             endpoints: Vec::new(),
             tls: None,
             clients: 1,

@@ -71,6 +71,8 @@ pub(crate) struct Requests {
     get: Template,
     serializable_get: Template,
     noise: Vec<u8>,
+    /// Buffer of [`Requests::draw_pair`].
+    key: Vec<u8>,
 }
 
 /// An encoded body with the offset of its key. For a put, the value follows.
@@ -97,6 +99,7 @@ impl Requests {
             get: Template::range(options, false),
             serializable_get: Template::range(options, true),
             noise,
+            key: Vec::new(),
         }
     }
 
@@ -124,6 +127,14 @@ impl Requests {
         }
     }
 
+    /// Returns a random key and value.
+    pub(crate) fn draw_pair(&mut self) -> (&[u8], &[u8]) {
+        self.get.bytes[self.get.key_at..][..self.key_bytes].clone_into(&mut self.key);
+        write_digits(self.random.below(self.key_space), &mut self.key);
+        let place = self.random.below(VALUE_PLACES as u64) as usize;
+        (&self.key, &self.noise[place..place + self.value_bytes])
+    }
+
     /// Appends a body with a random key and value.
     pub(crate) fn write_body(&mut self, operation: Operation, out: &mut Vec<u8>) {
         let template = match operation {
@@ -133,14 +144,7 @@ impl Requests {
         };
         let key_at = out.len() + template.key_at;
         out.extend_from_slice(&template.bytes);
-        let mut digits = self.random.below(self.key_space);
-        for byte in out[key_at..key_at + self.key_bytes].iter_mut().rev() {
-            if digits == 0 {
-                break;
-            }
-            *byte = b'0' + (digits % 10) as u8;
-            digits /= 10;
-        }
+        write_digits(self.random.below(self.key_space), &mut out[key_at..key_at + self.key_bytes]);
         if operation == Operation::Put {
             let place = self.random.below(VALUE_PLACES as u64) as usize;
             out.extend_from_slice(&self.noise[place..place + self.value_bytes]);
@@ -185,6 +189,17 @@ fn write_key(message: &mut Vec<u8>, options: &Options) -> usize {
     message.extend_from_slice(options.key_prefix.as_bytes());
     message.resize(key_at + options.key_bytes, b'0');
     key_at
+}
+
+/// Writes a number over the zeros at the end of a key.
+fn write_digits(mut number: u64, key: &mut [u8]) {
+    for byte in key.iter_mut().rev() {
+        if number == 0 {
+            break;
+        }
+        *byte = b'0' + (number % 10) as u8;
+        number /= 10;
+    }
 }
 
 fn write_varint(out: &mut Vec<u8>, mut value: usize) {

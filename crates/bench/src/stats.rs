@@ -174,7 +174,7 @@ fn leaves_open(failure: &Failure) -> bool {
         // CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, ABORTED, INTERNAL, UNAVAILABLE, DATA_LOSS: etcd may return
         // some of these for a proposal that is committed later.
         Failure::Status(status) => matches!(status, 1 | 2 | 4 | 10 | 13 | 14 | 15),
-        Failure::Http(_) => false,
+        Failure::Http(_) | Failure::Code(_) => false,
         Failure::NoStatus | Failure::Reset(_) | Failure::TimedOut | Failure::ConnectionLost => true,
     }
 }
@@ -183,6 +183,7 @@ fn failure_name(failure: &Failure) -> String {
     match failure {
         Failure::Status(status) => status_name(*status),
         Failure::Http(status) => format!("HTTP status {status} without a gRPC status"),
+        Failure::Code(code) => format!("error code {code}"),
         Failure::NoStatus => "response without a status".into(),
         Failure::Reset(code) => format!("stream reset with HTTP/2 code {code}"),
         Failure::Refused => "refused without processing".into(),

@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 use prost::Message;
 use std::num::NonZeroU32;
 use std::time::Duration;
-use synod_bench::{Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
+use synod_bench::{Api, Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
 use synod_client::arguments::{Endpoints, Login};
 use synod_client::failure::{Done, Failure};
 use synod_client::grpc::{CallError, Connection, NoAnswer, Status};
@@ -71,6 +71,9 @@ pub struct Bench {
     pub command: Option<BenchCommand>,
     #[command(flatten)]
     pub at: Endpoints,
+    /// API of the endpoints: etcd or zookeeper
+    #[arg(long, value_name = "NAME", default_value = "etcd", value_parser = api)]
+    pub api: Api,
     /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
     #[arg(long, value_name = "NUMBER")]
     pub clients: Option<usize>,
@@ -101,6 +104,9 @@ pub struct Bench {
     #[arg(long, value_name = "PERCENT", default_value_t = 0,
           value_parser = clap::value_parser!(u8).range(..=100))]
     pub reads: u8,
+    /// Read from the state of the contacted member, which may be stale
+    #[arg(long, requires = "reads")]
+    pub local: bool,
     /// Process ids of the servers, whose processor time per request is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
@@ -140,8 +146,19 @@ pub fn run(options: &Bench) -> Done {
     }
 }
 
+fn api(name: &str) -> Result<Api, &'static str> {
+    match name {
+        "etcd" => Ok(Api::Etcd),
+        "zookeeper" => Ok(Api::ZooKeeper),
+        _ => Err("use etcd or zookeeper"),
+    }
+}
+
 fn measure(options: &Bench) -> Done {
+    let reads = u32::from(options.reads);
+    let (get, serializable_get) = if options.local { (0, reads) } else { (reads, 0) };
     let base = Options {
+        api: options.api,
         endpoints: options.at.endpoints.clone(),
         tls: tls_of(&options.at.endpoints)?,
         key_bytes: options.key_bytes.into(),
@@ -151,7 +168,7 @@ fn measure(options: &Bench) -> Done {
             0 => options.keys.unwrap_or(Options::default().key_space),
             _ => READ_KEYS,
         },
-        mix: Mix { put: 100 - u32::from(options.reads), get: u32::from(options.reads), serializable_get: 0 },
+        mix: Mix { put: 100 - reads, get, serializable_get },
         limit: Limit::Time(options.span),
         warmup: options.warmup,
         server_pids: options.server_pids.clone(),
