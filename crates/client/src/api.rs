@@ -107,6 +107,8 @@ pub struct Session {
     authorization: Option<String>,
     /// Idempotency key of the call in progress.
     key: Option<String>,
+    /// Sequencer on which all calls depend.
+    sequencer: Option<String>,
 }
 
 impl Session {
@@ -116,7 +118,7 @@ impl Session {
         let endpoints: Vec<String> = endpoints.iter().map(|address| endpoint(address)).collect();
         let target = endpoints.get(number % endpoints.len().max(1)).map_or("", String::as_str);
         let client = client_of(target);
-        Session { endpoints, turns: number, client, timeout, token: None, authorization: None, key: None }
+        Session { endpoints, turns: number, client, timeout, token: None, authorization: None, key: None, sequencer: None }
     }
 
     /// Creates a session with the endpoints, the timeout and the user of a command.
@@ -135,6 +137,29 @@ impl Session {
     /// Sets the session token for all later calls.
     pub fn show(&mut self, token: Option<String>) {
         self.token = token;
+    }
+
+    /// Sets the sequencer on which all later calls depend.
+    pub fn set_sequencer(&mut self, sequencer: Option<String>) {
+        self.sequencer = sequencer;
+    }
+
+    /// Sets the timeout of all later calls.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
+    /// Closes the connection. The next call goes to the same member.
+    pub fn reconnect(&mut self) {
+        self.client = client_of(self.target());
+    }
+
+    /// Sends the next call to the next member.
+    pub fn switch_member(&mut self) {
+        self.turns += 1;
+        if let Some(next) = self.endpoints.get(self.turns % self.endpoints.len().max(1)) {
+            self.client = client_of(next);
+        }
     }
 
     /// Address of the member that receives the next call.
@@ -233,10 +258,7 @@ impl Session {
 
     /// Switches to the next member. Pauses after each round.
     async fn turn(&mut self, until: Instant) {
-        self.turns += 1;
-        if let Some(next) = self.endpoints.get(self.turns % self.endpoints.len().max(1)) {
-            self.client = client_of(next);
-        }
+        self.switch_member();
         if self.turns.is_multiple_of(self.endpoints.len().max(1)) {
             let _ = tokio::time::timeout_at(until.into(), tokio::time::sleep(ROUND_PAUSE)).await;
         }
@@ -258,6 +280,7 @@ impl Session {
             ("synod-session", &self.token),
             ("authorization", &self.authorization),
             ("idempotency-key", &self.key),
+            ("synod-sequencer", &self.sequencer),
         ];
         let headers: Vec<_> =
             headers.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))).collect();

@@ -7,7 +7,7 @@ use super::tls;
 use crate::arguments::{Cluster, Login, PasswordError};
 use crate::failure::Failure;
 use crate::runtime::block_on;
-use http::header::HeaderValue;
+use http::header::{HeaderMap, HeaderValue};
 use prost::Message;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
@@ -159,6 +159,33 @@ pub async fn call_as<Request: Message, Answer: Message + Default>(
     method: &str,
     request: &Request,
 ) -> Result<Answer, CallError> {
+    call_with((token, &HeaderMap::new()), endpoints, timeout, method, request).await
+}
+
+/// Same as [`call_from`], for a write that may depend on a sequencer.
+pub fn write_from<Request: Message, Answer: Message + Default>(
+    cluster: &Cluster,
+    sequencer: Option<String>,
+    method: &str,
+    request: &Request,
+) -> Result<Answer, CallError> {
+    let (mut metadata, endpoints) = (HeaderMap::new(), cluster.endpoints());
+    if let Some(sequencer) = sequencer {
+        metadata.insert("synod-sequencer", sequencer.try_into().expect("a sequencer is printable ASCII"));
+    }
+    block_on(async {
+        let token = authenticate(&cluster.login, endpoints, cluster.timeout).await?;
+        call_with((token.as_ref(), &metadata), endpoints, cluster.timeout, method, request).await
+    })
+}
+
+async fn call_with<Request: Message, Answer: Message + Default>(
+    (token, metadata): (Option<&HeaderValue>, &HeaderMap),
+    endpoints: &[String],
+    timeout: Duration,
+    method: &str,
+    request: &Request,
+) -> Result<Answer, CallError> {
     let is_read = READS.contains(&method);
     let mut tried = Vec::new();
     let mut refused = None;
@@ -176,6 +203,7 @@ pub async fn call_as<Request: Message, Answer: Message + Default>(
             }
         };
         connection.token = token.cloned();
+        connection.metadata.extend(metadata.clone());
         let why = match timeout_at(until, connection.call(method, request)).await {
             Ok(Ok(Ok(answer))) => return Ok(answer),
             Ok(Ok(Err((code, message)))) if code != UNAVAILABLE => {

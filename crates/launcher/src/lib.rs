@@ -93,21 +93,11 @@ impl Process {
     /// Sends `KILL`, `STOP` or `CONT` to the process and all its descendants. These may have left its group,
     /// as PostgreSQL's do.
     ///
-    /// Each parent is stopped before its children are listed. It can then neither start nor reap a child, so
-    /// no id in the list passes to a foreign process.
-    ///
     /// # Errors
     /// As [`Process::signal`].
     pub fn signal_tree(&self, signal: Signal) -> io::Result<()> {
         self.signal(Signal::STOP)?;
-        let (mut tree, mut listed) = (vec![self.id()], 0);
-        while listed < tree.len() {
-            let children = children_of(&tree[listed..]);
-            listed = tree.len();
-            tree.extend(children.into_iter().filter(|id| send_signal(*id, Signal::STOP).is_ok()));
-        }
-        // Ignore errors: a descendant may have ended by itself.
-        tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
+        signal_descendants(self.id(), signal);
         self.signal(signal)
     }
 
@@ -175,6 +165,29 @@ impl Drop for Process {
 pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
     let id = i32::try_from(id).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
     Ok(kill_process(id, signal)?)
+}
+
+/// Same as [`Process::signal_tree`], for another child of this process.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn signal_tree(id: u32, signal: Signal) -> io::Result<()> {
+    send_signal(id, Signal::STOP)?;
+    signal_descendants(id, signal);
+    send_signal(id, signal)
+}
+
+/// Signals the descendants of a stopped process. Each parent is stopped before its children are listed. It
+/// can then neither start nor reap a child, so no id in the list passes to a foreign process.
+fn signal_descendants(id: u32, signal: Signal) {
+    let (mut tree, mut listed) = (vec![id], 0);
+    while listed < tree.len() {
+        let children = children_of(&tree[listed..]);
+        listed = tree.len();
+        tree.extend(children.into_iter().filter(|id| send_signal(*id, Signal::STOP).is_ok()));
+    }
+    // Ignore errors: a descendant may have ended by itself.
+    tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
 }
 
 fn children_of(parents: &[u32]) -> Vec<u32> {

@@ -1,7 +1,7 @@
 //! The etcd service's requests and replies, in the types of the [`Machine`].
 
 use crate::{Answer, Machine, Query, Response};
-use synod_etcd::kv;
+use synod_etcd::{Code, Refusal, kv};
 use synod_etcd::service::{self, Freshness, Reply};
 use synod_replica::{Outcome, Request};
 
@@ -28,6 +28,9 @@ pub fn etcd_reply(outcome: Outcome<Machine>) -> Reply {
         Outcome::Applied { response: Response::Store(outcome), .. } => Reply::Applied(outcome),
         Outcome::Answered { answer: Answer::Store(answer), .. } => Reply::Answered(answer),
         Outcome::Answered { answer: Answer::Reached, .. } => Reply::Reached,
+        Outcome::Applied { response: Response::Locks(Err(stale)), .. } => {
+            Reply::Applied(Err(Refusal::new(Code::FailedPrecondition, stale.to_string())))
+        }
         Outcome::Lease(time) => Reply::Lease(time),
         Outcome::Failed(error) => Reply::Failed(error.into()),
         other => unreachable!("a request of the etcd service is answered in kind: {other:?}"),

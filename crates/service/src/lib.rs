@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | the etcd store, with users and roles | `00` to `3f` | `a` to `z` |
 //! | keyspaces, transactions and sagas | `40` | `K` |
+//! | locks, and commands that depend on a sequencer | `80`, `81` | `L` |
 //! | [alarms] | `41` | `A` |
 //! | none: the replica's metadata | | `#` |
 

@@ -8,6 +8,7 @@ use synod_etcd::Store;
 use synod_etcd::auth::Auth;
 use synod_keyspaces::processes::{self, OfflineError, Unfinished};
 use synod_keyspaces::{Keyspaces, Registry};
+use synod_locks::Locks;
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::ClusterId;
@@ -20,6 +21,8 @@ data_models! {
         store: Store(Store<SharedMap>),
         /// Keyspaces, transactions and sagas.
         keyspaces: Keyspaces(Keyspaces),
+        /// The locks of `synod lock`.
+        locks: Locks(Locks),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }
@@ -57,6 +60,11 @@ impl Machine {
     /// Same as [`Keyspaces::registry`].
     pub fn registry(&self) -> &Registry {
         self.keyspaces().registry()
+    }
+
+    /// The locks with all applied commands.
+    pub fn locks(&self) -> &Locks {
+        &self.models().locks
     }
 
     /// Members with too little free disk space, as they have reported in the log.

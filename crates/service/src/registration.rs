@@ -42,7 +42,7 @@ macro_rules! data_models {
 
         const _: () = {
             use bytes::Bytes;
-            use std::ops::RangeInclusive;
+            use std::ops::{ControlFlow, RangeInclusive};
             use synod_replica::DigestTask;
             use synod_replica::leases::LeaseOwner;
             use synod_replica::model::{ClusterState, Context, DataModel, ModelError, SharedMap};
@@ -75,7 +75,13 @@ macro_rules! data_models {
                     Ok(())
                 }
 
-                fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {
+                fn apply(&mut self, context: &Context, mut command: Bytes) -> Result<Response, ModelError> {
+                    $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
+                        command = match DataModel::guard(&self.$field, command)? {
+                            ControlFlow::Continue(guarded) => guarded,
+                            ControlFlow::Break(refusal) => return Ok(Response::$variant(refusal)),
+                        };
+                    })*
                     $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
                         return DataModel::apply(&mut self.$field, context, command).map(Response::$variant);
                     })*

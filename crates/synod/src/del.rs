@@ -1,6 +1,6 @@
 //! `synod del`: deletes a key, or all keys with a prefix, in the etcd store or in a keyspace.
 
-use crate::keys::{Asking, InKeyspace, api_name};
+use crate::keys::{Asking, Fencing, InKeyspace, api_name};
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
@@ -33,10 +33,12 @@ pub struct Del {
     pub prefix: bool,
     /// Delete this many keys at a time, for prefixes that are too large for one request. This is not atomic:
     /// keys that are written meanwhile may remain
-    #[arg(long, requires = "prefix", conflicts_with = "keyspace", value_name = "KEYS")]
+    #[arg(long, requires = "prefix", conflicts_with_all = ["keyspace", "sequencer"], value_name = "KEYS")]
     pub batch: Option<NonZeroU32>,
     #[command(flatten)]
     pub place: InKeyspace,
+    #[command(flatten)]
+    pub fencing: Fencing,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -60,7 +62,7 @@ fn del(options: &Del) -> Done {
         Some(batch) => {
             block_on(in_batches(&cluster.login, cluster.endpoints(), cluster.timeout, request, batch))?
         }
-        None => grpc::call_from::<_, DeleteRangeResponse>(cluster, DELETE, &request)?.deleted,
+        None => grpc::write_from::<_, DeleteRangeResponse>(cluster, options.fencing.sequencer(), DELETE, &request)?.deleted,
     };
     if cluster.json {
         println!("{}", json!({"deleted": deleted}));
@@ -75,7 +77,7 @@ fn del_from(options: &Del, keyspace: &str) -> Done {
     let mut query: Vec<(&str, String)> = Vec::new();
     query.extend(options.place.kind.map(|kind| ("kind", api_name(&kind))));
     query.extend(options.place.context.clone().map(|context| ("context", context)));
-    let mut asking = Asking::of(&options.place, &options.cluster)?;
+    let mut asking = Asking::of(&options.place, &options.cluster)?.fenced(&options.fencing);
     let answer = block_on(asking.ask(Method::DELETE, &path, &query, None))?;
     match options.cluster.json {
         true => println!("{answer}"),

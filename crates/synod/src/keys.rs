@@ -7,6 +7,7 @@ use serde_json::Value;
 use synod_client::api::{CallError, Session, new_key, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::Failure;
+use synod_locks::Sequencer;
 
 /// Keyspace of a key, and consistency of the request.
 #[derive(Args, Debug)]
@@ -26,6 +27,20 @@ pub struct InKeyspace {
     /// Context from `get --json`: replace exactly the siblings that it returned
     #[arg(long, requires = "keyspace", value_name = "TEXT")]
     pub context: Option<String>,
+}
+
+/// The lock on which a write depends.
+#[derive(Args, Debug)]
+pub struct Fencing {
+    /// Write only if this sequencer of `synod lock` is still valid
+    #[arg(long)]
+    sequencer: Option<Sequencer>,
+}
+
+impl Fencing {
+    pub fn sequencer(&self) -> Option<String> {
+        self.sequencer.as_ref().map(Sequencer::to_string)
+    }
 }
 
 /// Consistency level of a keyspace or a request.
@@ -73,6 +88,11 @@ impl Asking {
         let mut session = Session::of(cluster)?;
         session.show(token);
         Ok(Asking { session, place: kept, consistency: place.consistency.as_ref().map(api_name) })
+    }
+
+    pub fn fenced(mut self, fencing: &Fencing) -> Asking {
+        self.session.set_sequencer(fencing.sequencer());
+        self
     }
 
     pub async fn ask(

@@ -1,55 +1,274 @@
-//! `synod lock`: runs a command while holding a lock.
+//! `synod lock`: runs a command while holding a lock, checks a sequencer, or lists the locks.
 
-use crate::holding::{Holding, Place, Waited, hold};
+use crate::holding::{Holding, PAUSE, exit, keep, stopped, supervise};
 use clap::Args;
+use http::Method;
+use serde_json::{Value, json};
+use std::cell::Cell;
+use std::process::ExitStatus;
+use std::time::Duration;
+use synod_client::api::{self, CallError, Session, new_key, segment};
+use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{self, Connection};
-use synod_client::runtime::block_on;
-use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
-use synod_etcd::proto::v3lockpb::{LockRequest, LockResponse};
+use synod_client::runtime::{asked_to_stop, block_on};
+use synod_locks::{Claim, Estimate, Mode, Sequencer, mode_name};
+use synod_server::{clock, parse_duration};
+use tokio::time::{sleep, timeout};
 
 pub const EXAMPLE: &str = "\
 Examples:
   # Of all machines that run this, one makes the backup at a time
   synod lock backup -- echo 'this is the backup'
-  # Pass the fencing token to the storage, which refuses tokens below the
-  # highest one that it has seen
-  synod lock backup -- sh -c 'echo \"backup with token $SYNOD_FENCING_TOKEN\"'
+  # Readers share a lock. Give up if a writer has it for 5 s
+  synod lock backup --shared --wait 5s -- echo 'this reads the backup'
+  # The write takes effect only while this command has the lock
+  synod lock job -- sh -c 'synod put done 1 --sequencer \"$SYNOD_SEQUENCER\"'
+  # A resource asks if its client still has the lock
+  synod lock job -- sh -c 'synod lock --check \"$SYNOD_SEQUENCER\"'
+  synod lock --list
 
-The lock belongs to a lease, which is renewed while the command runs. If the
-lease is lost, the command is killed, but not the programs that it has started.
-A paused machine notices the loss too late. Only a fencing token keeps its last
-writes out: later holders have higher ones.";
+If the lease cannot be renewed in time, the command and its descendants are
+suspended. They resume if the lock has survived, and are killed otherwise.
+That needs a running `synod lock`. If it is paused or killed, only a sequencer
+or a fencing token keeps late writes out.
+
+The exit code is the command's. It is 1 if the lock was not available or the
+sequencer is stale, and 3 if the lock was lost.";
+
+/// Shortest time to live. A shorter one leaves no time to renew it.
+const TTL_MIN: Duration = Duration::from_secs(1);
+/// Longest time for which one request waits in the queue.
+const POLL_MAX: Duration = Duration::from_secs(10);
 
 /// Options of `synod lock`.
 #[derive(Args, Debug)]
 pub struct Lock {
     /// Name of the lock
-    pub name: String,
+    #[arg(required_unless_present_any = ["check", "list"], requires = "command")]
+    pub name: Option<String>,
+    /// Share the lock with other readers
+    #[arg(long)]
+    pub shared: bool,
+    /// Give up if the lock is not available after this time; 0s tries once [default: wait for ever]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub wait: Option<Duration>,
+    /// Time for which nobody gets the lock after a failure of this holder, at most 60s
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
+    pub lock_delay: Duration,
+    /// Description of this holder in lists [default: the program and the process id]
+    #[arg(long, value_name = "TEXT")]
+    pub label: Option<String>,
     #[command(flatten)]
     pub holding: Holding,
+    /// Ask if a sequencer is still valid
+    #[arg(long, value_name = "SEQUENCER", conflicts_with_all = ["name", "command", "list"])]
+    pub check: Option<Sequencer>,
+    /// List the locks with their holders and queues
+    #[arg(long, conflicts_with_all = ["name", "command"])]
+    pub list: bool,
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Command to run, with its arguments. It gets SYNOD_SEQUENCER, and the lock's generation in
+    /// SYNOD_FENCING_TOKEN
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
 }
 
 pub fn run(options: &Lock) -> Done {
-    let endpoints = &options.holding.at.endpoints;
-    block_on(hold(&options.holding, async |connection: &mut Connection, lease: i64| -> Waited {
-        let request = LockRequest { name: options.name.clone().into(), lease };
-        let answer: Result<LockResponse, _> = connection.call("/v3lockpb.Lock/Lock", &request).await?;
-        let key = match answer {
-            Ok(answer) => answer.key,
-            Err(status) => return Ok(Err(status)),
-        };
-        let range = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let found: RangeResponse = grpc::call_by(
-            &options.holding.login,
-            endpoints,
-            options.holding.ttl,
-            "/etcdserverpb.KV/Range",
-            &range,
-        )
-        .await
-        .map_err(|error| Failure::from(error).text().to_owned())?;
-        let token = found.kvs.first().ok_or("the lease ended as soon as it had the lock")?.create_revision;
-        Ok(Ok(Place { key, token }))
+    match (&options.name, &options.check) {
+        (Some(name), _) => block_on(hold(options, name)),
+        (None, Some(sequencer)) => check(&options.cluster, sequencer),
+        (None, None) => list(&options.cluster),
+    }
+}
+
+async fn hold(options: &Lock, name: &str) -> Done {
+    let request = request(options, name)?;
+    let mut client = Client { options, name, session: Session::of(&options.cluster)?, path: None };
+    let wait = options.wait.filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX);
+    let acquired = tokio::select! {
+        acquired = timeout(wait, client.acquire(&request)) => acquired.unwrap_or_else(|_| {
+            Err(Failure::No(format!("The lock was not available within {wait:?}. See `synod lock --list`.")))
+        }),
+        () = asked_to_stop() => Err(stopped()),
+    };
+    let ended = match acquired {
+        Ok((sequencer, estimate)) => client.run(&sequencer, estimate).await,
+        Err(failure) => Err(failure),
+    };
+    // A command that a signal has ended may have left requests in flight.
+    let has_failed = match &ended {
+        Ok(status) => status.code().is_none(),
+        Err(failure) => matches!(failure, Failure::Unreachable(_)),
+    };
+    client.release(has_failed).await;
+    exit(ended?)
+}
+
+/// Returns the body of the claim.
+fn request(options: &Lock, name: &str) -> Result<Value, Failure> {
+    if options.holding.ttl < TTL_MIN {
+        return Err(Failure::Usage(format!("--ttl is too short: use at least {TTL_MIN:?}.")));
+    }
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    // Arguments may contain secrets.
+    let program = options.command[0].rsplit('/').next().unwrap_or_default();
+    let claim = Claim {
+        lock: name.to_owned(),
+        mode: if options.shared { Mode::Shared } else { Mode::Exclusive },
+        ttl_ms: millis(options.holding.ttl),
+        delay_ms: millis(options.lock_delay),
+        label: options.label.clone().unwrap_or_else(|| format!("{program:.50}, pid {}", std::process::id())),
+        key: None,
+    };
+    claim.check().map_err(|why| Failure::Usage(why.to_string()))?;
+    Ok(json!({
+        "mode": mode_name(claim.mode), "ttl-ms": claim.ttl_ms, "lock-delay-ms": claim.delay_ms,
+        "label": claim.label, "queue": options.wait != Some(Duration::ZERO),
     }))
+}
+
+/// A client with at most one claim.
+struct Client<'a> {
+    options: &'a Lock,
+    name: &'a str,
+    session: Session,
+    /// Path of the claim.
+    path: Option<String>,
+}
+
+impl Client<'_> {
+    /// Waits for the lock. If the claim expires meanwhile, it makes a new one.
+    async fn acquire(&mut self, request: &Value) -> Result<(Sequencer, Estimate), Failure> {
+        let Holding { ttl, grace } = self.options.holding;
+        let (mut key, mut has_waited, mut failures) = (new_key(), false, 0);
+        loop {
+            let sent = clock::now();
+            let answer = match &self.path {
+                Some(_) => self.renew((ttl / 4).min(POLL_MAX)).await,
+                None => self.claim(request, &key).await,
+            };
+            match answer {
+                Ok(Some(claim)) => match claim["sequencer"].as_str().and_then(|text| text.parse().ok()) {
+                    Some(sequencer) => return Ok((sequencer, Estimate::new(sent, remaining(&claim), grace))),
+                    None if has_waited => {}
+                    None => {
+                        eprintln!("Waiting for the lock `{}`.", self.name);
+                        has_waited = true;
+                    }
+                },
+                Ok(None) => (self.path, key) = (None, new_key()),
+                Err(error @ CallError::Refused { status: 400..=499 | 507, .. }) => return Err(error.into()),
+                // A silent member has used up the timeout. Another one may answer.
+                Err(CallError::Unknown(_)) if failures < self.options.cluster.endpoints().len() => {
+                    failures += 1;
+                }
+                Err(_) if has_waited => sleep(PAUSE).await,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    async fn run(&mut self, sequencer: &Sequencer, estimate: Estimate) -> Result<ExitStatus, Failure> {
+        let (estimate, command) = (Cell::new(estimate), &self.options.command);
+        let token = sequencer.generation.0.to_string();
+        let variables = [("SYNOD_SEQUENCER", sequencer.to_string()), ("SYNOD_FENCING_TOKEN", token)];
+        let renew = async || Ok(self.renew(Duration::ZERO).await?.as_ref().map(remaining));
+        tokio::select! {
+            biased;
+            ended = supervise(command, &variables, &estimate) => ended,
+            never = keep(&estimate, renew) => match never {},
+        }
+    }
+
+    async fn claim(&mut self, request: &Value, key: &str) -> Result<Option<Value>, CallError> {
+        let claims = format!("/v1/locks/{}/claims", segment(self.name));
+        self.session.set_timeout(self.options.cluster.timeout);
+        let answer = self.session.call_once(Method::POST, &claims, Some(request), key).await;
+        if let Some(id) = answer.as_ref().ok().and_then(|claim| claim["claim"].as_str()) {
+            self.path = Some(format!("{claims}/{id}"));
+        }
+        self.unless_ended(answer)
+    }
+
+    /// Renews the claim. The timeout leaves time to ask other members before jeopardy.
+    async fn renew(&mut self, wait: Duration) -> Result<Option<Value>, CallError> {
+        let Some(path) = &self.path else { return Ok(None) };
+        let path = format!("{path}/renew?wait-ms={}", wait.as_millis());
+        self.session.set_timeout(wait + self.options.cluster.timeout.min(self.options.holding.ttl / 4));
+        let answer = self.session.call(Method::POST, &path, None).await;
+        self.unless_ended(answer)
+    }
+
+    /// Ends the claim. If no member answers, it expires.
+    async fn release(&mut self, has_failed: bool) {
+        let Some(path) = self.path.take().map(|path| format!("{path}?failed={has_failed}")) else { return };
+        // The connection may be in the middle of a renewal.
+        self.session.reconnect();
+        self.session.set_timeout(self.options.cluster.timeout.min(self.options.holding.ttl));
+        let answer = self.session.call_once(Method::DELETE, &path, None, &new_key()).await;
+        if self.unless_ended(answer).is_err() {
+            eprintln!("The lock `{}` could not be released. It expires by itself.", self.name);
+        }
+    }
+
+    /// Returns `None` for a claim that has ended. After any other error, another member is asked.
+    fn unless_ended(&mut self, answer: Result<Value, CallError>) -> Result<Option<Value>, CallError> {
+        match answer {
+            Err(CallError::Refused { code, .. }) if code == "claim-unknown" => Ok(None),
+            answer => answer.map(Some).inspect_err(|_| self.session.switch_member()),
+        }
+    }
+}
+
+fn remaining(claim: &Value) -> Duration {
+    Duration::from_millis(claim["remaining-ms"].as_u64().unwrap_or(0))
+}
+
+fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
+    let path = format!("/v1/sequencers/{}", segment(&sequencer.to_string()));
+    let is_valid = match api::call(cluster, Method::GET, &path, None) {
+        Ok(_) => true,
+        Err(CallError::Refused { code, .. }) if code == "sequencer-stale" => false,
+        Err(error) => return Err(error.into()),
+    };
+    let (lock, mode, generation) = (&sequencer.lock, mode_name(sequencer.mode), sequencer.generation.0);
+    if cluster.json {
+        let generation = generation.to_string();
+        println!("{}", json!({"valid": is_valid, "lock": lock, "mode": mode, "generation": generation}));
+    } else {
+        println!("{}: {lock}, {mode}, generation {generation}", if is_valid { "valid" } else { "stale" });
+    }
+    if is_valid { Ok(()) } else { Err(Failure::No(String::new())) }
+}
+
+fn list(cluster: &Cluster) -> Done {
+    let (mut locks, mut after) = (Vec::new(), Some(String::new()));
+    while let Some(name) = after {
+        let page = api::call(cluster, Method::GET, &format!("/v1/locks?after={}", segment(&name)), None)?;
+        locks.extend(page["locks"].as_array().into_iter().flatten().cloned());
+        after = page["next"].as_str().map(str::to_owned);
+    }
+    if cluster.json {
+        println!("{}", json!({"locks": locks}));
+        return Ok(());
+    }
+    if locks.is_empty() {
+        println!("No lock is held.");
+    }
+    for lock in &locks {
+        let [name, state, generation] = texts(lock, ["lock", "state", "generation"]);
+        println!("{name}: {state}, generation {generation}");
+        for (field, verb) in [("holders", "holds"), ("waiting", "waits")] {
+            for claim in lock[field].as_array().into_iter().flatten() {
+                let [mode, id, label] = texts(claim, ["mode", "claim", "label"]);
+                println!("  {verb}  {mode:9}  {id}  {label}");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn texts<'a>(object: &'a Value, fields: [&str; 3]) -> [&'a str; 3] {
+    fields.map(|field| object[field].as_str().unwrap_or_default())
 }

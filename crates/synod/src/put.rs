@@ -1,6 +1,6 @@
 //! `synod put`: stores a key, in the etcd store or in a keyspace.
 
-use crate::keys::{Asking, InKeyspace, Kind};
+use crate::keys::{Asking, Fencing, InKeyspace, Kind};
 use crate::lease::parse_id;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -58,6 +58,8 @@ pub struct Put {
     #[command(flatten)]
     pub place: InKeyspace,
     #[command(flatten)]
+    pub fencing: Fencing,
+    #[command(flatten)]
     pub cluster: Cluster,
 }
 
@@ -86,7 +88,7 @@ fn read_value(input: &mut impl Read) -> Result<Bytes, Failure> {
 fn put(options: &Put, value: Bytes) -> Done {
     let (key, lease) = (Bytes::from(options.key.clone()), options.lease.unwrap_or(0));
     let request = PutRequest { key, value, lease, ..PutRequest::default() };
-    let answer: PutResponse = grpc::call_from(&options.cluster, "/etcdserverpb.KV/Put", &request)?;
+    let answer: PutResponse = grpc::write_from(&options.cluster, options.fencing.sequencer(), "/etcdserverpb.KV/Put", &request)?;
     let revision = answer.header.unwrap_or_default().revision;
     if options.cluster.json {
         println!("{}", json!({"revision": revision}));
@@ -99,7 +101,7 @@ fn put(options: &Put, value: Bytes) -> Done {
 fn put_in(options: &Put, keyspace: &str, value: &[u8]) -> Done {
     let body = written(options, value).map_err(Failure::Usage)?;
     let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
-    let mut asking = Asking::of(&options.place, &options.cluster)?;
+    let mut asking = Asking::of(&options.place, &options.cluster)?.fenced(&options.fencing);
     let answer = block_on(asking.ask(Method::PUT, &path, &[], Some(&body)))?;
     match options.cluster.json {
         true => println!("{answer}"),

@@ -1,5 +1,6 @@
 //! `synod txn`: runs transactions, inspects open ones, and resolves those in doubt.
 
+use crate::keys::Fencing;
 use crate::ops;
 use clap::{Args, Subcommand, ValueEnum};
 use http::Method;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use synod_client::api::{self, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
+use synod_client::runtime::block_on;
 use synod_server::participants::check_numbers;
 
 pub const EXAMPLE: &str = "\
@@ -94,6 +96,8 @@ pub struct TxnRun {
     /// Key under which the outcome is stored; a repetition gets that outcome [default: a random one]
     #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
     pub idempotency_key: Option<String>,
+    #[command(flatten)]
+    pub fencing: Fencing,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -188,8 +192,10 @@ fn execute(options: &TxnRun) -> Done {
         let time = options.cluster.timeout.saturating_sub(ANSWER_MARGIN).max(options.cluster.timeout / 2);
         request["timeout-ms"] = (time.as_millis() as u64).into();
     }
-    let answer =
-        api::post_once(&options.cluster, "/v1/transactions", &request, options.idempotency_key.as_deref())?;
+    let key = options.idempotency_key.clone().unwrap_or_else(api::new_key);
+    let mut session = api::Session::of(&options.cluster)?;
+    session.set_sequencer(options.fencing.sequencer());
+    let answer = block_on(session.call_once(Method::POST, "/v1/transactions", Some(&request), &key))?;
     match options.cluster.json {
         true => println!("{answer}"),
         false => print!("{}", ended(&request, &answer)),

@@ -21,6 +21,8 @@ pub struct Call {
     operation: Option<Operation>,
     /// The recipe, and the result of its last operation until it has taken it.
     recipe: Option<Box<(Recipe, Option<Ended>)>>,
+    /// See [`Call::set_guard`].
+    guard: Option<Box<[u8]>>,
 }
 
 /// Result of an operation.
@@ -70,7 +72,15 @@ impl Call {
             recipe.open(state);
             Box::new((*recipe, None))
         });
-        Call { access, login, operation, recipe }
+        Call { access, login, operation, recipe, guard: None }
+    }
+
+    /// Puts a [condition of another data model](synod_replica::model::DataModel::guard) before the call's
+    /// command. Returns false if the call is not a single command, and so cannot depend on it.
+    #[must_use]
+    pub fn set_guard(&mut self, guard: &[u8]) -> bool {
+        self.guard = Some(guard.into());
+        self.recipe.is_none() && matches!(self.body(), Some(Body::Command(..) | Body::Malformed(_)))
     }
 
     /// Continues the call. Do not call it while a [`Step::Request`] or [`Step::Hash`] has no reply.
@@ -82,6 +92,10 @@ impl Call {
             if let Some(operation) = &mut self.operation {
                 match (operation.step(cx, self.access, &self.login), &mut self.recipe) {
                     (Step::Done(result), Some(recipe)) => recipe.1 = Some(result),
+                    (Step::Request(Request::Propose(entry)), _) if self.guard.is_some() => {
+                        let guard = self.guard.as_deref().unwrap_or_default();
+                        return Step::Request(Request::Propose([guard, &entry].concat().into()));
+                    }
                     (step, _) => return step,
                 }
                 self.operation = None;

@@ -71,6 +71,8 @@ pub enum Executed {
     Locked(AbortReason),
     /// Nothing was done, because of the record that [`Once`] names.
     Skipped,
+    /// Nothing was done, because the entry depends on a stale sequencer. The host reports this.
+    Fenced,
 }
 
 /// The reads on which a participant has based an entry, with a digest of their values.

@@ -96,7 +96,7 @@ impl Context<'_> {
     }
 
     fn propose(&mut self, proposer: Proposer, command: Command) {
-        self.out.proposals.push(Proposal { id: ProposalId(proposer), command });
+        self.out.proposals.push(Proposal { id: ProposalId(proposer), command, guard: Bytes::new() });
     }
 }
 

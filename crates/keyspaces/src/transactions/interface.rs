@@ -127,6 +127,16 @@ pub struct Proposal {
     pub id: ProposalId,
     /// The entry.
     pub command: Command,
+    /// See [`Transaction::guard`]. If it refuses the entry, the outcome is [`crate::Executed::Fenced`].
+    pub guard: bytes::Bytes,
+}
+
+impl Proposal {
+    /// Encodes the entry for the log.
+    pub fn to_log(&self) -> bytes::Bytes {
+        let entry = self.command.to_log();
+        if self.guard.is_empty() { entry } else { [&self.guard[..], &entry].concat().into() }
+    }
 }
 
 /// A request of a saga to an HTTP service.
@@ -353,6 +363,9 @@ pub enum HostError {
     /// The request is invalid.
     #[error(transparent)]
     Refused(#[from] BadRequest),
+    /// The request depends on a sequencer that is not valid.
+    #[error("the sequencer is stale, so nothing was written: stop all work that needs its lock")]
+    Fenced,
     /// The request is too large.
     #[error("{0}")]
     TooLarge(String),

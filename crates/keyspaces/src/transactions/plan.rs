@@ -26,12 +26,14 @@ pub struct Transaction {
     pub at: Option<Version>,
     /// Key under which its outcome is stored.
     pub key: Option<IdempotencyKey>,
+    /// The [condition](synod_replica::model::DataModel::guard) of a sequencer. Empty without one.
+    pub guard: Bytes,
 }
 
 impl Transaction {
     /// Creates a transaction that takes the cheapest route, without a key.
     pub fn new(branches: Vec<Branch>, timeout: Duration) -> Transaction {
-        Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None }
+        Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None, guard: Bytes::new() }
     }
 
     /// True if the transaction only reads a snapshot of this cluster's keyspaces. It then stores nothing.
@@ -78,12 +80,13 @@ pub(super) struct Planned {
     pub(super) route: Route,
     /// True if a participant cannot decide alone.
     pub(super) needs_two_phases: bool,
+    pub(super) guard: Bytes,
 }
 
 /// Validates a transaction and chooses the route. `bytes_max` limits the work of one participant, and that of
 /// one log entry.
 pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) -> Result<Planned, HostError> {
-    let Transaction { branches, route: choice, timeout, at, .. } = asked;
+    let Transaction { branches, route: choice, timeout, at, guard, .. } = asked;
     if timeout.is_zero() || timeout > TIMEOUT_MAX {
         let why =
             format!("the timeout {timeout:?} is out of range: use more than 0 and at most {TIMEOUT_MAX:?}");
@@ -134,7 +137,7 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
         }
         (Some(_), _) => Route::TwoPhase,
         (None, RouteChoice::TwoPhase) if keys.len() > 1 => Route::TwoPhase,
-        (None, _) if only_reads => Route::Snapshot,
+        (None, _) if only_reads && guard.is_empty() => Route::Snapshot,
         (None, _) if fits => Route::OneEntry,
         (None, RouteChoice::OneEntry) => {
             return Err(HostError::TooLarge(format!("the work has more than {bytes_max} bytes: split it")));
@@ -151,7 +154,17 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
         others: others.into_iter().collect(),
         route,
         needs_two_phases,
+        guard: check_guard(guard, route)?,
     })
+}
+
+/// A sequencer is checked in one log entry, so all the work must be in that entry.
+fn check_guard(guard: Bytes, route: Route) -> Result<Bytes, HostError> {
+    if guard.is_empty() || route == Route::OneEntry {
+        return Ok(guard);
+    }
+    let why = "two-phase commit cannot depend on a sequencer: compare the fencing token in the work instead";
+    Err(HostError::refused("sequencer-not-here", why.to_owned()))
 }
 
 /// Checks the limits, and returns the size of all work in bytes.

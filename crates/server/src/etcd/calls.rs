@@ -303,6 +303,9 @@ impl EtcdService {
                     Outcome::Applied { index, response: Response::Keyspaces(response) } => {
                         Ok((index, response))
                     }
+                    Outcome::Applied { index, response: Response::Locks(Err(_)) } => {
+                        Ok((index, synod_keyspaces::Response::Executed(synod_keyspaces::Executed::Fenced)))
+                    }
                     Outcome::Failed(error) => Err(error),
                     _ => unreachable!("what a process wants recorded is answered in kind"),
                 };

@@ -13,6 +13,15 @@ const KEY_CHARS_SHOWN: usize = 24;
 
 /// Describes a command in a few words. Returns `None` if it cannot be decoded.
 pub(super) fn of_command(command: Bytes) -> Option<String> {
+    let command = synod_locks::Sequencer::from_log(&command).map_or(command, |(_, guarded)| guarded);
+    if let Some(command) = synod_locks::Command::from_log(&command) {
+        return Some(match command {
+            synod_locks::Command::Claim { claim, .. } => format!("claim {}", shorten(claim.lock.as_bytes())),
+            synod_locks::Command::Release { .. } => "release a lock".to_owned(),
+            synod_locks::Command::Begin { .. } => "lock term".to_owned(),
+            synod_locks::Command::Expire { due, .. } => format!("expire {} claims or lock-delays", due.len()),
+        });
+    }
     if let Some(command) = synod_keyspaces::Command::from_log(&command) {
         return Some(match command.ok()? {
             synod_keyspaces::Command::Create { name, model, .. } => format!("create {name}, {model}"),

@@ -13,6 +13,7 @@ use std::future::pending;
 use std::rc::Rc;
 use synod_etcd::service::{Access, Call, HostCall, Response, Rpc, Step};
 use synod_etcd::{Code, Refusal};
+use synod_locks::Sequencer;
 use synod_protocols::Time;
 use synod_protocols::log::Index;
 use synod_protocols::weak::TokenError;
@@ -32,7 +33,7 @@ pub(super) struct Recipient {
 
 /// Begins a call once its user and its session are known. Most calls need not wait for that.
 pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller) {
-    let grpc::Call { method: rpc, message, responder, deadline, session, token } = call;
+    let grpc::Call { method: rpc, message, responder, deadline, session, sequencer, token } = call;
     let client = Client { member: Rc::clone(member), credentials: Credentials::new(caller, token.as_ref()) };
     let login = client.credentials.login(member);
     // A client that asks for a new token may still send its old one.
@@ -44,7 +45,7 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
     if !member.is_state_trusted() && !call.is_monitoring() {
         return api::refuse(member, recipient.responder, &integrity::refusal(member));
     }
-    if is_verified && session.is_none() {
+    if is_verified && session.is_none() && sequencer.is_none() {
         return dispatch(member, call, recipient);
     }
     // A client without a verified login holds only its message while it waits, and not the decoded request.
@@ -52,7 +53,7 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
     spawn_local(async move {
         let Client { member, credentials } = &client;
         let prepared = async {
-            let call = match call {
+            let mut call = match call {
                 Some(call) => call,
                 None => {
                     credentials.verify(member).await?;
@@ -60,6 +61,9 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
                     Call::new(&mut member.service_mut().state, rpc, message, login)
                 }
             };
+            if let Some(sequencer) = &sequencer {
+                guard(&mut call, sequencer)?;
+            }
             let Some(shown) = &session else { return Ok((call, None)) };
             let session = join(member, shown, call.is_local_read(), deadline).await?;
             Ok((call, Some(session)))
@@ -74,6 +78,16 @@ pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller)
             Err(refusal) => api::refuse(member, recipient.responder, &refusal),
         }
     });
+}
+
+/// Makes a write depend on a sequencer.
+fn guard(call: &mut Call, sequencer: &HeaderValue) -> Result<(), Refusal> {
+    let why = match Sequencer::try_from(sequencer.as_bytes()) {
+        Ok(sequencer) if call.set_guard(&sequencer.guard()) => return Ok(()),
+        Ok(_) => "only writes of keys can depend on a sequencer: omit synod-sequencer".to_owned(),
+        Err(invalid) => invalid.to_string(),
+    };
+    Err(Refusal::new(Code::InvalidArgument, why))
 }
 
 /// Makes a call's next step, and continues it in a task unless that step is all it needs.

@@ -45,6 +45,7 @@ pub(super) async fn admit(call: &Call) -> Result<(), ApiError> {
         // These concern only this member, and faults must be removable without a quorum.
         "/fault" | "/verify" => return Ok(()),
         "/v1/keyspaces/{keyspace}" => {}
+        _ if path.starts_with("/v1/locks/") => {}
         // Keyspaces on the log catch up by themselves.
         _ if path.starts_with("/v1/keyspaces/") => return Ok(()),
         _ => leader::redirect(&call.client.member, call)?,

@@ -14,6 +14,7 @@ impl From<HostError> for ApiError {
     fn from(error: HostError) -> ApiError {
         let (status, code) = match error {
             HostError::Refused(error) => return error.into(),
+            HostError::Fenced => (StatusCode::CONFLICT, "sequencer-stale"),
             HostError::NotLeader => (StatusCode::SERVICE_UNAVAILABLE, "no-leader"),
             HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "not-started"),
             HostError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),

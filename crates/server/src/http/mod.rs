@@ -21,6 +21,7 @@ mod keys;
 mod keyspaces;
 mod leader;
 mod level;
+mod locks;
 mod messages;
 mod metrics;
 mod observe;
@@ -185,6 +186,7 @@ async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answ
         return answer;
     }
     access::admit(call).await?;
+    locks::require_guarded(call)?;
     let answer = handler(call).await;
     history::count(call, &answer);
     if call.method == Method::GET {

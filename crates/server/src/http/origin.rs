@@ -28,7 +28,8 @@ pub(super) fn preflight<B>(request: &Request<B>, origin: HeaderValue) -> Respons
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
     let allowed = format!(
-        "authorization, content-type, idempotency-key, traceparent, {CONSISTENCY}, {SESSION}, {}",
+        "authorization, content-type, idempotency-key, synod-sequencer, traceparent, \
+         {CONSISTENCY}, {SESSION}, {}",
         super::relay::HEADER
     );
     headers.extend(HeaderValue::from_str(&allowed).ok().map(|value| (ACCESS_CONTROL_ALLOW_HEADERS, value)));

@@ -91,7 +91,7 @@ async fn pass_on(call: &Call, peer: NodeId) -> Answer {
         target: call.target.clone(),
         headers: selected(
             &call.headers,
-            &[CONSISTENCY.as_str(), SESSION.as_str(), "idempotency-key", "traceparent"],
+            &[CONSISTENCY.as_str(), SESSION.as_str(), "idempotency-key", "synod-sequencer", "traceparent"],
         ),
         identity: call.client.credentials.identity(),
     };

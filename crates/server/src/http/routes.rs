@@ -5,7 +5,7 @@
 
 use super::{
     Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
-    keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
 };
 use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};
@@ -57,6 +57,13 @@ fn router() -> Router {
         .add("PUT /v1/keyspaces/{keyspace}/keys/{key}", keys::put)
         .add("DELETE /v1/keyspaces/{keyspace}/keys/{key}", keys::delete)
         .add("POST /v1/keyspaces/{keyspace}/batch", keys::batch)
+        .add("GET /v1/locks", locks::list)
+        .add("GET /v1/locks/{lock}", locks::show)
+        .add("POST /v1/locks/{lock}/claims", locks::claim)
+        .add("GET /v1/locks/{lock}/claims/{claim}", locks::show_claim)
+        .add("DELETE /v1/locks/{lock}/claims/{claim}", locks::release)
+        .add("POST /v1/locks/{lock}/claims/{claim}/renew", locks::renew)
+        .add("GET /v1/sequencers/{sequencer}", locks::check)
         .add("GET /v1/participants", participants::list)
         .add("GET /v1/participants/{participant}", participants::show)
         .add("PUT /v1/participants/{participant}", participants::put)

@@ -129,11 +129,11 @@ async fn read(call: &Call, measures: bool) -> Result<Listing, ApiError> {
     Ok(listing)
 }
 
-fn may_read(call: &Call, key: &[u8], end: &[u8]) -> bool {
+pub(super) fn may_read(call: &Call, key: &[u8], end: &[u8]) -> bool {
     !call.client.is_restricted() || call.client.check(&|auth, user| auth.check_read(user, key, end)).is_ok()
 }
 
-fn page(mut content: Value, next: Option<String>) -> Answer {
+pub(super) fn page(mut content: Value, next: Option<String>) -> Answer {
     content["more"] = next.is_some().into();
     if let Some(next) = next {
         content["next"] = next.into();
@@ -148,7 +148,7 @@ fn invalid_after() -> ApiError {
     )
 }
 
-fn unreadable(error: impl std::fmt::Display) -> ApiError {
+pub(super) fn unreadable(error: impl std::fmt::Display) -> ApiError {
     let why = format!("this member cannot read its state ({error}): use another member");
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "storage", why)
 }

@@ -6,7 +6,7 @@ use super::level::bad_request;
 use super::openapi::{
     answer as answered, body, elsewhere, finds_nothing, operation, path_parameter, query_parameter,
 };
-use super::{Answer, Call, access, idempotency, leader, space};
+use super::{Answer, Call, access, idempotency, leader, locks, space};
 use crate::participants::{Description, HttpService};
 use crate::transactions::Transactions;
 use crate::transport::http1::{ApiError, Content, json_response};
@@ -171,7 +171,7 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
     };
     let timeout = form.timeout_ms.map_or(TIMEOUT, Duration::from_millis);
     let (at, key) = (form.at.as_deref().map(version).transpose()?, idempotency::key_of(call)?);
-    let transaction = Transaction { branches, route, timeout, at, key };
+    let transaction = Transaction { branches, route, timeout, at, key, guard: locks::guard(call)? };
     if let Err(refusal) = space::require_unless_repeated(call)
         && !transaction.is_snapshot(member.state().registry())
     {
@@ -410,7 +410,7 @@ pub(super) fn paths() -> Value {
                     "All operations take effect, or none. A transaction on keyspaces of this cluster is one \
                      log entry, or reads a snapshot. Otherwise it uses two-phase commit. It waits for locks \
                      until its timeout. An aborted transaction also returns 200.",
-                    [idempotency::parameter()],
+                    [idempotency::parameter(), locks::document::sequencer()],
                     [answered(200, "The transaction has committed or aborted.", ended), elsewhere()],
                 ),
                 run,

@@ -224,8 +224,8 @@ impl Task {
     fn step(&mut self, input: Input) {
         let (mut out, applied) = (Outbox::default(), self.member.applied_index());
         self.host.step(clock::now(), input, applied, self.member.state().keyspaces(), &mut out);
-        for Proposal { id, command } in out.proposals {
-            let ticket = self.member.submit(synod_replica::Request::Command(command.to_log()));
+        for proposal @ Proposal { id, .. } in out.proposals {
+            let ticket = self.member.submit(synod_replica::Request::Command(proposal.to_log()));
             self.member.service_mut().wait_for_process(ticket, id);
         }
         out.messages.into_iter().for_each(|message| self.send(message));

@@ -62,6 +62,8 @@ const NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const REASON: HeaderName = HeaderName::from_static("synod-reason");
 /// Session token, in the metadata of requests and responses.
 const SESSION: HeaderName = HeaderName::from_static("synod-session");
+/// Sequencer on which a write depends, in the metadata of a call or as a header of HTTP.
+pub(crate) const SEQUENCER: HeaderName = HeaderName::from_static("synod-sequencer");
 /// Token of a user: the names of etcd's clients and of its JSON API.
 const TOKEN: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 const APPLICATION_GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -86,6 +88,7 @@ pub(crate) struct Call<M> {
     pub(crate) deadline: Option<Time>,
     /// Session token of the call.
     pub(crate) session: Option<HeaderValue>,
+    pub(crate) sequencer: Option<HeaderValue>,
     /// Token of the user.
     pub(crate) token: Option<HeaderValue>,
 }
@@ -246,6 +249,7 @@ struct Incoming<M> {
     encoding: Encoding,
     deadline: Option<Time>,
     session: Option<HeaderValue>,
+    sequencer: Option<HeaderValue>,
     token: Option<HeaderValue>,
     counted: CountedCall,
 }
@@ -291,6 +295,7 @@ impl<M> Incoming<M> {
             encoding: Encoding::of(request.headers()),
             deadline,
             session: request.headers().get(SESSION).cloned(),
+            sequencer: request.headers().get(SEQUENCER).cloned(),
             token: TOKEN.iter().find_map(|name| request.headers().get(name)).cloned(),
             counted: client.count_call(request.uri().path()),
         })
@@ -308,7 +313,7 @@ impl<M> Incoming<M> {
         frame: Result<Bytes, Option<Refusal>>,
         body_max: usize,
     ) -> Option<Call<M>> {
-        let Incoming { method, respond, encoding, deadline, session, token, counted, .. } = self;
+        let Incoming { method, respond, encoding, deadline, session, sequencer, token, counted, .. } = self;
         let begun = frame.and_then(|frame| {
             let (request, message) = (client.begin()?, frame.slice(PREFIX_BYTES..));
             let is_compressed = is_compressed(&frame);
@@ -329,7 +334,7 @@ impl<M> Incoming<M> {
                     responder.refuse(&refusal);
                     return None;
                 }
-                Some(Call { method, message, responder, deadline, session, token })
+                Some(Call { method, message, responder, deadline, session, sequencer, token })
             }
             Err(refusal) => {
                 refuse_counted(respond, counted, &refusal?);

@@ -1,6 +1,6 @@
 //! Transactions and the steps of sagas at keyspaces, from the [queue](super::super::queue) to their outcome.
 
-use super::super::interface::{Abort, Ended, HostError, Proposer, Response};
+use super::super::interface::{Abort, Ended, HostError, Proposal, ProposalId, Proposer, Response};
 use super::super::participant_name;
 use super::super::plan::{Planned, Transaction, plan};
 use super::super::queue::{Job, Owner};
@@ -54,7 +54,7 @@ impl TransactionHost {
             Next::Run(ops) if self.leads() => {
                 let keys = vec![(step.call.service, ops)];
                 let work =
-                    Planned { keys, others: Vec::new(), route: Route::OneEntry, needs_two_phases: false };
+                    Planned { keys, others: Vec::new(), route: Route::OneEntry, needs_two_phases: false, guard: Default::default() };
                 let job = Job::new(context.now, Owner::Step(step), work, (None, timeout));
                 self.enqueue(job, context);
             }
@@ -108,7 +108,9 @@ impl TransactionHost {
                     Owner::Client { key, .. } => key.clone().map_or(Once::Untracked, |key| Once::Key { key }),
                     Owner::Step(step) => step.once.clone(),
                 };
-                context.propose(Proposer::Job(id), Command::Execute { branches: branches_of(&job), once });
+                let command = Command::Execute { branches: branches_of(&job), once };
+let guard = job.work.guard.clone();
+context.out.proposals.push(Proposal { id: ProposalId(Proposer::Job(id)), command, guard });
                 self.queue.running.insert(id, job);
             }
             Route::TwoPhase => {
@@ -132,7 +134,9 @@ impl TransactionHost {
         match executed {
             Ok(Executed::Ended(outcome)) => self.finish(job, outcome, context),
             Ok(Executed::Locked(why)) => self.retry(id, job, (None, why), context),
-            Ok(Executed::Skipped) => self.on_skipped(job, context),
+            Ok(Executed::Skipped) => self.on_skipped(job, HostError::UnknownOutcome, context),
+// An earlier attempt may have committed while the sequencer was valid.
+Ok(Executed::Fenced) => self.on_skipped(job, HostError::Fenced, context),
             Err(error) => self.fail(job, host_error(error), context),
         }
     }
@@ -214,7 +218,7 @@ impl TransactionHost {
     }
 
     /// Answers from the receipt or the mark that an earlier entry has stored.
-    fn on_skipped(&mut self, job: Job, context: &mut Context<'_>) {
+    fn on_skipped(&mut self, job: Job, without_receipt: HostError, context: &mut Context<'_>) {
         let receipt = match job.owner {
             Owner::Step(step) => return self.continue_step(step, job.timeout, context),
             Owner::Client { ref key, .. } => key.as_ref().map_or(Ok(None), |key| context.state.receipt(key)),
@@ -222,7 +226,8 @@ impl TransactionHost {
         match receipt {
             Ok(Some(Receipt::Transaction { outcome })) => self.finish(job, outcome, context),
             Ok(Some(_)) => self.fail(job, HostError::KeyReused, context),
-            Ok(None) | Err(_) => self.fail(job, HostError::UnknownOutcome, context),
+            Ok(None) => self.fail(job, without_receipt, context),
+Err(_) => self.fail(job, HostError::UnknownOutcome, context),
         }
     }
 

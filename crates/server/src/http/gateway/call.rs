@@ -3,6 +3,7 @@
 use crate::etcd::{Member, api};
 use crate::http::decoded;
 use crate::transport::Caller;
+use crate::transport::grpc::SEQUENCER;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use prost_reflect::MethodDescriptor;
@@ -30,7 +31,7 @@ const LARGE_MAX: usize = 4;
 const RESERVED_PART: usize = 256;
 
 /// Headers of a request that are passed on to the call.
-const PASSED_ON: [HeaderName; 2] = [AUTHORIZATION, HeaderName::from_static("grpc-timeout")];
+const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, SEQUENCER, HeaderName::from_static("grpc-timeout")];
 
 thread_local! {
     /// Room for all calls. As in etcd, they wait if there are too many. A thread-local suffices, because

@@ -5,6 +5,7 @@ use super::super::openapi::{
     answer, body, elsewhere, level_parameters, operation, path_parameter, query_parameter, with_session,
 };
 use super::{BATCH_MAX, LIST_DEFAULT, LIST_MAX};
+use crate::http::locks::document::sequencer;
 use serde_json::{Value, json};
 use synod_protocols::weak::Kind;
 
@@ -95,7 +96,7 @@ pub(in super::super) fn paths() -> Value {
                     "The value null deletes the key. `if` requires a keyspace on the log: the key is written \
                      only if it has the given value, or does not exist if that is null. Several elements of \
                      a set are separate updates.",
-                    parameters(vec![keyspace(), key(), idempotency::parameter()]),
+                    parameters(vec![keyspace(), key(), idempotency::parameter(), sequencer()]),
                     [written(), elsewhere()],
                 ),
                 write_schema(false),
@@ -109,7 +110,7 @@ pub(in super::super) fn paths() -> Value {
                     key(),
                     kind(),
                     query_without_example("context", "Field `context` of an earlier read."),
-                    idempotency::parameter(),
+                    idempotency::parameter(), sequencer(),
                 ]),
                 [written(), elsewhere()],
             )
@@ -120,7 +121,7 @@ pub(in super::super) fn paths() -> Value {
                     "Write several keys as one update",
                     "Atomic: either all writes take effect or none, and readers never see only a part of \
                      them.",
-                    parameters(vec![keyspace(), idempotency::parameter()]),
+                    parameters(vec![keyspace(), idempotency::parameter(), sequencer()]),
                     [written(), elsewhere()],
                 ),
                 json!({

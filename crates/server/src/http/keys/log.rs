@@ -2,7 +2,7 @@
 //! a read waits for.
 
 use super::super::level::{in_session, session_on_log};
-use super::super::{Call, access, idempotency, keyspaces, leader, session_text, transactions};
+use super::super::{Call, access, idempotency, keyspaces, leader, locks, session_text, transactions};
 use super::write::{Change, KeyWrite};
 use super::{LIST_BYTES_MAX, List, bad_request, only_registers};
 use crate::etcd::{AskError, Member};
@@ -163,13 +163,13 @@ pub(super) async fn write(
     };
     let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
     let session = session_on_log(member, call, space)?;
-    let key = idempotency::key_of(call)?;
+    let (key, guard) = (idempotency::key_of(call)?, locks::guard(call)?);
     leader::redirect(member, call)?;
     access::catch_up(call).await?;
     access::permit_ops(call, &space.name, &work).await?;
     let branch = Branch { participant: space.name.clone(), work: Work::Keys(work) };
     let timeout = member.config.request_timeout.min(TIMEOUT_MAX);
-    let ended = transactions.run(Transaction { key, ..Transaction::new(vec![branch], timeout) }).await;
+    let ended = transactions.run(Transaction { key, guard, ..Transaction::new(vec![branch], timeout) }).await;
     let ended = match ended {
         // The leader has changed since the check above.
         Err(HostError::NotLeader) => {

@@ -99,6 +99,9 @@ async fn keyspace(call: &Call) -> Result<(Keyspace, Model), ApiError> {
     {
         return not_here("idempotency-not-here", "an Idempotency-Key");
     }
+    if !space.model.is_on_log() && !super::locks::guard(call)?.is_empty() {
+        return not_here("sequencer-not-here", "a sequencer");
+    }
     Ok((space, level))
 }
 

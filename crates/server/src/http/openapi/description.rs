@@ -3,7 +3,7 @@
 use crate::etcd::{Access, Route};
 use crate::http::codes::CODES;
 use crate::http::{
-    access, cluster, elections, fault, health, history, integrity, keys, keyspaces, level, messages, observe,
+    access, cluster, elections, fault, health, history, integrity, keys, keyspaces, level, locks, messages, observe,
     participants, sagas, store, transactions,
 };
 use serde_json::{Map, Value, json};
@@ -22,6 +22,8 @@ pub(super) fn document() -> Value {
         store::paths(),
         keyspaces::paths(),
         keys::paths(),
+        locks::document::paths(),
+        locks::document::claim_paths(),
         participants::paths(),
         messages::paths(),
         transactions::paths(),

@@ -43,6 +43,9 @@ fn http(route: &str, body: Value, least: Least) -> Case {
         ("{key}", "a1"),
         ("{participant}", "none"),
         ("{id}", id),
+        ("{lock}", "job"),
+        ("{claim}", "7"),
+        ("{sequencer}", "job:shared:1:7"),
         ("{step}", "x"),
         ("{check}", "serializable_read"),
     ];
@@ -206,9 +209,21 @@ fn routes() -> Vec<Case> {
     cases
 }
 
+fn routes_about_locks() -> Vec<Case> {
+ vec![
+http("GET /v1/locks", Value::Null, User),
+http("GET /v1/locks/{lock}", Value::Null, store("job/", &[Read])),
+http("POST /v1/locks/{lock}/claims", Value::Null, store("job/", &[Write])),
+http("GET /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Read])),
+http("DELETE /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Write])),
+http("POST /v1/locks/{lock}/claims/{claim}/renew", Value::Null, store("job/", &[Write])),
+http("GET /v1/sequencers/{sequencer}", Value::Null, store("job/", &[Read])),
+]
+}
+
 /// Returns all cases. The last one disables authentication.
 fn cases() -> Vec<Case> {
-    [routes(), calls_about_keys(), calls_about_the_cluster()].into_iter().flatten().collect()
+    [routes(), routes_about_locks(), calls_about_keys(), calls_about_the_cluster()].into_iter().flatten().collect()
 }
 
 /// Returns the gRPC error or HTTP status of a request, if it was refused for its login or permissions.

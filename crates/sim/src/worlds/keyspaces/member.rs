@@ -404,8 +404,8 @@ impl KeyspaceService {
     fn step(&mut self, input: Input, context: &mut Context<'_, Self>) {
         let (mut out, applied) = (transactions::Outbox::default(), context.replica.applied());
         self.host.step(context.now, input, applied, context.replica.machine().keyspaces(), &mut out);
-        for Proposal { id, command } in out.proposals {
-            let ticket = context.submit(Request::Command(command.to_log()));
+        for proposal @ Proposal { id, .. } in out.proposals {
+            let ticket = context.submit(Request::Command(proposal.to_log()));
             self.submitted.insert(ticket, Submitted::Proposal(id));
         }
         for message in out.messages {

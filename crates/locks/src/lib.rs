@@ -1,0 +1,29 @@
+//! The locks of `synod lock`, without I/O.
+//!
+//! They follow Burrows, "The Chubby lock service for loosely-coupled distributed systems" (OSDI 2006).
+//! [`synod_replica::model::locks`] has holders, modes, generations and lock-delay. This crate adds:
+//!
+//! - [`Locks`], the data model. A client makes a *claim* on a lock. A claim has a lease, waits in the order
+//!   of arrival, and then holds the lock.
+//! - [`Sequencer`] (§2.4), the proof of a holder. A command of any data model can depend on one.
+//! - [`Estimate`] (§2.8), the client's own count of its lease, with jeopardy and the grace period.
+//!
+//! # Differences from the paper
+//!
+//! - A claim takes the place of a session and a handle. There are no files, events or client caches.
+//! - A sequencer also names its claim. So that of a failed reader is stale while other readers continue.
+//! - A lock-delay also follows the failure of one of several readers.
+//! - A renewal is answered at once, because it carries no invalidations.
+
+mod command;
+mod estimate;
+mod sequencer;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use command::{Claim, Command, LABEL_BYTES_MAX, NAME_BYTES_MAX, Refusal, TTL_MAX, check_name};
+pub use estimate::{Estimate, Standing};
+pub use sequencer::{InvalidSequencer, Sequencer, mode_name};
+pub use state::{CLAIMS_MAX, HOLDERS_MAX, Locks, Status};
+pub use synod_replica::model::locks::{DELAY_MAX, Generation, Lock, Mode, Owner};
