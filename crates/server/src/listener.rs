@@ -1,4 +1,4 @@
-//! The ports of a member with etcd's API. Those for clients serve gRPC and HTTP/1.1.
+//! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
 mod secure;
 
@@ -47,7 +47,22 @@ pub(crate) struct ClientPorts {
 pub(crate) struct OpenPort {
     listener: TcpListener,
     tls: Option<Rc<PortTls>>,
-    audience: Audience,
+    api: Api,
+}
+
+/// Protocol of a port.
+#[derive(Clone, Copy, PartialEq)]
+enum Api {
+    /// gRPC and HTTP/1.1.
+    Etcd(Audience),
+}
+
+/// Returns the ports to open, with their names in messages. The first is the member's address for clients.
+fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
+    vec![
+        (config.client_urls(), Api::Etcd(Audience::Clients), "clients"),
+        (config.listen_metrics_urls.clone(), Api::Etcd(Audience::Monitoring), "metrics"),
+    ]
 }
 
 impl Listener<EtcdService> for ClientPorts {
@@ -58,21 +73,18 @@ impl Listener<EtcdService> for ClientPorts {
         let tls =
             client_port(security).map_err(|why| Error::Config(vec![format!("clients: {why}")]))?.map(Rc::new);
         let (mut ports, mut first) = (Vec::new(), None);
-        for (urls, audience, what) in [
-            (&config.client_urls(), Audience::Clients, "clients"),
-            (&config.listen_metrics_urls, Audience::Monitoring, "metrics"),
-        ] {
-            for Url { has_tls, address } in urls {
+        for (urls, api, what) in wanted_ports(config) {
+            for Url { has_tls, address } in &urls {
                 let (listener, address) = listen(address, what).await?;
                 let needs_certificates = *has_tls && security.trusted_ca_file.is_some();
-                if audience == Audience::Clients && is_public(address) && !needs_certificates {
+                if api != Api::Etcd(Audience::Monitoring) && is_public(address) && !needs_certificates {
                     tracing::warn!(
-                        "other machines can reach the client port, and every client can read and change \
-                         everything. To require certificates, see `synod cert --help`"
+                        "other machines can reach the port for {what}, and every client can read and \
+                         change everything. To require certificates, see `synod cert --help`"
                     );
                 }
                 first.get_or_insert(address);
-                ports.push(OpenPort { listener, tls: tls.clone().filter(|_| *has_tls), audience });
+                ports.push(OpenPort { listener, tls: tls.clone().filter(|_| *has_tls), api });
             }
         }
         outgoing::configure(security);
@@ -117,7 +129,7 @@ async fn reject_clients(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits
 
 /// Accepts client connections, forever.
 async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
-    let OpenPort { listener, tls, audience } = open;
+    let OpenPort { listener, tls, api } = open;
     let clients = Rc::clone(&member.service().clients);
     loop {
         match listener.accept().await {
@@ -128,7 +140,7 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                 let Some(admitted) = clients.admit(address.ip()) else { continue };
                 let (member, transactions, tls) = (Rc::clone(&member), transactions.clone(), tls.clone());
                 spawn_local(async move {
-                    let port = (tls.as_deref(), audience);
+                    let port = (tls.as_deref(), api);
                     // A connection without a request is idle, also before and during its handshake.
                     tokio::select! {
                         () = admitted.must_close() => {}
@@ -146,7 +158,7 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
 async fn serve_client(
     member: &Rc<Member>,
     transactions: &Transactions,
-    (tls, audience): (Option<&PortTls>, Audience),
+    (tls, api): (Option<&PortTls>, Api),
     stream: TcpStream,
     client: &Rc<ClientConnection>,
 ) {
@@ -168,14 +180,15 @@ async fn serve_client(
             Ok(None) | Err(_) => None,
         },
     };
-    match begun {
-        Some((stream, true)) if audience == Audience::Clients => {
+    let Some((stream, is_http2)) = begun else { return };
+    match api {
+        Api::Etcd(Audience::Clients) if is_http2 => {
             let caller = Caller::new(&stream, client, &member.config);
             let clients = Rc::clone(&member.service().clients);
             api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
         }
-        Some((stream, false)) => http::serve(transactions, stream, client, audience).await,
-        Some((_, true)) | None => {}
+        _ if is_http2 => {}
+        Api::Etcd(audience) => http::serve(transactions, stream, client, audience).await,
     }
 }
 

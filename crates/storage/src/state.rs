@@ -77,7 +77,7 @@ const END_POLL: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPrefixes {
     /// Keys that are read before most writes. The row cache has copies of their pairs.
-    pub cached: u8,
+    pub cached: &'static [u8],
     /// Keys with large values, which are written once and in ascending order. The values are in files beside
     /// the tree. This prefix is part of the format: it must be the same whenever a map is opened.
     pub large: u8,
@@ -120,7 +120,7 @@ pub struct FileMap {
     flushing: Option<mpsc::Receiver<Stored>>,
     /// A request to persist that waits for the running flush, and the number of frozen memtables before it.
     persisting: Option<(Ticket, usize)>,
-    /// Copies of pairs with the prefix [`KeyPrefixes::cached`].
+    /// Copies of pairs with a prefix in [`KeyPrefixes::cached`].
     row_cache: RefCell<RowCache>,
     /// Maximum size of all memtables, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
@@ -157,7 +157,10 @@ impl FileMap {
         options: StateOptions,
         persisted: impl Fn(Ticket) + Send + 'static,
     ) -> Result<FileMap, StateError> {
-        assert!(prefixes.cached.max(prefixes.large) < u8::MAX, "the next byte ends the range of a prefix");
+        assert!(
+            !prefixes.cached.contains(&u8::MAX) && prefixes.large < u8::MAX,
+            "the next byte ends the range of a prefix"
+        );
         let row_cache_bytes = ROW_CACHE_BYTES_MAX.min(options.cache_bytes / ROW_CACHE_DIVISOR);
         let (trash, obsolete) = mpsc::channel();
         let folder = Folder::new(path, options.cache_bytes - row_cache_bytes, trash);
@@ -477,7 +480,7 @@ impl OrderedMap for FileMap {
     type Error = StateError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if key.first() != Some(&self.prefixes.cached) {
+        if !key.first().is_some_and(|first| self.prefixes.cached.contains(first)) {
             return self.get_uncached(key);
         }
         let mut row_cache = self.row_cache.borrow_mut();
@@ -515,7 +518,7 @@ impl OrderedMap for FileMap {
         }
         self.memtable.write(&mut borrowed(&writes));
         let KeyPrefixes { cached, large } = self.prefixes;
-        for (key, value) in writes.range(&[cached], Some(&[cached + 1])) {
+        for (key, value) in cached.iter().flat_map(|first| writes.range(&[*first], Some(&[first + 1]))) {
             self.row_cache.get_mut().set(key, value.map(|value| &value[..]));
         }
         if writes.range(&[large], Some(&[large + 1])).any(|(_, value)| value.is_none()) {
@@ -540,7 +543,7 @@ impl OrderedMap for FileMap {
 }
 
 #[cfg(test)]
-const TEST_PREFIXES: KeyPrefixes = KeyPrefixes { cached: b'c', large: b'w' };
+const TEST_PREFIXES: KeyPrefixes = KeyPrefixes { cached: b"c", large: b'w' };
 
 #[cfg(test)]
 fn open_for_test(path: &Path) -> Result<FileMap, StateError> {

@@ -42,6 +42,8 @@ pub const MEMBERS_MAX: u64 = 9;
 const CLIENT_PORT: u16 = 23791;
 /// First port of the first block of peer ports.
 const PEER_PORT: u16 = 23891;
+/// Ports of the other APIs: the name, the flag of `synod serve`, and the first port of the first block.
+const FURTHER_PORTS: &[(&str, &str, u16)] = &[];
 /// Number of client ports, and of peer ports, among which a demo looks for a free block.
 const PORTS: u16 = 90;
 
@@ -147,15 +149,8 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<(Supervisor, Vec<String>), String> {
-        let (clients, peers) = match ports {
-            Ports::Usual => (free_ports(CLIENT_PORT, count)?, free_ports(PEER_PORT, count)?),
-            Ports::Any => {
-                let mut clients =
-                    synod_server::local_addresses(2 * count as usize).map_err(|e| e.to_string())?;
-                let peers = clients.split_off(count as usize);
-                (clients, peers)
-            }
-        };
+        let blocks = choose_ports(ports, count)?;
+        let (clients, peers) = (blocks[0].clone(), blocks[1].clone());
         let addresses = peers.iter().zip(&clients);
         let list =
             (1..=count).zip(addresses).flat_map(|(i, (p, c))| ["--member".into(), format!("n{i}={p},{c}")]);
@@ -171,7 +166,10 @@ impl Supervisor {
             arguments.extend(["--protocol".into(), protocol.into()]);
             arguments.extend(["--name".into(), name.clone(), "--data-dir".into(), folder]);
             arguments.extend(list.iter().cloned());
-            members.push(Member { name, client, peer, data, arguments, process: Mutex::default() });
+            let further: Vec<SocketAddr> = blocks[2..].iter().map(|block| block[members.len()]).collect();
+            let flags = FURTHER_PORTS.iter().zip(&further);
+            arguments.extend(flags.map(|((_, flag, _), address)| format!("{flag}={address}")));
+            members.push(Member { name, client, peer, further, data, arguments, process: Mutex::default() });
         }
         let shared = Shared {
             members,
@@ -208,6 +206,12 @@ impl Supervisor {
     /// Client endpoints of the members.
     pub fn endpoints(&self) -> Vec<String> {
         self.shared.members.iter().map(|m| m.client.to_string()).collect()
+    }
+
+    /// Names of the other APIs, each with the addresses of all members, separated by commas.
+    pub fn further_endpoints(&self) -> Vec<(&'static str, String)> {
+        let all = |i: usize| self.shared.members.iter().map(|m| m.further[i].to_string()).collect::<Vec<_>>();
+        FURTHER_PORTS.iter().enumerate().map(|(i, (name, ..))| (*name, all(i).join(","))).collect()
     }
 
     /// Names of the members, in the order of [`Supervisor::endpoints`].
@@ -621,6 +625,16 @@ fn free_ports(first: u16, count: u64) -> Result<Vec<SocketAddr>, String> {
             "There are no {MEMBERS_MAX} consecutive free ports from {first} to {last}. Stop the other demos."
         )
     })
+}
+
+/// Returns the members' addresses for clients, for peers, and for each of [`FURTHER_PORTS`].
+fn choose_ports(ports: Ports, count: u64) -> Result<Vec<Vec<SocketAddr>>, String> {
+    let firsts = [CLIENT_PORT, PEER_PORT].into_iter().chain(FURTHER_PORTS.iter().map(|(.., first)| *first));
+    if ports == Ports::Usual {
+        return firsts.map(|first| free_ports(first, count)).collect();
+    }
+    let all = synod_server::local_addresses(firsts.count() * count as usize).map_err(|e| e.to_string())?;
+    Ok(all.chunks(count as usize).map(<[_]>::to_vec).collect())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
+use x509_cert::der::Decode;
 
 /// A connection, with or without TLS.
 #[derive(Debug)]
@@ -33,6 +34,13 @@ impl Stream {
         // As in etcd, the last name counts.
         let name = String::from_utf8(common_names(certificate).pop()?).ok()?;
         Some(name).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the subject of the other side's verified certificate as in RFC 4514, such as `CN=app,O=Shop`.
+    pub fn subject(&self) -> Option<String> {
+        let Stream::Tls(stream) = self else { return None };
+        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        Some(x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate.subject.to_string())
     }
 
     /// Sends all bytes. With TLS, writing alone can leave a part of them in this process.

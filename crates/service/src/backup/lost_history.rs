@@ -62,17 +62,21 @@ pub struct Skip {
 }
 
 impl Skip {
-    /// Raises the revision of the etcd store, if there is a bump.
+    /// Raises the counter of each data model, if there is a bump.
     pub(super) fn revisions(self, machine: &mut Machine) -> Result<(), FoundingError> {
-        let last = machine.store().revision().0.unsigned_abs();
-        let next = match self.bump {
-            None => return Ok(()),
-            Some(RevisionBump::By(by)) => last.saturating_add(by.get()),
-            Some(RevisionBump::Clock) => beyond_lost_history(last, self.clock),
+        let Some(bump) = self.bump else { return Ok(()) };
+        let revision = self.beyond(bump, machine.store().revision().0.unsigned_abs())?;
+        machine.store_mut().skip_to(Revision(revision.cast_signed()))?;
+        Ok(())
+    }
+
+    /// Returns the value at which a counter continues. It fits into an `i64`.
+    fn beyond(self, bump: RevisionBump, last: u64) -> Result<u64, FoundingError> {
+        let next = match bump {
+            RevisionBump::By(by) => last.saturating_add(by.get()),
+            RevisionBump::Clock => beyond_lost_history(last, self.clock),
         };
-        let revision = i64::try_from(next).ok().filter(|_| next <= 4 * BUMP_MAX);
-        let revision = revision.ok_or(FoundingError::RevisionTooHigh(last))?;
-        Ok(machine.store_mut().skip_to(Revision(revision))?)
+        if next <= 4 * BUMP_MAX { Ok(next) } else { Err(FoundingError::RevisionTooHigh(last)) }
     }
 
     /// Gives new numbers to new transactions and sagas. `member` is the only member. Returns the last skipped

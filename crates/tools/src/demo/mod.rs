@@ -104,7 +104,7 @@ async fn start(options: &Demo) -> Done {
     tokio::task::yield_now().await;
     let earlier = running_demos::latest();
     let saved = running_demos::save(&supervisor.endpoints());
-    announce(options, &page.url(), &supervisor.endpoints(), &folder.display().to_string());
+    announce(options, &page.url(), &supervisor, &folder.display().to_string());
     match (&saved, earlier) {
         (Err(why), _) => eprintln!(
             "The endpoints cannot be saved for the client commands ({why}). Set them: export \
@@ -134,14 +134,17 @@ async fn bind(wanted: SocketAddr, supervisor: &Supervisor) -> Result<BoundLab, S
 }
 
 /// Prints the page's address, the endpoints, the data directory and how to stop.
-fn announce(options: &Demo, page: &str, endpoints: &[String], folder: &str) {
-    let endpoints = endpoints.join(",");
+fn announce(options: &Demo, page: &str, supervisor: &Supervisor, folder: &str) {
+    let (endpoints, further) = (supervisor.endpoints().join(","), supervisor.further_endpoints());
     if options.json {
-        println!("{}", serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": folder}));
+        let mut line = serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": folder});
+        further.into_iter().for_each(|(name, addresses)| line[name] = addresses.into());
+        println!("{line}");
     } else {
         println!("page       {page}");
         println!("console    {page}ui/");
         println!("endpoints  {endpoints}");
+        further.iter().for_each(|(name, addresses)| println!("{name:<10} {addresses}"));
         println!("data       {folder}");
         println!("stop       Ctrl-C");
     }

@@ -32,7 +32,7 @@ fn filled(protocol: &str, segment_size: u64) -> (Cluster, Session) {
 
 /// Changes a value of a stopped member, with valid checksums.
 fn diverge(data_dir: &Path, byte: u8) {
-    let prefixes = KeyPrefixes { cached: CURRENT, large: LARGE_VALUES };
+    let prefixes = KeyPrefixes { cached: &[CURRENT], large: LARGE_VALUES };
     let mut map =
         FileMap::open(&data_dir.join("state"), prefixes, StateOptions::default(), |_| {}).expect("opens");
     let mut writes = WriteBatch::default();
