@@ -59,6 +59,8 @@ pub struct Node {
     pub client: SocketAddr,
     /// Address on which the node listens for peers.
     pub peer: SocketAddr,
+    /// A further address on which the node may listen, such as that of a second API.
+    pub extra: SocketAddr,
     /// Proxies at which this node reaches each node, including itself.
     pub peers: Vec<SocketAddr>,
     pub data: PathBuf,
@@ -88,11 +90,12 @@ impl Cluster {
         arguments: &[String],
     ) -> io::Result<Cluster> {
         fs::create_dir(folder.join("data"))?;
-        let addresses = local_addresses(2 * count)?;
-        let nodes = addresses.chunks(2).zip(1..).map(|(pair, number)| Node {
+        let addresses = local_addresses(3 * count)?;
+        let nodes = addresses.chunks(3).zip(1..).map(|(own, number)| Node {
             name: format!("n{number}"),
-            client: pair[0],
-            peer: pair[1],
+            client: own[0],
+            peer: own[1],
+            extra: own[2],
             peers: Vec::new(),
             data: folder.join(format!("data/n{number}")),
             log: folder.join(format!("n{number}.log")),
@@ -127,11 +130,12 @@ impl Cluster {
             self.nodes[from].peers = proxies;
         }
         for node in &self.nodes {
-            let mut address = node.client;
+            let listener = self.target.workload_address(node);
+            let mut address = listener;
             // A single node has no peers, so the faults of the network are between it and its clients.
             if count == 1 {
                 address = local_addresses(1)?[0];
-                self.network.forward(TcpListener::bind(address).await?, Source::Clients, 0, node.client);
+                self.network.forward(TcpListener::bind(address).await?, Source::Clients, 0, listener);
             }
             self.endpoints.push(Endpoint { name: node.name.clone(), address: self.target.endpoint(address) });
         }

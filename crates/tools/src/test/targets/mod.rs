@@ -85,6 +85,11 @@ pub trait Target {
     /// True if a node can serve clients now.
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool>;
 
+    /// Returns the address at which a node serves the workload.
+    fn workload_address(&self, node: &Node) -> SocketAddr {
+        node.client
+    }
+
     /// Returns an address in the form that the workloads' clients need.
     fn endpoint(&self, address: SocketAddr) -> String {
         address.to_string()

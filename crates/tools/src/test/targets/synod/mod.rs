@@ -7,7 +7,7 @@ use super::{Fault, Target, etcd, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT, spawn};
 use crate::test::wait::{Boxed, eventually, insist};
-use crate::test::workload::{self, Workload};
+use crate::test::workload::{self, Endpoint, Workload};
 use log_cut::{Cut, cut_log};
 use serde_json::Value;
 use std::cell::RefCell;
@@ -26,16 +26,24 @@ use writes::Writers;
 const SEGMENT_SIZE: &str = "128KiB";
 /// Exit code of a member whose data directory is refused.
 const REFUSED: i32 = 4;
+/// APIs with a port of their own: the beginning of their workloads' names, and the variable of the port.
+const APIS: &[(&str, &str)] = &[("zookeeper-", "SYNOD_ZOOKEEPER_LISTEN")];
 
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let own = std::env::current_exe().unwrap_or_else(|_| "synod".into());
     let protocol = options.protocol.clone().unwrap_or_else(|| "raft".into());
-    Ok(Rc::new(Synod { program: program(options, &own, Vec::new())?, protocol, writers: RefCell::default() }))
+    let workload = options.workload.as_deref().unwrap_or_default();
+    let api_variable =
+        APIS.iter().find(|(name, _)| workload.starts_with(name)).map(|(_, variable)| *variable);
+    let program = program(options, &own, Vec::new())?;
+    Ok(Rc::new(Synod { program, protocol, api_variable, writers: RefCell::default() }))
 }
 
 struct Synod {
     program: PathBuf,
     protocol: String,
+    /// Variable that opens the port of the workload's API, if that is in [`APIS`].
+    api_variable: Option<&'static str>,
     writers: RefCell<Option<Writers>>,
 }
 
@@ -50,7 +58,8 @@ impl Target for Synod {
         let is_weak = matches!(workload.model, Consistency::CausalConvergence | Consistency::Eventual);
         let losses: &[Fault] =
             if nodes < 3 || is_weak { &[] } else { &[Member, LostDisk, OlderCopy, LogCut, TwoProcesses] };
-        [&Fault::COMMON[..], &[Compact], losses].concat()
+        let compactions: &[Fault] = if self.api_variable.is_some() { &[] } else { &[Compact] };
+        [&Fault::COMMON[..], compactions, losses].concat()
     }
 
     fn version(&self) -> Option<Command> {
@@ -65,7 +74,12 @@ impl Target for Synod {
         // These are variables, so that options can override them.
         command.env("SYNOD_SEGMENT_SIZE", SEGMENT_SIZE);
         command.env("SYNOD_LISTEN_PEERS", peer.to_string()).env("SYNOD_LISTEN_CLIENTS", client.to_string());
+        command.envs(self.api_variable.map(|variable| (variable, nodes[node].extra.to_string())));
         command
+    }
+
+    fn workload_address(&self, node: &Node) -> SocketAddr {
+        if self.api_variable.is_some() { node.extra } else { node.client }
     }
 
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
@@ -120,8 +134,10 @@ impl Target for Synod {
     }
 
     fn begin_audit(&self, cluster: &Cluster, workload: &Workload) {
+        let endpoint = |node: &Node| Endpoint { name: node.name.clone(), address: node.client.to_string() };
+        let endpoints: Vec<_> = cluster.nodes.iter().map(endpoint).collect();
         // The history of the object `etcd` must have every write.
-        self.writers.replace((workload.object != "etcd").then(|| Writers::start(&cluster.endpoints)));
+        self.writers.replace((workload.object != "etcd").then(|| Writers::start(&endpoints)));
     }
 
     fn end_audit<'a>(&'a self, cluster: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
@@ -185,6 +201,9 @@ async fn start_twin(cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
     let mut command = cluster.command(node);
     cluster.nodes[node].data = original;
     command.args(["--listen-peers", "127.0.0.1:0", "--listen-clients", "127.0.0.1:0"]);
+    for (_, variable) in APIS {
+        command.env_remove(variable);
+    }
     let mut twin = spawn(&mut command, Some(&cluster.nodes[node].log))?;
     match tokio::time::timeout(SETTLE_TIMEOUT, twin.ended()).await {
         Ok(Ok(status)) if status.code() == Some(REFUSED) => Ok(std::fs::remove_dir_all(copy)?),
