@@ -1,8 +1,8 @@
 //! The etcd service's requests and replies, in the types of the [`Machine`].
 
 use crate::{Answer, Machine, Query, Response};
-use synod_etcd::{Code, Refusal, kv};
 use synod_etcd::service::{self, Freshness, Reply};
+use synod_etcd::{Code, Refusal, kv};
 use synod_replica::{Outcome, Request};
 
 /// Converts a request of the etcd service for the replica.

@@ -12,6 +12,7 @@ use synod_keyspaces::processes::{beyond_lost_history, renumber};
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::metadata::Metadata;
+use synod_replica::model::locks::{Generation, last_generation};
 use synod_replica::{LogProtocol, skip_member_ids};
 
 /// Maximum number by which a revision is raised. More is refused, so that revisions cannot overflow.
@@ -67,6 +68,8 @@ impl Skip {
         let Some(bump) = self.bump else { return Ok(()) };
         let revision = self.beyond(bump, machine.store().revision().0.unsigned_abs())?;
         machine.store_mut().skip_to(Revision(revision.cast_signed()))?;
+        let generation = self.beyond(bump, last_generation(machine.locks().table())?.0)?;
+        machine.models_mut().locks.skip_to(Generation(generation))?;
         Ok(())
     }
 

@@ -82,7 +82,7 @@ impl Campaign {
     /// least three members, and some hundred seeds.
     pub fn situations(&self) -> Vec<Situation> {
         match (self.api, self.swarm.only) {
-            (Some(api), None) => apis::situations(api).to_vec(),
+            (Some(api), None) => apis::situations(api),
             (_, only) => situations::listed(only),
         }
     }

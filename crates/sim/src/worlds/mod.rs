@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub mod flp;
 pub mod keyspaces;
 pub(crate) mod packet;
+pub mod paused_holder;
 pub(crate) mod processes;
 pub(crate) mod replay;
 pub(crate) mod replica_host;

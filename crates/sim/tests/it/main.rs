@@ -8,6 +8,7 @@ mod golden_trace;
 mod identity;
 mod keyspaces;
 mod leases;
+mod locks;
 mod members;
 mod services;
 mod swarm;

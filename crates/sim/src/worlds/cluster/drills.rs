@@ -206,6 +206,7 @@ impl World<'_> {
                 std::mem::replace(&mut self.drills.clock_revision, revision).max(lost)
             }
         };
+        self.on_api_bumped(spare.replica().machine());
         if revision <= used {
             return Err(format!("a write got revision {revision}, but {used} was already used").into());
         }

@@ -3,6 +3,9 @@
 //! The script line `api NAME` selects a [`Workload`]. It contains the API's service of every member, the
 //! clients and the checks. It sees the members through a [`Cluster`], as a front end sees its handle.
 
+mod holders;
+mod locks;
+
 use super::World;
 use super::clients::Machine;
 use super::member::{Member, Membership};
@@ -42,18 +45,25 @@ trait Workload {
     /// Replies to its earlier requests may still arrive.
     fn on_lost(&mut self, cluster: &mut Cluster<'_, '_>, member: u8);
 
+    /// Checks the state of a cluster that a drill has restored or recovered with a bump.
+    fn on_bumped(&mut self, _cluster: &mut Cluster<'_, '_>, _successor: &Machine) {}
+
     /// Makes the last checks. `calm_since` is the virtual time of the last fault or election, if the cluster
     /// has made the required progress.
     fn finish(&mut self, cluster: &mut Cluster<'_, '_>, calm_since: Option<u64>);
 }
 
-fn workload(api: Api, _script: &Script) -> Box<dyn Workload> {
-    match api {}
+fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
+    match api {
+        Api::Locks => Box::new(locks::LockWorkload::new(script)),
+    }
 }
 
 /// Returns the situations that a long campaign with all kinds of faults must reach.
-pub(crate) fn situations(api: Api) -> &'static [Situation] {
-    match api {}
+pub(crate) fn situations(api: Api) -> Vec<Situation> {
+    match api {
+        Api::Locks => [holders::ALL, locks::ALL].concat(),
+    }
 }
 
 /// The members, as a workload sees them.
@@ -195,6 +205,10 @@ impl World<'_> {
             cluster.requests.retain(|(member, _)| *member != index);
             workload.on_lost(cluster, index);
         });
+    }
+
+    pub(super) fn on_api_bumped(&mut self, successor: &Machine) {
+        self.with_workload(|workload, cluster| workload.on_bumped(cluster, successor));
     }
 
     pub(super) fn finish_api(&mut self, has_progress: bool) {

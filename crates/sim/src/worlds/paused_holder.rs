@@ -1,0 +1,107 @@
+//! A run for the course: two clients add money to an account under a lock, and the first one is paused.
+//!
+//! The lock service is the real data model with the leader's count of the leases, on one machine.
+
+use serde::Serialize;
+use std::time::Duration;
+use synod_locks::{Claim, Command, Locks, Mode, Status};
+use synod_protocols::Time;
+use synod_replica::expiry::Expiry;
+use synod_replica::map::{AnyMap, MemoryState};
+use synod_replica::model::{Context, DataModel, SharedMap};
+
+const TTL: Duration = Duration::from_secs(10);
+const BALANCE: u64 = 100;
+/// Name of each client, the second of its first step, its deposit, and its pause before the write.
+const CLIENTS: [(&str, u64, u64, u64); 2] = [("Ann", 0, 10, 15), ("Ben", 4, 50, 0)];
+const SECONDS: u64 = 20;
+
+/// One step of a client, or the end of its lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Event {
+    /// Time since the start.
+    pub second: u64,
+    /// Name of the client.
+    pub client: &'static str,
+    /// `acquire`, `read`, `pause`, `expire`, `write`, or `refuse` for a write that the account refuses.
+    pub kind: &'static str,
+    /// The client's fencing token.
+    pub token: u64,
+    /// The amount that the client adds.
+    pub deposit: u64,
+    /// The balance that the client has read.
+    pub read: u64,
+    /// The account's balance afterwards.
+    pub balance: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Client {
+    claim: i64,
+    token: u64,
+    read: u64,
+    /// Kind of its last step.
+    last: &'static str,
+    paused_until: u64,
+}
+
+/// Records the run. With `checks_tokens`, the account refuses tokens below the highest that it has seen.
+pub fn record(checks_tokens: bool) -> Vec<Event> {
+    let mut locks = Locks::open(SharedMap::new(AnyMap::new(MemoryState::default()))).expect("it is empty");
+    let (mut expiry, mut clients, mut events) = (Expiry::default(), [Client::default(); 2], Vec::new());
+    let (mut balance, mut highest) = (BALANCE, 0);
+    for second in 0..SECONDS {
+        let now = Time::ZERO + Duration::from_secs(second);
+        let expired = expire(&mut locks, &mut expiry, now);
+        for ((name, start, deposit, pause), client) in CLIENTS.into_iter().zip(&mut clients) {
+            let kind = match client.last {
+                _ if expired.contains(&client.claim) => "expire",
+                _ if second < start.max(client.paused_until) => continue,
+                "" => {
+                    let Some(Status { sequencer: Some(held), .. }) = claim(&mut locks) else { continue };
+                    (client.claim, client.token) = (held.claim.0, held.generation.0);
+                    expiry.set(now, client.claim, Some(TTL));
+                    "acquire"
+                }
+                "acquire" => {
+                    (client.read, highest) = (balance, client.token.max(highest));
+                    "read"
+                }
+                "read" if pause > 0 => {
+                    client.paused_until = second + pause;
+                    "pause"
+                }
+                "write" | "refuse" => continue,
+                _ if checks_tokens && client.token < highest => "refuse",
+                _ => {
+                    balance = client.read + deposit;
+                    "write"
+                }
+            };
+            client.last = kind;
+            let Client { token, read, .. } = *client;
+            events.push(Event { second, client: name, kind, token, deposit, read, balance });
+        }
+    }
+    events
+}
+
+fn claim(locks: &mut Locks) -> Option<Status> {
+    let (lock, ttl_ms) = ("account".to_owned(), TTL.as_millis() as u64);
+    let claim = Claim { lock, mode: Mode::Exclusive, ttl_ms, delay_ms: 0, label: String::new(), key: None };
+    apply(locks, &Command::Claim { claim, queues: false })
+}
+
+/// Ends the claims whose time is over, and returns them.
+fn expire(locks: &mut Locks, expiry: &mut Expiry, now: Time) -> Vec<i64> {
+    let (expired, leases) = (expiry.take_due(now, TTL, CLIENTS.len()), locks.table().leases());
+    let due = expired.iter().filter_map(|id| Some((*id, leases.grant(*id)?))).collect();
+    let command = Command::Expire { term: leases.term(), due };
+    apply(locks, &command);
+    expired.iter().for_each(|id| expiry.set(now, *id, None));
+    expired
+}
+
+fn apply(locks: &mut Locks, command: &Command) -> Option<Status> {
+    locks.apply(&Context::default(), command.to_log()).expect("memory does not fail").ok()?
+}

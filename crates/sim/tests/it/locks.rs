@@ -1,0 +1,32 @@
+//! Both kinds of locks, and Consul's blocking queries, under random faults.
+
+use synod_sim::{Api, NoTrace, PROTOCOLS, Situation, Situations, Span, Swarm, paused_holder};
+
+/// Runs a short campaign on all protocols. `.ci/nightly` runs a long one, which requires all situations.
+fn campaign(api: Api, expected: &[&'static str]) {
+    let mut situations = Situations::default();
+    for seed in 0..12 {
+        let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()];
+        let swarm = Swarm { protocol: protocol.to_owned(), nodes: 3, until: Span::secs(5), only: None };
+        let script = synod_sim::swarm(seed, &swarm).with_api(Some(api));
+        let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+        assert!(outcome.passed(), "{outcome}\nreplay this script with `synod sim`:\n{script}");
+        situations.add(&outcome.situations);
+    }
+    let common = ["lock acquired after a lock-delay", "write of an earlier holder refused"];
+    let expected: Vec<_> = expected.iter().copied().chain(common).map(Situation).collect();
+    assert!(situations.missing(&expected).is_empty(), "{situations}");
+}
+
+#[test]
+fn locks_with_sequencers_keep_their_guarantees() {
+    campaign(Api::Locks, &["lock shared by several holders", "lock lost after jeopardy"]);
+}
+
+#[test]
+fn a_paused_holder_overwrites_a_deposit_unless_tokens_are_checked() {
+    let [mut plain, mut fenced] = [false, true].map(paused_holder::record);
+    let ends = [plain.pop(), fenced.pop()].map(|last| last.map(|last| (last.kind, last.balance)));
+    assert_eq!(ends, [Some(("write", 110)), Some(("refuse", 150))]);
+    assert_eq!(plain, fenced);
+}
