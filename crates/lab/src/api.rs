@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::sync::Arc;
 use synod_sim::script::NODES_MAX;
-use synod_sim::{Fault, Span, Swarm};
+use synod_sim::{Fault, Span, Swarm, paused_holder};
 
 /// Error message for requests about a live cluster if there is none.
 pub(crate) const NO_LIVE: &str = "there is no live cluster: start one with `synod demo`";
@@ -78,6 +78,8 @@ impl Api {
             ("POST", "/api/cap") => {
                 parsed(body, "measurement").and_then(|asked| made(cap::recordings(&asked)))
             }
+            ("POST", "/api/paused-holder") => parsed(body, "run")
+                .map(|PausedHolder { fenced }| Answer::json(&paused_holder::record(fenced))),
             ("POST", "/api/history") => {
                 verdicts::judged_text(body, self.clock).map(|view| Answer::json(&view))
             }
@@ -152,6 +154,13 @@ struct Window {
     run: String,
     from: u64,
     to: u64,
+}
+
+/// Request for the run with a paused holder of a lock.
+#[derive(Deserialize)]
+struct PausedHolder {
+    /// True if the account checks fencing tokens.
+    fenced: bool,
 }
 
 /// Request for the history of a run.

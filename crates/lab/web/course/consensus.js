@@ -85,7 +85,7 @@ export const ELECTION = {
           lone node from raising its term, and from disturbing a leader later.`,
       ],
     },
-    PAUSED_HOLDER,
+    ...PAUSED_HOLDER,
   ],
   cost: 'While there is no leader, nobody can write. Three nodes survive one crash, and five survive two.',
   uses: `etcd, Consul and CockroachDB elect their leaders with Raft. Other programs elect theirs with a lock

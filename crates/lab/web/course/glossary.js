@@ -51,6 +51,7 @@ const TERMS = {
   promise: 'An acceptor’s answer that it will accept no lower ballot. It names the last accepted value.',
   proposer: 'In Paxos, a node that tries to have a value chosen.',
   saga: 'A series of local transactions. If one fails, the earlier ones are compensated.',
+  sequencer: 'A holder’s proof of its lock: the name, the mode and a fencing token.',
   sequential: 'All operations fit one order that keeps each client’s own order. Real time does not count.',
   stale: 'A read is stale if it misses a write that was acknowledged before the read began.',
   term: 'In Raft, a numbered period that begins with an election. It has at most one leader.',

@@ -13,7 +13,6 @@ import { h, put } from '../shell/dom.js';
  * @property {string} model the model that the verdict is about
  * @property {'yes'|'no'} goal verdict that the reader's change has to bring about
  * @property {import('../drawings/bars.js').Words} [words] text of the bars
- * @property {import('../data/histories.js').Operation[]} [idle] bars that the checker does not see
  * @property {{yes?:string, no?:string}} [says] the verdicts in the words of the example
  * @property {{label:string, change:(held:Held) => void}} [verb] a button that changes the history; without
  *   one, the bars can be dragged
@@ -109,12 +108,12 @@ export class History {
   draw() {
     // Before the prediction, the checker says nothing.
     const finding = this.allowed ? this.finding : null,
-      { model, verb, idle = [] } = this.plan,
+      { model, verb } = this.plan,
       holds = finding?.verdict === 'yes',
       isOpen = finding?.verdict === 'unknown';
     this.bars.fit(this.held, this.box.clientWidth, this.box.clientHeight * BARS_SHARE);
     this.bars.draw(
-      { ...this.held, operations: [...this.held.operations, ...idle] },
+      this.held,
       {
         order: holds ? (finding.order ?? null) : null,
         timed: model === 'linearizable',
