@@ -3,6 +3,7 @@
 //! A new system needs a module that implements [`Target`], and a line in [`BUILT_IN`]. If it has a new API,
 //! its workloads are a module of [`workload`](super::workload).
 
+mod consul;
 mod etcd;
 mod postgres;
 mod recipe;
@@ -24,8 +25,12 @@ use synod_protocols::rng::Rng;
 type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
-const BUILT_IN: &[(&str, Constructor)] =
-    &[("synod", synod::target), ("etcd", etcd::target), ("postgres", postgres::target)];
+const BUILT_IN: &[(&str, Constructor)] = &[
+    ("synod", synod::target),
+    ("etcd", etcd::target),
+    ("consul", consul::target),
+    ("postgres", postgres::target),
+];
 
 /// Maximum number of nodes. More are refused.
 pub const NODES_MAX: usize = 9;

@@ -7,6 +7,7 @@
 //! real-time order: an invocation is recorded before its request is sent, and an outcome after its answer has
 //! arrived. A request without an answer has an *unknown* outcome. Only a certain refusal has *failed*.
 
+pub mod consul;
 pub mod etcd;
 pub mod generated;
 pub mod keyspaces;

@@ -27,7 +27,7 @@ const SEGMENT_SIZE: &str = "128KiB";
 /// Exit code of a member whose data directory is refused.
 const REFUSED: i32 = 4;
 /// APIs with a port of their own: the beginning of their workloads' names, and the variable of the port.
-const APIS: &[(&str, &str)] = &[("zookeeper-", "SYNOD_ZOOKEEPER_LISTEN")];
+const APIS: &[(&str, &str)] = &[("zookeeper-", "SYNOD_ZOOKEEPER_LISTEN"), ("consul-", "SYNOD_CONSUL_LISTEN")];
 
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let own = std::env::current_exe().unwrap_or_else(|_| "synod".into());
@@ -49,7 +49,11 @@ struct Synod {
 
 impl Target for Synod {
     fn workloads(&self) -> Vec<Workload> {
-        workload::etcd::workloads().into_iter().chain(workload::keyspaces::workloads()).collect()
+        workload::etcd::workloads()
+            .into_iter()
+            .chain(workload::keyspaces::workloads())
+            .chain(workload::consul::workloads())
+            .collect()
     }
 
     fn faults(&self, workload: &Workload, nodes: usize) -> Vec<Fault> {

@@ -1,0 +1,62 @@
+//! Consul's own servers.
+
+use super::{Fault, Target, isolated, program};
+use crate::test::Test;
+use crate::test::cluster::Node;
+use crate::test::wait::Boxed;
+use crate::test::workload::{self, Workload};
+use std::path::PathBuf;
+use std::process::Command;
+use std::rc::Rc;
+use synod_client::http::HttpClient;
+
+/// No requests to other machines, and elections that end before a fault does.
+const SETTINGS: &str = "disable_update_check = true, performance { raft_multiplier = 1 }";
+
+pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
+    Ok(Rc::new(Consul { program: program(options, "consul".as_ref(), Vec::new())? }))
+}
+
+struct Consul {
+    program: PathBuf,
+}
+
+impl Target for Consul {
+    fn workloads(&self) -> Vec<Workload> {
+        workload::consul::workloads()
+    }
+
+    /// A server tells its peers the port on which it listens, so no proxy can be between them.
+    fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
+        vec![Fault::Kill, Fault::KillAll, Fault::Pause]
+    }
+
+    fn version(&self) -> Option<Command> {
+        Some(isolated(&self.program, "CONSUL_", &["version"]))
+    }
+
+    fn command(&self, nodes: &[Node], node: usize) -> Command {
+        let Node { name, client, peer, extra, data, .. } = &nodes[node];
+        let mut command = isolated(&self.program, "CONSUL_", &["agent", "-server", "-node", name]);
+        command.args(["-hcl", SETTINGS, "-dns-port=-1", "-serf-wan-port=-1", "-retry-interval=1s"]);
+        command.arg("-data-dir").arg(data).args([
+            format!("-bootstrap-expect={}", nodes.len()),
+            format!("-client={}", client.ip()),
+            format!("-http-port={}", client.port()),
+            format!("-bind={}", peer.ip()),
+            format!("-server-port={}", peer.port()),
+            format!("-serf-lan-port={}", extra.port()),
+        ]);
+        let others = nodes.iter().filter(|other| other.name != *name);
+        command.args(others.map(|other| format!("-retry-join={}", other.extra)));
+        command
+    }
+
+    fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
+        Box::pin(async move {
+            let mut client = HttpClient::new(&nodes[node].client.to_string());
+            let answer = client.ask(&http::Method::GET, "/v1/catalog/nodes?consistent", &[], String::new());
+            answer.await.is_ok_and(|answer| answer.status.is_success())
+        })
+    }
+}
