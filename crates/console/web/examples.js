@@ -33,6 +33,8 @@ export async function addExamples() {
     const { ID } = await change('/v3/lease/grant', { TTL: 300 * worker });
     await put(`example/workers/${worker}`, `10.0.0.${worker}:8080`, ID);
     await put(`example/locks/report/${leaseName(ID)}`, '', ID);
+    const claim = { mode: worker < 3 ? 'shared' : 'exclusive', label: `worker ${worker}`, queue: true };
+    await change('/v1/locks/example%2Fbackup/claims', { ...claim, 'ttl-ms': 300_000 * worker });
   }
   for (const [bank, owner] of [
     ['bank1', 'ann'],

@@ -6,7 +6,9 @@ import { cluster } from './views/cluster.js';
 import { elections } from './views/elections.js';
 import { keys } from './views/keys.js';
 import { leases } from './views/leases.js';
+import { locks } from './views/locks.js';
 import { sagas } from './views/sagas.js';
+import { services } from './views/services.js';
 import { transactions } from './views/transactions.js';
 
 /**
@@ -28,7 +30,9 @@ export const VIEWS = [
   ['charts', 'Charts', 'M3 3v14h14M6 13l3-5 3 3 5-6', charts],
   ['elections', 'Elections', 'M2 4h16M2 16h16M5 4l5 12 5-12', elections],
   ['keys', 'Keys', 'M3 4h9M5 4v12h3M5 10h3M11 10h6M11 16h6', keys],
-  ['leases', 'Leases and locks', 'M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3', leases],
+  ['leases', 'Leases', 'M5 3h10L5 17h10z', leases],
+  ['locks', 'Locks', 'M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3', locks],
+  ['services', 'Services', 'M2 10h4l2-6 4 12 2-6h4', services],
   ['transactions', 'Transactions', 'M3 7h14l-4-4M17 13H3l4 4', transactions],
   ['sagas', 'Sagas', 'M2 5h7M6 10h8M11 15h7', sagas],
   ['admin', 'Administration', 'M3 6h14M3 14h14M7 3v6M13 11v6', administration],

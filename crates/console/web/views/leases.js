@@ -63,7 +63,7 @@ export function leases({ after, lease = '', lock = '' }) {
   }
 
   const draw = () => [
-    heading('Leases and locks'),
+    heading('Leases'),
     form(
       'search',
       (values) => (location.hash = address('leases', values)),
@@ -162,7 +162,7 @@ function lockCard({ locks, complete }, times) {
     ],
   }));
   return card(
-    'Locks and elections of clients',
+    'Locks and elections of etcd’s API',
     [],
     !complete &&
       notice(
@@ -172,7 +172,7 @@ function lockCard({ locks, complete }, times) {
       ),
     rows.length
       ? table(['Lock', 'Holder', 'Revision', 'Remaining time', 'Waiters, in order'], rows)
-      : empty('No locks', '`synod lock NAME` takes one.'),
+      : empty('No locks', '`etcdctl lock NAME` takes one.'),
     locks.length > LOCKS_MAX && note(`${count(locks.length - LOCKS_MAX, 'more lock')}: search by name.`),
   );
 }
