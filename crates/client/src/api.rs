@@ -118,7 +118,16 @@ impl Session {
         let endpoints: Vec<String> = endpoints.iter().map(|address| endpoint(address)).collect();
         let target = endpoints.get(number % endpoints.len().max(1)).map_or("", String::as_str);
         let client = client_of(target);
-        Session { endpoints, turns: number, client, timeout, token: None, authorization: None, key: None, sequencer: None }
+        Session {
+            endpoints,
+            turns: number,
+            client,
+            timeout,
+            token: None,
+            authorization: None,
+            key: None,
+            sequencer: None,
+        }
     }
 
     /// Creates a session with the endpoints, the timeout and the user of a command.

@@ -103,7 +103,8 @@ fn is_valid_message(name: &str, input: &[u8]) -> bool {
 fn log_command(input: &[u8]) -> bool {
     let Ok((_, command)) = dedup::open(Bytes::copy_from_slice(input)) else { return false };
     let command = synod_locks::Sequencer::from_log(&command).map_or(command, |(_, guarded)| guarded);
- synod_locks::Command::from_log(&command).is_some() ||    matches!(synod_keyspaces::Command::from_log(&command), Some(Ok(_)))
+    synod_locks::Command::from_log(&command).is_some()
+        || matches!(synod_keyspaces::Command::from_log(&command), Some(Ok(_)))
 }
 
 /// Decodes what a data directory contains. The first byte chooses the format.

@@ -62,7 +62,15 @@ fn del(options: &Del) -> Done {
         Some(batch) => {
             block_on(in_batches(&cluster.login, cluster.endpoints(), cluster.timeout, request, batch))?
         }
-        None => grpc::write_from::<_, DeleteRangeResponse>(cluster, options.fencing.sequencer(), DELETE, &request)?.deleted,
+        None => {
+            grpc::write_from::<_, DeleteRangeResponse>(
+                cluster,
+                options.fencing.sequencer(),
+                DELETE,
+                &request,
+            )?
+            .deleted
+        }
     };
     if cluster.json {
         println!("{}", json!({"deleted": deleted}));

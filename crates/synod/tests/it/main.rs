@@ -21,6 +21,7 @@ mod figures;
 mod keyspaces;
 mod levels;
 mod live;
+mod locks;
 mod logs;
 mod members;
 #[cfg(target_os = "linux")]

@@ -1,4 +1,4 @@
-//! Commands that wait for others: locks, elections and watches.
+//! Commands that wait for others: leases, elections and watches.
 
 use crate::support::Demo;
 use std::io::{BufRead, BufReader};
@@ -17,27 +17,6 @@ fn start(demo: &Demo, arguments: &[&str]) -> Child {
 /// Returns the next lines of a program.
 fn lines(child: &mut Child) -> impl Iterator<Item = String> + use<> {
     BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok)
-}
-
-#[test]
-fn one_command_holds_a_lock_and_the_next_one_has_a_higher_token() {
-    let demo = Demo::start("lock");
-    let mut first =
-        start(&demo, &["lock", "job", "--", "sh", "-c", "echo $SYNOD_FENCING_TOKEN; exec sleep 60"]);
-    let token = |line: Option<String>| line.expect("a line").parse::<i64>().expect("a token");
-    let earlier = token(lines(&mut first).next());
-    let mut second = start(&demo, &["lock", "job", "--", "sh", "-c", "echo $SYNOD_FENCING_TOKEN; exit 7"]);
-    demo.eventually("the second one waits", || {
-        let (_, keys) = demo.synod(&["get", "--prefix", "job/", "--json"]);
-        (keys.matches("job/").count() == 2).then_some(())
-    });
-    assert!(matches!(second.try_wait(), Ok(None)), "one holder at a time");
-    // The first one stops its command and gives the lock back.
-    let killed = Command::new("kill").args(["-TERM", &first.id().to_string()]).status();
-    assert!(killed.expect("kill runs").success());
-    assert_eq!(first.wait().expect("it ends").code(), Some(128 + 15));
-    assert!(token(lines(&mut second).next()) > earlier);
-    assert_eq!(second.wait().expect("it ends").code(), Some(7), "the command's own exit code");
 }
 
 #[test]

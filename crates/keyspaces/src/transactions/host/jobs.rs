@@ -53,8 +53,13 @@ impl TransactionHost {
         {
             Next::Run(ops) if self.leads() => {
                 let keys = vec![(step.call.service, ops)];
-                let work =
-                    Planned { keys, others: Vec::new(), route: Route::OneEntry, needs_two_phases: false, guard: Default::default() };
+                let work = Planned {
+                    keys,
+                    others: Vec::new(),
+                    route: Route::OneEntry,
+                    needs_two_phases: false,
+                    guard: Default::default(),
+                };
                 let job = Job::new(context.now, Owner::Step(step), work, (None, timeout));
                 self.enqueue(job, context);
             }
@@ -109,8 +114,8 @@ impl TransactionHost {
                     Owner::Step(step) => step.once.clone(),
                 };
                 let command = Command::Execute { branches: branches_of(&job), once };
-let guard = job.work.guard.clone();
-context.out.proposals.push(Proposal { id: ProposalId(Proposer::Job(id)), command, guard });
+                let guard = job.work.guard.clone();
+                context.out.proposals.push(Proposal { id: ProposalId(Proposer::Job(id)), command, guard });
                 self.queue.running.insert(id, job);
             }
             Route::TwoPhase => {
@@ -135,8 +140,8 @@ impl TransactionHost {
             Ok(Executed::Ended(outcome)) => self.finish(job, outcome, context),
             Ok(Executed::Locked(why)) => self.retry(id, job, (None, why), context),
             Ok(Executed::Skipped) => self.on_skipped(job, HostError::UnknownOutcome, context),
-// An earlier attempt may have committed while the sequencer was valid.
-Ok(Executed::Fenced) => self.on_skipped(job, HostError::Fenced, context),
+            // An earlier attempt may have committed while the sequencer was valid.
+            Ok(Executed::Fenced) => self.on_skipped(job, HostError::Fenced, context),
             Err(error) => self.fail(job, host_error(error), context),
         }
     }
@@ -227,7 +232,7 @@ Ok(Executed::Fenced) => self.on_skipped(job, HostError::Fenced, context),
             Ok(Some(Receipt::Transaction { outcome })) => self.finish(job, outcome, context),
             Ok(Some(_)) => self.fail(job, HostError::KeyReused, context),
             Ok(None) => self.fail(job, without_receipt, context),
-Err(_) => self.fail(job, HostError::UnknownOutcome, context),
+            Err(_) => self.fail(job, HostError::UnknownOutcome, context),
         }
     }
 

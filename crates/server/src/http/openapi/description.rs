@@ -3,8 +3,8 @@
 use crate::etcd::{Access, Route};
 use crate::http::codes::CODES;
 use crate::http::{
-    access, cluster, elections, fault, health, history, integrity, keys, keyspaces, level, locks, messages, observe,
-    participants, sagas, store, transactions,
+    access, cluster, elections, fault, health, history, integrity, keys, keyspaces, level, locks, messages,
+    observe, participants, sagas, store, transactions,
 };
 use serde_json::{Map, Value, json};
 

@@ -210,20 +210,23 @@ fn routes() -> Vec<Case> {
 }
 
 fn routes_about_locks() -> Vec<Case> {
- vec![
-http("GET /v1/locks", Value::Null, User),
-http("GET /v1/locks/{lock}", Value::Null, store("job/", &[Read])),
-http("POST /v1/locks/{lock}/claims", Value::Null, store("job/", &[Write])),
-http("GET /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Read])),
-http("DELETE /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Write])),
-http("POST /v1/locks/{lock}/claims/{claim}/renew", Value::Null, store("job/", &[Write])),
-http("GET /v1/sequencers/{sequencer}", Value::Null, store("job/", &[Read])),
-]
+    vec![
+        http("GET /v1/locks", Value::Null, User),
+        http("GET /v1/locks/{lock}", Value::Null, store("job/", &[Read])),
+        http("POST /v1/locks/{lock}/claims", Value::Null, store("job/", &[Write])),
+        http("GET /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Read])),
+        http("DELETE /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Write])),
+        http("POST /v1/locks/{lock}/claims/{claim}/renew", Value::Null, store("job/", &[Write])),
+        http("GET /v1/sequencers/{sequencer}", Value::Null, store("job/", &[Read])),
+    ]
 }
 
 /// Returns all cases. The last one disables authentication.
 fn cases() -> Vec<Case> {
-    [routes(), routes_about_locks(), calls_about_keys(), calls_about_the_cluster()].into_iter().flatten().collect()
+    [routes(), routes_about_locks(), calls_about_keys(), calls_about_the_cluster()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Returns the gRPC error or HTTP status of a request, if it was refused for its login or permissions.
