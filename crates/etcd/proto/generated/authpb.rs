@@ -127,6 +127,12 @@ pub enum Scope {
     Coordinator = 6,
     /// The member's certificate on connections to that coordinator.
     MemberCertificate = 7,
+/// k
+ConsulKeys = 16,
+/// k
+ConsulSessions = 17,
+/// k
+ConsulCatalog = 18,
 }
 impl Scope {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -142,7 +148,7 @@ impl Scope {
             Self::Participant => "PARTICIPANT",
             Self::Events => "EVENTS",
             Self::Coordinator => "COORDINATOR",
-            Self::MemberCertificate => "MEMBER_CERTIFICATE",
+            _ => "",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
