@@ -10,6 +10,7 @@
 //! | keyspaces, transactions and sagas | `40` | `K` |
 //! | locks, and commands that depend on a sequencer | `80`, `81` | `L` |
 //! | [alarms] | `41` | `A` |
+//! | Consul's keys, sessions and catalog | `70` | `C` |
 //! | none: the replica's metadata | | `#` |
 
 pub mod alarms;

@@ -19,7 +19,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("etcd", &["protocols", "replica"]),
     ("locks", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "etcd", "keyspaces", "locks"]),
+    ("consul", &["protocols", "replica"]),
+    ("service", &["protocols", "replica", "consul", "etcd", "keyspaces", "locks"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -31,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "protocols",
             "replica",
+            "consul",
             "etcd",
             "keyspaces",
             "locks",
@@ -43,7 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &[]),
-    ("sim", &["protocols", "replica", "etcd", "keyspaces", "locks", "service", "check"]),
+    ("sim", &["protocols", "replica", "consul", "etcd", "keyspaces", "locks", "service", "check"]),
     ("mutants", &["protocols"]),
     ("lab", &["sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
@@ -56,7 +58,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: [&str; 6] = ["protocols", "replica", "etcd", "keyspaces", "locks", "service"];
+const PURE: [&str; 7] = ["protocols", "replica", "consul", "etcd", "keyspaces", "locks", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
