@@ -8,11 +8,13 @@ use crate::Invalid;
 pub enum Api {
     /// The locks of `synod lock`.
     Locks,
+    /// Consul's sessions, locks and blocking queries.
+    Consul,
 }
 
 impl Api {
     /// All APIs.
-    pub const ALL: &[Api] = &[Api::Locks];
+    pub const ALL: &[Api] = &[Api::Locks, Api::Consul];
 
     /// False on the static site, whose download would grow by the services and their clients.
     pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
@@ -21,6 +23,7 @@ impl Api {
     pub fn name(self) -> &'static str {
         match self {
             Api::Locks => "locks",
+            Api::Consul => "consul",
         }
     }
 }

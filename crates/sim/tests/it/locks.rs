@@ -24,6 +24,11 @@ fn locks_with_sequencers_keep_their_guarantees() {
 }
 
 #[test]
+fn locks_of_consul_keep_their_guarantees_and_no_blocking_query_misses_a_change() {
+    campaign(Api::Consul, &["held key deleted", "blocking query woken by a deletion"]);
+}
+
+#[test]
 fn a_paused_holder_overwrites_a_deposit_unless_tokens_are_checked() {
     let [mut plain, mut fenced] = [false, true].map(paused_holder::record);
     let ends = [plain.pop(), fenced.pop()].map(|last| last.map(|last| (last.kind, last.balance)));

@@ -3,6 +3,7 @@
 //! The script line `api NAME` selects a [`Workload`]. It contains the API's service of every member, the
 //! clients and the checks. It sees the members through a [`Cluster`], as a front end sees its handle.
 
+mod consul;
 mod holders;
 mod locks;
 
@@ -56,6 +57,7 @@ trait Workload {
 fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
     match api {
         Api::Locks => Box::new(locks::LockWorkload::new(script)),
+        Api::Consul => Box::new(consul::ConsulWorkload::new(script)),
     }
 }
 
@@ -63,6 +65,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
 pub(crate) fn situations(api: Api) -> Vec<Situation> {
     match api {
         Api::Locks => [holders::ALL, locks::ALL].concat(),
+        Api::Consul => [holders::ALL, consul::ALL].concat(),
     }
 }
 
