@@ -9,6 +9,7 @@
 //! | the etcd store, with users and roles | `00` to `3f` | `a` to `z` |
 //! | keyspaces, transactions and sagas | `40` | `K` |
 //! | [alarms] | `41` | `A` |
+//! | Consul's keys, sessions and catalog | `70` | `C` |
 //! | none: the replica's metadata | | `#` |
 
 pub mod alarms;

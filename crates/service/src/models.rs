@@ -4,6 +4,7 @@ use crate::alarms::Alarms;
 use crate::machine::ModelMachine;
 use crate::registration::data_models;
 use std::collections::BTreeSet;
+use synod_consul::Consul;
 use synod_etcd::Store;
 use synod_etcd::auth::Auth;
 use synod_keyspaces::processes::{self, OfflineError, Unfinished};
@@ -20,6 +21,8 @@ data_models! {
         store: Store(Store<SharedMap>),
         /// Keyspaces, transactions and sagas.
         keyspaces: Keyspaces(Keyspaces),
+        /// Consul's keys, sessions and catalog.
+        consul: Consul(Consul),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }
@@ -52,6 +55,11 @@ impl Machine {
     /// Mutable access to the keyspaces, for a state that has no log.
     pub fn keyspaces_mut(&mut self) -> &mut Keyspaces {
         &mut self.models_mut().keyspaces
+    }
+
+    /// Consul's data with all applied commands.
+    pub fn consul(&self) -> &Consul {
+        &self.models().consul
     }
 
     /// Same as [`Keyspaces::registry`].

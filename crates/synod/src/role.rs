@@ -105,6 +105,12 @@ pub enum Kind {
     Coordinator,
     /// For another cluster: get the member's certificate on connections to it
     MemberCertificate,
+    /// Keys of Consul's API, with their locks
+    ConsulKeys,
+    /// Sessions of Consul's API, also those of other users
+    ConsulSessions,
+    /// Nodes, services and checks of Consul's API
+    ConsulCatalog,
 }
 
 impl Kind {
@@ -118,6 +124,9 @@ impl Kind {
             Kind::Events => Scope::Events,
             Kind::Coordinator => Scope::Coordinator,
             Kind::MemberCertificate => Scope::MemberCertificate,
+            Kind::ConsulKeys => Scope::ConsulKeys,
+            Kind::ConsulSessions => Scope::ConsulSessions,
+            Kind::ConsulCatalog => Scope::ConsulCatalog,
         }
     }
 }
@@ -181,7 +190,7 @@ fn permission(Subject { kind, name, prefix, key, for_cluster, .. }: &Subject) ->
     let coordinator = for_cluster.map(|cluster| format!("{:x}", coordinator_of(cluster).0));
     let (key, range_end) = match (kind, prefix.as_deref(), coordinator.as_ref().or(key.as_ref())) {
         (_, _, Some(key)) => (key.clone().into(), Bytes::new()),
-        (Kind::Store, None, None) => {
+        (Kind::Store | Kind::ConsulKeys, None, None) => {
             return Err(Failure::Usage(
                 "Name the keys with --prefix or --only. `--prefix ''` means all.".into(),
             ));

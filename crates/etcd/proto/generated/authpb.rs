@@ -127,6 +127,12 @@ pub enum Scope {
     Coordinator = 6,
     /// The member's certificate on connections to that coordinator.
     MemberCertificate = 7,
+    /// A range of Consul's keys.
+    ConsulKeys = 16,
+    /// Consul's sessions.
+    ConsulSessions = 17,
+    /// Consul's nodes, services and checks.
+    ConsulCatalog = 18,
 }
 impl Scope {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -143,6 +149,9 @@ impl Scope {
             Self::Events => "EVENTS",
             Self::Coordinator => "COORDINATOR",
             Self::MemberCertificate => "MEMBER_CERTIFICATE",
+            Self::ConsulKeys => "CONSUL_KEYS",
+            Self::ConsulSessions => "CONSUL_SESSIONS",
+            Self::ConsulCatalog => "CONSUL_CATALOG",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -156,6 +165,9 @@ impl Scope {
             "EVENTS" => Some(Self::Events),
             "COORDINATOR" => Some(Self::Coordinator),
             "MEMBER_CERTIFICATE" => Some(Self::MemberCertificate),
+            "CONSUL_KEYS" => Some(Self::ConsulKeys),
+            "CONSUL_SESSIONS" => Some(Self::ConsulSessions),
+            "CONSUL_CATALOG" => Some(Self::ConsulCatalog),
             _ => None,
         }
     }

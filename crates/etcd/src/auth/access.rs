@@ -76,6 +76,19 @@ impl Auth {
         }
     }
 
+    /// Checks if a user may read or write a range of Consul's keys. The range is given as in etcd's requests.
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub fn check_consul_keys(
+        &self,
+        user: Option<&str>,
+        (key, range_end): (&[u8], &[u8]),
+        access: Type,
+    ) -> Result<(), Refusal> {
+        self.check(user, (Scope::ConsulKeys, ""), Span::new(key, range_end), access)
+    }
+
     /// Checks if a user may administrate the cluster. Only users with the role [`ROOT`] may.
     ///
     /// # Errors

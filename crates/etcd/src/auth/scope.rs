@@ -18,17 +18,24 @@ impl Scope {
             Scope::Events => "events",
             Scope::Coordinator => "coordinator",
             Scope::MemberCertificate => "member-certificate",
+            Scope::ConsulKeys => "consul-keys",
+            Scope::ConsulSessions => "consul-sessions",
+            Scope::ConsulCatalog => "consul-catalog",
         }
     }
 
     /// True if a permission has a range of keys.
     pub fn has_keys(self) -> bool {
-        matches!(self, Scope::Store | Scope::Keyspace)
+        matches!(self, Scope::Store | Scope::Keyspace | Scope::ConsulKeys)
     }
 
     /// True if a permission distinguishes reading from writing.
     pub fn has_types(self) -> bool {
-        self.has_keys() || matches!(self, Scope::Transactions | Scope::Sagas)
+        self.has_keys()
+            || matches!(
+                self,
+                Scope::Transactions | Scope::Sagas | Scope::ConsulSessions | Scope::ConsulCatalog
+            )
     }
 
     fn has_name(self) -> bool {

@@ -65,6 +65,8 @@ impl Skip {
     /// Raises the counter of each data model, if there is a bump.
     pub(super) fn revisions(self, machine: &mut Machine) -> Result<(), FoundingError> {
         let Some(bump) = self.bump else { return Ok(()) };
+        let index = self.beyond(bump, machine.consul().index().0)?;
+        machine.models_mut().consul.skip_to(synod_consul::Index(index))?;
         let revision = self.beyond(bump, machine.store().revision().0.unsigned_abs())?;
         machine.store_mut().skip_to(Revision(revision.cast_signed()))?;
         Ok(())

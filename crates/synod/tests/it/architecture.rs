@@ -18,7 +18,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["protocols"]),
     ("etcd", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "etcd", "keyspaces"]),
+    ("consul", &["protocols", "replica"]),
+    ("service", &["protocols", "replica", "consul", "etcd", "keyspaces"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -30,6 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "protocols",
             "replica",
+            "consul",
             "etcd",
             "keyspaces",
             "service",
@@ -41,7 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &[]),
-    ("sim", &["protocols", "replica", "etcd", "keyspaces", "service", "check"]),
+    ("sim", &["protocols", "replica", "consul", "etcd", "keyspaces", "service", "check"]),
     ("mutants", &["protocols"]),
     ("lab", &["sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
@@ -54,7 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: [&str; 5] = ["protocols", "replica", "etcd", "keyspaces", "service"];
+const PURE: [&str; 6] = ["protocols", "replica", "consul", "etcd", "keyspaces", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];

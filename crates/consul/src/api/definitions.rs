@@ -1,0 +1,360 @@
+//! Bodies of requests: sessions, transactions and registrations.
+
+use super::fields::{Fields, duration};
+use super::{Parsed, Reply, Request, VALUE_BYTES_MAX, bad, unsupported};
+use crate::agent::MEMBER_CHECK;
+use crate::command::{CatalogVerb, Op, Verb};
+use crate::records::{Behavior, Check, Content, HttpProbe, Index, Node, Probe, Service};
+use crate::records::{Session, SessionId, Status};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde_json::Value;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use synod_replica::model::locks::DELAY_MAX;
+
+/// Valid times to live of a session, in milliseconds.
+const SESSION_TTL_MS: RangeInclusive<u64> = 10_000..=86_400_000;
+const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
+/// Maximum number of checks in one registration. More are refused.
+const CHECKS_MAX: usize = 64;
+/// Minimum interval of a check, in milliseconds. A shorter one is raised.
+const INTERVAL_MS_MIN: u64 = 1_000;
+const TIMEOUT_MS_DEFAULT: u64 = 10_000;
+/// Maximum timeout of a check, in milliseconds. A longer one is shortened.
+const TIMEOUT_MS_MAX: u64 = 60_000;
+/// Minimum time before a critical service is removed, in milliseconds. A shorter one is raised.
+const DEREGISTER_MS_MIN: u64 = 60_000;
+const NO_SCRIPTS: &str = "Synod never runs script checks: use a TTL, HTTP or TCP check";
+
+pub(super) fn session(request: &Request<'_>, body: Fields<'_>) -> Parsed<Session> {
+    let refuse = |why: String| Err(Reply::text(500, why));
+    let ttl = body.text("TTL")?;
+    let ttl_ms = match duration(&ttl).map(|time| time.as_nanos().div_ceil(1_000_000) as u64) {
+        None if ttl.is_empty() => 0,
+        Some(ms) if ms == 0 || SESSION_TTL_MS.contains(&ms) => ms,
+        _ => return refuse(format!("Invalid Session TTL '{ttl}', must be between [10s=24h0m0s]")),
+    };
+    let behavior = match body.text("Behavior")?.as_str() {
+        "" | "release" => Behavior::Release,
+        "delete" => Behavior::Delete,
+        other => return refuse(format!("Invalid Behavior setting '{other}'")),
+    };
+    let lock_delay = match body.get("LockDelay").as_u64() {
+        None if body.get("LockDelay").is_null() => LOCK_DELAY_DEFAULT,
+        Some(seconds @ ..1_000) => Duration::from_secs(seconds),
+        _ => body.duration("LockDelay")?,
+    };
+    let mut checks = [body.texts("Checks")?, body.texts("NodeChecks")?].concat();
+    if body.get("Checks").is_null() && body.get("NodeChecks").is_null() {
+        checks.push(MEMBER_CHECK.to_owned());
+    }
+    for check in body.list("ServiceChecks")? {
+        checks.push(Fields::of(check)?.text("ID")?);
+    }
+    Ok(Session {
+        id: SessionId((request.random)()),
+        name: body.text("Name")?,
+        node: or(body.text("Node")?, request.node()),
+        checks,
+        behavior,
+        ttl,
+        ttl_ms,
+        lock_delay_ns: lock_delay.min(DELAY_MAX).as_nanos() as u64,
+    })
+}
+
+pub(super) fn content(value: Bytes, flags: u64) -> Parsed<Content> {
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(Reply::text(413, format!("Value exceeds {VALUE_BYTES_MAX} byte limit")));
+    }
+    Ok(Content { value, flags })
+}
+
+/// Parses an operation of a transaction.
+pub(super) fn op(value: &Value) -> Parsed<Op> {
+    let outer = Fields::of(value)?;
+    let kinds: Vec<_> =
+        ["KV", "Node", "Service", "Check"].into_iter().filter(|kind| outer.has(kind)).collect();
+    let [kind] = kinds[..] else { return bad("Each operation needs one of KV, Node, Service and Check") };
+    let fields = outer.object(kind)?;
+    if kind == "KV" {
+        return key_op(fields);
+    }
+    let record = fields.object(kind)?;
+    let index = Index(record.number("ModifyIndex")?);
+    let verb = match fields.text("Verb")?.as_str() {
+        "set" => CatalogVerb::Set,
+        "cas" => CatalogVerb::Cas { index },
+        "get" => CatalogVerb::Get,
+        "delete" => CatalogVerb::Delete,
+        "delete-cas" => CatalogVerb::DeleteCas { index },
+        other => return bad(format!("unknown {kind} verb \"{other}\"")),
+    };
+    Ok(match kind {
+        "Node" => Op::Node { verb, node: node(record, "Meta")? },
+        "Service" => Op::Service { verb, node: fields.text("Node")?, service: service(record, "Service")? },
+        _ => Op::Check { verb, node: record.text("Node")?, check: check(record)? },
+    })
+}
+
+pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
+    request.check_datacenter(&body.text("Datacenter")?)?;
+    let (record, skips, verb) = (node(body, "NodeMeta")?, body.flag("SkipNodeUpdate")?, CatalogVerb::Set);
+    let node = provided(record.name.clone(), "node")?;
+    if !skips {
+        provided(record.address.clone(), "address if SkipNodeUpdate is not set")?;
+    }
+    let mut ops = vec![Op::Node { verb: if skips { CatalogVerb::Ensure } else { verb }, node: record }];
+    if body.has("Service") {
+        let service = service(body.object("Service")?, "Service")?;
+        provided(service.name.clone(), "service name with ID")?;
+        ops.push(Op::Service { verb, node: node.clone(), service });
+    }
+    for fields in checks(body)? {
+        ops.push(Op::Check { verb, node: node.clone(), check: check(fields)? });
+    }
+    Ok(ops)
+}
+
+pub(super) fn catalog_deregistration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
+    request.check_datacenter(&body.text("Datacenter")?)?;
+    let (node, verb) = (provided(body.text("Node")?, "node")?, CatalogVerb::Delete);
+    Ok(vec![if body.has("ServiceID") {
+        service_op(verb, node, body.text("ServiceID")?)
+    } else if body.has("CheckID") {
+        check_op(verb, node, body.text("CheckID")?)
+    } else {
+        Op::Node { verb, node: Node { name: node, ..Node::default() } }
+    }])
+}
+
+pub(super) fn service_registration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
+    let (service, all) = (service(body, "Name")?, checks(body)?);
+    if service.name.is_empty() {
+        return bad("Missing service name");
+    }
+    let mut ops =
+        vec![Op::Service { verb: CatalogVerb::Set, node: request.node(), service: service.clone() }];
+    let mut kept = vec![maintenance_id(&service.id)];
+    for (number, fields) in (1..).zip(&all) {
+        let suffix = if all.len() > 1 { format!(":{number}") } else { String::new() };
+        let check = Check {
+            id: or(fields.text("CheckID")?, format!("service:{}{suffix}", service.id)),
+            name: or(fields.text("Name")?, format!("Service '{}' check", service.name)),
+            service: service.id.clone(),
+            ..agent_check(*fields)?
+        };
+        kept.push(check.id.clone());
+        ops.push(Op::Check { verb: CatalogVerb::Ensure, node: request.node(), check });
+    }
+    if request.flag("replace-existing-checks")? {
+        ops.push(Op::KeepChecks { node: request.node(), service: service.id, checks: kept });
+    }
+    Ok(ops)
+}
+
+pub(super) fn check_registration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
+    if !body.has("Name") {
+        return bad("Missing check name");
+    }
+    Ok(vec![Op::Check { verb: CatalogVerb::Ensure, node: request.node(), check: agent_check(body)? }])
+}
+
+/// Returns the operations that begin or end the maintenance of a service, or with an empty id of the node.
+pub(super) fn maintenance(request: &Request<'_>, service: String) -> Parsed<Vec<Op>> {
+    if request.text("enable").is_empty() {
+        return bad("Missing value for enable");
+    }
+    let verb = if request.flag("enable")? { CatalogVerb::Set } else { CatalogVerb::Delete };
+    let exists = (!service.is_empty()).then(|| service_op(CatalogVerb::Get, request.node(), service.clone()));
+    let check = Check {
+        id: maintenance_id(&service),
+        name: format!("{} Maintenance Mode", if service.is_empty() { "Node" } else { "Service" }),
+        notes: request.text("reason").to_owned(),
+        service,
+        ..Check::default()
+    };
+    Ok(exists.into_iter().chain([Op::Check { verb, node: request.node(), check }]).collect())
+}
+
+pub(super) fn service_op(verb: CatalogVerb, node: String, id: String) -> Op {
+    Op::Service { verb, node, service: Service { id, ..Service::default() } }
+}
+
+pub(super) fn check_op(verb: CatalogVerb, node: String, id: String) -> Op {
+    Op::Check { verb, node, check: Check { id, ..Check::default() } }
+}
+
+pub(super) fn status(name: &str) -> Parsed<Status> {
+    let found =
+        [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|one| one.name() == name);
+    found.map_or_else(|| bad(format!("Invalid check status: '{name}'")), Ok)
+}
+
+fn key_op(fields: Fields<'_>) -> Parsed<Op> {
+    let value =
+        STANDARD.decode(fields.text("Value")?).or_else(|_| bad("Failed to parse body: illegal base64"))?;
+    let content = content(value.into(), fields.number("Flags")?)?;
+    let (index, session) = (Index(fields.number("Index")?), SessionId::parse(&fields.text("Session")?));
+    let verb = match fields.text("Verb")?.as_str() {
+        "set" => Verb::Set { content },
+        "cas" => Verb::Cas { content, index },
+        "lock" => Verb::Lock { content, session },
+        "unlock" => Verb::Unlock { content, session },
+        "get" => Verb::Get,
+        "get-or-empty" => Verb::GetOrEmpty,
+        "get-tree" => Verb::GetTree,
+        "check-index" => Verb::CheckIndex { index },
+        "check-session" => Verb::CheckSession { session },
+        "check-not-exists" => Verb::CheckNotExists,
+        "delete" => Verb::Delete,
+        "delete-tree" => Verb::DeleteTree,
+        "delete-cas" => Verb::DeleteCas { index },
+        other => return bad(format!("unknown KV verb \"{other}\"")),
+    };
+    check_namespace(fields)?;
+    Ok(Op::Key { key: fields.text("Key")?.into(), verb })
+}
+
+fn node(fields: Fields<'_>, meta: &str) -> Parsed<Node> {
+    check_namespace(fields)?;
+    Ok(Node {
+        name: fields.text("Node")?,
+        id: fields.text("ID")?,
+        address: fields.text("Address")?,
+        tagged_addresses: fields.pairs("TaggedAddresses")?,
+        meta: fields.pairs(meta)?,
+    })
+}
+
+fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
+    check_namespace(fields)?;
+    let has_sidecar = !fields.object("Connect")?.get("SidecarService").is_null();
+    if has_sidecar || ["Kind", "Connect", "Proxy"].iter().any(|field| fields.has(field)) {
+        return Err(unsupported(400, "the service mesh"));
+    }
+    let mut tagged_addresses = Vec::new();
+    for (tag, value) in fields.object("TaggedAddresses")?.entries() {
+        let place = Fields::of(value)?;
+        tagged_addresses.push((tag.clone(), place.text("Address")?, place.short("Port")?));
+    }
+    tagged_addresses.sort();
+    let weights = fields.object("Weights")?;
+    let weights = (weights.short("Passing")?, weights.short("Warning")?);
+    Ok(Service {
+        id: fields.first_text(&["ID", name])?,
+        name: fields.text(name)?,
+        tags: fields.texts("Tags")?,
+        address: fields.text("Address")?,
+        port: fields.short("Port")?,
+        tagged_addresses,
+        meta: fields.pairs("Meta")?,
+        weights: if weights == (0, 0) { (1, 1) } else { weights },
+        enable_tag_override: fields.flag("EnableTagOverride")?,
+    })
+}
+
+fn checks(body: Fields<'_>) -> Parsed<Vec<Fields<'_>>> {
+    let (first, more) = (body.has("Check").then(|| body.get("Check")), body.list("Checks")?);
+    if more.len() + usize::from(first.is_some()) > CHECKS_MAX {
+        return bad(format!("A registration can have at most {CHECKS_MAX} checks"));
+    }
+    first.into_iter().chain(more).map(Fields::of).collect()
+}
+
+fn check(fields: Fields<'_>) -> Parsed<Check> {
+    Ok(Check {
+        id: fields.first_text(&["ID", "CheckID", "Name"])?,
+        name: fields.text("Name")?,
+        service: fields.text("ServiceID")?,
+        notes: fields.text("Notes")?,
+        status: if fields.has("Status") { status(&fields.text("Status")?)? } else { Status::Critical },
+        output: fields.text("Output")?,
+        ..Check::default()
+    })
+}
+
+/// Parses a check that a member runs.
+fn agent_check(fields: Fields<'_>) -> Parsed<Check> {
+    let check = Check { probe: probe(fields)?, ..check(fields)? };
+    Ok(match fields.millis("DeregisterCriticalServiceAfter")? {
+        // The service stays, so that its operator finds the reason.
+        _ if check.probe == Probe::Script => {
+            Check { status: Status::Critical, output: NO_SCRIPTS.into(), ..check }
+        }
+        0 => check,
+        ms => Check { deregister_after_ms: ms.max(DEREGISTER_MS_MIN), ..check },
+    })
+}
+
+fn probe(fields: Fields<'_>) -> Parsed<Probe> {
+    let others = ["GRPC", "H2PING", "UDP", "OSService", "AliasNode", "AliasService", "TCPUseTLS"];
+    if let Some(kind) = others.iter().find(|kind| fields.has(kind)) {
+        return Err(unsupported(400, &format!("checks with {kind}")));
+    }
+    if ["Args", "ScriptArgs", "Script", "DockerContainerID"].iter().any(|field| fields.has(field)) {
+        return Ok(Probe::Script);
+    }
+    let target = fields.first_text(&["HTTP", "TCP"])?;
+    match (target.is_empty(), fields.millis("TTL")?, fields.millis("Interval")?) {
+        (true, 0, _) => bad("Invalid check: TTL must be > 0 for TTL checks"),
+        (true, ttl_ms, 0) => Ok(Probe::Ttl { ttl_ms }),
+        (false, _, 0) => bad("Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"),
+        (false, 0, interval_ms) => Ok(Probe::Connect {
+            target,
+            http: fields.has("HTTP").then(|| http_probe(fields)).transpose()?,
+            interval_ms: interval_ms.max(INTERVAL_MS_MIN),
+            timeout_ms: match fields.millis("Timeout")? {
+                0 => TIMEOUT_MS_DEFAULT,
+                ms => ms.min(TIMEOUT_MS_MAX),
+            },
+            thresholds: (fields.number("SuccessBeforePassing")?, fields.number("FailuresBeforeCritical")?),
+        }),
+        _ => bad("Invalid check: Interval and TTL cannot both be specified"),
+    }
+}
+
+fn http_probe(fields: Fields<'_>) -> Parsed<HttpProbe> {
+    let mut headers = Vec::new();
+    for (name, values) in fields.object("Header")?.entries() {
+        for value in values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice) {
+            let Some(value) = value.as_str() else { return bad("Invalid check: headers must be strings") };
+            headers.push((name.clone(), value.to_owned()));
+        }
+    }
+    Ok(HttpProbe {
+        method: or(fields.text("Method")?, "GET".to_owned()),
+        headers,
+        body: fields.text("Body")?,
+        server_name: fields.text("TLSServerName")?,
+        skips_verification: fields.flag("TLSSkipVerify")?,
+        follows_redirects: !fields.flag("DisableRedirects")?,
+    })
+}
+
+/// Refuses another namespace. Ignoring it would mix the data of two.
+fn check_namespace(fields: Fields<'_>) -> Parsed<()> {
+    let is_other = |name: &&str| fields.has(name) && fields.get(name) != "default";
+    match ["Namespace", "Partition"].iter().any(is_other) {
+        true => Err(unsupported(400, "namespaces and partitions")),
+        false => Ok(()),
+    }
+}
+
+fn maintenance_id(service: &str) -> String {
+    if service.is_empty() {
+        "_node_maintenance".to_owned()
+    } else {
+        format!("_service_maintenance:{service}")
+    }
+}
+
+fn provided(text: String, what: &str) -> Parsed<String> {
+    if text.is_empty() { Err(Reply::text(500, format!("Must provide {what}"))) } else { Ok(text) }
+}
+
+fn or(text: String, default: String) -> String {
+    if text.is_empty() { default } else { text }
+}

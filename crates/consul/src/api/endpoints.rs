@@ -1,0 +1,251 @@
+//! The paths of the API.
+
+use super::definitions::{self, check_op, content, service_op};
+use super::fields::Fields;
+use super::view::{Form, View};
+use super::{Action, Description, Parsed, Read, Reply, Request, bad, unsupported};
+use crate::agent::MEMBER_SERVICE;
+use crate::command::{CatalogVerb, Command, Op, Query, Verb};
+use crate::records::{Index, Node, SessionId, Status};
+
+type Parser = fn(&Request<'_>) -> Parsed<Action>;
+
+/// A method and a path, with the parser of its requests.
+#[derive(Debug)]
+pub struct Endpoint(&'static str, Parser);
+
+/// All endpoints. A path that ends with a slash is followed by a key, a name or an id.
+pub const ENDPOINTS: &[Endpoint] = &[
+    Endpoint("PUT /v1/kv/", put_key),
+    Endpoint("GET /v1/kv/", get_key),
+    Endpoint("DELETE /v1/kv/", delete_key),
+    Endpoint("PUT /v1/txn", txn),
+    Endpoint("GET /v1/synod/locks", |r| read(r, Query::Locks, Form::List)),
+    Endpoint("PUT /v1/session/create", |r| {
+        let session = definitions::session(r, Fields::of(&r.json()?)?)?;
+        write(r, Command::CreateSession { session }, Form::SessionId)
+    }),
+    Endpoint("PUT /v1/session/destroy/", |r| {
+        write(r, Command::DestroySession { id: session(r)? }, Form::True)
+    }),
+    Endpoint("PUT /v1/session/renew/", |r| Ok(Action::Renew(session(r)?, View::new(r, Form::Renewed)?))),
+    Endpoint("GET /v1/session/info/", |r| read(r, Query::Session(session(r)?), Form::List)),
+    Endpoint("GET /v1/session/list", |r| read(r, Query::Sessions, Form::List)),
+    Endpoint("GET /v1/session/node/", |r| read(r, Query::NodeSessions(node(r)?), Form::List)),
+    Endpoint("PUT /v1/catalog/register", |r| define(r, definitions::catalog_registration, Form::True)),
+    Endpoint("PUT /v1/catalog/deregister", |r| define(r, definitions::catalog_deregistration, Form::True)),
+    Endpoint("GET /v1/catalog/datacenters", |r| describe(r, Description::Datacenters)),
+    Endpoint("GET /v1/catalog/nodes", |r| read(r, Query::Nodes, Form::Nodes)),
+    Endpoint("GET /v1/catalog/node/", |r| read(r, Query::NodeServices(node(r)?), Form::Node)),
+    Endpoint("GET /v1/catalog/node-services/", |r| read(r, Query::NodeServices(node(r)?), Form::NodeList)),
+    Endpoint("GET /v1/catalog/services", |r| read(r, Query::Services, Form::Tags)),
+    Endpoint("GET /v1/catalog/service/", |r| read(r, Query::Service(service(r)?), Form::Flat)),
+    // No service is in a mesh, and none has the empty name.
+    Endpoint("GET /v1/catalog/connect/", |r| read(r, Query::Service(String::new()), Form::Flat)),
+    Endpoint("GET /v1/health/connect/", |r| read(r, Query::Health(String::new()), Form::Nested)),
+    Endpoint("GET /v1/health/service/", |r| read(r, Query::Health(service(r)?), Form::Nested)),
+    Endpoint("GET /v1/health/checks/", |r| read(r, Query::Health(service(r)?), Form::ServiceChecks)),
+    Endpoint("GET /v1/health/node/", |r| read(r, Query::NodeChecks(node(r)?), Form::Checks(None))),
+    Endpoint("GET /v1/health/state/", |r| {
+        let status = (r.named("check state")? != "any").then(|| definitions::status(&r.name)).transpose()?;
+        read(r, Query::Checks, Form::Checks(status))
+    }),
+    Endpoint("GET /v1/status/leader", |r| describe(r, Description::Leader)),
+    Endpoint("GET /v1/status/peers", |r| describe(r, Description::Peers)),
+    Endpoint("GET /v1/agent/self", |r| describe(r, Description::Agent)),
+    Endpoint("GET /v1/agent/members", |r| {
+        local(r, Query::Health(MEMBER_SERVICE.to_owned()), Form::Members { is_wan: r.flag("wan")? })
+    }),
+    Endpoint("GET /v1/agent/services", |r| local(r, Query::NodeServices(r.node()), Form::AgentServices)),
+    Endpoint("GET /v1/agent/service/", |r| {
+        let op = service_op(CatalogVerb::Get, r.node(), r.named("service ID")?);
+        local(r, Query::Txn(vec![op]), Form::AgentService)
+    }),
+    Endpoint("GET /v1/agent/checks", |r| local(r, Query::NodeChecks(r.node()), Form::AgentChecks)),
+    Endpoint("PUT /v1/agent/service/register", |r| define(r, definitions::service_registration, Form::Empty)),
+    Endpoint("PUT /v1/agent/service/deregister/", |r| deregister(r, service_op, r.named("service ID")?)),
+    Endpoint("PUT /v1/agent/service/maintenance/", |r| {
+        change(r, definitions::maintenance(r, r.named("service ID")?)?, Form::Empty)
+    }),
+    Endpoint("PUT /v1/agent/maintenance", |r| {
+        change(r, definitions::maintenance(r, String::new())?, Form::Empty)
+    }),
+    Endpoint("PUT /v1/agent/check/register", |r| define(r, definitions::check_registration, Form::Empty)),
+    Endpoint("PUT /v1/agent/check/deregister/", |r| deregister(r, check_op, r.named("check ID")?)),
+    Endpoint("PUT /v1/agent/check/pass/", |r| report(r, Status::Passing, r.text("note"))),
+    Endpoint("PUT /v1/agent/check/warn/", |r| report(r, Status::Warning, r.text("note"))),
+    Endpoint("PUT /v1/agent/check/fail/", |r| report(r, Status::Critical, r.text("note"))),
+    Endpoint("PUT /v1/agent/check/update/", |r| {
+        let json = r.json()?;
+        let body = Fields::of(&json)?;
+        report(r, definitions::status(&body.text("Status")?)?, &body.text("Output")?)
+    }),
+    Endpoint("PUT /v1/agent/force-leave/", |r| {
+        let node = Node { name: node(r)?, ..Node::default() };
+        change(r, vec![Op::Node { verb: CatalogVerb::Delete, node }], Form::Empty)
+    }),
+    // A member notices new certificates by itself, and no other setting can be reloaded.
+    Endpoint("PUT /v1/agent/reload", |r| describe(r, Description::Nothing)),
+    Endpoint("PUT /v1/agent/leave", |_| Ok(Action::Leave)),
+];
+
+/// Beginnings of paths that Synod leaves out.
+const LEFT_OUT: &[(&[&str], &str)] = &[
+    (&["acl", "agent/token"], "Consul's ACLs. A token is NAME:PASSWORD of a user of `synod user`"),
+    (&["connect", "config", "discovery-chain", "agent/connect", "health/ingress"], "the service mesh"),
+    (&["agent/join", "event", "coordinate", "operator/keyring"], "gossip, and agents on other machines"),
+    (&["peering", "operator/area"], "federation and peering"),
+    (&["snapshot"], "Consul's snapshots. Use `synod snapshot`, or `consul kv export`"),
+    (&["operator"], "Consul's operator API. Use `synod member`"),
+    (&["query"], "prepared queries"),
+    (&["agent/metrics", "agent/monitor"], "Consul's telemetry. Use /metrics on the port for clients"),
+];
+
+impl Endpoint {
+    /// Returns the position of a request's endpoint in [`ENDPOINTS`], and the rest of the path.
+    ///
+    /// # Errors
+    /// The response if there is none.
+    pub fn find<'a>(method: &str, path: &'a str) -> Result<(usize, &'a str), Reply> {
+        let mut is_known = false;
+        for (position, Endpoint(name, _)) in ENDPOINTS.iter().enumerate() {
+            let (own_method, own_path) = name.split_once(' ').unwrap_or_default();
+            match path.strip_prefix(own_path).filter(|rest| rest.is_empty() || own_path.ends_with('/')) {
+                Some(rest) if own_method == method => return Ok((position, rest)),
+                rest => is_known |= rest.is_some(),
+            }
+        }
+        let area = path.strip_prefix("/v1/").unwrap_or_default();
+        Err(match LEFT_OUT.iter().find(|(areas, _)| areas.iter().any(|one| area.starts_with(one))) {
+            _ if is_known => Reply::text(405, format!("method {method} not allowed")),
+            Some((_, what)) => unsupported(501, what),
+            None if path == "/" => Reply::text(200, "Synod, with Consul's API below /v1/"),
+            None => unsupported(404, "this path"),
+        })
+    }
+
+    /// Returns the method and the path.
+    pub fn name(&self) -> &'static str {
+        self.0
+    }
+
+    /// Translates a request.
+    ///
+    /// # Errors
+    /// The response to an invalid request.
+    pub fn parse(&self, request: &Request<'_>) -> Result<Action, Reply> {
+        (self.1)(request)
+    }
+}
+
+fn get_key(request: &Request<'_>) -> Parsed<Action> {
+    let prefix = || request.name.clone().into();
+    if request.has("keys") {
+        read(request, Query::Keys(prefix()), Form::Keys { separator: request.text("separator").to_owned() })
+    } else if request.has("recurse") {
+        read(request, Query::Tree(prefix()), Form::Entries)
+    } else {
+        let form = if request.has("raw") { Form::Raw } else { Form::Entries };
+        read(request, Query::Key(request.named("key name")?.into()), form)
+    }
+}
+
+fn put_key(request: &Request<'_>) -> Parsed<Action> {
+    let key = request.named("key name")?.into();
+    let content = content(request.body.clone(), request.number("flags")?.unwrap_or(0))?;
+    let session = |name| request.all(name).next().map(SessionId::parse);
+    let verb = match (request.number("cas")?, session("acquire"), session("release")) {
+        (None, None, None) => Verb::Set { content },
+        (Some(index), None, None) => Verb::Cas { content, index: Index(index) },
+        (None, Some(session), None) => Verb::Lock { content, session },
+        (None, None, Some(session)) => Verb::Unlock { content, session },
+        _ => return bad("Conflicting flags: use only one of cas, acquire and release"),
+    };
+    change(request, vec![Op::Key { key, verb }], Form::True)
+}
+
+fn delete_key(request: &Request<'_>) -> Parsed<Action> {
+    let (key, verb) = match (request.flag("recurse")?, request.number("cas")?) {
+        (true, Some(_)) => return bad("Conflicting flags: use only one of cas and recurse"),
+        (true, None) => (request.name.clone(), Verb::DeleteTree),
+        (false, Some(index)) => (request.named("key name")?, Verb::DeleteCas { index: Index(index) }),
+        (false, None) => (request.named("key name")?, Verb::Delete),
+    };
+    change(request, vec![Op::Key { key: key.into(), verb }], Form::True)
+}
+
+fn txn(request: &Request<'_>) -> Parsed<Action> {
+    let (json, max) = (request.json()?, request.site.txn_ops_max);
+    let Some(list) = json.as_array() else { return bad("Failed to parse body: expected a list") };
+    if list.len() > max {
+        let why = format!("Transaction contains too many operations ({} > {max})", list.len());
+        return Err(Reply::text(413, why));
+    }
+    let ops: Vec<Op> = list.iter().map(definitions::op).collect::<Parsed<_>>()?;
+    if ops.iter().any(Op::writes) {
+        return change(request, ops, Form::Txn);
+    }
+    Ok(Action::Read(
+        Read { blocking: None, ..request.read(Query::Txn(ops))? },
+        View::new(request, Form::Txn)?,
+    ))
+}
+
+fn report(request: &Request<'_>, status: Status, output: &str) -> Parsed<Action> {
+    let (node, id, output) = (request.node(), request.named("check ID")?, output.to_owned());
+    write(request, Command::UpdateCheck { node, id, status, output, probe: None }, Form::Empty)
+}
+
+fn deregister(
+    request: &Request<'_>,
+    op: fn(CatalogVerb, String, String) -> Op,
+    id: String,
+) -> Parsed<Action> {
+    let ops = [CatalogVerb::Get, CatalogVerb::Delete].map(|verb| op(verb, request.node(), id.clone()));
+    change(request, ops.into(), Form::Empty)
+}
+
+fn define(
+    request: &Request<'_>,
+    parse: fn(&Request<'_>, Fields<'_>) -> Parsed<Vec<Op>>,
+    form: Form,
+) -> Parsed<Action> {
+    change(request, parse(request, Fields::of(&request.json()?)?)?, form)
+}
+
+fn change(request: &Request<'_>, ops: Vec<Op>, form: Form) -> Parsed<Action> {
+    write(request, Command::Txn { ops }, form)
+}
+
+fn write(request: &Request<'_>, command: Command, form: Form) -> Parsed<Action> {
+    Ok(Action::Write(command, View::new(request, form)?))
+}
+
+fn read(request: &Request<'_>, query: Query, form: Form) -> Parsed<Action> {
+    Ok(Action::Read(request.read(query)?, View::new(request, form)?))
+}
+
+/// Reads the data of this agent, which needs no quorum.
+fn local(request: &Request<'_>, query: Query, form: Form) -> Parsed<Action> {
+    if !request.text("hash").is_empty() {
+        return Err(unsupported(400, "blocking on a hash"));
+    }
+    Ok(Action::Read(Read { query, is_stale: true, blocking: None }, View::new(request, form)?))
+}
+
+fn describe(request: &Request<'_>, description: Description) -> Parsed<Action> {
+    // This refuses a filter.
+    View::new(request, Form::Empty).map(|_| Action::Describe(description))
+}
+
+fn session(request: &Request<'_>) -> Parsed<SessionId> {
+    Ok(SessionId::parse(&request.named("session")?))
+}
+
+fn node(request: &Request<'_>) -> Parsed<String> {
+    request.named("node name")
+}
+
+fn service(request: &Request<'_>) -> Parsed<String> {
+    request.named("service name")
+}

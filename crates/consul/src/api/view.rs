@@ -1,0 +1,259 @@
+//! Selection and form of results.
+
+use super::filter::{ANY_KEY, Filter};
+use super::{Parsed, Reply, Request, bad, documents};
+use crate::agent::{MEMBER_CHECK, MEMBER_SERVICE};
+use crate::command::{Item, Refusal, Response};
+use crate::records::{Check, Indexed, Node, Pairs, Row, Service, Status};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Form of a response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// No body. A missing record is 404.
+    Empty,
+    /// `true`, or `false` if a condition has failed.
+    True,
+    Txn,
+    /// Entries or sessions, also none.
+    List,
+    Entries,
+    Raw,
+    Keys {
+        separator: String,
+    },
+    SessionId,
+    Renewed,
+    Nodes,
+    /// A node with a map of its services.
+    Node,
+    /// A node with a list of its services.
+    NodeList,
+    /// The names of services with their tags.
+    Tags,
+    Flat,
+    Nested,
+    /// The checks with a status, or all.
+    Checks(Option<Status>),
+    /// The checks of instances, without those of their nodes.
+    ServiceChecks,
+    Members {
+        is_wan: bool,
+    },
+    AgentServices,
+    AgentService,
+    AgentChecks,
+}
+
+/// Converts the result of a request into its response. It needs no state, so it can run on any thread.
+#[derive(Debug)]
+pub struct View {
+    form: Form,
+    /// The end of the path.
+    name: String,
+    datacenter: String,
+    tags: Vec<String>,
+    node_meta: Pairs,
+    only_passing: bool,
+    filters: Vec<Filter>,
+    is_pretty: bool,
+}
+
+impl View {
+    pub(super) fn new(request: &Request<'_>, form: Form) -> Parsed<View> {
+        let pairs = request.all("node-meta").map(|pair| pair.split_once(':').unwrap_or((pair, "")));
+        let has_tags = matches!(form, Form::Flat | Form::Nested);
+        let mut view = View {
+            name: request.name.clone(),
+            datacenter: request.site.datacenter.clone(),
+            tags: request.all("tag").filter(|tag| has_tags && !tag.is_empty()).map(str::to_owned).collect(),
+            node_meta: pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+            only_passing: form == Form::Nested && request.flag("passing")?,
+            filters: Vec::new(),
+            is_pretty: request.has("pretty"),
+            form,
+        };
+        for text in request.all("filter").filter(|text| !text.trim().is_empty()) {
+            let status = if let Form::Checks(Some(status)) = view.form { status } else { Status::Passing };
+            let Some(sample) = view.documents(&sample(status)).pop() else {
+                return bad("This endpoint has no filters: remove ?filter");
+            };
+            let filter = Filter::parse(text, &sample);
+            view.filters
+                .push(filter.or_else(|why| bad(format!("Failed to create boolean expression: {why}")))?);
+        }
+        Ok(view)
+    }
+
+    /// Creates the response.
+    pub fn reply(&self, result: &Response) -> Reply {
+        let mut reply = match result {
+            Ok(items) => self.success(items),
+            Err(refusal) => self.failure(refusal),
+        };
+        if self.is_pretty
+            && reply.is_json
+            && let Ok(value) = serde_json::from_slice::<Value>(&reply.body)
+        {
+            reply.body = format!("{value:#}\n").into();
+        }
+        reply
+    }
+
+    fn failure(&self, refusal: &Refusal) -> Reply {
+        let status = match (refusal, &self.form) {
+            (Refusal::Failed(all), Form::Txn) => {
+                let errors = all.iter().map(|(op, why)| json!({"OpIndex": op, "What": why.to_string()}));
+                let body = json!({"Results": null, "Errors": Value::from_iter(errors)});
+                return Reply { status: 409, ..Reply::json(&body) };
+            }
+            (Refusal::Failed(all), _) if !all.is_empty() => return self.failure(&all[0].1),
+            (Refusal::Condition(_), Form::True) => return Reply::json(&false.into()),
+            (Refusal::Missing(_), Form::Empty | Form::AgentService) => 404,
+            (Refusal::TooMuch, _) => 413,
+            (Refusal::TooMany(_), _) => 429,
+            _ => 500,
+        };
+        Reply::text(status, refusal.to_string())
+    }
+
+    fn success(&self, items: &[Item]) -> Reply {
+        let by = |field: &str| -> Value {
+            self.selected(items)
+                .map(|one| (one[field].as_str().unwrap_or_default().to_owned(), one))
+                .collect()
+        };
+        let node = |row: &Row, services: Value| json!({"Node": documents::node(&row.node, &self.datacenter), "Services": services});
+        Reply::json(&match (&self.form, items.first()) {
+            (Form::Empty, _) => return Reply::text(200, ""),
+            (Form::Entries | Form::Raw | Form::Keys { .. }, None) => return Reply::text(404, ""),
+            (Form::Renewed, None) => {
+                return Reply::text(404, format!("Session id '{}' not found", self.name));
+            }
+            (Form::Raw, Some(Item::Entry(entry))) => return Reply::text(200, entry.value.clone()),
+            (Form::List | Form::Entries | Form::Renewed, _) => {
+                return list(items.iter().map(|item| self.record(item).1));
+            }
+            (Form::True, _) => true.into(),
+            (Form::Txn, _) => {
+                let results = items.iter().map(|item| Value::from_iter([self.record(item)]));
+                Value::from_iter([("Results", results.collect()), ("Errors", Value::Null)])
+            }
+            (Form::Keys { separator }, _) => keys(items, &self.name, separator),
+            (Form::SessionId, Some(Item::Session(session))) => json!({"ID": session.id.to_string()}),
+            (Form::Node, Some(Item::Row(row))) => node(row, by("ID")),
+            (Form::NodeList, Some(Item::Row(row))) => node(row, self.selected(items).collect()),
+            (Form::Node | Form::NodeList, _) => Value::Null,
+            (Form::Tags, _) => self.tags(items),
+            (Form::AgentServices, _) => by("ID"),
+            (Form::AgentChecks, _) => by("CheckID"),
+            (Form::AgentService, _) => self.selected(items).next().into(),
+            _ => return list(self.selected(items)),
+        })
+    }
+
+    /// Returns the kind of an item in a transaction, and its document.
+    fn record(&self, item: &Item) -> (&'static str, Value) {
+        match item {
+            Item::Entry(entry) => ("KV", documents::entry(entry)),
+            Item::Session(session) => ("Session", documents::session(session)),
+            Item::Row(row) => match (row.checks.first(), &row.service) {
+                (Some(check), _) => ("Check", documents::check(row, check)),
+                (None, Some(service)) => ("Service", documents::service(service, &self.datacenter)),
+                (None, None) => ("Node", documents::node(&row.node, &self.datacenter)),
+            },
+        }
+    }
+
+    fn selected(&self, items: &[Item]) -> impl Iterator<Item = Value> {
+        let rows = items.iter().filter_map(Item::row).filter(|row| {
+            self.tags.iter().all(|tag| row.service.as_ref().is_some_and(|service| service.has_tag(tag)))
+                && self.node_meta.iter().all(|pair| row.node.meta.contains(pair))
+                && (!self.only_passing || row.status() == Status::Passing)
+        });
+        let documents = rows.flat_map(|row| self.documents(row));
+        documents.filter(|document| self.filters.iter().all(|filter| filter.matches(document)))
+    }
+
+    /// Returns the documents of a row, to which filters apply.
+    fn documents(&self, row: &Row) -> Vec<Value> {
+        let datacenter = &self.datacenter;
+        let checks = |keep: &dyn Fn(&Check) -> bool| -> Vec<Value> {
+            row.checks.iter().filter(|check| keep(check)).map(|check| documents::check(row, check)).collect()
+        };
+        vec![match (&self.form, &row.service) {
+            (Form::Checks(status), _) => {
+                return checks(&|check| status.is_none_or(|one| one == check.status));
+            }
+            (Form::ServiceChecks, _) => return checks(&|check| !check.service.is_empty()),
+            (Form::AgentChecks, _) => return checks(&|check| check.id != MEMBER_CHECK),
+            (Form::Nodes, _) => documents::node(&row.node, datacenter),
+            (Form::Nested, _) => documents::nested(row, datacenter),
+            (Form::Node | Form::NodeList, Some(service)) => documents::service(service, datacenter),
+            (Form::Tags | Form::Flat, Some(service)) => documents::flat(&row.node, service, datacenter),
+            (Form::AgentServices | Form::AgentService, Some(service)) if service.id != MEMBER_SERVICE => {
+                documents::agent_service(service, datacenter)
+            }
+            (Form::Members { is_wan }, Some(service)) => {
+                let is_alive =
+                    row.checks.iter().any(|one| one.id == MEMBER_CHECK && one.status == Status::Passing);
+                let mut member = documents::member(&row.node, service.port, is_alive, datacenter);
+                if *is_wan {
+                    member["Name"] = format!("{}.{datacenter}", row.node.name).into();
+                }
+                member
+            }
+            _ => return Vec::new(),
+        }]
+    }
+
+    fn tags(&self, items: &[Item]) -> Value {
+        let mut services = BTreeMap::<String, BTreeSet<String>>::new();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        for instance in self.selected(items) {
+            let tags = instance["ServiceTags"].as_array().into_iter().flatten().map(text);
+            services.entry(text(&instance["ServiceName"])).or_default().extend(tags);
+        }
+        json!(services)
+    }
+}
+
+/// Writes a list without holding all of its documents in memory.
+fn list(documents: impl Iterator<Item = Value>) -> Reply {
+    let mut body = vec![b'['];
+    for document in documents {
+        body.extend((body.len() > 1).then_some(b','));
+        serde_json::to_writer(&mut body, &document).expect("a value can be written to memory");
+    }
+    body.push(b']');
+    Reply { status: 200, is_json: true, body: body.into() }
+}
+
+/// Returns the keys, each up to the first separator after the prefix.
+fn keys(items: &[Item], prefix: &str, separator: &str) -> Value {
+    let mut keys = Vec::new();
+    for item in items {
+        let Item::Entry(entry) = item else { continue };
+        let key = String::from_utf8_lossy(&entry.key);
+        let found =
+            key.get(prefix.len()..).and_then(|rest| rest.find(separator)).filter(|_| !separator.is_empty());
+        keys.push(key[..found.map_or(key.len(), |at| prefix.len() + at + separator.len())].to_owned());
+    }
+    keys.dedup();
+    keys.into()
+}
+
+/// Returns a row in which every field is present. Its document tells which selectors a filter can use.
+fn sample(status: Status) -> Row {
+    fn new<T: Default>(record: T) -> Indexed<T> {
+        Indexed { record, ..Indexed::default() }
+    }
+    let any = || ANY_KEY.to_owned();
+    let (pairs, tagged_addresses) = (vec![(any(), any())], vec![(any(), any(), 0)]);
+    let node = Node { tagged_addresses: pairs.clone(), meta: pairs.clone(), ..Node::default() };
+    let service =
+        Service { id: any(), tags: vec![any()], tagged_addresses, meta: pairs, ..Service::default() };
+    let check = Check { service: any(), status, ..Check::default() };
+    Row { node: new(node), service: Some(new(service)), checks: vec![new(check)] }
+}

@@ -1,0 +1,296 @@
+//! Changes of nodes, services and checks.
+//!
+//! A check has at most one *timer*, which is a lease. While the check is critical, the timer removes its
+//! service. Otherwise it makes a TTL check critical. Every write of such a check replaces the lease. So a
+//! successful renewal proves that the check is still as the renewing member has read it.
+
+use crate::blocking::Topic;
+use crate::command::{CatalogVerb, Refusal};
+use crate::draft::{Draft, Effect, Step, decrement, validate};
+use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
+use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
+use std::mem::discriminant;
+use std::time::Duration;
+use synod_protocols::Wire;
+
+/// Maximum size of a check's output, in bytes. The rest is dropped.
+const OUTPUT_BYTES_MAX: usize = 4_096;
+
+/// Reads.
+impl Draft<'_> {
+    pub(crate) fn node(&self, name: &str) -> Step<Option<Indexed<Node>>> {
+        self.get(&named(NODE, name, &[]))
+    }
+
+    pub(crate) fn registered(&self, node: &str) -> Step<Indexed<Node>> {
+        Ok(self.node(node)?.ok_or_else(|| Refusal::Invalid("Missing node registration".to_owned()))?)
+    }
+
+    pub(crate) fn service(&self, node: &str, id: &str) -> Step<Option<Indexed<Service>>> {
+        self.get(&named(SERVICE, node, &[id]))
+    }
+
+    pub(crate) fn services(&self, node: &str) -> Step<Vec<Indexed<Service>>> {
+        Ok(self.list(&named(SERVICE, node, &[]))?.into_iter().map(|(_, service)| service).collect())
+    }
+
+    pub(crate) fn check(&self, node: &str, id: &str) -> Step<Option<Indexed<Check>>> {
+        self.get(&named(CHECK, node, &[id]))
+    }
+
+    /// Returns the checks of a service, or with an empty id those of the node itself.
+    pub(crate) fn checks(&self, node: &str, service: &str) -> Step<Vec<Indexed<Check>>> {
+        let ids = self.list::<String>(&named(SERVICE_CHECK, node, &[service]))?;
+        ids.iter().map(|(_, id)| self.require(&named(CHECK, node, &[id]))).collect()
+    }
+
+    pub(crate) fn check_row(&self, node: &str, check: Indexed<Check>) -> Step<Row> {
+        let service = self.service(node, &check.service)?;
+        Ok(Row { node: self.registered(node)?, service, checks: vec![check] })
+    }
+
+    pub(crate) fn timer(&self, node: &str, check: &str) -> Step<Option<i64>> {
+        self.get(&named(CHECK_TIMER, node, &[check]))
+    }
+}
+
+/// Operations. Those of transactions return the record as it is afterwards.
+impl Draft<'_> {
+    pub(crate) fn on_node(&mut self, verb: CatalogVerb, node: &Node) -> Step<Option<Row>> {
+        validate(&node.to_bytes(), &[&node.name])?;
+        let old = self.node(&node.name)?;
+        admit(verb, ("node", &node.name), old.as_ref().map(|old| old.modify_index))?;
+        match (verb, old) {
+            (CatalogVerb::Get | CatalogVerb::Ensure, Some(_)) => {}
+            (_, old) if verb.sets() => self.set_node(old.as_ref(), node)?,
+            (_, Some(_)) => self.delete_node(&node.name)?,
+            (_, None) => {}
+        }
+        Ok(self.node(&node.name)?.map(|node| Row { node, ..Row::default() }))
+    }
+
+    pub(crate) fn on_service(&mut self, verb: CatalogVerb, node: &str, new: &Service) -> Step<Option<Row>> {
+        validate(&new.to_bytes(), &[node, &new.id])?;
+        let old = self.service(node, &new.id)?;
+        admit(verb, ("service", &new.id), old.as_ref().map(|old| old.modify_index))?;
+        match old {
+            old if verb.sets() => self.set_service(node, old.as_ref(), new)?,
+            Some(old) if verb != CatalogVerb::Get => self.delete_service(node, &old)?,
+            _ => {}
+        }
+        let Some(service) = self.service(node, &new.id)? else { return Ok(None) };
+        Ok(Some(Row { node: self.registered(node)?, service: Some(service), checks: Vec::new() }))
+    }
+
+    pub(crate) fn on_check(&mut self, verb: CatalogVerb, node: &str, new: &Check) -> Step<Option<Row>> {
+        validate(&new.to_bytes(), &[node, &new.id])?;
+        let old = self.check(node, &new.id)?;
+        admit(verb, ("check", &new.id), old.as_ref().map(|old| old.modify_index))?;
+        match old {
+            Some(old)
+                if verb == CatalogVerb::Ensure && discriminant(&old.probe) == discriminant(&new.probe) =>
+            {
+                let check = Check { status: old.status, output: old.output.clone(), ..new.clone() };
+                // A repeated registration is no sign of health, so it leaves the timer running.
+                if check != old.record {
+                    self.set_check(node, check)?;
+                }
+            }
+            _ if verb.sets() => self.set_check(node, new.clone())?,
+            Some(old) if verb != CatalogVerb::Get => self.delete_check(node, &old)?,
+            _ => {}
+        }
+        self.check(node, &new.id)?.map(|check| self.check_row(node, check)).transpose()
+    }
+
+    pub(crate) fn keep_checks(&mut self, node: &str, service: &str, kept: &[String]) -> Step {
+        validate(&[], &[node])?;
+        for check in self.checks(node, service)?.iter().filter(|check| !kept.contains(&check.id)) {
+            self.delete_check(node, check)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn update_check(
+        &mut self,
+        (node, id): (&str, &str),
+        (status, output): (Status, String),
+        probe: Option<&Probe>,
+    ) -> Step {
+        let old = self.check(node, id)?.ok_or_else(|| unknown("check", id))?.record;
+        if !probe.map_or(matches!(old.probe, Probe::Ttl { .. }), |probe| *probe == old.probe) {
+            return Err(Refusal::Invalid(format!("CheckID \"{id}\" does not have associated TTL")).into());
+        }
+        self.set_check(node, Check { status, output, ..old })
+    }
+
+    pub(crate) fn on_timer(&mut self, lease: i64) -> Step {
+        let (node, id): (String, String) = self.require(&leased(TIMER, lease))?;
+        let check = self.require::<Indexed<Check>>(&named(CHECK, &node, &[&id]))?.record;
+        if check.status == Status::Critical {
+            let service: Indexed<Service> = self.require(&named(SERVICE, &node, &[&check.service]))?;
+            return self.delete_service(&node, &service);
+        }
+        let is_member = matches!(check.probe, Probe::Member { .. });
+        let output = if is_member { "Agent not live or unreachable" } else { "TTL expired" }.to_owned();
+        self.set_check(&node, Check { status: Status::Critical, output, ..check })
+    }
+}
+
+/// Changes.
+impl Draft<'_> {
+    fn set_node(&mut self, old: Option<&Indexed<Node>>, node: &Node) -> Step {
+        if old.is_some_and(|old| old.record == *node) {
+            return Ok(());
+        }
+        self.staged.header.counts.catalog += u64::from(old.is_none());
+        self.put(named(NODE, &node.name, &[]), &self.indexed(old, node.clone()));
+        for service in self.services(&node.name)? {
+            self.mark_service(&node.name, &service.name);
+        }
+        self.mark(&[Topic::Nodes, Topic::Node(&node.name), Topic::NodeChecks(&node.name), Topic::Checks]);
+        Ok(())
+    }
+
+    fn delete_node(&mut self, node: &str) -> Step {
+        for service in self.services(node)? {
+            self.delete_service(node, &service)?;
+        }
+        self.keep_checks(node, "", &[])?;
+        self.end_dependents(node, "")?;
+        self.remove(named(NODE, node, &[]));
+        self.mark(&[Topic::Nodes, Topic::Node(node)]);
+        decrement(&mut self.staged.header.counts.catalog)
+    }
+
+    fn set_service(&mut self, node: &str, old: Option<&Indexed<Service>>, service: &Service) -> Step {
+        validate(&[], &[&service.name])?;
+        self.registered(node)?;
+        match old {
+            Some(old) if old.record == *service => return Ok(()),
+            Some(old) => {
+                self.remove(instance_key(node, old));
+                self.mark_service(node, &old.name);
+                // Checks show the name and the tags of their service.
+                self.mark(&[Topic::NodeChecks(node), Topic::Checks]);
+            }
+            None => self.staged.header.counts.catalog += 1,
+        }
+        self.put(named(SERVICE, node, &[&service.id]), &self.indexed(old, service.clone()));
+        self.put(instance_key(node, service), &(node.to_owned(), service.id.clone()));
+        self.mark_service(node, &service.name);
+        Ok(())
+    }
+
+    fn delete_service(&mut self, node: &str, service: &Service) -> Step {
+        self.keep_checks(node, &service.id, &[])?;
+        self.remove(named(SERVICE, node, &[&service.id]));
+        self.remove(instance_key(node, service));
+        self.mark_service(node, &service.name);
+        decrement(&mut self.staged.header.counts.catalog)
+    }
+
+    fn set_check(&mut self, node: &str, mut check: Check) -> Step {
+        self.registered(node)?;
+        if !check.service.is_empty() && self.service(node, &check.service)?.is_none() {
+            return Err(unknown("service", &check.service).into());
+        }
+        check.output.truncate(shortened(&check.output).len());
+        let old = self.check(node, &check.id)?;
+        let removal = |check: &Check| (check.status == Status::Critical).then(|| timer_ms(check));
+        if removal(&check).is_none() || removal(&check) != old.as_deref().and_then(removal) {
+            self.set_timer(node, &check.id, timer_ms(&check))?;
+        }
+        match &old {
+            Some(old) if old.record == check => return Ok(()),
+            Some(old) if old.service == check.service => {}
+            Some(old) => {
+                self.remove(named(SERVICE_CHECK, node, &[&old.service, &old.id]));
+                self.mark_check(node, old)?;
+            }
+            None => self.staged.header.counts.catalog += 1,
+        }
+        if check.status == Status::Critical {
+            self.end_dependents(node, &check.id)?;
+        }
+        self.mark_check(node, &check)?;
+        self.put(named(SERVICE_CHECK, node, &[&check.service, &check.id]), &check.id);
+        self.put(named(CHECK, node, &[&check.id]), &self.indexed(old.as_ref(), check));
+        Ok(())
+    }
+
+    fn delete_check(&mut self, node: &str, check: &Check) -> Step {
+        self.set_timer(node, &check.id, 0)?;
+        self.end_dependents(node, &check.id)?;
+        self.remove(named(CHECK, node, &[&check.id]));
+        self.remove(named(SERVICE_CHECK, node, &[&check.service, &check.id]));
+        self.mark_check(node, check)?;
+        decrement(&mut self.staged.header.counts.catalog)
+    }
+
+    /// Replaces the timer of a check. With 0 milliseconds, it has none.
+    fn set_timer(&mut self, node: &str, check: &str, ms: u64) -> Step {
+        if let Some(lease) = self.timer(node, check)? {
+            self.staged.effects.push(Effect::Revoke(lease));
+            self.remove(leased(TIMER, lease));
+            self.remove(named(CHECK_TIMER, node, &[check]));
+        }
+        if ms > 0 {
+            self.staged.header.last_timer += 1;
+            let lease = self.staged.header.last_timer;
+            self.staged.effects.push(Effect::Grant(lease, Duration::from_millis(ms)));
+            self.put(leased(TIMER, lease), &(node.to_owned(), check.to_owned()));
+            self.put(named(CHECK_TIMER, node, &[check]), &lease);
+        }
+        Ok(())
+    }
+
+    fn mark_service(&mut self, node: &str, name: &str) {
+        self.mark(&[Topic::Services, Topic::Node(node), Topic::Service(name), Topic::Health(name)]);
+    }
+
+    fn mark_check(&mut self, node: &str, check: &Check) -> Step {
+        let services = match check.service.as_str() {
+            "" => self.services(node)?,
+            id => Vec::from_iter(self.service(node, id)?),
+        };
+        services.iter().for_each(|service| self.mark(&[Topic::Health(&service.name)]));
+        self.mark(&[Topic::NodeChecks(node), Topic::Checks]);
+        Ok(())
+    }
+}
+
+/// Returns the part of a check's output that is stored.
+pub(crate) fn shortened(output: &str) -> &str {
+    (0..=OUTPUT_BYTES_MAX.min(output.len())).rev().find_map(|end| output.get(..end)).unwrap_or_default()
+}
+
+/// Checks the condition of an operation on a record with the modify index `current`.
+fn admit(verb: CatalogVerb, (kind, id): (&str, &str), current: Option<Index>) -> Result<(), Refusal> {
+    match verb {
+        CatalogVerb::Get if current.is_none() => Err(unknown(kind, id)),
+        CatalogVerb::Cas { index } | CatalogVerb::DeleteCas { index }
+            if index != current.unwrap_or_default() =>
+        {
+            Err(Refusal::Condition(format!("{kind} \"{id}\" has changed, index is stale")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn unknown(kind: &str, id: &str) -> Refusal {
+    Refusal::Missing(format!("Unknown {kind} ID \"{id}\""))
+}
+
+fn timer_ms(check: &Check) -> u64 {
+    match (check.status, &check.probe) {
+        (Status::Critical, _) if check.service.is_empty() => 0,
+        (Status::Critical, _) => check.deregister_after_ms,
+        (_, Probe::Ttl { ttl_ms } | Probe::Member { ttl_ms, .. }) => *ttl_ms,
+        _ => 0,
+    }
+}
+
+fn instance_key(node: &str, service: &Service) -> Vec<u8> {
+    named(INSTANCE, &service.name, &[&node.to_ascii_lowercase(), &service.id])
+}

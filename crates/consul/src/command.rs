@@ -1,0 +1,415 @@
+//! Commands, queries and their results.
+
+use crate::records::{Check, Content, Entry, Index, Indexed, Node, Probe, Row, Service};
+use crate::records::{Session, SessionId, Status};
+use bytes::Bytes;
+use synod_protocols::{Wire, wire_format};
+use synod_replica::leases::LeaseTerm;
+
+/// First byte of all commands.
+pub(crate) const TAG: u8 = 0x70;
+
+/// A command with the inputs of the member that proposes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proposal {
+    /// The command.
+    pub command: Command,
+    /// Revision of the users with which permissions were checked. The log refuses any but the current one.
+    pub users_revision: Option<u64>,
+    /// Limits of the proposer.
+    pub limits: Limits,
+}
+
+wire_format!(struct Proposal { users_revision, limits, command });
+
+impl Proposal {
+    /// Encodes the proposal for the log.
+    pub fn to_log(&self) -> Bytes {
+        let mut out = Vec::with_capacity(128);
+        out.push(TAG);
+        self.encode(&mut out);
+        out.into()
+    }
+
+    /// Decodes a command of the log. Returns `None` if it is invalid, or belongs to another model.
+    pub fn from_log(command: &Bytes) -> Option<Proposal> {
+        command.starts_with(&[TAG]).then(|| Proposal::from_bytes(command.slice(1..)).ok())?
+    }
+}
+
+/// Limits of a transaction or a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Maximum number of records that it lists. With more, it is refused.
+    pub records_max: u64,
+    /// Maximum size of the records that it reads, in bytes. With more, it is refused.
+    pub bytes_max: u64,
+    /// Number of [marks](crate::blocking) after which older ones are forgotten.
+    pub marks_max: u64,
+}
+
+wire_format!(struct Limits { records_max, bytes_max, marks_max });
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { records_max: 100_000, bytes_max: 64 << 20, marks_max: 4_096 }
+    }
+}
+
+/// A change of the model.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Executes all operations or none. Each sees the earlier ones, and all have the same index.
+    Txn {
+        /// The operations.
+        ops: Vec<Op>,
+    },
+    /// Creates a session.
+    CreateSession {
+        /// The session.
+        session: Session,
+    },
+    /// Ends a session, if it exists.
+    DestroySession {
+        /// The session.
+        id: SessionId,
+    },
+    /// Reports a result of a check.
+    UpdateCheck {
+        /// Node of the check.
+        node: String,
+        /// Id of the check.
+        id: String,
+        /// The result.
+        status: Status,
+        /// Text of the result.
+        output: String,
+        /// The probe that has run, which the check must still have. `None` for a TTL check.
+        probe: Option<Probe>,
+    },
+    /// Registers a member, unless another healthy one has its node. See [`Agent`](crate::Agent).
+    Join {
+        /// Operations that register it.
+        ops: Vec<Op>,
+    },
+    /// See [`LeaseOwner::begin_command`](synod_replica::leases::LeaseOwner::begin_command).
+    Begin {
+        /// The new term.
+        term: LeaseTerm,
+    },
+    /// See [`LeaseOwner::expire_command`](synod_replica::leases::LeaseOwner::expire_command).
+    Expire {
+        /// Term of the decision.
+        term: LeaseTerm,
+        /// Leases, with the numbers of their grants.
+        due: Vec<(i64, u64)>,
+    },
+}
+
+wire_format!(enum Command {
+    1 => Txn { ops },
+    2 => CreateSession { session },
+    3 => DestroySession { id },
+    4 => UpdateCheck { node, id, status, output, probe },
+    5 => Join { ops },
+    6 => Begin { term },
+    7 => Expire { term, due },
+});
+
+impl Command {
+    /// Describes the command in a few words.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Txn { .. } => "write",
+            Command::CreateSession { .. } => "create session",
+            Command::DestroySession { .. } => "destroy session",
+            Command::UpdateCheck { .. } => "check result",
+            Command::Join { .. } => "member is healthy",
+            Command::Begin { .. } => "lease term",
+            Command::Expire { .. } => "expire",
+        }
+    }
+
+    /// True if the command is refused while the cluster is out of space.
+    pub fn adds_data(&self) -> bool {
+        let adds = |op: &Op| match op {
+            Op::Key { verb, .. } => matches!(verb, Verb::Set { .. } | Verb::Cas { .. } | Verb::Lock { .. }),
+            Op::Node { verb, .. } | Op::Service { verb, .. } | Op::Check { verb, .. } => verb.sets(),
+            Op::KeepChecks { .. } => false,
+        };
+        match self {
+            Command::Txn { ops } => ops.iter().any(adds),
+            other => matches!(other, Command::CreateSession { .. }),
+        }
+    }
+}
+
+/// An operation of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Op {
+    /// An operation on a key or a prefix.
+    Key {
+        /// The key or prefix.
+        key: Bytes,
+        /// The action.
+        verb: Verb,
+    },
+    /// An operation on a node. A deletion includes its services, checks and sessions.
+    Node {
+        /// The action.
+        verb: CatalogVerb,
+        /// The node.
+        node: Node,
+    },
+    /// An operation on a service. A deletion includes its checks.
+    Service {
+        /// The action.
+        verb: CatalogVerb,
+        /// Name of the node.
+        node: String,
+        /// The service.
+        service: Service,
+    },
+    /// An operation on a check.
+    Check {
+        /// The action.
+        verb: CatalogVerb,
+        /// Name of the node.
+        node: String,
+        /// The check.
+        check: Check,
+    },
+    /// Deletes the other checks of a service.
+    KeepChecks {
+        /// Name of the node.
+        node: String,
+        /// Id of the service.
+        service: String,
+        /// Ids of the checks that stay.
+        checks: Vec<String>,
+    },
+}
+
+wire_format!(enum Op {
+    1 => Key { key, verb },
+    2 => Node { verb, node },
+    3 => Service { verb, node, service },
+    4 => Check { verb, node, check },
+    5 => KeepChecks { node, service, checks },
+});
+
+impl Op {
+    /// True if the operation can change something.
+    pub fn writes(&self) -> bool {
+        match self {
+            Op::Key { verb: Verb::Delete | Verb::DeleteTree | Verb::DeleteCas { .. }, .. } => true,
+            Op::Key { verb, .. } => verb.content().is_some(),
+            Op::Node { verb, .. } | Op::Service { verb, .. } | Op::Check { verb, .. } => {
+                *verb != CatalogVerb::Get
+            }
+            Op::KeepChecks { .. } => true,
+        }
+    }
+}
+
+/// An action on a key. `index` is the modify index that the key must have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Verb {
+    /// Writes the key. An equal content changes nothing.
+    Set { content: Content },
+    /// Writes the key if it has the index. With 0, it must not exist.
+    Cas { content: Content, index: Index },
+    /// Writes the key if the session can acquire its lock.
+    Lock { content: Content, session: SessionId },
+    /// Writes the key and releases its lock, if the session holds it.
+    Unlock { content: Content, session: SessionId },
+    /// Reads the key, which must exist.
+    Get,
+    /// Reads the key, or returns an empty entry.
+    GetOrEmpty,
+    /// Reads all keys with the prefix.
+    GetTree,
+    /// Fails unless the key has the index.
+    CheckIndex { index: Index },
+    /// Fails unless the session holds the key.
+    CheckSession { session: SessionId },
+    /// Fails if the key exists.
+    CheckNotExists,
+    /// Deletes the key.
+    Delete,
+    /// Deletes all keys with the prefix.
+    DeleteTree,
+    /// Deletes the key. Fails if it exists with another index.
+    DeleteCas { index: Index },
+}
+
+wire_format!(enum Verb {
+    1 => Set { content },
+    2 => Cas { content, index },
+    3 => Lock { content, session },
+    4 => Unlock { content, session },
+    5 => Get,
+    6 => GetOrEmpty,
+    7 => GetTree,
+    8 => CheckIndex { index },
+    9 => CheckSession { session },
+    10 => CheckNotExists,
+    11 => Delete,
+    12 => DeleteTree,
+    13 => DeleteCas { index },
+});
+
+impl Verb {
+    /// True if the action concerns a prefix.
+    pub fn is_tree(&self) -> bool {
+        matches!(self, Verb::GetTree | Verb::DeleteTree)
+    }
+
+    /// Returns the content that the action writes.
+    pub fn content(&self) -> Option<&Content> {
+        match self {
+            Verb::Set { content }
+            | Verb::Cas { content, .. }
+            | Verb::Lock { content, .. }
+            | Verb::Unlock { content, .. } => Some(content),
+            _ => None,
+        }
+    }
+}
+
+/// An action on a record of the catalog. Reads and deletions use only its name or id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum CatalogVerb {
+    /// Writes the record. An equal one changes nothing.
+    Set,
+    /// Same as `Set`, but an existing node stays as it is, and a check of the same type keeps its result.
+    Ensure,
+    /// Writes the record if it has this modify index. With 0, it must not exist.
+    Cas { index: Index },
+    /// Reads the record, which must exist.
+    Get,
+    /// Deletes the record.
+    Delete,
+    /// Deletes the record if it has this modify index.
+    DeleteCas { index: Index },
+}
+
+wire_format!(enum CatalogVerb {
+    1 => Set, 2 => Ensure, 3 => Cas { index }, 4 => Get, 5 => Delete, 6 => DeleteCas { index },
+});
+
+impl CatalogVerb {
+    pub(crate) fn sets(self) -> bool {
+        matches!(self, CatalogVerb::Set | CatalogVerb::Ensure | CatalogVerb::Cas { .. })
+    }
+}
+
+/// A read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// One entry.
+    Key(Bytes),
+    /// The entries with a prefix.
+    Tree(Bytes),
+    /// The entries with a prefix, without values.
+    Keys(Bytes),
+    /// The entries that have a holder, without values.
+    Locks,
+    /// A transaction whose writes are dropped.
+    Txn(Vec<Op>),
+    /// One session.
+    Session(SessionId),
+    /// All sessions.
+    Sessions,
+    /// The sessions of a node.
+    NodeSessions(String),
+    /// All nodes.
+    Nodes,
+    /// One node.
+    Node(String),
+    /// One node, and then its services.
+    NodeServices(String),
+    /// The checks of a node, each with its service.
+    NodeChecks(String),
+    /// All instances of all services.
+    Services,
+    /// The instances of a service.
+    Service(String),
+    /// The instances of a service, each with its own checks and those of its node.
+    Health(String),
+    /// All checks, each with its service.
+    Checks,
+}
+
+/// A record in a result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// A key.
+    Entry(Entry),
+    /// A session.
+    Session(Box<Indexed<Session>>),
+    /// Records of the catalog.
+    Row(Box<Row>),
+}
+
+impl Item {
+    /// Returns the records of the catalog, if the item has any.
+    pub fn row(&self) -> Option<&Row> {
+        if let Item::Row(row) = self { Some(row) } else { None }
+    }
+
+    /// Returns the approximate size in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Item::Entry(entry) => size_of::<Entry>() + entry.key.len() + entry.value.len(),
+            Item::Session(_) => size_of::<Session>(),
+            Item::Row(row) => size_of::<Row>() * (1 + row.checks.len()),
+        }
+    }
+}
+
+/// Result of a query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// Index of this result, at least 1. It grows whenever the result changes, and seldom otherwise.
+    pub index: Index,
+    /// The records.
+    pub items: Vec<Item>,
+}
+
+/// Result of a command. After a refusal, nothing has changed.
+pub type Response = Result<Vec<Item>, Refusal>;
+
+/// Reason why a request or an operation has failed. Clients parse the beginnings of some texts.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Operations of a transaction have failed. Each has its position.
+    #[error("the transaction was rolled back")]
+    Failed(Vec<(usize, Refusal)>),
+    /// The condition of an operation is false.
+    #[error("{0}")]
+    Condition(String),
+    /// A record that the request needs does not exist.
+    #[error("{0}")]
+    Missing(String),
+    /// The request cannot be executed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request exceeds its [`Limits`].
+    #[error(
+        "The request reads or deletes too much: use longer prefixes, or raise txn-keys-max and \
+         result-size-max"
+    )]
+    TooMuch,
+    /// The cluster has the maximum number of these records.
+    #[error("The cluster has the maximum number of {0}: remove some")]
+    TooMany(&'static str),
+    /// Users or roles have changed since the permissions were checked.
+    #[error("Permissions have changed, and nothing was done: try again")]
+    UsersChanged,
+    /// A disk is full, or a quota is exceeded.
+    #[error("The cluster is out of space, and nothing was done: delete data, and see `synod status`")]
+    NoSpace,
+}

@@ -1,0 +1,93 @@
+//! Names in the domain `consul`, and their addresses. The host encodes the messages.
+
+use crate::command::{Item, Query};
+use crate::records::{Row, Status};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The top-level domain.
+pub const DOMAIN: &str = "consul";
+
+/// Meaning of a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// It is outside the domain.
+    Foreign,
+    /// It does not exist.
+    Unknown,
+    /// It has only names below it. Resolvers that ask label by label would stop at an unknown name.
+    Parent,
+    /// It encodes this address.
+    Address(IpAddr),
+    /// It has the [`targets`] of this query and tag.
+    Catalog(Query, Option<String>),
+}
+
+/// An instance of a service, or a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// A name that has this address, without the final dot.
+    pub name: String,
+    /// The address. `None` if a host name was registered: that is `name`.
+    pub address: Option<IpAddr>,
+    /// Port and weight of a service.
+    pub service: Option<(u16, u16)>,
+}
+
+/// Interprets the labels of a name, which are in lower case.
+pub fn lookup(labels: &[&str], datacenter: &str) -> Lookup {
+    let [labels @ .., DOMAIN] = labels else { return Lookup::Foreign };
+    let service = |name: &str, tag| Lookup::Catalog(Query::Health(name.to_owned()), tag);
+    match labels.strip_suffix(&[datacenter]).unwrap_or(labels) {
+        _ if labels.iter().any(|label| label.contains('\0')) => Lookup::Unknown,
+        [] | ["service" | "node" | "addr"] => Lookup::Parent,
+        [tag] | [tag, "service"] if tag.starts_with('_') => Lookup::Parent,
+        // RFC 2782.
+        [name, tag] | [name, tag, "service"] if name.starts_with('_') && tag.starts_with('_') => {
+            service(&name[1..], (*tag != "_tcp").then(|| tag[1..].to_owned()))
+        }
+        [tag @ .., name, "service"] => service(name, (!tag.is_empty()).then(|| tag.join("."))),
+        [name @ .., "node"] => Lookup::Catalog(Query::Node(name.join(".")), None),
+        [hex, "addr"] => match (hex.len(), u128::from_str_radix(hex, 16)) {
+            (8, Ok(bits)) => Lookup::Address(Ipv4Addr::from(bits as u32).into()),
+            (32, Ok(bits)) => Lookup::Address(Ipv6Addr::from(bits).into()),
+            _ => Lookup::Unknown,
+        },
+        _ => Lookup::Unknown,
+    }
+}
+
+/// Returns the results of a query that are not critical, and have the tag.
+pub fn targets(items: &[Item], tag: Option<&str>, datacenter: &str) -> Vec<Target> {
+    let has_tag = |row: &Row| tag.is_none_or(|tag| row.service.as_ref().is_some_and(|own| own.has_tag(tag)));
+    let rows =
+        items.iter().filter_map(Item::row).filter(|row| row.status() != Status::Critical && has_tag(row));
+    rows.map(|row| target(row, datacenter)).collect()
+}
+
+fn target(row: &Row, datacenter: &str) -> Target {
+    let own = row.service.as_ref().map(|service| &service.address).filter(|address| !address.is_empty());
+    let host = own.unwrap_or(&row.node.address);
+    let address = host.parse().ok();
+    let name = match address {
+        None => host.trim_end_matches('.').to_owned(),
+        Some(_) if *host == row.node.address && is_host_name(&row.node.name) => {
+            format!("{}.node.{datacenter}.{DOMAIN}", row.node.name)
+        }
+        Some(IpAddr::V4(address)) => format!("{:08x}.addr.{datacenter}.{DOMAIN}", address.to_bits()),
+        Some(IpAddr::V6(address)) => format!("{:032x}.addr.{datacenter}.{DOMAIN}", address.to_bits()),
+    };
+    let service = row.service.as_ref().map(|service| {
+        let weight = if row.status() == Status::Passing { service.weights.0 } else { service.weights.1 };
+        (service.port as u16, weight as u16)
+    });
+    Target { name, address, service }
+}
+
+/// True if a text can be the beginning of a name in the domain.
+pub fn is_host_name(text: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..64).contains(&label.len())
+            && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
+    };
+    text.len() <= 128 && text.split('.').all(is_label)
+}

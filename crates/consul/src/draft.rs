@@ -1,0 +1,197 @@
+//! A view of the table with staged changes. A refused command drops them, and a query has none.
+
+use crate::blocking::Topic;
+use crate::command::{Limits, Refusal};
+use crate::layout::{self, Header, NAME_BYTES_MAX};
+use crate::records::{Index, Indexed};
+use bytes::Bytes;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+use synod_protocols::Wire;
+use synod_replica::model::locks::Owner;
+use synod_replica::model::{ModelError, Table};
+
+/// Maximum length of a key that is looked up, in bytes. No stored key is longer.
+const LOOKUP_BYTES_MAX: usize = 2 * layout::KEY_BYTES_MAX;
+/// Maximum size of a session, node, service or check, in bytes. A larger one is refused.
+const RECORD_BYTES_MAX: usize = 32 << 10;
+
+/// Reason why work on a draft has ended.
+pub(crate) enum Stop {
+    Refused(Refusal),
+    Broken(ModelError),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Stop {
+        Stop::Refused(refusal)
+    }
+}
+
+impl From<ModelError> for Stop {
+    fn from(error: ModelError) -> Stop {
+        Stop::Broken(error)
+    }
+}
+
+pub(crate) type Step<T = ()> = Result<T, Stop>;
+
+/// A staged change of leases or locks.
+pub(crate) enum Effect {
+    Grant(i64, Duration),
+    Revoke(i64),
+    Acquire(Bytes, Owner),
+    Release(Bytes, Owner),
+    Fail(Owner, Duration),
+}
+
+/// The changes of a draft.
+#[derive(Default)]
+pub(crate) struct Staged {
+    pub(crate) header: Header,
+    pub(crate) writes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    pub(crate) effects: Vec<Effect>,
+    /// Changed topics. True for those that need a mark.
+    pub(crate) topics: BTreeMap<Vec<u8>, bool>,
+    /// Leases of the sessions that end directly after these changes, with the same index.
+    pub(crate) ending: BTreeSet<i64>,
+}
+
+pub(crate) struct Draft<'a> {
+    pub(crate) table: &'a Table,
+    /// Index of the changes.
+    pub(crate) index: Index,
+    pub(crate) staged: Staged,
+    /// Number of records and bytes that may still be read.
+    budget: Cell<(u64, u64)>,
+}
+
+impl<'a> Draft<'a> {
+    pub(crate) fn new(table: &'a Table, header: Header, index: Index) -> Draft<'a> {
+        let staged = Staged { header, ..Staged::default() };
+        Draft { table, index, staged, budget: Cell::new((u64::MAX, u64::MAX)) }
+    }
+
+    pub(crate) fn limit(&self, limits: Limits) {
+        self.budget.set((limits.records_max, limits.bytes_max));
+    }
+
+    pub(crate) fn get<T: Wire>(&self, key: &[u8]) -> Step<Option<T>> {
+        Ok(self.get_bytes(key)?.map(decode).transpose()?)
+    }
+
+    /// Returns a record to which another one refers.
+    pub(crate) fn require<T: Wire>(&self, key: &[u8]) -> Step<T> {
+        Ok(self.get(key)?.ok_or(corrupt("a record is missing"))?)
+    }
+
+    /// Returns the records below a prefix, each with its key after the first byte.
+    pub(crate) fn list<T: Wire>(&self, prefix: &[u8]) -> Step<Vec<(Bytes, T)>> {
+        let mut records = Vec::new();
+        for (key, value) in self.list_bytes(prefix)? {
+            records.push((key.slice(1..), decode(value)?));
+        }
+        Ok(records)
+    }
+
+    pub(crate) fn put(&mut self, key: Vec<u8>, record: &impl Wire) {
+        self.staged.writes.insert(key, Some(record.to_bytes()));
+    }
+
+    pub(crate) fn remove(&mut self, key: Vec<u8>) {
+        self.staged.writes.insert(key, None);
+    }
+
+    /// Returns `record` as the successor of `old`.
+    pub(crate) fn indexed<T>(&self, old: Option<&Indexed<T>>, record: T) -> Indexed<T> {
+        let create_index = old.map_or(self.index, |old| old.create_index);
+        Indexed { record, create_index, modify_index: self.index }
+    }
+
+    /// Records changes, and leaves marks of them.
+    pub(crate) fn mark(&mut self, topics: &[Topic<'_>]) {
+        for topic in topics {
+            self.staged.topics.insert(topic.encode(), true);
+        }
+    }
+
+    /// Returns an index that is at least that of every mark which a topic or a prefix has ever had.
+    pub(crate) fn marked(&self, topic: &[u8], is_prefix: bool) -> Step<Index> {
+        let Header { period, floor: mut highest, .. } = self.staged.header;
+        // Marks have a bound of their own.
+        self.budget.set((u64::MAX, u64::MAX));
+        for key in [period.saturating_sub(1), period].map(|period| layout::mark(period, topic)) {
+            let found = match is_prefix {
+                true => self.list::<Index>(&key)?.into_iter().map(|(_, index)| index).max(),
+                false => self.get(&key)?,
+            };
+            highest = highest.max(found.unwrap_or_default());
+        }
+        Ok(highest)
+    }
+
+    fn get_bytes(&self, key: &[u8]) -> Step<Option<Bytes>> {
+        let value = match self.staged.writes.get(key) {
+            Some(staged) => staged.clone(),
+            None if key.len() > LOOKUP_BYTES_MAX => None,
+            None => self.table.get(key)?,
+        };
+        self.charge(0, value.as_ref().map_or(0, Bytes::len))?;
+        Ok(value)
+    }
+
+    fn list_bytes(&self, prefix: &[u8]) -> Step<BTreeMap<Bytes, Bytes>> {
+        let (mut pairs, mut charged) = (BTreeMap::new(), Ok(()));
+        if prefix.len() > LOOKUP_BYTES_MAX {
+            return Ok(pairs);
+        }
+        self.table.scan(prefix, &mut |key, value| {
+            charged = self.charge(1, key.len() + value.len());
+            pairs.insert(key, value.clone());
+            if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        charged?;
+        let staged = self.staged.writes.range(prefix.to_vec()..);
+        for (key, value) in staged.take_while(|(key, _)| key.starts_with(prefix)) {
+            match value {
+                Some(value) => pairs.insert(Bytes::copy_from_slice(key), value.clone()),
+                None => pairs.remove(&key[..]),
+            };
+        }
+        Ok(pairs)
+    }
+
+    fn charge(&self, records: u64, bytes: usize) -> Result<(), Refusal> {
+        let (records_left, bytes_left) = self.budget.get();
+        let left = records_left.checked_sub(records).zip(bytes_left.checked_sub(bytes as u64));
+        left.map(|left| self.budget.set(left)).ok_or(Refusal::TooMuch)
+    }
+}
+
+/// Checks the size of a record, and its names that become parts of keys.
+pub(crate) fn validate(encoded: &[u8], names: &[&str]) -> Result<(), Refusal> {
+    let why = if !names.iter().all(|name| layout::is_name(name)) {
+        format!("Names and IDs must have 1 to {NAME_BYTES_MAX} bytes, and no zero byte")
+    } else if encoded.len() > RECORD_BYTES_MAX {
+        format!("The definition exceeds {RECORD_BYTES_MAX} bytes: shorten it")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::Invalid(why))
+}
+
+pub(crate) fn decode<T: Wire>(value: Bytes) -> Result<T, ModelError> {
+    T::from_bytes(value).map_err(|_| corrupt("a record cannot be read"))
+}
+
+pub(crate) fn corrupt(what: &'static str) -> ModelError {
+    ModelError::Corrupt { table: "Consul's data", what }
+}
+
+/// Counts one record less.
+pub(crate) fn decrement(count: &mut u64) -> Step {
+    *count = count.checked_sub(1).ok_or(corrupt("a record was not counted"))?;
+    Ok(())
+}

@@ -1,0 +1,36 @@
+//! Consul's keys, sessions, catalog and health checks as a data model, without I/O.
+//!
+//! It follows Consul's documentation and observed behaviour. `docs/consul.md` lists the differences.
+//!
+//! - [`Consul`] applies [`Command`]s and answers [`Query`]s. Every write to keys or to the catalog is a
+//!   transaction.
+//! - Locks and their lock-delay are those of [`synod_replica::model::locks`].
+//! - All time is counted by [leases](synod_replica::leases): sessions, TTL checks, the health of members, and
+//!   the removal of critical services. None of them ends early, and none needs a wall clock.
+//! - [`blocking`] decides when a blocking query returns.
+//! - [`Agent`] keeps a member in the catalog.
+//! - [`api`] and [`dns`] translate requests into commands and queries, and results into responses.
+
+mod agent;
+pub mod api;
+pub mod blocking;
+mod catalog;
+mod command;
+pub mod dns;
+mod draft;
+mod keys;
+mod layout;
+mod model;
+mod reads;
+mod records;
+mod sessions;
+
+pub use agent::{Agent, Heartbeat, MEMBER_CHECK, MEMBER_SERVICE};
+pub use blocking::{Changes, WaiterId, Waiters};
+pub use command::{Answer, CatalogVerb, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, Verb};
+pub use layout::Counts;
+pub use model::{Consul, PREFIX};
+pub use records::{
+    Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, Node, Pairs, Probe, Row, Service, Session,
+    SessionId, Status,
+};

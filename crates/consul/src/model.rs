@@ -1,0 +1,332 @@
+//! The data model.
+
+use crate::blocking::Changes;
+use crate::catalog::shortened;
+use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
+use crate::draft::{Draft, Effect, Staged, Step, Stop, corrupt, decode};
+use crate::layout::{self, COUNT_MAX, Counts, HEADER, Header};
+use crate::records::{Check, Index, Indexed, Probe, SESSION_LEASES, Status};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::RangeInclusive;
+use synod_protocols::Wire;
+use synod_replica::DigestTask;
+use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
+use synod_replica::model::locks::{self, Generation, Mode};
+use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
+
+/// First byte of the model's map keys.
+pub const PREFIX: u8 = b'C';
+
+/// Consul's keys, sessions and catalog. All errors are those of the map, or invalid data in it.
+#[derive(Debug)]
+pub struct Consul {
+    table: Table,
+    header: Header,
+    /// The header as the table has it.
+    stored: Header,
+    changes: Changes,
+}
+
+impl Consul {
+    /// Answers a query from the applied state.
+    pub fn read(&self, query: &Query, limits: Limits) -> Result<Result<Answer, Refusal>, ModelError> {
+        let mut draft = self.draft();
+        draft.limit(limits);
+        split(draft.answer(query))
+    }
+
+    /// True if a blocking query must return a result with this `index` to a client that has `seen` another.
+    ///
+    /// An index from before a restore may belong to the lost history. Then a lower index is news too.
+    pub fn is_news(&self, index: Index, seen: Index) -> bool {
+        index > seen || (index < seen && seen < self.header.skipped_to)
+    }
+
+    /// Returns the changes since the last call, see [`crate::blocking`].
+    pub fn take_changes(&mut self) -> Changes {
+        mem::take(&mut self.changes)
+    }
+
+    /// Returns a lease whose renewal has the same effect as a command, without a log entry. That is so for
+    /// a report that changes nothing about a TTL check. If the lease has ended, propose the command.
+    pub fn renewal_for(&self, command: &Command) -> Result<Option<i64>, ModelError> {
+        let Command::UpdateCheck { node, id, status, output, probe: None } = command else { return Ok(None) };
+        let is_same = |check: &Check| {
+            matches!(check.probe, Probe::Ttl { .. })
+                && (check.status, &*check.output) == (*status, shortened(output))
+        };
+        let draft = self.draft();
+        match required(draft.check(node, id))? {
+            Some(check) if is_same(&check) && *status != Status::Critical => required(draft.timer(node, id)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns a check.
+    pub fn check(&self, node: &str, id: &str) -> Result<Option<Indexed<Check>>, ModelError> {
+        required(self.draft().check(node, id))
+    }
+
+    /// Returns the checks that the member of a node must run, by their ids.
+    pub fn probes(&self, node: &str) -> Result<BTreeMap<String, Probe>, ModelError> {
+        let checks = required(self.draft().list::<Indexed<Check>>(&layout::named(layout::CHECK, node, &[])))?;
+        let probes = checks.into_iter().map(|(_, check)| (check.record.id, check.record.probe));
+        Ok(probes.filter(|(_, probe)| matches!(probe, Probe::Connect { .. })).collect())
+    }
+
+    /// Returns the index of the last change.
+    pub fn index(&self) -> Index {
+        self.header.index
+    }
+
+    /// Returns the numbers of records.
+    pub fn counts(&self) -> Counts {
+        self.header.counts
+    }
+
+    /// Returns the table, for its [`locks`] and leases.
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Continues at an index beyond those of a history that a restore has lost. The generations of locks skip
+    /// as many numbers.
+    pub fn skip_to(&mut self, index: Index) -> Result<(), ModelError> {
+        let skipped = index.0.checked_sub(self.header.index.0).expect("an index never decreases");
+        self.header = Header { index, skipped_to: index, floor: index, ..self.header };
+        let generation = Generation(locks::last_generation(&self.table)?.0 + skipped);
+        locks::skip_to(&mut self.table, generation)
+    }
+
+    pub(crate) fn draft(&self) -> Draft<'_> {
+        Draft::new(&self.table, self.header, Index(self.header.index.0 + 1))
+    }
+
+    fn execute(&mut self, context: &Context, proposal: Proposal) -> Step<Vec<Item>> {
+        let Proposal { command, users_revision, limits } = proposal;
+        let (mut draft, mut items) = (self.draft(), Vec::new());
+        match command {
+            Command::Begin { term } => {
+                self.table.leases_mut().begin(term);
+                return Ok(items);
+            }
+            Command::Expire { term, due } => return Ok(self.expire(term, &due, limits).map(|()| items)?),
+            _ if users_revision != context.cluster.users_revision => return Err(Refusal::UsersChanged.into()),
+            _ if context.cluster.exceeds_quota && command.adds_data() => return Err(Refusal::NoSpace.into()),
+            Command::Txn { ops } => {
+                draft.limit(limits);
+                items = draft.transact(&ops)?;
+            }
+            Command::CreateSession { session } => items.push(draft.create_session(session)?),
+            Command::DestroySession { id } => {
+                let lease = draft.session(id)?.map(|_| id.lease());
+                draft.staged.ending.extend(lease);
+            }
+            Command::UpdateCheck { node, id, status, output, probe } => {
+                draft.update_check((&node, &id), (status, output), probe.as_ref())?;
+            }
+            Command::Join { ops } => join(&mut draft, &ops)?,
+        }
+        let Counts { sessions, locks, catalog } = draft.staged.header.counts;
+        for (count, what) in
+            [(sessions, "sessions"), (locks, "locks"), (catalog, "nodes, services and checks")]
+        {
+            if count > COUNT_MAX {
+                return Err(Refusal::TooMany(what).into());
+            }
+        }
+        self.store(draft.index, draft.staged, limits)?;
+        Ok(items)
+    }
+
+    fn expire(&mut self, term: LeaseTerm, due: &[(i64, u64)], limits: Limits) -> Result<(), ModelError> {
+        for &(lease, grant) in due {
+            if !self.table.leases().may_expire(term, lease, grant) {
+                continue;
+            }
+            if locks::is_delay(lease) {
+                locks::end_delay(&mut self.table, lease)?;
+                continue;
+            }
+            let mut draft = self.draft();
+            required(if lease >= SESSION_LEASES { draft.end_session(lease) } else { draft.on_timer(lease) })?;
+            self.store(draft.index, draft.staged, limits)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the changes of a draft.
+    fn store(&mut self, index: Index, staged: Staged, limits: Limits) -> Result<(), ModelError> {
+        self.header = staged.header;
+        for (key, value) in staged.writes {
+            match value {
+                Some(value) => self.table.put(&key, value),
+                None => self.table.remove(&key),
+            }
+        }
+        for effect in staged.effects {
+            apply_effect(&mut self.table, effect)?;
+        }
+        for (topic, needs_mark) in staged.topics {
+            self.header.index = index;
+            if needs_mark {
+                self.mark(&topic, limits)?;
+            }
+            self.changes.record(topic);
+        }
+        for lease in staged.ending {
+            let mut draft = Draft::new(&self.table, self.header, index);
+            required(draft.end_session(lease))?;
+            self.store(index, draft.staged, limits)?;
+        }
+        Ok(())
+    }
+
+    fn mark(&mut self, topic: &[u8], limits: Limits) -> Result<(), ModelError> {
+        let header = &mut self.header;
+        if header.marks >= limits.marks_max {
+            self.table.discard(&layout::mark(header.period.saturating_sub(1), b""))?;
+            header.floor = header.floor.max(header.previous_end);
+            (header.period, header.marks, header.previous_end) = (header.period + 1, 0, header.index);
+        }
+        let key = layout::mark(header.period, topic);
+        header.marks += u64::from(self.table.get(&key)?.is_none());
+        self.table.put(&key, header.index.to_bytes());
+        Ok(())
+    }
+}
+
+impl DataModel for Consul {
+    const TAGS: RangeInclusive<u8> = TAG..=TAG;
+    const PREFIXES: RangeInclusive<u8> = PREFIX..=PREFIX;
+
+    type Query = Query;
+    type Answer = Result<Answer, Refusal>;
+    type Response = Response;
+
+    fn open(map: SharedMap) -> Result<Consul, ModelError> {
+        let table = Table::open(map, PREFIX)?;
+        let header = load_header(&table)?;
+        Ok(Consul { table, header, stored: header, changes: Changes::default() })
+    }
+
+    fn reload(&mut self) -> Result<(), ModelError> {
+        self.table.reload()?;
+        self.header = load_header(&self.table)?;
+        self.stored = self.header;
+        self.changes = Changes::everything();
+        Ok(())
+    }
+
+    fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {
+        match Proposal::from_log(&command) {
+            Some(proposal) => split(self.execute(context, proposal)),
+            None => Ok(Err(Refusal::Invalid("The command cannot be decoded".to_owned()))),
+        }
+    }
+
+    fn query(&self, query: Query) -> Result<Self::Answer, ModelError> {
+        self.read(&query, Limits::default())
+    }
+
+    fn commit(&mut self) -> Result<(), ModelError> {
+        if mem::replace(&mut self.stored, self.header) != self.header {
+            self.table.put(HEADER, self.header.to_bytes());
+        }
+        self.table.commit()
+    }
+
+    fn uncommitted_bytes(&self) -> usize {
+        self.table.uncommitted_bytes()
+    }
+
+    fn lease_owners(&mut self, visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {
+        visit(self);
+    }
+
+    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+        self.table.digest(view)
+    }
+
+    fn is_sweeping(&self) -> bool {
+        self.table.is_sweeping()
+    }
+
+    fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
+        self.table.sweep_if_idle()
+    }
+
+    fn answer_bytes(answer: &Self::Answer) -> usize {
+        answer.iter().flat_map(|answer| &answer.items).map(Item::bytes).sum()
+    }
+
+    fn response_bytes(response: &Response) -> usize {
+        response.iter().flatten().map(Item::bytes).sum()
+    }
+}
+
+impl LeaseOwner for Consul {
+    fn model(&self) -> ModelId {
+        Consul::ID
+    }
+
+    fn leases(&mut self) -> &mut Leases {
+        self.table.leases_mut()
+    }
+
+    fn begin_command(&self, term: LeaseTerm) -> Bytes {
+        own_command(Command::Begin { term })
+    }
+
+    fn expire_command(&self, term: LeaseTerm, due: Vec<(i64, u64)>, _: u64) -> Bytes {
+        own_command(Command::Expire { term, due })
+    }
+}
+
+/// Returns the result of work that cannot be refused in a consistent state.
+pub(crate) fn required<T>(step: Step<T>) -> Result<T, ModelError> {
+    split(step)?.map_err(|_| corrupt("records contradict each other"))
+}
+
+fn split<T>(step: Step<T>) -> Result<Result<T, Refusal>, ModelError> {
+    match step {
+        Ok(result) => Ok(Ok(result)),
+        Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Stop::Broken(error)) => Err(error),
+    }
+}
+
+fn join(draft: &mut Draft<'_>, ops: &[Op]) -> Step {
+    for op in ops {
+        if let Op::Check { node, check: Check { id, probe: Probe::Member { member, .. }, .. }, .. } = op
+            && let Some(old) = draft.check(node, id)?.filter(|old| old.status != Status::Critical)
+            && matches!(old.probe, Probe::Member { member: other, .. } if other != *member)
+        {
+            let why = format!("another healthy member has the node name {node}: set --consul-node");
+            return Err(Refusal::Invalid(why).into());
+        }
+    }
+    draft.transact(ops).map(drop)
+}
+
+fn apply_effect(table: &mut Table, effect: Effect) -> Result<(), ModelError> {
+    let mut agrees = true;
+    match effect {
+        Effect::Grant(lease, ttl) => table.leases_mut().insert(lease, ttl),
+        Effect::Revoke(lease) => table.leases_mut().remove(lease),
+        Effect::Acquire(key, owner) => agrees = locks::acquire(table, &key, owner, Mode::Exclusive)?.is_ok(),
+        Effect::Release(key, owner) => agrees = locks::release(table, &key, owner)?,
+        Effect::Fail(owner, delay) => locks::fail(table, owner, delay)?,
+    }
+    if agrees { Ok(()) } else { Err(corrupt("a key and its lock have different holders")) }
+}
+
+fn own_command(command: Command) -> Bytes {
+    Proposal { command, users_revision: None, limits: Limits::default() }.to_log()
+}
+
+fn load_header(table: &Table) -> Result<Header, ModelError> {
+    table.get(HEADER)?.map_or(Ok(Header::first()), decode)
+}
