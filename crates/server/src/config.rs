@@ -1,5 +1,6 @@
 //! Configuration of a server, with the names of its file and its flags.
 
+mod consul;
 mod retention;
 mod units;
 mod url;
@@ -176,6 +177,19 @@ pub struct Config {
     /// to 1 TiB. Default 128 MiB.
     #[serde(deserialize_with = "size")]
     pub state_index_quota: u64,
+    /// Listen address for Consul's HTTP API, `host:port`. It uses TLS if the client port has a certificate.
+    /// Default none.
+    pub consul_listen: Option<String>,
+    /// Listen address for DNS over UDP and TCP, `host:port`. Default none.
+    pub consul_dns_listen: Option<String>,
+    /// Name of this member in Consul's catalog. Default: `name`.
+    pub consul_node: Option<String>,
+    /// Name of Consul's datacenter. Default `dc1`.
+    pub consul_datacenter: String,
+    /// Networks to which health checks may connect, such as `10.0.0.0/8`. Default: loopback.
+    pub consul_check_networks: Vec<String>,
+    /// User whose permissions DNS queries have while authentication is enabled. Default none.
+    pub consul_dns_user: Option<String>,
     /// Directory for scheduled backups. Default none: no scheduled backups.
     pub backup_dir: Option<PathBuf>,
     /// Time between two scheduled backups, from 1 s to 30 days. Default 1 h.
@@ -258,6 +272,12 @@ impl Default for Config {
             leases_max: 1_000_000,
             auth_quota: 64 << 20,
             state_index_quota: 128 << 20,
+            consul_listen: None,
+            consul_dns_listen: None,
+            consul_node: None,
+            consul_datacenter: "dc1".to_owned(),
+            consul_check_networks: vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()],
+            consul_dns_user: None,
             backup_dir: None,
             backup_interval: Duration::from_secs(3600),
             backup_keep: 24,
@@ -279,6 +299,7 @@ impl Config {
         if let Some(address) = &self.listen_clients {
             check_listen("listen-clients", address, &mut problems);
         }
+        self.check_consul(&mut problems);
         self.check_urls(&mut problems);
         self.check_limits(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);

@@ -3,6 +3,7 @@
 mod audit;
 mod backup;
 mod config;
+mod consul;
 #[doc(hidden)]
 pub mod decoders;
 mod engine;

@@ -3,6 +3,7 @@
 mod secure;
 
 use crate::config::{Config, Url};
+use crate::consul;
 use crate::etcd::{EtcdService, Member, api};
 use crate::http::{self, Audience};
 use crate::transactions::Transactions;
@@ -19,7 +20,7 @@ use synod_runtime::os::close_when_silent;
 use synod_runtime::runtime::{Listener, Waits, is_public, listen};
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::{PortTls, Stream, client_port, outgoing};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 /// Timeout for detecting a new client's protocol.
@@ -48,19 +49,26 @@ pub(crate) struct OpenPort {
     listener: TcpListener,
     tls: Option<Rc<PortTls>>,
     api: Api,
+    /// The same port for UDP.
+    datagrams: Option<UdpSocket>,
 }
 
 /// Protocol of a port.
 #[derive(Clone, Copy, PartialEq)]
 enum Api {
+    /// Names of Consul's catalog.
+    Dns,
     /// gRPC and HTTP/1.1.
     Etcd(Audience),
 }
 
 /// Returns the ports to open, with their names in messages. The first is the member's address for clients.
 fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
+    let [consul, dns] = config.consul_urls();
     vec![
         (config.client_urls(), Api::Etcd(Audience::Clients), "clients"),
+        (consul, Api::Etcd(Audience::Consul), "Consul's clients"),
+        (dns, Api::Dns, "DNS"),
         (config.listen_metrics_urls.clone(), Api::Etcd(Audience::Monitoring), "metrics"),
     ]
 }
@@ -77,14 +85,16 @@ impl Listener<EtcdService> for ClientPorts {
             for Url { has_tls, address } in &urls {
                 let (listener, address) = listen(address, what).await?;
                 let needs_certificates = *has_tls && security.trusted_ca_file.is_some();
-                if api != Api::Etcd(Audience::Monitoring) && is_public(address) && !needs_certificates {
+                let is_read_only = matches!(api, Api::Etcd(Audience::Monitoring) | Api::Dns);
+                if !is_read_only && is_public(address) && !needs_certificates {
                     tracing::warn!(
                         "other machines can reach the port for {what}, and every client can read and \
                          change everything. To require certificates, see `synod cert --help`"
                     );
                 }
                 first.get_or_insert(address);
-                ports.push(OpenPort { listener, tls: tls.clone().filter(|_| *has_tls), api });
+                let datagrams = if api == Api::Dns { Some(bind_udp(address).await?) } else { None };
+                ports.push(OpenPort { listener, datagrams, tls: tls.clone().filter(|_| *has_tls), api });
             }
         }
         outgoing::configure(security);
@@ -99,6 +109,7 @@ impl Listener<EtcdService> for ClientPorts {
         on_start(member);
         let transactions = Transactions::start(member);
         http::start(&transactions);
+        consul::start(member);
         for port in ports {
             spawn_local(accept_clients(Rc::clone(member), transactions.clone(), port));
         }
@@ -112,6 +123,12 @@ impl Listener<EtcdService> for ClientPorts {
             has_been_ready.store(true, Ordering::Relaxed);
         });
     }
+}
+
+async fn bind_udp(address: SocketAddr) -> Result<UdpSocket, Error> {
+    UdpSocket::bind(address).await.map_err(|error| {
+        Error::Config(vec![format!("cannot listen at {address} for UDP ({error}): choose another port")])
+    })
 }
 
 /// Rejects client connections, forever.
@@ -129,7 +146,10 @@ async fn reject_clients(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits
 
 /// Accepts client connections, forever.
 async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
-    let OpenPort { listener, tls, api } = open;
+    let OpenPort { listener, tls, api, datagrams } = open;
+    if let Some(socket) = datagrams {
+        spawn_local(consul::dns::serve_udp(Rc::clone(&member), socket));
+    }
     let clients = Rc::clone(&member.service().clients);
     loop {
         match listener.accept().await {
@@ -188,6 +208,7 @@ async fn serve_client(
             api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
         }
         _ if is_http2 => {}
+        Api::Dns => Box::pin(consul::dns::serve_tcp(member, stream)).await,
         Api::Etcd(audience) => http::serve(transactions, stream, client, audience).await,
     }
 }

@@ -1,11 +1,11 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::etcd::{EtcdService, maintenance};
+use crate::etcd::{ConsulState, EtcdService, maintenance};
 use crate::listener::ClientPorts;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use synod_runtime::Error;
 use synod_runtime::runtime::{Running, Stop};
 use synod_storage::files::raise_file_limit;
@@ -31,8 +31,14 @@ impl Server {
         raise_file_limit(config.client_connections_max);
         let has_been_ready = Arc::default();
         let port = ClientPorts { on_start: maintenance::start, has_been_ready: Arc::clone(&has_been_ready) };
-        let running =
-            Running::begin(config.to_runtime(), config, move |config| (EtcdService::new(config), port))?;
+        let stop = Arc::new(OnceLock::new());
+        let own_stop = Arc::clone(&stop);
+        let running = Running::begin(config.to_runtime(), config, move |config| {
+            let mut service = EtcdService::new(config);
+            service.consul = ConsulState { stop: own_stop, ..ConsulState::default() }.into();
+            (service, port)
+        })?;
+        stop.get_or_init(|| running.stop_handle());
         let clients = running.addresses.clients.expect("the API has an address");
         Ok(Server { running, clients, has_been_ready })
     }

@@ -1,6 +1,7 @@
 //! `synod serve`: runs one member, configured by flags, environment variables and a file.
 
 mod background;
+pub mod consul;
 mod log;
 mod notify;
 pub mod security;
@@ -148,6 +149,8 @@ pub struct Serve {
     pub until_stdin_closes: bool,
     #[command(flatten)]
     pub security: Security,
+    #[command(flatten)]
+    pub consul: consul::ConsulOptions,
 }
 
 pub fn run(options: &Serve) -> Done {
@@ -281,6 +284,7 @@ pub fn configuration(options: &Serve, overrides: Table) -> Result<Config, Failur
     if let Some(priority) = options.priority {
         table.insert("priority".into(), Value::Integer(priority.into()));
     }
+    options.consul.merge(&mut table);
     options.security.merge(&mut table);
     merge(&mut table, overrides);
     let mut config: Config = table.try_into().map_err(|e| Failure::Usage(e.to_string()))?;

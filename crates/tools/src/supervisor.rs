@@ -43,7 +43,8 @@ const CLIENT_PORT: u16 = 23791;
 /// First port of the first block of peer ports.
 const PEER_PORT: u16 = 23891;
 /// Ports of the other APIs: the name, the flag of `synod serve`, and the first port of the first block.
-const FURTHER_PORTS: &[(&str, &str, u16)] = &[];
+const FURTHER_PORTS: &[(&str, &str, u16)] =
+    &[("consul", "--consul-listen", 8500), ("dns", "--consul-dns-listen", 8600)];
 /// Number of client ports, and of peer ports, among which a demo looks for a free block.
 const PORTS: u16 = 90;
 

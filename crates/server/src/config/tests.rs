@@ -48,6 +48,13 @@ fn each_problem_is_one_line_that_names_its_option_and_remedy() {
         (problem(|c| c.heartbeat = Duration::from_millis(500)), "less than three heartbeats"),
         (problem(|c| c.request_timeout = Duration::from_millis(1)), "request-timeout: 1ms"),
         (problem(|c| c.request_size_max = 1 << 30), "request-size-max: 1073741824 is out of range"),
+        (
+            problem(|c| c.consul_listen = Some("8500".into())),
+            "consul-listen: \"8500\" is not a valid address",
+        ),
+        (problem(|c| c.consul_node = Some("a b".into())), "consul-node: \"a b\" is not a host name"),
+        (problem(|c| c.consul_datacenter = "a.b".into()), "consul-datacenter: \"a.b\" is invalid"),
+        (problem(|c| c.consul_check_networks = vec!["lan".into()]), "\"lan\" is not a network"),
         (problem(|c| c.segment_size = 1), "segment-size: 1 is out of range"),
         (
             problem(|c| c.auto_compaction_retention = "1ms".into()),

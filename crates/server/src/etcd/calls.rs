@@ -63,6 +63,7 @@ pub(crate) struct EtcdService {
     pub(super) auth: Logins,
     /// Client connections, and the limits on them.
     pub(crate) clients: Rc<Clients>,
+    pub(crate) consul: Rc<super::ConsulState>,
     pub(super) disk_alarm: DiskAlarm,
     pub(crate) backups: BackupStats,
     pub(super) trust: Trust,
@@ -143,6 +144,7 @@ impl EtcdService {
             deadlines: BTreeSet::new(),
             auth: Logins::default(),
             clients: Clients::new(config),
+            consul: Rc::default(),
             disk_alarm: DiskAlarm::default(),
             trust: Trust::default(),
             throttled: Arc::new(Semaphore::new(1)),
@@ -316,6 +318,7 @@ impl EtcdService {
     /// Tells all waiting clients that the member stops.
     pub(crate) fn stop(&mut self) {
         self.deadlines.clear();
+        self.consul.wake(synod_consul::Changes::everything());
         (self.tell_host)(ProcessEvent::Stop);
         self.subscriptions.stop();
         for (_, waiter) in self.waiting.drain() {

@@ -29,6 +29,9 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
             synod_keyspaces::Command::Expire { .. } => "expire versions and outcomes".to_owned(),
         });
     }
+    if let Some(proposal) = synod_consul::Proposal::from_log(&command) {
+        return Some(format!("consul {}", proposal.command.name()));
+    }
     if let Some(command) = alarms::Command::from_log(&command) {
         return Some(match command.ok()? {
             alarms::Command::Alarm { member, is_raised: true } => format!("{member} has a full disk"),

@@ -51,6 +51,7 @@ use send_wrapper::SendWrapper;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::time::Duration;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
 
@@ -61,6 +62,11 @@ const FAULT_BYTES_MAX: usize = 64 << 10;
 const JSON_FACTOR: usize = 2;
 /// Additional size that a JSON body may have, in bytes.
 const JSON_OVERHEAD_BYTES: usize = 64 << 10;
+
+/// Time within which the headers of the next request must arrive.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for Consul's clients. They send heartbeats on idle connections, and do not repeat a lost one.
+const CONSUL_IDLE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Result of a handler.
 type Answer = Result<Response<Content>, ApiError>;
@@ -74,6 +80,8 @@ pub(crate) enum Audience {
     Clients,
     /// They get only metrics and health checks, because the port may lack the protection of the others.
     Monitoring,
+    /// They get only Consul's API.
+    Consul,
 }
 
 /// Starts the background tasks of this API.
@@ -91,8 +99,9 @@ pub(crate) async fn serve(
 ) {
     let config = &transactions.member.config;
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
-    let reads_bodies = audience == Audience::Clients;
-    let bounds = (if reads_bodies { body_bytes_max(config) } else { 0 }, config.answer_timeout);
+    let reads_bodies = audience != Audience::Monitoring;
+    let idle = if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+    let bounds = (if reads_bodies { body_bytes_max(config) } else { 0 }, config.answer_timeout, idle);
     let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client, config))));
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
         let area = request.uri().path().split('/').nth(1);
@@ -111,7 +120,14 @@ pub(crate) async fn serve(
         request.extensions_mut().insert(connection.clone());
         let is_from_script = request.headers().contains_key("x-requested-with");
         let request = request.map(|body| if reads_bodies { Body::new(body) } else { Body::empty() });
-        let mut response = routes::dispatch(request).await;
+        // The console reads Consul's data on its own port.
+        let is_mounted = request.method() == Method::GET && request.uri().path().starts_with("/consul/v1/");
+        let mut response = if is_mounted || audience == Audience::Consul {
+            let mount = if is_mounted { "/consul" } else { "" };
+            crate::consul::answer(&transactions.member, &connection.1, mount, request).await
+        } else {
+            routes::dispatch(request).await
+        };
         // Responses contain hostile keys and values, and have the origin of the console.
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         // For the scheme `Basic`, a browser would show a login dialog of its own.

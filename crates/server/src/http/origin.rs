@@ -28,7 +28,8 @@ pub(super) fn preflight<B>(request: &Request<B>, origin: HeaderValue) -> Respons
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
     let allowed = format!(
-        "authorization, content-type, idempotency-key, traceparent, {CONSISTENCY}, {SESSION}, {}",
+        "authorization, content-type, idempotency-key, traceparent, x-consul-token, \
+         {CONSISTENCY}, {SESSION}, {}",
         super::relay::HEADER
     );
     headers.extend(HeaderValue::from_str(&allowed).ok().map(|value| (ACCESS_CONTROL_ALLOW_HEADERS, value)));
@@ -44,5 +45,9 @@ pub(super) fn preflight<B>(request: &Request<B>, origin: HeaderValue) -> Respons
 pub(super) fn allow(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, SESSION.into());
+    if headers.contains_key("x-consul-index") {
+        let names = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
+        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(names));
+    }
     headers.append(VARY, HeaderValue::from_static("origin"));
 }

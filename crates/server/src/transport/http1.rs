@@ -22,8 +22,6 @@ use synod_runtime::tls::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-/// Timeout for a request's headers.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size that is reserved for a body of unknown length, in bytes.
 const UNKNOWN_BODY_BYTES: u64 = 1 << 20;
 /// Maximum size of a request's headers, in bytes.
@@ -35,12 +33,12 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Serves a client connection until it closes. `answer` receives the requests that `policy` allows. Its
 /// second argument is the origin of the web page that sent the request, if any. It reads at most
 /// `body_bytes_max` bytes of a body. Closes the connection if the client does not read its answers within
-/// `answer_timeout`.
+/// `answer_timeout`, or sends no complete headers within `idle_timeout`.
 pub(crate) async fn serve(
     stream: Stream,
     client: &Rc<ClientConnection>,
     policy: &Policy,
-    (body_bytes_max, answer_timeout): (usize, Duration),
+    (body_bytes_max, answer_timeout, idle_timeout): (usize, Duration, Duration),
     answer: impl AsyncFn(Request<Incoming>, Option<HeaderValue>) -> Response<Content>,
 ) {
     let answer = &answer;
@@ -74,7 +72,7 @@ pub(crate) async fn serve(
     });
     let serving = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
+        .header_read_timeout(idle_timeout)
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {

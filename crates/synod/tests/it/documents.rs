@@ -370,6 +370,8 @@ fn bash(script: &str) -> Command {
 struct Desk {
     folder: PathBuf,
     endpoints: String,
+    /// Address of Consul's API.
+    consul: String,
     /// Process id of the demo.
     demo: u32,
 }
@@ -383,7 +385,8 @@ impl Desk {
         link(env!("CARGO_BIN_EXE_synod").into(), "bin/synod");
         link(root().join("examples"), "examples");
         link(root().join("crates"), "crates");
-        let desk = Desk { folder, endpoints: demo.endpoints.clone(), demo: demo.pid() };
+        let consul = demo.consul.split(',').next().expect("a member").to_owned();
+        let desk = Desk { folder, consul, endpoints: demo.endpoints.clone(), demo: demo.pid() };
         for command in PREPARED {
             let (code, output) = desk.run(command);
             assert_eq!(code, 0, "{command}: {output}");
@@ -398,6 +401,7 @@ impl Desk {
         // The ports of the demo, and those of an etcd.
         let command =
             with_addresses(&command, ["23791", "23792", "23793", "2379", "2479", "2579"], &endpoints);
+        let command = command.replace("localhost:8500", &self.consul);
         // An error of the server is a failure, as for `synod`. Other tests start and stop members, too, so
         // only the members of this demo are found.
         let script = format!(

@@ -21,6 +21,7 @@ pub(super) fn text(member: &Member, work: &Stats) -> String {
     let mut out = Metrics::default();
     write_consensus(member, &mut out);
     write_clients(member, &mut out);
+    crate::consul::write_metrics(member, &mut out);
     write_disk_space(member, &mut out);
     write_state(member, size, &mut out);
     write_memory(member, &mut out);

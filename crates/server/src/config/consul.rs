@@ -1,0 +1,38 @@
+//! Options of Consul's API.
+
+use super::{Config, Url};
+use ipnet::IpNet;
+use std::net::IpAddr;
+use synod_consul::dns::is_host_name;
+use synod_runtime::config::check_listen;
+
+impl Config {
+    /// Returns the listen addresses for Consul's HTTP API and for DNS.
+    pub(crate) fn consul_urls(&self) -> [Vec<Url>; 2] {
+        let has_tls = self.client_transport_security.cert_file.is_some();
+        [(&self.consul_listen, has_tls), (&self.consul_dns_listen, false)]
+            .map(|(address, has_tls)| address.iter().map(|at| Url { has_tls, address: at.clone() }).collect())
+    }
+
+    /// True if health checks may connect to this address.
+    pub(crate) fn allows_check_of(&self, address: IpAddr) -> bool {
+        let mut networks = self.consul_check_networks.iter().filter_map(|text| text.parse::<IpNet>().ok());
+        networks.any(|network| network.contains(&address.to_canonical()))
+    }
+
+    pub(super) fn check_consul(&self, problems: &mut Vec<String>) {
+        for (option, urls) in ["consul-listen", "consul-dns-listen"].into_iter().zip(self.consul_urls()) {
+            urls.iter().for_each(|url| check_listen(option, &url.address, problems));
+        }
+        if let Some(node) = self.consul_node.as_ref().filter(|node| !is_host_name(node)) {
+            problems.push(format!("consul-node: {node:?} is not a host name: use letters, digits, - and ."));
+        }
+        let name = &self.consul_datacenter;
+        if !is_host_name(name) || name.contains(|c: char| c == '.' || c.is_ascii_uppercase()) {
+            problems.push(format!("consul-datacenter: {name:?} is invalid: use small letters, digits and -"));
+        }
+        for text in self.consul_check_networks.iter().filter(|text| text.parse::<IpNet>().is_err()) {
+            problems.push(format!("consul-check-networks: {text:?} is not a network: write 10.0.0.0/8"));
+        }
+    }
+}
