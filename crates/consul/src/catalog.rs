@@ -87,7 +87,9 @@ impl Draft<'_> {
         let old = self.check(node, &new.id)?;
         admit(verb, ("check", &new.id), old.as_ref().map(|old| old.modify_index))?;
         match old {
-            Some(old) if verb == CatalogVerb::Ensure && discriminant(&old.probe) == discriminant(&new.probe) => {
+            Some(old)
+                if verb == CatalogVerb::Ensure && discriminant(&old.probe) == discriminant(&new.probe) =>
+            {
                 let check = Check { status: old.status, output: old.output.clone(), ..new.clone() };
                 // A repeated registration is no sign of health, so it leaves the timer running.
                 if check != old.record {
@@ -267,7 +269,9 @@ pub(crate) fn shortened(output: &str) -> &str {
 fn admit(verb: CatalogVerb, (kind, id): (&str, &str), current: Option<Index>) -> Result<(), Refusal> {
     match verb {
         CatalogVerb::Get if current.is_none() => Err(unknown(kind, id)),
-        CatalogVerb::Cas { index } | CatalogVerb::DeleteCas { index } if index != current.unwrap_or_default() => {
+        CatalogVerb::Cas { index } | CatalogVerb::DeleteCas { index }
+            if index != current.unwrap_or_default() =>
+        {
             Err(Refusal::Condition(format!("{kind} \"{id}\" has changed, index is stale")))
         }
         _ => Ok(()),

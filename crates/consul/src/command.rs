@@ -117,6 +117,19 @@ wire_format!(enum Command {
 });
 
 impl Command {
+    /// Describes the command in a few words.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Txn { .. } => "write",
+            Command::CreateSession { .. } => "create session",
+            Command::DestroySession { .. } => "destroy session",
+            Command::UpdateCheck { .. } => "check result",
+            Command::Join { .. } => "member is healthy",
+            Command::Begin { .. } => "lease term",
+            Command::Expire { .. } => "expire",
+        }
+    }
+
     /// True if the command is refused while the cluster is out of space.
     pub fn adds_data(&self) -> bool {
         let adds = |op: &Op| match op {
@@ -386,8 +399,8 @@ pub enum Refusal {
     Invalid(String),
     /// The request exceeds its [`Limits`].
     #[error(
-        "The request reads or deletes too much: use longer prefixes, or raise --txn-keys-max and \
-         --result-size-max"
+        "The request reads or deletes too much: use longer prefixes, or raise txn-keys-max and \
+         result-size-max"
     )]
     TooMuch,
     /// The cluster has the maximum number of these records.

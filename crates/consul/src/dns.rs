@@ -59,7 +59,8 @@ pub fn lookup(labels: &[&str], datacenter: &str) -> Lookup {
 /// Returns the results of a query that are not critical, and have the tag.
 pub fn targets(items: &[Item], tag: Option<&str>, datacenter: &str) -> Vec<Target> {
     let has_tag = |row: &Row| tag.is_none_or(|tag| row.service.as_ref().is_some_and(|own| own.has_tag(tag)));
-    let rows = items.iter().filter_map(Item::row).filter(|row| row.status() != Status::Critical && has_tag(row));
+    let rows =
+        items.iter().filter_map(Item::row).filter(|row| row.status() != Status::Critical && has_tag(row));
     rows.map(|row| target(row, datacenter)).collect()
 }
 
@@ -85,7 +86,8 @@ fn target(row: &Row, datacenter: &str) -> Target {
 /// True if a text can be the beginning of a name in the domain.
 pub fn is_host_name(text: &str) -> bool {
     let is_label = |label: &str| {
-        (1..64).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
+        (1..64).contains(&label.len())
+            && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
     };
     text.len() <= 128 && text.split('.').all(is_label)
 }

@@ -170,7 +170,8 @@ impl Draft<'_> {
 
     fn item(&self, key: Bytes, record: &Record, with_value: bool) -> Step<Item> {
         let value = if with_value { self.value(&key, record)? } else { Bytes::new() };
-        let Record { record: Stored { flags, lock_index, session, .. }, create_index, modify_index } = *record;
+        let Record { record: Stored { flags, lock_index, session, .. }, create_index, modify_index } =
+            *record;
         Ok(Item::Entry(Entry { key, value, flags, create_index, modify_index, lock_index, session }))
     }
 }

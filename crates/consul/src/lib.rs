@@ -29,7 +29,7 @@ pub use agent::{Agent, Heartbeat, MEMBER_CHECK, MEMBER_SERVICE};
 pub use blocking::{Changes, WaiterId, Waiters};
 pub use command::{Answer, CatalogVerb, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, Verb};
 pub use layout::Counts;
-pub use model::Consul;
+pub use model::{Consul, PREFIX};
 pub use records::{
     Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, Node, Pairs, Probe, Row, Service, Session,
     SessionId, Status,

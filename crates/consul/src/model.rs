@@ -5,8 +5,9 @@ use crate::catalog::shortened;
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
 use crate::draft::{Draft, Effect, Staged, Step, Stop, corrupt, decode};
 use crate::layout::{self, COUNT_MAX, Counts, HEADER, Header};
-use crate::records::{Check, Index, Probe, SESSION_LEASES, Status};
+use crate::records::{Check, Index, Indexed, Probe, SESSION_LEASES, Status};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::RangeInclusive;
 use synod_protocols::Wire;
@@ -15,7 +16,8 @@ use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Generation, Mode};
 use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
 
-const PREFIX: u8 = b'C';
+/// First byte of the model's map keys.
+pub const PREFIX: u8 = b'C';
 
 /// Consul's keys, sessions and catalog. All errors are those of the map, or invalid data in it.
 #[derive(Debug)]
@@ -52,13 +54,26 @@ impl Consul {
     pub fn renewal_for(&self, command: &Command) -> Result<Option<i64>, ModelError> {
         let Command::UpdateCheck { node, id, status, output, probe: None } = command else { return Ok(None) };
         let is_same = |check: &Check| {
-            matches!(check.probe, Probe::Ttl { .. }) && (check.status, &*check.output) == (*status, shortened(output))
+            matches!(check.probe, Probe::Ttl { .. })
+                && (check.status, &*check.output) == (*status, shortened(output))
         };
         let draft = self.draft();
         match required(draft.check(node, id))? {
             Some(check) if is_same(&check) && *status != Status::Critical => required(draft.timer(node, id)),
             _ => Ok(None),
         }
+    }
+
+    /// Returns a check.
+    pub fn check(&self, node: &str, id: &str) -> Result<Option<Indexed<Check>>, ModelError> {
+        required(self.draft().check(node, id))
+    }
+
+    /// Returns the checks that the member of a node must run, by their ids.
+    pub fn probes(&self, node: &str) -> Result<BTreeMap<String, Probe>, ModelError> {
+        let checks = required(self.draft().list::<Indexed<Check>>(&layout::named(layout::CHECK, node, &[])))?;
+        let probes = checks.into_iter().map(|(_, check)| (check.record.id, check.record.probe));
+        Ok(probes.filter(|(_, probe)| matches!(probe, Probe::Connect { .. })).collect())
     }
 
     /// Returns the index of the last change.
@@ -115,7 +130,9 @@ impl Consul {
             Command::Join { ops } => join(&mut draft, &ops)?,
         }
         let Counts { sessions, locks, catalog } = draft.staged.header.counts;
-        for (count, what) in [(sessions, "sessions"), (locks, "locks"), (catalog, "nodes, services and checks")] {
+        for (count, what) in
+            [(sessions, "sessions"), (locks, "locks"), (catalog, "nodes, services and checks")]
+        {
             if count > COUNT_MAX {
                 return Err(Refusal::TooMany(what).into());
             }

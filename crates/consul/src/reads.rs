@@ -25,7 +25,8 @@ impl Draft<'_> {
     /// Answers a query. [`crate::blocking`] explains the index.
     pub(crate) fn answer(&mut self, query: &Query) -> Step<Answer> {
         let items = self.items(query)?;
-        let modified = |item: &Item| if let Item::Entry(entry) = item { Some(entry.modify_index) } else { None };
+        let modified =
+            |item: &Item| if let Item::Entry(entry) = item { Some(entry.modify_index) } else { None };
         let index = match (query, items.iter().filter_map(modified).max()) {
             (Query::Locks | Query::Txn(_), _) => self.staged.header.index,
             (Query::Key(_), Some(index)) => index,
@@ -43,7 +44,9 @@ impl Draft<'_> {
             Op::Node { verb, node } => self.on_node(*verb, node)?,
             Op::Service { verb, node, service } => self.on_service(*verb, node, service)?,
             Op::Check { verb, node, check } => self.on_check(*verb, node, check)?,
-            Op::KeepChecks { node, service, checks } => self.keep_checks(node, service, checks).map(|()| None)?,
+            Op::KeepChecks { node, service, checks } => {
+                self.keep_checks(node, service, checks).map(|()| None)?
+            }
         };
         Ok(row.into_iter().map(item).collect())
     }
@@ -100,7 +103,10 @@ impl Draft<'_> {
     }
 
     fn check_items(&self, prefix: &[u8]) -> Step<Vec<Item>> {
-        self.list(prefix)?.into_iter().map(|(key, one)| self.check_row(&node_of(&key), one).map(item)).collect()
+        self.list(prefix)?
+            .into_iter()
+            .map(|(key, one)| self.check_row(&node_of(&key), one).map(item))
+            .collect()
     }
 
     fn instances(&self, name: &str, with_checks: bool) -> Step<Vec<Item>> {
@@ -111,7 +117,11 @@ impl Draft<'_> {
                 checks = self.checks(&node, "")?;
                 checks.extend(self.checks(&node, &id)?);
             }
-            items.push(item(Row { node: self.registered(&node)?, service: self.service(&node, &id)?, checks }));
+            items.push(item(Row {
+                node: self.registered(&node)?,
+                service: self.service(&node, &id)?,
+                checks,
+            }));
         }
         Ok(items)
     }

@@ -124,9 +124,9 @@ impl Kind {
             Kind::Events => Scope::Events,
             Kind::Coordinator => Scope::Coordinator,
             Kind::MemberCertificate => Scope::MemberCertificate,
-Kind::ConsulKeys => Scope::ConsulKeys,
-Kind::ConsulSessions => Scope::ConsulSessions,
-Kind::ConsulCatalog => Scope::ConsulCatalog,
+            Kind::ConsulKeys => Scope::ConsulKeys,
+            Kind::ConsulSessions => Scope::ConsulSessions,
+            Kind::ConsulCatalog => Scope::ConsulCatalog,
         }
     }
 }

@@ -75,7 +75,8 @@ pub(super) fn content(value: Bytes, flags: u64) -> Parsed<Content> {
 /// Parses an operation of a transaction.
 pub(super) fn op(value: &Value) -> Parsed<Op> {
     let outer = Fields::of(value)?;
-    let kinds: Vec<_> = ["KV", "Node", "Service", "Check"].into_iter().filter(|kind| outer.has(kind)).collect();
+    let kinds: Vec<_> =
+        ["KV", "Node", "Service", "Check"].into_iter().filter(|kind| outer.has(kind)).collect();
     let [kind] = kinds[..] else { return bad("Each operation needs one of KV, Node, Service and Check") };
     let fields = outer.object(kind)?;
     if kind == "KV" {
@@ -134,7 +135,8 @@ pub(super) fn service_registration(request: &Request<'_>, body: Fields<'_>) -> P
     if service.name.is_empty() {
         return bad("Missing service name");
     }
-    let mut ops = vec![Op::Service { verb: CatalogVerb::Set, node: request.node(), service: service.clone() }];
+    let mut ops =
+        vec![Op::Service { verb: CatalogVerb::Set, node: request.node(), service: service.clone() }];
     let mut kept = vec![maintenance_id(&service.id)];
     for (number, fields) in (1..).zip(&all) {
         let suffix = if all.len() > 1 { format!(":{number}") } else { String::new() };
@@ -186,12 +188,14 @@ pub(super) fn check_op(verb: CatalogVerb, node: String, id: String) -> Op {
 }
 
 pub(super) fn status(name: &str) -> Parsed<Status> {
-    let found = [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|one| one.name() == name);
+    let found =
+        [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|one| one.name() == name);
     found.map_or_else(|| bad(format!("Invalid check status: '{name}'")), Ok)
 }
 
 fn key_op(fields: Fields<'_>) -> Parsed<Op> {
-    let value = STANDARD.decode(fields.text("Value")?).or_else(|_| bad("Failed to parse body: illegal base64"))?;
+    let value =
+        STANDARD.decode(fields.text("Value")?).or_else(|_| bad("Failed to parse body: illegal base64"))?;
     let content = content(value.into(), fields.number("Flags")?)?;
     let (index, session) = (Index(fields.number("Index")?), SessionId::parse(&fields.text("Session")?));
     let verb = match fields.text("Verb")?.as_str() {
@@ -277,7 +281,9 @@ fn agent_check(fields: Fields<'_>) -> Parsed<Check> {
     let check = Check { probe: probe(fields)?, ..check(fields)? };
     Ok(match fields.millis("DeregisterCriticalServiceAfter")? {
         // The service stays, so that its operator finds the reason.
-        _ if check.probe == Probe::Script => Check { status: Status::Critical, output: NO_SCRIPTS.into(), ..check },
+        _ if check.probe == Probe::Script => {
+            Check { status: Status::Critical, output: NO_SCRIPTS.into(), ..check }
+        }
         0 => check,
         ms => Check { deregister_after_ms: ms.max(DEREGISTER_MS_MIN), ..check },
     })
@@ -338,7 +344,11 @@ fn check_namespace(fields: Fields<'_>) -> Parsed<()> {
 }
 
 fn maintenance_id(service: &str) -> String {
-    if service.is_empty() { "_node_maintenance".to_owned() } else { format!("_service_maintenance:{service}") }
+    if service.is_empty() {
+        "_node_maintenance".to_owned()
+    } else {
+        format!("_service_maintenance:{service}")
+    }
 }
 
 fn provided(text: String, what: &str) -> Parsed<String> {

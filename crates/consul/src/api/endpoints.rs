@@ -25,7 +25,9 @@ pub const ENDPOINTS: &[Endpoint] = &[
         let session = definitions::session(r, Fields::of(&r.json()?)?)?;
         write(r, Command::CreateSession { session }, Form::SessionId)
     }),
-    Endpoint("PUT /v1/session/destroy/", |r| write(r, Command::DestroySession { id: session(r)? }, Form::True)),
+    Endpoint("PUT /v1/session/destroy/", |r| {
+        write(r, Command::DestroySession { id: session(r)? }, Form::True)
+    }),
     Endpoint("PUT /v1/session/renew/", |r| Ok(Action::Renew(session(r)?, View::new(r, Form::Renewed)?))),
     Endpoint("GET /v1/session/info/", |r| read(r, Query::Session(session(r)?), Form::List)),
     Endpoint("GET /v1/session/list", |r| read(r, Query::Sessions, Form::List)),
@@ -65,7 +67,9 @@ pub const ENDPOINTS: &[Endpoint] = &[
     Endpoint("PUT /v1/agent/service/maintenance/", |r| {
         change(r, definitions::maintenance(r, r.named("service ID")?)?, Form::Empty)
     }),
-    Endpoint("PUT /v1/agent/maintenance", |r| change(r, definitions::maintenance(r, String::new())?, Form::Empty)),
+    Endpoint("PUT /v1/agent/maintenance", |r| {
+        change(r, definitions::maintenance(r, String::new())?, Form::Empty)
+    }),
     Endpoint("PUT /v1/agent/check/register", |r| define(r, definitions::check_registration, Form::Empty)),
     Endpoint("PUT /v1/agent/check/deregister/", |r| deregister(r, check_op, r.named("check ID")?)),
     Endpoint("PUT /v1/agent/check/pass/", |r| report(r, Status::Passing, r.text("note"))),
@@ -161,7 +165,6 @@ fn put_key(request: &Request<'_>) -> Parsed<Action> {
 }
 
 fn delete_key(request: &Request<'_>) -> Parsed<Action> {
-    // Consul deletes the tree even for `recurse=false`.
     let (key, verb) = match (request.flag("recurse")?, request.number("cas")?) {
         (true, Some(_)) => return bad("Conflicting flags: use only one of cas and recurse"),
         (true, None) => (request.name.clone(), Verb::DeleteTree),
@@ -182,7 +185,10 @@ fn txn(request: &Request<'_>) -> Parsed<Action> {
     if ops.iter().any(Op::writes) {
         return change(request, ops, Form::Txn);
     }
-    Ok(Action::Read(Read { blocking: None, ..request.read(Query::Txn(ops))? }, View::new(request, Form::Txn)?))
+    Ok(Action::Read(
+        Read { blocking: None, ..request.read(Query::Txn(ops))? },
+        View::new(request, Form::Txn)?,
+    ))
 }
 
 fn report(request: &Request<'_>, status: Status, output: &str) -> Parsed<Action> {
@@ -190,7 +196,11 @@ fn report(request: &Request<'_>, status: Status, output: &str) -> Parsed<Action>
     write(request, Command::UpdateCheck { node, id, status, output, probe: None }, Form::Empty)
 }
 
-fn deregister(request: &Request<'_>, op: fn(CatalogVerb, String, String) -> Op, id: String) -> Parsed<Action> {
+fn deregister(
+    request: &Request<'_>,
+    op: fn(CatalogVerb, String, String) -> Op,
+    id: String,
+) -> Parsed<Action> {
     let ops = [CatalogVerb::Get, CatalogVerb::Delete].map(|verb| op(verb, request.node(), id.clone()));
     change(request, ops.into(), Form::Empty)
 }

@@ -54,7 +54,9 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn short(self, name: &str) -> Parsed<u64> {
-        self.typed(name, "a number from 0 to 65535", |value| value.as_u64().filter(|number| *number < 1 << 16))
+        self.typed(name, "a number from 0 to 65535", |value| {
+            value.as_u64().filter(|number| *number < 1 << 16)
+        })
     }
 
     pub(super) fn list(self, name: &str) -> Parsed<&'a [Value]> {
@@ -90,7 +92,9 @@ impl<'a> Fields<'a> {
     fn typed<T: Default>(self, name: &str, kind: &str, read: impl Fn(&'a Value) -> Option<T>) -> Parsed<T> {
         match self.get(name) {
             Value::Null => Ok(T::default()),
-            value => read(value).map_or_else(|| bad(format!("Request decode failed: {name} must be {kind}")), Ok),
+            value => {
+                read(value).map_or_else(|| bad(format!("Request decode failed: {name} must be {kind}")), Ok)
+            }
         }
     }
 }
@@ -126,6 +130,8 @@ fn is_blank(value: &Value) -> bool {
     match value {
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.values().all(is_blank),
-        other => other.is_null() || other.as_bool() == Some(false) || *other == 0 || other.as_str() == Some(""),
+        other => {
+            other.is_null() || other.as_bool() == Some(false) || *other == 0 || other.as_str() == Some("")
+        }
     }
 }

@@ -53,7 +53,9 @@ impl Filter {
             Filter::Any(parts) => parts.iter().any(|part| part.matches(document)),
             Filter::All(parts) => parts.iter().all(|part| part.matches(document)),
             Filter::Not(part) => !part.matches(document),
-            Filter::Match { path, test, is_negated } => any(document, path, &|at| test.holds(at) != *is_negated),
+            Filter::Match { path, test, is_negated } => {
+                any(document, path, &|at| test.holds(at) != *is_negated)
+            }
         }
     }
 }
@@ -75,8 +77,12 @@ impl Test {
     fn fitted(self, sample: &Value) -> Option<Test> {
         match (self, sample) {
             (test, Value::String(_)) => Some(test),
-            (Test::Equals(text), Value::Number(_)) => Some(Test::Equals(text.as_str()?.parse::<u64>().ok()?.into())),
-            (Test::Equals(text), Value::Bool(_)) => Some(Test::Equals(text.as_str()?.parse::<bool>().ok()?.into())),
+            (Test::Equals(text), Value::Number(_)) => {
+                Some(Test::Equals(text.as_str()?.parse::<u64>().ok()?.into()))
+            }
+            (Test::Equals(text), Value::Bool(_)) => {
+                Some(Test::Equals(text.as_str()?.parse::<bool>().ok()?.into()))
+            }
             (Test::Equals(_), _) => None,
             (Test::IsEmpty, Value::Array(_)) => Some(Test::IsEmpty),
             (test, other) => (other[0].is_string() || other.get(ANY_KEY).is_some()).then_some(test),
@@ -114,7 +120,8 @@ impl Parser<'_> {
         let (mut field, name) = (self.sample, path.join("."));
         for key in &path {
             let outer = field.get(0).unwrap_or(field);
-            field = outer.get(key).or(outer.get(ANY_KEY)).ok_or(format!("Selector \"{name}\" is not valid"))?;
+            field =
+                outer.get(key).or(outer.get(ANY_KEY)).ok_or(format!("Selector \"{name}\" is not valid"))?;
         }
         let test = test.fitted(field).ok_or(format!("the operator or value does not fit \"{name}\""))?;
         Ok(Filter::Match { path, test, is_negated })
@@ -129,7 +136,9 @@ impl Parser<'_> {
         }
         match (self.take("is"), self.take("not")) {
             (true, is_negated) if self.take("empty") => Ok((left, Test::IsEmpty, is_negated)),
-            (false, is_negated) if self.take("in") => Ok((self.operand()?, Test::Contains(left.join(".")), is_negated)),
+            (false, is_negated) if self.take("in") => {
+                Ok((self.operand()?, Test::Contains(left.join(".")), is_negated))
+            }
             (false, is_negated) if self.take("contains") => {
                 Ok((left, Test::Contains(self.operand()?.join(".")), is_negated))
             }

@@ -140,5 +140,8 @@ impl<'a> Request<'a> {
 }
 
 fn decoded(text: &str) -> Parsed<String> {
-    percent_decode_str(text).decode_utf8().map(String::from).or_else(|_| bad("Paths and parameters must be UTF-8"))
+    percent_decode_str(text)
+        .decode_utf8()
+        .map(String::from)
+        .or_else(|_| bad("Paths and parameters must be UTF-8"))
 }

@@ -20,7 +20,9 @@ pub(super) enum Form {
     List,
     Entries,
     Raw,
-    Keys { separator: String },
+    Keys {
+        separator: String,
+    },
     SessionId,
     Renewed,
     Nodes,
@@ -36,7 +38,9 @@ pub(super) enum Form {
     Checks(Option<Status>),
     /// The checks of instances, without those of their nodes.
     ServiceChecks,
-    Members { is_wan: bool },
+    Members {
+        is_wan: bool,
+    },
     AgentServices,
     AgentService,
     AgentChecks,
@@ -76,7 +80,8 @@ impl View {
                 return bad("This endpoint has no filters: remove ?filter");
             };
             let filter = Filter::parse(text, &sample);
-            view.filters.push(filter.or_else(|why| bad(format!("Failed to create boolean expression: {why}")))?);
+            view.filters
+                .push(filter.or_else(|why| bad(format!("Failed to create boolean expression: {why}")))?);
         }
         Ok(view)
     }
@@ -115,15 +120,17 @@ impl View {
 
     fn success(&self, items: &[Item]) -> Reply {
         let by = |field: &str| -> Value {
-            self.selected(items).map(|one| (one[field].as_str().unwrap_or_default().to_owned(), one)).collect()
+            self.selected(items)
+                .map(|one| (one[field].as_str().unwrap_or_default().to_owned(), one))
+                .collect()
         };
-        let node = |row: &Row, services: Value| {
-            json!({"Node": documents::node(&row.node, &self.datacenter), "Services": services})
-        };
+        let node = |row: &Row, services: Value| json!({"Node": documents::node(&row.node, &self.datacenter), "Services": services});
         Reply::json(&match (&self.form, items.first()) {
             (Form::Empty, _) => return Reply::text(200, ""),
             (Form::Entries | Form::Raw | Form::Keys { .. }, None) => return Reply::text(404, ""),
-            (Form::Renewed, None) => return Reply::text(404, format!("Session id '{}' not found", self.name)),
+            (Form::Renewed, None) => {
+                return Reply::text(404, format!("Session id '{}' not found", self.name));
+            }
             (Form::Raw, Some(Item::Entry(entry))) => return Reply::text(200, entry.value.clone()),
             (Form::List | Form::Entries | Form::Renewed, _) => {
                 return list(items.iter().map(|item| self.record(item).1));
@@ -176,7 +183,9 @@ impl View {
             row.checks.iter().filter(|check| keep(check)).map(|check| documents::check(row, check)).collect()
         };
         vec![match (&self.form, &row.service) {
-            (Form::Checks(status), _) => return checks(&|check| status.is_none_or(|one| one == check.status)),
+            (Form::Checks(status), _) => {
+                return checks(&|check| status.is_none_or(|one| one == check.status));
+            }
             (Form::ServiceChecks, _) => return checks(&|check| !check.service.is_empty()),
             (Form::AgentChecks, _) => return checks(&|check| check.id != MEMBER_CHECK),
             (Form::Nodes, _) => documents::node(&row.node, datacenter),
@@ -187,7 +196,8 @@ impl View {
                 documents::agent_service(service, datacenter)
             }
             (Form::Members { is_wan }, Some(service)) => {
-                let is_alive = row.checks.iter().any(|one| one.id == MEMBER_CHECK && one.status == Status::Passing);
+                let is_alive =
+                    row.checks.iter().any(|one| one.id == MEMBER_CHECK && one.status == Status::Passing);
                 let mut member = documents::member(&row.node, service.port, is_alive, datacenter);
                 if *is_wan {
                     member["Name"] = format!("{}.{datacenter}", row.node.name).into();
@@ -226,7 +236,8 @@ fn keys(items: &[Item], prefix: &str, separator: &str) -> Value {
     for item in items {
         let Item::Entry(entry) = item else { continue };
         let key = String::from_utf8_lossy(&entry.key);
-        let found = key.get(prefix.len()..).and_then(|rest| rest.find(separator)).filter(|_| !separator.is_empty());
+        let found =
+            key.get(prefix.len()..).and_then(|rest| rest.find(separator)).filter(|_| !separator.is_empty());
         keys.push(key[..found.map_or(key.len(), |at| prefix.len() + at + separator.len())].to_owned());
     }
     keys.dedup();
@@ -241,7 +252,8 @@ fn sample(status: Status) -> Row {
     let any = || ANY_KEY.to_owned();
     let (pairs, tagged_addresses) = (vec![(any(), any())], vec![(any(), any(), 0)]);
     let node = Node { tagged_addresses: pairs.clone(), meta: pairs.clone(), ..Node::default() };
-    let service = Service { id: any(), tags: vec![any()], tagged_addresses, meta: pairs, ..Service::default() };
+    let service =
+        Service { id: any(), tags: vec![any()], tagged_addresses, meta: pairs, ..Service::default() };
     let check = Check { service: any(), status, ..Check::default() };
     Row { node: new(node), service: Some(new(service)), checks: vec![new(check)] }
 }

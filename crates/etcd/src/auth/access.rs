@@ -80,7 +80,12 @@ impl Auth {
     ///
     /// # Errors
     /// The refusal for the client.
-    pub fn check_consul_keys(&self, user: Option<&str>, (key, range_end): (&[u8], &[u8]), access: Type) -> Result<(), Refusal> {
+    pub fn check_consul_keys(
+        &self,
+        user: Option<&str>,
+        (key, range_end): (&[u8], &[u8]),
+        access: Type,
+    ) -> Result<(), Refusal> {
         self.check(user, (Scope::ConsulKeys, ""), Span::new(key, range_end), access)
     }
 

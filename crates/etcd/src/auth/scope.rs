@@ -18,9 +18,9 @@ impl Scope {
             Scope::Events => "events",
             Scope::Coordinator => "coordinator",
             Scope::MemberCertificate => "member-certificate",
-Scope::ConsulKeys => "consul-keys",
-Scope::ConsulSessions => "consul-sessions",
-Scope::ConsulCatalog => "consul-catalog",
+            Scope::ConsulKeys => "consul-keys",
+            Scope::ConsulSessions => "consul-sessions",
+            Scope::ConsulCatalog => "consul-catalog",
         }
     }
 
@@ -31,7 +31,11 @@ Scope::ConsulCatalog => "consul-catalog",
 
     /// True if a permission distinguishes reading from writing.
     pub fn has_types(self) -> bool {
-        self.has_keys() || matches!(self, Scope::Transactions | Scope::Sagas | Scope::ConsulSessions | Scope::ConsulCatalog)
+        self.has_keys()
+            || matches!(
+                self,
+                Scope::Transactions | Scope::Sagas | Scope::ConsulSessions | Scope::ConsulCatalog
+            )
     }
 
     fn has_name(self) -> bool {
