@@ -146,8 +146,9 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     assert!((1..3_600_000).contains(&remaining.as_u64().expect("a time")));
     assert_eq!(ask(&demo, &format!("DELETE /v1/locks/other/claims/{id}"), &[], null).0, 404);
 
-    let fenced =
-        |line: &str| answer(&demo, &Vec::from_iter(line.split('|').chain(["--sequencer", sequencer])));
+    let fenced = |line: &str| {
+        answer(&demo, &Vec::from_iter(line.split('|').chain(["--timeout=30s", "--sequencer", sequencer])))
+    };
     let txn = "txn|run|--at|one|put t VALUE|--at|two|put t VALUE";
     let writes = ["del|k", "put|k|VALUE", "del|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn];
     let once = "txn|run|--at|one|put once 1|--idempotency-key|once";

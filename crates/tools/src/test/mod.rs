@@ -55,11 +55,14 @@ Workloads; the first is the default:
   synod:     the same, and txn-append, txn-bank, keyspace-linearizable,
              keyspace-sequential, keyspace-causal, keyspace-eventual
   postgres:  append, bank
+  consul:    consul-append, consul-register, consul-kv, consul-bank,
+             consul-lock. synod has them too
 
 Faults:
   postgres:  kill, pause, partition, delay
   etcd:      also kill-all, compact, member
   synod:     also lost-disk, older-copy, log-cut, two-processes
+  consul:    only kill, kill-all, pause
 
 docs/checking.md describes them, and recipes.
 
@@ -75,7 +78,7 @@ Exit codes:
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
 pub struct Test {
-    /// System to test: synod, etcd, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
+    /// System to test: synod, etcd, consul, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
     /// Further arguments for each node's program

@@ -1,7 +1,8 @@
 //! The demo's console, with its faults, and the verdicts on its clients.
 
 use super::*;
-use crate::support::Demo;
+use crate::support::{Demo, exchange};
+use http::Method;
 
 fn open(browser: &Browser, demo: &Demo) -> Page {
     let mut page = browser.page(1280, 900);
@@ -68,5 +69,45 @@ fn a_flipped_bit_is_repaired_and_an_isolated_member_is_causal_but_not_linearizab
         "the verdict",
         &format!("{verdicts}.promise === 'yes' && {verdicts}.judged.startsWith('linearizable: no')"),
     );
+    assert_unharmed(&mut page);
+}
+
+#[test]
+fn services_and_both_kinds_of_locks_are_shown_and_a_lock_can_be_broken() {
+    let Some(browser) = Browser::start() else { return };
+    let demo = Demo::steady("console-locks");
+    let send = |hosts: &str, method, path: &str, body: Value| -> Value {
+        demo.eventually(path, || {
+            let (host, key) = (hosts.split(',').next()?, [("idempotency-key", &*body.to_string())]);
+            let answer = exchange(host, &method, path, &key, &body.to_string())?;
+            serde_json::from_slice(&answer.body).ok().filter(|_| answer.status.is_success())
+        })
+    };
+    let consul = |path: &str, body| send(&demo.consul, Method::PUT, path, body);
+    for (node, status) in [("host1", "passing"), ("host2", "critical")] {
+        let service = json!({"Service": "web", "Port": 80, "Tags": ["v2"]});
+        let check = json!({"Name": "disk", "Status": status, "Output": MARKUP});
+        let instance = json!({"Node": node, "Address": "::1", "Service": service, "Check": check});
+        consul("/v1/catalog/register", instance);
+    }
+    let session = consul("/v1/session/create", json!({"Name": "cron", "Node": "host1", "Checks": []}));
+    consul(&format!("/v1/kv/leader?acquire={}", session["ID"].as_str().expect("an id")), json!(1));
+    for label in [MARKUP, "second"] {
+        let claim = json!({"label": label, "queue": true, "ttl-ms": 3_600_000});
+        send(&demo.endpoints, Method::POST, "/v1/locks/jobs%2F1/claims", claim);
+    }
+    let mut page = open(&browser, &demo);
+    go(&mut page, "services");
+    shows(&mut page, "[data-row=web]", "1 critical1 passing");
+    page.picture("console-services");
+    go(&mut page, "services?service=web");
+    shows(&mut page, "tr:first-child[data-row='host2/web']", MARKUP);
+    go(&mut page, "locks");
+    shows(&mut page, "[data-row=leader]", "cron");
+    shows(&mut page, "[data-column^=Waiters]", "second");
+    page.picture("console-locks");
+    press(&mut page, "", "Break");
+    submit(&mut page, &[]);
+    shows(&mut page, "[data-column=Holders]", "second");
     assert_unharmed(&mut page);
 }

@@ -208,6 +208,8 @@ fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
         ("keys?key=example/config/shop", "del"),
         ("keys?show=sizes", "progress"),
         ("leases", "[data-action=Revoke]"),
+        ("locks", "[data-action=Break]"),
+        ("services", ".empty"),
         ("transactions", "[data-action=Abort]"),
         ("sagas", "[data-row=s3]"),
         ("sagas?id=s3", ".timeline"),

@@ -119,3 +119,12 @@ fn no_workload_finds_a_cluster_valid_that_stays_down() {
         running.end().expect(2, "the final reads of 6 of 6 clients failed");
     }
 }
+
+#[test]
+fn the_workloads_of_consul_find_synod_correct() {
+    let demo = Demo::start("test-consul");
+    for workload in ["append", "kv", "bank", "lock"] {
+        let words = format!("consul --endpoints {} --workload consul-{workload}", demo.consul);
+        run_until(1, &words, &[], |ended| ended.code == 0);
+    }
+}
