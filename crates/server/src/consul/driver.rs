@@ -121,7 +121,12 @@ impl Host {
                 Err(AskError::Replica(ClientError::Timeout)) if may_repeat() && !is_command => {}
                 result => return result.map_err(|error| failure(error, is_command)),
             }
-            sleep(ELECTION_POLL).await;
+            // Thousands of queries may be here, and polling would delay the election.
+            if self.member.log_status().leader.is_some() {
+                sleep(ELECTION_POLL).await;
+            } else if timeout_at(until, self.shared.elected.notified()).await.is_err() {
+                return Err(failure(AskError::Replica(ClientError::NoLeader), false));
+            }
         }
         Err(failure(AskError::Stopped, false))
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use synod_consul::api::Site;
 use synod_consul::{Changes, Waiters};
 use synod_runtime::runtime::Stop;
-use tokio::sync::{Mutex, RwLock, oneshot};
+use tokio::sync::{Mutex, Notify, RwLock, oneshot};
 
 /// State that all of a member's requests to Consul's API share.
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(crate) struct ConsulState {
     pub(crate) large_results: RwLock<()>,
     /// Time since which no leader is known.
     pub(crate) leader_lost_at: Cell<Option<Instant>>,
+    /// Notified when a leader becomes known.
+    pub(crate) elected: Notify,
     pub(crate) stop: Arc<OnceLock<Stop>>,
     pub(crate) requests: Cell<u64>,
     pub(crate) failures: Cell<u64>,
@@ -32,6 +34,7 @@ impl ConsulState {
     pub(super) fn on_leader(&self, is_known: bool) {
         if is_known {
             self.leader_lost_at.set(None);
+            self.elected.notify_waiters();
         } else if self.leader_lost_at.get().is_none() {
             self.leader_lost_at.set(Some(Instant::now()));
             self.wake(Changes::everything());
