@@ -13,6 +13,7 @@ mod backup;
 mod client;
 mod cluster;
 mod clusters;
+mod consul;
 mod current_etcd;
 mod differential;
 #[allow(dead_code, reason = "other crates use all of it")]

@@ -329,3 +329,13 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
     server.expect("peers authenticate").stop().expect("it stops");
     assert!(cluster.said("every client can read and change everything"));
 }
+
+#[test]
+fn consuls_port_requires_the_same_certificates() {
+    let secured = Secured::with(crate::consul::open_ports);
+    let (address, path) = (crate::consul::address(&secured.cluster.configs[0]), "/v1/agent/self");
+    let known = client(&secured.authority, Some(secured.authority.issue("app", |_| {})));
+    until("an answer", || get_page(address, &known, path).ok().filter(|(status, _)| status.is_success()));
+    assert!(get_page(address, &client(&secured.authority, None), path).is_err());
+    assert_ne!(page(address, path).map(|(status, _)| status), Some(200));
+}

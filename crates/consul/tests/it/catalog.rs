@@ -1,0 +1,104 @@
+//! Services, checks, members and their names in DNS.
+
+use super::*;
+use synod_consul::dns::{Lookup, lookup, targets};
+use synod_consul::{Heartbeat, Status};
+
+#[test]
+fn a_failed_member_loses_its_sessions_and_joins_again() {
+    let mut member = Member::new();
+    let agent = member.site.agent.clone();
+    member.session(json!({}));
+    let independent = member.session(json!({"Checks": []}));
+    assert!(matches!(agent.heartbeat(&member.consul), Ok(Heartbeat::Renew(_))));
+    member.expire(MEMBER_TTL);
+    assert_eq!(member.column("session/list", "/ID"), json!([independent]));
+    assert_eq!(member.call("PUT session/create", ""), (500, "Check 'serfHealth' is in critical state".into()));
+    assert_eq!(agent.heartbeat(&member.consul), Ok(Heartbeat::Join));
+    member.apply(agent.join()).expect("its own name");
+    assert_eq!(member.column("agent/members", "/Status"), json!([1]));
+}
+
+#[test]
+fn another_member_gets_a_node_name_only_after_its_holder_has_failed() {
+    let mut member = Member::new();
+    let other = Agent { member: NodeId(2), ..member.site.agent.clone() };
+    assert!(member.apply(other.join()).is_err());
+    member.expire(MEMBER_TTL);
+    assert!(member.apply(other.join()).is_ok());
+}
+
+#[test]
+fn a_silent_ttl_check_becomes_critical_and_then_removes_its_service() {
+    let mut member = Member::new();
+    let service = json!({"name": "s", "check": {"ttl": "2s", "deregister_critical_service_after": "2m"}});
+    member.put("agent/service/register", service.clone());
+    member.put("agent/check/pass/service:s", "");
+    member.put("agent/service/register", service);
+    assert_eq!(member.expire(Duration::from_secs(120)), 0);
+    assert_eq!(member.column("health/checks/s", "/Status"), json!(["passing"]));
+    member.expire(Duration::from_secs(2));
+    assert_eq!(member.column("health/checks/s", "/Status"), json!(["critical"]));
+    member.expire(Duration::from_secs(120));
+    assert_eq!([member.get("agent/services"), member.get("agent/checks")], [json!({}), json!({})]);
+}
+
+#[test]
+fn a_stale_member_cannot_renew_a_check_whose_result_has_changed() {
+    let mut member = Member::new();
+    member.put("agent/check/register", json!({"Name": "c", "TTL": "1s", "Status": "passing"}));
+    let (node, id, output) = ("m".into(), "c".into(), String::new());
+    let pass = Command::UpdateCheck { node, id, status: Status::Passing, output, probe: None };
+    let lease = member.consul.renewal_for(&pass).expect("memory").expect("nothing changes");
+    member.put("agent/check/warn/c", "");
+    assert_eq!((member.consul.table().leases().ttl(lease), member.consul.renewal_for(&pass)), (None, Ok(None)));
+}
+
+#[test]
+fn a_script_check_stays_critical() {
+    let mut member = Member::new();
+    member.put("agent/check/register", json!({"Name": "c", "TTL": "1s", "Status": "passing"}));
+    member.put("agent/check/register", json!({"Name": "c", "Args": ["true"], "Status": "passing"}));
+    assert_eq!(member.call("PUT agent/check/pass/c", "").0, 500);
+    assert!(member.column("health/state/critical", "/Output").to_string().contains("never runs"));
+}
+
+#[test]
+fn parameters_and_filters_select_instances() {
+    let mut member = Member::new().with_web();
+    for (query, ports) in [
+        ("passing", &[1][..]),
+        ("tag=a&tag=B", &[1]),
+        ("node-meta=rack:warning", &[2]),
+        ("filter=a in Service.Tags and Service.Port != 1", &[2]),
+        ("filter=Service.Tags is empty or Service.Port==1 and Node.Node == n2", &[3]),
+        ("filter=not (Checks.Status == critical or Service.Tags contains `b`)", &[2]),
+        (r#"filter=Service.Meta["v-1"] == "warning""#, &[2]),
+        ("filter=Service.Meta.none != x and rack in Node.Meta and b not in Service.Tags", &[2, 3]),
+    ] {
+        assert_eq!(member.column(&format!("health/service/WEB?{query}"), "/Service/Port"), json!(ports), "{query}");
+    }
+    assert_eq!(member.get("catalog/services?filter=ServicePort == 2"), json!({"web": ["a"]}));
+}
+
+#[test]
+fn dns_keeps_warnings_and_drops_critical_instances() {
+    let mut member = Member::new().with_web();
+    member.put("agent/service/register", json!({"Name": "db", "Address": "10.0.0.9"}));
+    let meaning = |name: &str| lookup(&name.split('.').collect::<Vec<_>>(), "dc1");
+    for (name, expected) in [
+        ("web.service.consul", &["n1.node.dc1.consul", "n2.node.dc1.consul"][..]),
+        ("b.web.service.dc1.consul", &["n1.node.dc1.consul"]),
+        ("_web._b.service.consul", &["n1.node.dc1.consul"]),
+        ("n3.node.consul", &["n3.node.dc1.consul"]),
+        ("_db._tcp.consul", &["0a000009.addr.dc1.consul"]),
+    ] {
+        let Lookup::Catalog(query, tag) = meaning(name) else { panic!("{name}") };
+        let found = targets(&member.read(&query).items, tag.as_deref(), "dc1");
+        assert_eq!(found.iter().map(|target| &target.name).collect::<Vec<_>>(), expected, "{name}");
+    }
+    assert_eq!(
+        ["0a000009.addr.dc1.consul", "web.service.dc2.consul", "service.consul", "example.org"].map(meaning),
+        [Lookup::Address([10, 0, 0, 9].into()), Lookup::Unknown, Lookup::Parent, Lookup::Foreign]
+    );
+}

@@ -1,0 +1,68 @@
+//! Invalid requests.
+
+use super::*;
+
+#[test]
+fn bad_requests_get_a_status_and_a_reason() {
+    let mut member = Member::new();
+    for (line, body, status, text) in [
+        ("PUT kv/", "", 400, "Missing key name"),
+        ("POST kv/k", "", 405, "method POST not allowed"),
+        ("GET kv/k?wait=5", "", 400, "Invalid wait time"),
+        ("GET kv/k?dc=x", "", 500, "No path to datacenter"),
+        ("GET kv/k?ns=x", "", 400, "Synod does not support namespaces"),
+        ("GET kv/k?filter=Key==k", "", 400, "This endpoint has no filters"),
+        ("PUT kv/k?acquire=x", "", 500, "invalid session"),
+        ("PUT kv/k", &"v".repeat(524_289), 413, "Value exceeds"),
+        (&format!("PUT kv/{}", "k".repeat(70_000)), "", 500, "A key must have"),
+        ("PUT txn", "[1,2,3,4,5,6,7,8,9]", 413, "Transaction contains too many"),
+        ("PUT session/create", r#"{"TTL": "9s"}"#, 500, "Invalid Session TTL"),
+        ("PUT agent/service/register", r#"{"Name": "a\u0000"}"#, 500, "Names and IDs"),
+        ("PUT agent/service/register", r#"{"Name": "a", "Port": 65536}"#, 400, "Request decode failed"),
+        ("PUT agent/service/register", r#"{"Connect": {"SidecarService": {}}}"#, 400, "Synod does not"),
+        ("PUT agent/check/register", r#"{"Name": "a", "GRPC": "x"}"#, 400, "Synod does not"),
+        ("PUT agent/check/pass/serfHealth", "", 500, "CheckID"),
+        ("PUT agent/check/deregister/none", "", 404, "Unknown check"),
+        ("PUT acl/bootstrap", "", 501, "Synod does not support Consul's ACLs"),
+    ] {
+        let (got, why) = member.call(line, body);
+        assert!(got == status && why.as_str().is_some_and(|why| why.starts_with(text)), "{line}: {got} {why}");
+    }
+}
+
+#[test]
+fn an_unknown_filter_is_an_error_even_without_results() {
+    let (mut member, deep) = (Member::new(), "(".repeat(40_000));
+    for filter in ["Nothing == 1", "Node.Node matches x", "Service.Port == x", "Service.Tags == a", "x in Checks", &deep] {
+        assert_eq!(member.call(&format!("GET health/service/none?filter={filter}"), "").0, 400, "{filter}");
+    }
+}
+
+#[test]
+fn damaged_requests_and_commands_never_panic_or_damage_the_state() {
+    let mut member = Member::new().with_web();
+    let id = member.session(json!({"Node": "n1", "Checks": ["up"]}));
+    for (line, body) in [
+        (r#"GET health/service/web?wait=1m1.5s&filter=not (Node.Meta["a"] != `b`)"#, json!(null)),
+        ("PUT txn", json!([op("lock", "k", &id), op("unlock", "k", &id), op("delete-tree", "", "")])),
+        ("PUT session/create", json!({"TTL": "10s", "Checks": ["serfHealth"]})),
+        ("PUT agent/service/register?replace-existing-checks", json!({"Name": "s", "Check": {"TTL": "1s"}})),
+        ("PUT catalog/deregister", json!({"Node": "n1", "ServiceID": "web"})),
+    ] {
+        for damaged in variants(format!("{line}\n{body}").as_bytes()) {
+            let text = String::from_utf8_lossy(&damaged);
+            let (line, body) = text.split_once('\n').unwrap_or_default();
+            member.call(line, body);
+        }
+        if let Action::Write(command, _) = member.action(line, body.to_string().into()).expect("valid") {
+            for damaged in variants(&Proposal { command, users_revision: None, limits: member.limits }.to_log()) {
+                drop(member.consul.apply(&member.context, damaged.into()).expect("a consistent state"));
+            }
+        }
+    }
+}
+
+fn variants(valid: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let replacements = [&b""[..], b"\0", b"\x01", b"\x05", b"\xff", b"\"", b"99999999999999999999"];
+    (0..valid.len()).flat_map(move |at| replacements.map(|new| [&valid[..at], new, &valid[at + 1..]].concat()))
+}

@@ -1,0 +1,146 @@
+//! Consul's API on real members. `.ci/suites` runs the tests of its clients.
+
+use crate::client::{self, ask, exchange};
+use crate::common::*;
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, UdpSocket};
+use std::time::Duration;
+use synod_server::{Config, local_addresses};
+
+on_every_protocol! {
+    a_lock_and_a_blocking_query_outlast_the_leader_and_dns_the_quorum;
+}
+
+/// Opens both ports of a member.
+pub(crate) fn open_ports(config: &mut Config) {
+    let addresses = local_addresses(2).expect("ports");
+    (config.consul_listen, config.consul_dns_listen) =
+        (Some(addresses[0].to_string()), Some(addresses[1].to_string()));
+}
+
+pub(crate) fn address(config: &Config) -> &str {
+    config.consul_listen.as_deref().expect("an open port")
+}
+
+/// Returns the code and the records of a DNS answer.
+pub(crate) fn dig(config: &Config, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
+    let mut query = Message::new(1, MessageType::Query, OpCode::Query);
+    query.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+    let (socket, mut packet) = (UdpSocket::bind("127.0.0.1:0").expect("a port"), [0; 512]);
+    socket.connect(config.consul_dns_listen.as_ref().expect("an open port")).expect("an address");
+    socket.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout");
+    let length = until(name, || {
+        // This name points to itself, and gets no answer.
+        socket.send(b"\0\x02\0\0\0\x01\0\0\0\0\0\0\xc0\x0c\0\x01\0\x01").ok()?;
+        socket.send(&query.to_vec().expect("a message")).and_then(|_| socket.recv(&mut packet)).ok()
+    });
+    let answer = Message::from_vec(&packet[..length]).expect("a message");
+    (answer.metadata.response_code, answer.answers.iter().map(|record| record.data.to_string()).collect())
+}
+
+/// Repeats a request until it succeeds.
+fn surely(config: &Config, method: &str, target: &str, body: &Value) -> client::Answer {
+    let (target, body) =
+        (format!("/v1/{target}"), if body.is_null() { String::new() } else { body.to_string() });
+    until(&target, || exchange(address(config), method, &target, &[], &body).filter(|got| got.status == 200))
+}
+
+fn await_blocked(config: &Config, count: usize) {
+    let line = format!("\nsynod_consul_blocking_queries {}\n", count + 1);
+    until(&line, || {
+        client::page(config.client_address(), "/metrics").filter(|(_, text)| text.contains(&line))
+    });
+}
+
+fn a_lock_and_a_blocking_query_outlast_the_leader_and_dns_the_quorum(protocol: &str) {
+    let mut cluster = Cluster::with(3, |config| {
+        config.protocol = protocol.to_owned();
+        open_ports(config);
+    });
+    let leader = cluster.leader();
+    let [one, other] = &[1, 2].map(|next| cluster.configs[(leader + next) % 3].clone());
+    let put = |target: &str, body: Value| surely(one, "PUT", target, &body).json();
+    let ids = [(); 2].map(|()| put("session/create", json!({"TTL": "1h", "Checks": []}))["ID"].take());
+    let [holder, rival] = ids.each_ref().map(|id| id.as_str().expect("an id"));
+    put("catalog/register", json!({"Node": "x", "Address": "::2", "Service": {"Service": "db", "Port": 5}}));
+    assert_eq!(put(&format!("kv/k?acquire={holder}"), json!(1)), true);
+    let seen = surely(other, "GET", "kv/k", &Value::Null);
+    let blocking = format!("kv/k?raw&index={}", seen.header("x-consul-index").expect("an index"));
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| surely(other, "GET", &blocking, &Value::Null).text);
+        await_blocked(other, 1);
+        cluster.down(leader);
+        assert_eq!(put(&format!("session/renew/{holder}"), Value::Null)[0]["TTL"], "1h");
+        assert_eq!(put(&format!("kv/k?acquire={rival}"), json!(2)), false);
+        put("kv/k", json!(3));
+        await_blocked(other, 0);
+        assert_eq!(waiting.join().expect("an answer"), "3");
+    });
+    cluster.down((leader + 1) % 3);
+    assert_eq!(surely(other, "GET", "kv/k?stale&raw", &Value::Null).text, "3");
+    assert_eq!(dig(other, "DB.service.consul.", RecordType::AAAA).1, ["::2"]);
+    assert_eq!(dig(other, "db.service.consul.", RecordType::SRV).1, ["1 1 5 x.node.dc1.consul."]);
+    assert_eq!(dig(other, "example.org.", RecordType::A).0, ResponseCode::Refused);
+}
+
+#[test]
+fn checks_connect_only_to_allowed_networks_also_after_a_redirect() {
+    let cluster = Cluster::with(1, open_ports);
+    let (config, web) = (&cluster.configs[0], TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let (own, redirecting) = (address(config), web.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        for mut stream in web.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = stream.write_all(b"HTTP/1.1 302 Found\r\nlocation: http://192.0.2.1/\r\n\r\n");
+        }
+    });
+    for (kind, target, status, output) in [
+        ("TCP", own.to_owned(), "passing", "Success"),
+        ("TCP", own.replace("127.0.0.1", "0.0.0.0"), "critical", "outside the allowed networks"),
+        ("HTTP", format!("http://{own}"), "passing", "200 OK"),
+        ("HTTP", format!("http://{own}/none"), "critical", "404"),
+        ("HTTP", format!("http://{redirecting}"), "critical", "192.0.2.1:80 is outside"),
+    ] {
+        let check = json!({"Name": "c", kind: target, "Interval": "1s", "Timeout": "1m"});
+        surely(config, "PUT", "agent/check/register", &check);
+        until(&target, || {
+            let check = &surely(config, "GET", "agent/checks", &Value::Null).json()["c"];
+            (check["Status"] == status && check["Output"].as_str()?.contains(output)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn blocking_queries_leave_connections_to_others_and_end_with_their_own() {
+    let cluster = Cluster::with(1, |config| {
+        config.client_connections_max = 20;
+        open_ports(config);
+    });
+    let (config, target) = (&cluster.configs[0], "/v1/kv/k?stale&index=99");
+    surely(config, "PUT", "session/create", &Value::Null);
+    let waiting = [(); 18].map(|()| {
+        let mut stream = std::net::TcpStream::connect(address(config)).expect("it listens");
+        write!(stream, "GET {target} HTTP/1.1\r\n\r\n").expect("sent");
+        stream
+    });
+    await_blocked(config, waiting.len());
+    assert_eq!(ask(address(config), "GET", target, &[], "").status, 429);
+    drop(waiting);
+    await_blocked(config, 0);
+}
+
+#[test]
+fn other_web_sites_are_refused_and_the_client_port_only_reads() {
+    let cluster = Cluster::with(1, open_ports);
+    let config = &cluster.configs[0];
+    surely(config, "PUT", "kv/k", &json!(1));
+    assert_eq!(
+        ask(address(config), "PUT", "/v1/kv/k", &[("origin", "http://evil.example")], "2").status,
+        403
+    );
+    assert_eq!(ask(config.client_address(), "PUT", "/consul/v1/kv/k", &[], "3").status, 404);
+    assert_eq!(ask(config.client_address(), "GET", "/consul/v1/kv/k?raw&stale", &[], "").text, "1");
+}
