@@ -134,6 +134,10 @@ class Consul(Members):
         with urllib.request.urlopen(f'http://{self.endpoints[i]}/v1/status/leader', timeout=5) as answer:
             return json.load(answer)
 
+    def leader(self):
+        """The position of the leader, as the first member knows it."""
+        return (int(until(lambda: self.serves(0)).split(':')[1]) - self.FIRST) // 10
+
 
 def compare(checks):
     """Run functions, and compare their results with those of the real server in NAME.expected. SB_WRITE=1 records them."""
