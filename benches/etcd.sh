@@ -18,7 +18,8 @@ set -euo pipefail
 
 rows=(--for 3s)
 watchers=(--for 5s)
-leases=(--for 20s)
+# With 100,000 leases, etcd 3.5.30 on two cores times out while they are revoked.
+leases=(--leases 20000 --for 20s)
 objects=(--keys 100000)
 load_seconds=600
 row_seconds=60
