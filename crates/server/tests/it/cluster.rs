@@ -242,6 +242,7 @@ fn the_http_pages_show_the_members_status() {
                   [+]linearizable_read ok\n[+]state_storage ok\n[+]keyspaces ok\nok\n";
     assert_eq!(page("/readyz?verbose"), (200, checks.into()));
     assert!(page("/version").1.contains("\"etcdserver\":\"3.6.14\""));
+    assert!(page("/metrics").1.contains("etcd_cluster_version{cluster_version=\"3.6\"} 1"));
     let status: serde_json::Value = serde_json::from_str(&page("/status").1).expect("JSON");
     assert_eq!((status["role"].as_str(), status["keys"].as_u64()), (Some("leader"), Some(1)));
     let metrics = page("/metrics").1;

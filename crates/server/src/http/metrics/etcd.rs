@@ -3,7 +3,7 @@
 
 use crate::engine::InFiles;
 use crate::etcd::Member;
-use crate::etcd::api::{VERSION, is_learning, quota_bytes};
+use crate::etcd::api::{MINOR_VERSION, VERSION, is_learning, quota_bytes};
 use crate::transport::Clients;
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::os::{clock, descriptors, resident_bytes};
@@ -37,10 +37,11 @@ fn write_process(out: &mut Metrics) {
 fn write_server(member: &Member, out: &mut Metrics) {
     let status = member.status();
     let id = format!("{:x}", member.id.0);
+    let minor = MINOR_VERSION.strip_suffix(".0").unwrap_or(MINOR_VERSION);
     for (name, help, label) in [
         ("etcd_server_id", "Id of this member, in hexadecimal.", ("server_id", id.as_str())),
         ("etcd_server_version", "Version of etcd whose API is supported.", ("server_version", VERSION)),
-        ("etcd_cluster_version", "Version that all members support.", ("cluster_version", "3.4")),
+        ("etcd_cluster_version", "Version that all members support.", ("cluster_version", minor)),
     ] {
         out.describe(name, MetricType::Gauge, help);
         out.sample(name, &[label], 1);
