@@ -9,6 +9,7 @@
 //! | the etcd store, with users and roles | `00` to `3f` | `a` to `z` |
 //! | keyspaces, transactions and sagas | `40` | `K` |
 //! | [alarms] | `41` | `A` |
+//! | ZooKeeper's tree and sessions | `60` | `Z` |
 //! | none: the replica's metadata | | `#` |
 
 pub mod alarms;
@@ -19,7 +20,9 @@ mod models;
 mod registration;
 #[cfg(test)]
 mod tests;
+mod zookeeper;
 
 pub use etcd::{etcd_reply, etcd_request};
 pub use machine::{ModelMachine, is_own};
 pub use models::{Answer, Machine, Models, Query, Response};
+pub use zookeeper::{zookeeper_reply, zookeeper_request};

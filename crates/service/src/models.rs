@@ -12,6 +12,7 @@ use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::ClusterId;
 use synod_replica::model::SharedMap;
+use synod_zookeeper::Tree;
 
 data_models! {
     /// The data models of a server.
@@ -20,6 +21,8 @@ data_models! {
         store: Store(Store<SharedMap>),
         /// Keyspaces, transactions and sagas.
         keyspaces: Keyspaces(Keyspaces),
+        /// ZooKeeper's tree and sessions.
+        zookeeper: ZooKeeper(Tree),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }

@@ -13,6 +13,7 @@ use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::metadata::Metadata;
 use synod_replica::{LogProtocol, skip_member_ids};
+use synod_zookeeper::protocol::Zxid;
 
 /// Maximum number by which a revision is raised. More is refused, so that revisions cannot overflow.
 const BUMP_MAX: u64 = 1_000_000_000_000_000_000;
@@ -67,6 +68,8 @@ impl Skip {
         let Some(bump) = self.bump else { return Ok(()) };
         let revision = self.beyond(bump, machine.store().revision().0.unsigned_abs())?;
         machine.store_mut().skip_to(Revision(revision.cast_signed()))?;
+        let tree = &mut machine.models_mut().zookeeper;
+        tree.skip_to(Zxid(self.beyond(bump, tree.zxid().0.unsigned_abs())?.cast_signed()));
         Ok(())
     }
 

@@ -17,8 +17,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("protocols", &[]),
     ("replica", &["protocols"]),
     ("etcd", &["protocols", "replica"]),
+    ("zookeeper", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "etcd", "keyspaces"]),
+    ("service", &["protocols", "replica", "etcd", "zookeeper", "keyspaces"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -31,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "protocols",
             "replica",
             "etcd",
+            "zookeeper",
             "keyspaces",
             "service",
             "storage",
@@ -41,7 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &[]),
-    ("sim", &["protocols", "replica", "etcd", "keyspaces", "service", "check"]),
+    ("sim", &["protocols", "replica", "etcd", "zookeeper", "keyspaces", "service", "check"]),
     ("mutants", &["protocols"]),
     ("lab", &["sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
@@ -54,7 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: [&str; 5] = ["protocols", "replica", "etcd", "keyspaces", "service"];
+const PURE: &[&str] = &["protocols", "replica", "etcd", "zookeeper", "keyspaces", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];

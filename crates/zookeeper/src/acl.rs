@@ -1,0 +1,174 @@
+//! Access control lists, and the identities that they name.
+
+use crate::protocol::{Acl, ErrorCode, Id};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use core::net::IpAddr;
+use sha1::{Digest, Sha1};
+use std::collections::BTreeSet;
+use synod_protocols::{Wire, wire_format};
+
+/// Maximum size of a node's ACL, in bytes. A larger one is invalid.
+const ACL_BYTES_MAX: usize = 16 << 10;
+/// Approximate size of an entry without its name, in bytes.
+const ENTRY_BYTES: usize = 12;
+
+/// The identities of a connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Caller {
+    /// Its address, the subject of its certificate, and its digests.
+    pub ids: Vec<Id>,
+    /// True if no ACL applies to it.
+    pub is_super: bool,
+}
+
+wire_format!(struct Caller { ids, is_super });
+
+/// An encoded ACL. The open one, which most nodes have, is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredAcl {
+    bytes: Bytes,
+}
+
+wire_format!(struct StoredAcl { bytes });
+
+/// Returns the identity for the credential `user:password`.
+pub fn digest_id(credential: &[u8]) -> Id {
+    let user = String::from_utf8_lossy(credential.split(|byte| *byte == b':').next().unwrap_or_default());
+    Id::new("digest", &format!("{user}:{}", STANDARD.encode(Sha1::digest(credential))))
+}
+
+impl StoredAcl {
+    /// Encodes a list. As in ZooKeeper, an empty one is open.
+    pub(crate) fn new(entries: Vec<Acl>) -> StoredAcl {
+        match &entries[..] {
+            [] => StoredAcl::default(),
+            [Acl { permissions: Acl::ALL, id }] if is_anyone(id) => StoredAcl::default(),
+            _ => StoredAcl { bytes: entries.to_bytes() },
+        }
+    }
+
+    /// Returns the entries. An unreadable list has none, so it permits nothing.
+    pub(crate) fn entries(&self) -> Vec<Acl> {
+        if self.bytes.is_empty() {
+            Acl::open()
+        } else {
+            Wire::from_bytes(self.bytes.clone()).unwrap_or_default()
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
+impl Caller {
+    /// True if the list grants one of the `permissions`.
+    pub(crate) fn may(&self, permissions: i32, acl: &StoredAcl) -> bool {
+        let grants = |entry: &Acl| entry.permissions & permissions != 0 && self.is(&entry.id);
+        acl.bytes.is_empty() || self.is_super || acl.entries().iter().any(grants)
+    }
+
+    pub(crate) fn require(&self, permissions: i32, acl: &StoredAcl) -> Result<(), ErrorCode> {
+        if self.may(permissions, acl) { Ok(()) } else { Err(ErrorCode::NO_AUTH) }
+    }
+
+    /// Validates the list of a request. Removes duplicates, and replaces `auth` by the proven identities.
+    pub(crate) fn resolve(&self, requested: &[Acl]) -> Result<StoredAcl, ErrorCode> {
+        let (mut entries, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        for Acl { permissions, id } in requested.iter().filter(|entry| seen.insert(*entry)) {
+            let ids: Vec<&Id> = match id.scheme.as_str() {
+                "auth" => self.ids.iter().filter(|own| own.scheme != "ip").collect(),
+                _ => is_valid(id).then_some(id).into_iter().collect(),
+            };
+            bytes += ids.iter().map(|id| ENTRY_BYTES + id.name.len()).sum::<usize>();
+            if ids.is_empty() || bytes > ACL_BYTES_MAX {
+                return Err(ErrorCode::INVALID_ACL);
+            }
+            entries.extend(ids.into_iter().map(|id| Acl { permissions: *permissions, id: id.clone() }));
+        }
+        if entries.is_empty() { Err(ErrorCode::INVALID_ACL) } else { Ok(StoredAcl::new(entries)) }
+    }
+
+    /// Returns a list for `getACL`. Only an administrator of the node sees the hashes of passwords.
+    pub(crate) fn view(&self, acl: &StoredAcl) -> Vec<Acl> {
+        let mut entries = acl.entries();
+        if !self.may(Acl::ADMIN, acl) {
+            for Acl { id, .. } in entries.iter_mut().filter(|entry| entry.id.scheme == "digest") {
+                id.name = format!("{}:x", user(id));
+            }
+        }
+        entries
+    }
+
+    /// Returns the identities without the hashes of passwords.
+    pub(crate) fn names(&self) -> Vec<Id> {
+        self.ids.iter().map(|id| Id::new(&id.scheme, user(id))).collect()
+    }
+
+    fn is(&self, id: &Id) -> bool {
+        let mut own = self.ids.iter().filter(|own| own.scheme == id.scheme);
+        match id.scheme.as_str() {
+            "ip" => own.any(|own| is_in_network(&own.name, &id.name)),
+            _ => is_anyone(id) || own.any(|own| own.name == id.name),
+        }
+    }
+}
+
+fn user(id: &Id) -> &str {
+    id.name.split_once(':').filter(|_| id.scheme == "digest").map_or(&id.name, |(user, _)| user)
+}
+
+fn is_anyone(id: &Id) -> bool {
+    id.scheme == "world" && id.name == "anyone"
+}
+
+fn is_valid(id: &Id) -> bool {
+    match id.scheme.as_str() {
+        "digest" => id.name.trim_end_matches(':').split(':').count() == 2,
+        "ip" => parse_network(&id.name).is_some(),
+        "x509" => id.name.contains('='),
+        _ => is_anyone(id),
+    }
+}
+
+/// Parses `address` or `address/bits`. Returns the address, and the number of its last bits that may differ.
+fn parse_network(text: &str) -> Option<(IpAddr, u32)> {
+    let Some((address, bits)) = text.split_once('/') else { return Some((text.parse().ok()?, 0)) };
+    let address: IpAddr = address.parse().ok()?;
+    let width = if address.is_ipv4() { u32::BITS } else { u128::BITS };
+    Some((address, width.checked_sub(bits.parse().ok()?)?))
+}
+
+fn is_in_network(address: &str, network: &str) -> bool {
+    let (difference, free) = match (address.parse(), parse_network(network)) {
+        (Ok(IpAddr::V4(own)), Some((IpAddr::V4(base), free))) => {
+            (u128::from(own.to_bits() ^ base.to_bits()), free)
+        }
+        (Ok(IpAddr::V6(own)), Some((IpAddr::V6(base), free))) => (own.to_bits() ^ base.to_bits(), free),
+        _ => return false,
+    };
+    difference.checked_shr(free).unwrap_or(0) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_matches_only_networks_of_its_family_that_contain_it() {
+        for network in ["10.1.2.3", "10.1.2.2/31", "10.0.0.0/8", "0.0.0.0/0"] {
+            assert!(is_in_network("10.1.2.3", network), "{network}");
+        }
+        for network in ["10.1.2.2", "10.1.2.0/31", "10.1.2.3/33", "::/0", "10.1.2.3/", ""] {
+            assert!(!is_in_network("10.1.2.3", network), "{network}");
+        }
+        assert!(is_in_network("fd00::1", "::/0") && !is_in_network("fd00::1", "fe00::/8"));
+    }
+
+    #[test]
+    fn a_digest_equals_that_of_zookeeper() {
+        assert_eq!(digest_id(b"u:p").name, "u:Jq7wMyA/w2Vd5WIDAKdu4OIIFEQ=");
+    }
+}

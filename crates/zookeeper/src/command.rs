@@ -1,0 +1,179 @@
+//! Commands in the log, and their results.
+
+use crate::acl::Caller;
+use crate::protocol::{Acl, ErrorCode, Response, SessionId, Stat, Zxid};
+use bytes::Bytes;
+use synod_protocols::{DecodeError, Wire, wire_format};
+use synod_replica::leases::LeaseTerm;
+
+/// First byte of each command.
+pub(crate) const TAG: u8 = 0x60;
+
+/// A change of the [`Tree`](crate::Tree).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Opens a session, or moves one to a new connection.
+    Connect {
+        /// The session, or 0 for a new one.
+        session: SessionId,
+        /// Hash of its password. Logs and backups do not contain the password.
+        password_hash: Bytes,
+        /// Its timeout from now on.
+        timeout_ms: u64,
+        /// Highest zxid that the client has seen.
+        last_zxid: Zxid,
+    },
+    /// Applies consecutive writes of one connection. Each succeeds or fails alone, with its own zxid.
+    Write {
+        /// The connection.
+        attachment: Attachment,
+        /// Its identities.
+        caller: Caller,
+        /// Revision of the users that admitted it.
+        users_revision: Option<u64>,
+        /// The requests as the client has sent them.
+        frames: Vec<Bytes>,
+    },
+    /// Ends the session of a client that was not admitted, unless it has moved.
+    Reject {
+        /// The client's connection.
+        attachment: Attachment,
+    },
+    /// Begins a leader's count of time.
+    BeginTerm {
+        /// The leader's term.
+        term: LeaseTerm,
+    },
+    /// Ends sessions, containers and nodes with a TTL.
+    Expire {
+        /// Term of the leader that has decided it.
+        term: LeaseTerm,
+        /// Ids of the leases, each with the number of its grant.
+        due: Vec<(i64, u64)>,
+    },
+    /// Continues the copy of another tree.
+    Import {
+        /// Random id of the import.
+        id: u64,
+        /// Revision of the users that permitted it.
+        users_revision: Option<u64>,
+        /// The step.
+        step: ImportStep,
+    },
+}
+
+/// A session at one of its connections. Only the latest may write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attachment {
+    /// The session.
+    pub session: SessionId,
+    /// Number of the session's connections so far.
+    pub number: u64,
+}
+
+/// A step of an import. Each may be repeated if its outcome is unknown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportStep {
+    /// Refuses clients from now on. Removes the nodes of an unfinished import.
+    Begin {
+        /// Last zxid of the source. Later changes have higher ones.
+        zxid: Zxid,
+    },
+    /// Adds persistent nodes, parents first. Children that are never added count as deleted.
+    Nodes {
+        /// The nodes, as the source shows them.
+        nodes: Vec<Node>,
+    },
+    /// Admits clients again.
+    Finish,
+    /// Removes the imported nodes, and admits clients again.
+    Abort,
+}
+
+/// A node with all that clients can read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    /// Its path.
+    pub path: String,
+    /// Its data.
+    pub data: Option<Bytes>,
+    /// Its ACL.
+    pub acl: Vec<Acl>,
+    /// Its metadata.
+    pub stat: Stat,
+}
+
+/// Result of a [`Command`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// The session belongs to the new connection.
+    Connected(Attachment),
+    /// Results of the writes, in order.
+    Written(Vec<Written>),
+    /// Result of a step of an import.
+    Import(Result<(), ImportError>),
+    /// A command without a result was applied.
+    Done,
+    /// The session has ended, or the password is wrong. Nothing was changed.
+    Expired,
+    /// Users or roles have changed since the client was admitted. Nothing was changed.
+    UsersChanged,
+    /// Nothing was changed, for this reason.
+    Refused(&'static str),
+}
+
+/// Result of one write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// Zxid of the write. If it has failed, that of the last change before it.
+    pub zxid: Zxid,
+    /// The reply.
+    pub result: Result<Response, ErrorCode>,
+}
+
+/// Reason why a step of an import has changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    /// Clients have created nodes.
+    #[error("the cluster has ZooKeeper nodes already. Import into a cluster without them")]
+    NotEmpty,
+    /// This import was aborted or replaced.
+    #[error("this import has ended, or another one has begun. Run one import at a time")]
+    NotRunning,
+    /// The alarm `NOSPACE` is raised.
+    #[error("the cluster has no space. Free some or raise the quota, and import again")]
+    NoSpace,
+    /// The source's zxid is close to an overflow.
+    #[error("the zxid {0} is too high")]
+    ZxidTooHigh(Zxid),
+    /// A path, and the reason why its node cannot be added.
+    #[error("cannot import {0}: {1}")]
+    Node(String, &'static str),
+}
+
+impl Command {
+    /// Encodes the command for the log.
+    pub fn to_log(&self) -> Bytes {
+        let mut out = Vec::with_capacity(256);
+        out.push(TAG);
+        self.encode(&mut out);
+        out.into()
+    }
+
+    /// Decodes a command of the log. Returns `None` if it belongs to another data model.
+    pub fn from_log(command: &Bytes) -> Option<Result<Command, DecodeError>> {
+        (command.first() == Some(&TAG)).then(|| Command::from_bytes(command.slice(1..)))
+    }
+}
+
+wire_format!(enum Command {
+    1 => Connect { session, password_hash, timeout_ms, last_zxid },
+    2 => Write { attachment, caller, users_revision, frames },
+    3 => Reject { attachment },
+    4 => BeginTerm { term },
+    5 => Expire { term, due },
+    6 => Import { id, users_revision, step },
+});
+wire_format!(enum ImportStep { 1 => Begin { zxid }, 2 => Nodes { nodes }, 3 => Finish, 4 => Abort });
+wire_format!(struct Attachment { session, number });
+wire_format!(struct Node { path, data, acl, stat });

@@ -1,0 +1,20 @@
+//! ZooKeeper's client protocol on a replicated log, without I/O.
+//!
+//! | part | contents |
+//! |---|---|
+//! | [`protocol`] | frames, requests and responses, for servers and for clients |
+//! | [`Tree`] | the replicated state: nodes, ACLs and sessions. [`Command`]s change it |
+//! | [`service`] | the connections of one member: order, watches, renewals and logins |
+//!
+//! The behaviour is that of ZooKeeper 3.9. `docs/zookeeper.md` lists the differences.
+
+mod acl;
+mod command;
+mod path;
+pub mod protocol;
+pub mod service;
+mod tree;
+
+pub use acl::{Caller, digest_id};
+pub use command::{Applied, Attachment, Command, ImportError, ImportStep, Node, Written};
+pub use tree::{CONTAINER_DELAY, PREFIX, SessionInfo, Tree};

@@ -1,0 +1,31 @@
+//! Paths of nodes.
+
+/// Maximum length of a path, in bytes. A longer one is a bad argument.
+pub(crate) const PATH_BYTES_MAX: usize = 16 << 10;
+
+pub(crate) const ROOT: &str = "/";
+pub(crate) const SYSTEM: &str = "/zookeeper";
+pub(crate) const CONFIG: &str = "/zookeeper/config";
+pub(crate) const QUOTA: &str = "/zookeeper/quota";
+/// The nodes that every tree has. They cannot be deleted.
+pub(crate) const BUILT_IN: [&str; 4] = [ROOT, SYSTEM, CONFIG, QUOTA];
+
+/// True if a node may have this path.
+pub(crate) fn is_valid(path: &str) -> bool {
+    let is_name = |name: &str| !matches!(name, "" | "." | "..");
+    let is_refused =
+        |c| matches!(c, ..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
+    path.len() <= PATH_BYTES_MAX
+        && path.strip_prefix('/').is_some_and(|rest| rest.is_empty() || rest.split('/').all(is_name))
+        && !path.contains(is_refused)
+}
+
+/// Splits a path into its parent and its name. The root has no parent.
+pub(crate) fn split(path: &str) -> Option<(&str, &str)> {
+    let (parent, name) = path.rsplit_once('/').filter(|_| path != ROOT)?;
+    Some((if parent.is_empty() { ROOT } else { parent }, name))
+}
+
+pub(crate) fn parent(path: &str) -> Option<&str> {
+    split(path).map(|(parent, _)| parent)
+}

@@ -1,0 +1,122 @@
+//! Identities of a connection, and its admission by the cluster's users.
+//!
+//! Credentials follow the handshake, so an unknown client has a session for a short time. It can only log in.
+//! After each change of users or roles, a connection is checked again before it receives anything more.
+
+use super::{Access, Client, ConnectionId, Login, Output, Turn};
+use crate::acl::{Caller, digest_id};
+use crate::protocol::{ErrorCode, Id};
+
+/// Maximum number of identities and logins of a connection. A further one fails.
+const CREDENTIALS_MAX: usize = 64;
+/// Maximum size of a credential, in bytes. A larger one fails.
+const CREDENTIAL_BYTES_MAX: usize = 1_024;
+
+#[derive(Debug)]
+pub(super) struct Admission {
+    pub(super) caller: Caller,
+    access: Access,
+    check: Check,
+    /// Digests of the logins that the host knows.
+    logins: Vec<Id>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    None,
+    Running,
+    /// The result at this revision of the users.
+    Done(Access, Option<u64>),
+    /// The connection has lost rights.
+    Revoked,
+}
+
+impl Admission {
+    pub(super) fn new(client: &Client) -> Admission {
+        let mut ids = vec![Id::new("ip", &client.address.ip().to_canonical().to_string())];
+        ids.extend(client.certificate.iter().map(|subject| Id::new("x509", subject)));
+        let caller = Caller { ids, is_super: false };
+        Admission { caller, access: Access::Denied, check: Check::None, logins: Vec::new() }
+    }
+
+    pub(super) fn is_denied(&self) -> bool {
+        self.access == Access::Denied
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.check == Check::Revoked
+    }
+
+    /// True if the connection was checked against these users.
+    pub(super) fn is_current(&self, users_revision: Option<u64>) -> bool {
+        matches!(self.check, Check::Done(_, checked) if checked == users_revision)
+    }
+
+    pub(super) fn on_verified(&mut self, access: Access, users_revision: Option<u64>) {
+        self.check = Check::Done(access, users_revision);
+    }
+
+    /// Begins a check if the users have changed, and adopts its result.
+    pub(super) fn follow(&mut self, connection: ConnectionId, turn: &mut Turn<'_>) {
+        let verified = match self.check {
+            Check::Running | Check::Revoked => return,
+            Check::Done(access, checked) if checked == turn.users_revision && checked.is_some() => access,
+            _ if turn.users_revision.is_none() => Access::User,
+            _ if self.logins.is_empty() && !self.has_certificate() => Access::Denied,
+            _ => return self.verify(connection, None, turn),
+        };
+        let access = if turn.config.allows_anonymous { verified.max(Access::User) } else { verified };
+        if access < self.access {
+            self.check = Check::Revoked;
+        } else {
+            (self.access, self.check) = (access, Check::Done(access, turn.users_revision));
+            self.caller.is_super |= access == Access::Super;
+        }
+    }
+
+    /// Adds a credential. As in ZooKeeper, a wrong password is no error: it only matches no ACL and no user.
+    pub(super) fn add(
+        &mut self,
+        connection: ConnectionId,
+        scheme: &str,
+        credential: &[u8],
+        turn: &mut Turn<'_>,
+    ) -> Result<(), ErrorCode> {
+        let has_room = self.caller.ids.len() + self.logins.len() < CREDENTIALS_MAX;
+        match scheme {
+            "digest" | "synod" if has_room && credential.len() <= CREDENTIAL_BYTES_MAX => {}
+            "x509" if self.has_certificate() => return Ok(()),
+            "ip" => return Ok(()),
+            _ => return Err(ErrorCode::AUTH_FAILED),
+        }
+        let id = digest_id(credential);
+        if scheme == "digest" && !self.caller.ids.contains(&id) {
+            self.caller.is_super |= turn.config.super_user.as_ref() == Some(&id);
+            self.caller.ids.push(id.clone());
+        }
+        // A verification is slow, so an admitted client must ask for it.
+        if turn.users_revision.is_some()
+            && (scheme == "synod" || self.is_denied())
+            && !self.logins.contains(&id)
+        {
+            let text = String::from_utf8_lossy(credential);
+            let (user, password) = text.split_once(':').unwrap_or_default();
+            self.logins.push(id);
+            self.verify(
+                connection,
+                Some(Login { user: user.to_owned(), password: password.to_owned() }),
+                turn,
+            );
+        }
+        Ok(())
+    }
+
+    fn verify(&mut self, connection: ConnectionId, login: Option<Login>, turn: &mut Turn<'_>) {
+        self.check = Check::Running;
+        turn.out.push(Output::Verify { connection, login });
+    }
+
+    fn has_certificate(&self) -> bool {
+        self.caller.ids.iter().any(|id| id.scheme == "x509")
+    }
+}

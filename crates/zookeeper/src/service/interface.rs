@@ -1,0 +1,212 @@
+//! Types that the service and its host exchange.
+
+use crate::command::Applied;
+use crate::protocol::{Id, SessionId};
+use bytes::Bytes;
+use core::net::SocketAddr;
+use std::fmt;
+use std::time::Duration;
+use synod_replica::ClientError;
+
+/// Settings of a member's service.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Minimum timeout of a session. A shorter one is raised. Default 4 s.
+    pub session_timeout_min: Duration,
+    /// Maximum timeout of a session. A longer one is lowered. Default 40 s.
+    pub session_timeout_max: Duration,
+    /// Time without a leader after which all connections are closed. Default 2 s.
+    pub leaderless_max: Duration,
+    /// Maximum memory of all watches, in bytes. One connection may have a quarter. Further watches exceed the
+    /// quota. Default 512 MiB.
+    pub watch_bytes_max: usize,
+    /// True if clients need no user, although the cluster checks permissions. Default false.
+    pub allows_anonymous: bool,
+    /// Identity to which no ACL applies. Default none.
+    pub super_user: Option<Id>,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            session_timeout_min: Duration::from_secs(4),
+            session_timeout_max: Duration::from_secs(40),
+            leaderless_max: Duration::from_secs(2),
+            watch_bytes_max: 512 << 20,
+            allows_anonymous: false,
+            super_user: None,
+        }
+    }
+}
+
+/// Id of a connection. A service never repeats one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);
+
+/// A new connection.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// Subject of its verified certificate.
+    pub certificate: Option<String>,
+    /// Random bytes: the password of a new session.
+    pub password: [u8; 16],
+}
+
+/// State of the member in a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Conditions {
+    /// True unless the state is in quarantine.
+    pub is_trusted: bool,
+    /// True if the member knows a leader.
+    pub has_leader: bool,
+    /// Revision of users and roles, if the cluster checks permissions.
+    pub users_revision: Option<u64>,
+}
+
+/// An effect that the host must carry out, in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Sends whole frames. The host then calls [`on_sent`](super::Service::on_sent).
+    Send {
+        /// The receiver.
+        connection: ConnectionId,
+        /// The frames, with their lengths.
+        bytes: Bytes,
+    },
+    /// Closes a connection after its earlier frames. The service has forgotten it.
+    Close {
+        /// The connection.
+        connection: ConnectionId,
+        /// The reason. [`is_ordinary`](super::is_ordinary) tells if an operator needs it.
+        why: &'static str,
+    },
+    /// Passes a request to the replica. The host then calls [`on_reply`](super::Service::on_reply).
+    Submit {
+        /// Returned with the reply.
+        token: Token,
+        /// The request.
+        request: ReplicaRequest,
+    },
+    /// Finds the highest access of the connection's certificate and of all its logins so far. The host then
+    /// calls [`on_verified`](super::Service::on_verified).
+    Verify {
+        /// The connection.
+        connection: ConnectionId,
+        /// A further login.
+        login: Option<Login>,
+    },
+}
+
+/// Origin of a [`ReplicaRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Token(pub ConnectionId, pub(super) Purpose);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    Request,
+    Renewal,
+}
+
+/// A request to the replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaRequest {
+    /// Applies an encoded [`Command`](crate::Command).
+    Propose(Bytes),
+    /// Waits until the member has applied all acknowledged writes: a linearizable read.
+    Barrier,
+    /// Renews the lease of a session.
+    Renew(SessionId),
+}
+
+/// Outcome of a [`ReplicaRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// The command was applied.
+    Applied(Applied),
+    /// The barrier was reached.
+    Reached,
+    /// True if the lease was renewed, false if it has ended.
+    Renewed(bool),
+    /// The request has failed, or its outcome is unknown.
+    Failed(ClientError),
+}
+
+/// Name and password of a user of the cluster.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Login {
+    /// The name.
+    pub user: String,
+    /// The password. `Debug` omits it.
+    pub password: String,
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Rights of a connection, according to the cluster's users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// It may only log in.
+    #[default]
+    Denied,
+    /// The ACLs decide.
+    User,
+    /// No ACL applies.
+    Super,
+}
+
+/// A connection, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConnectionInfo {
+    /// Its id.
+    pub id: ConnectionId,
+    /// The client's address.
+    pub address: SocketAddr,
+    /// Its session, after the handshake.
+    pub session: Option<SessionId>,
+    /// Timeout of the session.
+    pub timeout: Duration,
+    /// Number of requests without a reply.
+    pub queued: usize,
+    /// Number of watched paths.
+    pub watches: usize,
+    /// Number of received requests.
+    pub received: u64,
+    /// Number of replies and events.
+    pub sent: u64,
+}
+
+/// Counters of a service since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Received frames.
+    pub received: u64,
+    /// Replies to all requests.
+    pub replies: u64,
+    /// Replies to writes.
+    pub writes: u64,
+    /// Sent events.
+    pub events: u64,
+    /// Connections that were closed for a reason that is not [ordinary](super::is_ordinary).
+    pub dropped: u64,
+    /// Sum of the times from a request to its reply.
+    pub latency_total: Duration,
+    /// Shortest such time.
+    pub latency_min: Duration,
+    /// Longest such time.
+    pub latency_max: Duration,
+}
+
+impl Stats {
+    pub(super) fn count_reply(&mut self, latency: Duration) {
+        self.latency_min = if self.replies == 0 { latency } else { self.latency_min.min(latency) };
+        self.latency_max = self.latency_max.max(latency);
+        self.latency_total += latency;
+        self.replies += 1;
+    }
+}

@@ -1,0 +1,238 @@
+//! The rules of writes. A write changes a draft, so a failure leaves the tree as it was.
+//!
+//! Each operation checks its conditions in ZooKeeper's order, because clients see which error wins.
+
+use super::layout::{Kind, Record, corrupt, ephemeral_bytes};
+use super::sessions::EPHEMERAL_BYTES_MAX;
+use super::{Change, Failure, Tree};
+use crate::acl::{Caller, StoredAcl};
+use crate::path;
+use crate::protocol::{
+    ANY_VERSION, Acl, Create, CreateForm, ErrorCode, Event, EventKind, Request, Response, SessionId, Zxid,
+};
+use std::collections::BTreeMap;
+use synod_replica::model::{Context, ModelError};
+
+/// Maximum TTL of a node, as in ZooKeeper: about 35 years. A longer one is a bad argument.
+const TTL_MS_MAX: i64 = 0xff_ffff_ffff;
+/// Number of timers and sessions at which further containers and nodes with a TTL exceed the quota.
+const LEASES_MAX: usize = 1_000_000;
+/// Maximum size of the ACLs that a multi touches, in bytes. Its next operation exceeds the quota.
+const MULTI_ACL_BYTES_MAX: usize = 32 << 20;
+
+/// Changes with one zxid, on top of the tree.
+pub(super) struct Draft<'a> {
+    tree: &'a Tree,
+    context: &'a Context,
+    zxid: Zxid,
+    edits: Edits,
+    /// Size of the ephemeral nodes that were created, in bytes.
+    ephemeral_bytes: u64,
+    acl_bytes: usize,
+}
+
+/// Result of a draft.
+#[derive(Default)]
+pub(super) struct Edits {
+    pub(super) nodes: BTreeMap<String, Edit>,
+    pub(super) changes: Vec<Change>,
+}
+
+pub(super) struct Edit {
+    pub(super) before: Option<Record>,
+    pub(super) after: Option<Record>,
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn new(tree: &'a Tree, context: &'a Context) -> Draft<'a> {
+        let zxid = Zxid(tree.zxid().0 + 1);
+        Draft { tree, context, zxid, edits: Edits::default(), ephemeral_bytes: 0, acl_bytes: 0 }
+    }
+
+    pub(super) fn finish(self) -> Edits {
+        self.edits
+    }
+
+    pub(super) fn execute(
+        &mut self,
+        session: SessionId,
+        caller: &Caller,
+        request: Request,
+    ) -> Result<Response, Failure> {
+        match request {
+            _ if self.acl_bytes > MULTI_ACL_BYTES_MAX => Err(ErrorCode::QUOTA_EXCEEDED.into()),
+            Request::Create(create) => self.create(session, caller, create),
+            Request::Delete { path, version } => self.delete(caller, &path, version),
+            Request::Check { path, version } => {
+                let node = self.permitted(caller, Acl::READ, valid(&path)?)?;
+                check_version(node.version, version)?;
+                Ok(Response::Checked)
+            }
+            Request::SetData { path, data, version } => {
+                let old = self.permitted(caller, Acl::WRITE, valid(&path)?)?;
+                check_version(old.version, version)?;
+                let (mzxid, mtime, version) = (self.zxid, self.time(), next_version(old.version));
+                let new = Record { mzxid, mtime, version, data: data.into(), timer: None, ..old.clone() };
+                self.notify(EventKind::Data, &path, &new.acl);
+                self.replace(&path, old, new)
+            }
+            Request::SetAcl { path, acl, version } => {
+                let (path, acl) = (valid(&path)?, caller.resolve(&acl)?);
+                let old = self.permitted(caller, Acl::ADMIN, path)?;
+                check_version(old.aversion, version)?;
+                let new = Record { aversion: next_version(old.aversion), acl, ..old.clone() };
+                self.replace(path, old, new)
+            }
+            _ => Err(ErrorCode::BAD_ARGUMENTS.into()),
+        }
+    }
+
+    /// Deletes a node that exists and has no children.
+    pub(super) fn remove(&mut self, path: &str) -> Result<(), ModelError> {
+        let parent_path = path::parent(path).unwrap_or_default();
+        let (Some(node), Some(parent @ Record { children: 1.., .. })) =
+            (self.get(path)?, self.get(parent_path)?)
+        else {
+            return Err(corrupt("a node or its parent is missing"));
+        };
+        self.notify(EventKind::Deleted, path, &node.acl);
+        self.notify(EventKind::Children, parent_path, &parent.acl);
+        self.set(path, Some(node), None);
+        let changed = Record { pzxid: self.zxid, children: parent.children - 1, ..parent.clone() };
+        self.set(parent_path, Some(parent), Some(changed));
+        Ok(())
+    }
+
+    pub(super) fn get(&self, path: &str) -> Result<Option<Record>, ModelError> {
+        self.edits.nodes.get(path).map_or_else(|| self.tree.record(path), |edit| Ok(edit.after.clone()))
+    }
+
+    /// Changes a node. `before` is the result of [`Draft::get`].
+    pub(super) fn set(&mut self, path: &str, before: Option<Record>, after: Option<Record>) {
+        self.edits.nodes.entry(path.to_owned()).or_insert(Edit { before, after: None }).after = after;
+    }
+
+    fn create(&mut self, session: SessionId, caller: &Caller, create: Create) -> Result<Response, Failure> {
+        let kind = kind_of(&create, session)?;
+        let parent_path = if create.path == path::ROOT { path::ROOT } else { parent_of(&create.path)? };
+        let acl = caller.resolve(&create.acl)?;
+        let parent = self.permitted(caller, Acl::CREATE, parent_path)?;
+        let path = match create.flags {
+            Create::SEQUENTIAL | Create::EPHEMERAL_SEQUENTIAL | Create::TTL_SEQUENTIAL => {
+                format!("{}{:010}", create.path, parent.created)
+            }
+            _ => create.path.clone(),
+        };
+        if self.get(valid(&path)?)?.is_some() {
+            return Err(ErrorCode::NODE_EXISTS.into());
+        } else if parent.owner().is_some() {
+            return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS.into());
+        } else if parent_path == path::QUOTA {
+            return Err(ErrorCode::UNIMPLEMENTED.into());
+        }
+        self.reserve(kind, &path)?;
+        let (zxid, time, data) = (self.zxid, self.time(), create.data.into());
+        let node = Record {
+            czxid: zxid,
+            mzxid: zxid,
+            pzxid: zxid,
+            ctime: time,
+            mtime: time,
+            kind,
+            acl,
+            data,
+            ..Record::default()
+        };
+        let stat = (create.form != CreateForm::Plain).then(|| node.stat());
+        self.acl_bytes += node.acl.bytes();
+        self.notify(EventKind::Created, &path, &node.acl);
+        self.notify(EventKind::Children, parent_path, &parent.acl);
+        self.set(&path, None, Some(node));
+        let (created, children) = (parent.created + 1, parent.children + 1);
+        let changed = Record { pzxid: zxid, created, children, ..parent.clone() };
+        self.set(parent_path, Some(parent), Some(changed));
+        Ok(Response::Created(path, stat))
+    }
+
+    fn delete(&mut self, caller: &Caller, path: &str, version: i32) -> Result<Response, Failure> {
+        if path::BUILT_IN.contains(&path) {
+            return Err(ErrorCode::BAD_ARGUMENTS.into());
+        }
+        self.permitted(caller, Acl::DELETE, parent_of(path)?)?;
+        let node = self.get(path)?.ok_or(ErrorCode::NO_NODE)?;
+        check_version(node.version, version)?;
+        if node.children > 0 {
+            return Err(ErrorCode::NOT_EMPTY.into());
+        }
+        self.acl_bytes += node.acl.bytes();
+        self.remove(path)?;
+        Ok(Response::Empty)
+    }
+
+    fn replace(&mut self, path: &str, old: Record, new: Record) -> Result<Response, Failure> {
+        self.reserve(Kind::Persistent, path)?;
+        let stat = new.stat();
+        self.set(path, Some(old), Some(new));
+        Ok(Response::Stat(stat))
+    }
+
+    /// Checks the cluster's quota, and the limit for this kind of node.
+    fn reserve(&mut self, kind: Kind, path: &str) -> Result<(), ErrorCode> {
+        let fits = match kind {
+            Kind::Persistent => true,
+            Kind::Ephemeral { owner } => {
+                self.ephemeral_bytes += ephemeral_bytes(path);
+                self.tree.ephemeral_bytes(owner) + self.ephemeral_bytes <= EPHEMERAL_BYTES_MAX
+            }
+            Kind::Container | Kind::Ttl { .. } => self.tree.table.leases().len() < LEASES_MAX,
+        };
+        if fits && !self.context.cluster.exceeds_quota { Ok(()) } else { Err(ErrorCode::QUOTA_EXCEEDED) }
+    }
+
+    fn permitted(&mut self, caller: &Caller, permission: i32, path: &str) -> Result<Record, Failure> {
+        let node = self.get(path)?.ok_or(ErrorCode::NO_NODE)?;
+        self.acl_bytes += node.acl.bytes();
+        caller.require(permission, &node.acl)?;
+        Ok(node)
+    }
+
+    fn notify(&mut self, kind: EventKind, path: &str, acl: &StoredAcl) {
+        if self.tree.changes.is_some() {
+            let event = Event { kind, path: path.to_owned() };
+            self.edits.changes.push(Change { zxid: self.zxid, event, acl: acl.clone() });
+        }
+    }
+
+    fn time(&self) -> i64 {
+        self.context.time.0.cast_signed()
+    }
+}
+
+fn kind_of(create: &Create, owner: SessionId) -> Result<Kind, ErrorCode> {
+    match (create.form, create.flags) {
+        (CreateForm::Ttl(ttl @ 1..=TTL_MS_MAX), Create::TTL | Create::TTL_SEQUENTIAL) => {
+            Ok(Kind::Ttl { ttl_ms: ttl.unsigned_abs() })
+        }
+        (CreateForm::Ttl(_), _) | (_, ..Create::PERSISTENT | Create::TTL..) => Err(ErrorCode::BAD_ARGUMENTS),
+        (CreateForm::Container, _) => Ok(Kind::Container),
+        (_, Create::EPHEMERAL | Create::EPHEMERAL_SEQUENTIAL) => Ok(Kind::Ephemeral { owner }),
+        _ => Ok(Kind::Persistent),
+    }
+}
+
+fn valid(path: &str) -> Result<&str, ErrorCode> {
+    if path::is_valid(path) { Ok(path) } else { Err(ErrorCode::BAD_ARGUMENTS) }
+}
+
+fn parent_of(path: &str) -> Result<&str, ErrorCode> {
+    path::parent(path).filter(|_| !path.contains('\0')).ok_or(ErrorCode::BAD_ARGUMENTS)
+}
+
+fn check_version(current: i64, expected: i32) -> Result<(), ErrorCode> {
+    if expected == ANY_VERSION || expected == current as i32 { Ok(()) } else { Err(ErrorCode::BAD_VERSION) }
+}
+
+/// Skips [`ANY_VERSION`] after an overflow, because a client could not compare with it.
+fn next_version(current: i64) -> i64 {
+    current + if (current + 1) as i32 == ANY_VERSION { 2 } else { 1 }
+}

@@ -1,0 +1,271 @@
+//! The replicated state: a tree of nodes, and the sessions of clients.
+//!
+//! Nodes are in the ordered map, so a large tree needs no memory. Sessions are also in memory.
+//!
+//! A session is a [lease](synod_replica::leases) with the session's id. Each connection of a session begins
+//! with a command, which gives it the next [`Attachment`]. Only the latest may write. So a late write of an
+//! earlier connection is applied before the new connection's first request, or never.
+//!
+//! Containers and nodes with a TTL have a *timer* while they have no children: a lease with a negative id.
+
+mod changes;
+mod children;
+mod draft;
+mod import;
+mod layout;
+mod reads;
+mod sessions;
+mod store;
+
+pub(crate) use changes::{Change, Changes};
+pub(crate) use layout::Record;
+pub use layout::{CONTAINER_DELAY, PREFIX};
+pub(crate) use reads::RESPONSE_BYTES_MAX;
+pub use sessions::SessionInfo;
+
+use crate::acl::Caller;
+use crate::command::{Applied, Attachment, Command, TAG, Written};
+use crate::protocol::{ErrorCode, Request, Response, SessionId, Zxid};
+use bytes::Bytes;
+use children::ChildCache;
+use draft::Draft;
+use layout::{META, Meta, Session};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
+use synod_protocols::Wire;
+use synod_replica::DigestTask;
+use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
+use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
+
+pub(crate) const IMPORTING: &str = "an import has not finished";
+pub(crate) const DETACHED: &str = "the session has ended or moved";
+
+/// ZooKeeper's data model. Its public reads ignore ACLs, and fail only if the map does.
+///
+/// It has no nodes before its first session or import, not even the root.
+#[derive(Debug)]
+pub struct Tree {
+    table: Table,
+    meta: Meta,
+    /// `meta` as the table has it.
+    stored_meta: Meta,
+    sessions: BTreeMap<SessionId, Session>,
+    child_cache: RefCell<ChildCache>,
+    /// Changes that the service has not taken yet. `None` while it has no connections.
+    changes: Option<Changes>,
+}
+
+/// Reason why a request has no response.
+pub(crate) enum Failure {
+    Refused(ErrorCode),
+    State(ModelError),
+}
+
+impl From<ErrorCode> for Failure {
+    fn from(code: ErrorCode) -> Failure {
+        Failure::Refused(code)
+    }
+}
+
+impl From<ModelError> for Failure {
+    fn from(error: ModelError) -> Failure {
+        Failure::State(error)
+    }
+}
+
+/// Separates a failure of the state from the reply to the client.
+pub(crate) fn separate<T>(result: Result<T, Failure>) -> Result<Result<T, ErrorCode>, ModelError> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Failure::Refused(code)) => Ok(Err(code)),
+        Err(Failure::State(error)) => Err(error),
+    }
+}
+
+impl DataModel for Tree {
+    const TAGS: RangeInclusive<u8> = TAG..=TAG;
+    const PREFIXES: RangeInclusive<u8> = PREFIX..=PREFIX;
+
+    /// The [service](crate::service) reads the tree itself, between the events before and after the read.
+    type Query = Infallible;
+    type Answer = Infallible;
+    type Response = Applied;
+
+    fn open(map: SharedMap) -> Result<Tree, ModelError> {
+        let (table, meta) = (Table::open(map, PREFIX)?, Meta::default());
+        let (sessions, child_cache) = Default::default();
+        let mut tree = Tree { table, meta, stored_meta: meta, sessions, child_cache, changes: None };
+        tree.load()?;
+        Ok(tree)
+    }
+
+    fn reload(&mut self) -> Result<(), ModelError> {
+        self.forget_nodes();
+        self.table.reload()?;
+        self.load()
+    }
+
+    fn apply(&mut self, context: &Context, command: Bytes) -> Result<Applied, ModelError> {
+        let Some(Ok(command)) = Command::from_log(&command) else {
+            return Ok(Applied::Refused("the command is malformed"));
+        };
+        Ok(match command {
+            Command::Write { users_revision, .. } | Command::Import { users_revision, .. }
+                if users_revision != context.cluster.users_revision =>
+            {
+                Applied::UsersChanged
+            }
+            Command::Connect { .. } | Command::Write { .. } if self.is_importing() => {
+                Applied::Refused(IMPORTING)
+            }
+            Command::Write { attachment, .. } | Command::Reject { attachment }
+                if !self.is_attached(attachment) =>
+            {
+                Applied::Refused(DETACHED)
+            }
+            Command::Connect { session, password_hash, timeout_ms, last_zxid } => {
+                self.connect(context, session, &password_hash, timeout_ms, last_zxid)
+            }
+            Command::Write { attachment, caller, frames, .. } => {
+                let written = frames.into_iter().map(|frame| {
+                    let result = separate(self.write(context, attachment, &caller, frame))?;
+                    Ok(Written { zxid: self.zxid(), result })
+                });
+                Applied::Written(written.collect::<Result<_, ModelError>>()?)
+            }
+            Command::Reject { attachment } => {
+                self.end_session(context, attachment.session).map(|()| Applied::Done)?
+            }
+            Command::BeginTerm { term } => {
+                self.table.leases_mut().begin(term);
+                Applied::Done
+            }
+            Command::Expire { term, due } => self.expire(context, term, due).map(|()| Applied::Done)?,
+            Command::Import { id, step, .. } => Applied::Import(self.import(context, id, step)?),
+        })
+    }
+
+    fn query(&self, query: Infallible) -> Result<Infallible, ModelError> {
+        Ok(query)
+    }
+
+    fn commit(&mut self) -> Result<(), ModelError> {
+        if self.meta != self.stored_meta {
+            self.table.put(META, self.meta.to_bytes());
+            self.stored_meta = self.meta;
+        }
+        self.table.commit()
+    }
+
+    fn uncommitted_bytes(&self) -> usize {
+        self.table.uncommitted_bytes()
+    }
+
+    fn lease_owners(&mut self, visit: &mut dyn FnMut(&mut dyn LeaseOwner)) {
+        visit(self);
+    }
+
+    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+        self.table.digest(view)
+    }
+
+    fn is_sweeping(&self) -> bool {
+        self.table.is_sweeping()
+    }
+
+    fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
+        self.table.sweep_if_idle()
+    }
+
+    fn response_bytes(applied: &Applied) -> usize {
+        let Applied::Written(all) = applied else { return 0 };
+        all.iter().flat_map(|written| &written.result).map(Response::bytes).sum()
+    }
+}
+
+impl LeaseOwner for Tree {
+    fn model(&self) -> ModelId {
+        Tree::ID
+    }
+
+    fn leases(&mut self) -> &mut Leases {
+        self.table.leases_mut()
+    }
+
+    fn begin_command(&self, term: LeaseTerm) -> Bytes {
+        Command::BeginTerm { term }.to_log()
+    }
+
+    fn expire_command(&self, term: LeaseTerm, due: Vec<(i64, u64)>, _: u64) -> Bytes {
+        Command::Expire { term, due }.to_log()
+    }
+}
+
+impl Tree {
+    /// Continues at a higher zxid, because this state founds a cluster that has lost the end of its history.
+    ///
+    /// No session can be continued: its client may rely on lost nodes, and its watches would not fire for
+    /// them. Ephemeral nodes stay until their session's timeout.
+    pub fn skip_to(&mut self, zxid: Zxid) {
+        self.meta.zxid = self.meta.zxid.max(zxid);
+        for id in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.change_session(id, &|session| session.password_hash.clear());
+        }
+    }
+
+    /// Returns the changes since the last call. Records further ones only if they are wanted.
+    pub(crate) fn take_changes(&mut self, wants_more: bool) -> Changes {
+        std::mem::replace(&mut self.changes, wants_more.then(Changes::default)).unwrap_or_default()
+    }
+
+    fn load(&mut self) -> Result<(), ModelError> {
+        self.meta = self.table.get(META)?.map(layout::decode).transpose()?.unwrap_or_default();
+        self.stored_meta = self.meta;
+        self.load_sessions()
+    }
+
+    /// Handles the replacement of all nodes.
+    fn forget_nodes(&mut self) {
+        self.child_cache.take();
+        self.changes.iter_mut().for_each(Changes::lose);
+    }
+
+    fn write(
+        &mut self,
+        context: &Context,
+        Attachment { session, .. }: Attachment,
+        caller: &Caller,
+        frame: Bytes,
+    ) -> Result<Response, Failure> {
+        let (_, request) = Request::decode(frame).map_err(|_| ErrorCode::MARSHALLING)?;
+        if !self.sessions.contains_key(&session) {
+            return Err(ErrorCode::SESSION_EXPIRED.into());
+        }
+        let mut draft = Draft::new(self, context);
+        let response = match request {
+            Request::Close => return Ok(self.end_session(context, session).map(|()| Response::Empty)?),
+            Request::Multi(operations) => {
+                let (count, mut results) = (operations.len(), Vec::new());
+                for operation in operations {
+                    match separate(draft.execute(session, caller, operation))? {
+                        Err(error) => return Ok(failed_multi(count, results.len(), error)),
+                        result => results.push(result),
+                    }
+                }
+                Response::Multi(results)
+            }
+            request => draft.execute(session, caller, request)?,
+        };
+        self.store(context, draft.finish());
+        Ok(response)
+    }
+}
+
+fn failed_multi(count: usize, failed: usize, error: ErrorCode) -> Response {
+    let mut results = vec![Err(ErrorCode::OK); failed];
+    results.push(Err(error));
+    results.resize(count, Err(ErrorCode::RUNTIME_INCONSISTENCY));
+    Response::Multi(results)
+}

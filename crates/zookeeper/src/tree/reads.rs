@@ -1,0 +1,160 @@
+//! Reads of the applied state.
+
+use super::layout::{self, Data, EPHEMERALS, Record, corrupt, numbered_key};
+use super::{Failure, Tree};
+use crate::command::Node;
+use crate::path;
+use crate::protocol::{ErrorCode, SessionId, Stat, Zxid};
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use synod_replica::model::ModelError;
+
+/// Maximum memory of a list of children or a `multiRead`, in bytes. A larger one is a marshalling error.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Number of nodes in one part of a count.
+const COUNT_PART_NODES: u64 = 4_096;
+
+/// Receives the rest of a key after the prefix, and its value. Returns true to continue.
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &Bytes) -> Result<bool, ModelError>;
+
+impl Tree {
+    /// Returns the zxid of the last change.
+    pub fn zxid(&self) -> Zxid {
+        self.meta.zxid
+    }
+
+    /// Returns the number of nodes, including the four built-in ones.
+    pub fn node_count(&self) -> u64 {
+        self.meta.node_count
+    }
+
+    /// Returns a node.
+    pub fn node(&self, path: &str) -> Result<Option<Node>, ModelError> {
+        self.record(path)?.map(|record| self.to_node(path.to_owned(), &record)).transpose()
+    }
+
+    /// Returns up to `count_max` children of a node, at least one, whose names follow `after`.
+    pub fn children_after(
+        &self,
+        path: &str,
+        after: &str,
+        count_max: usize,
+    ) -> Result<Vec<(String, Stat)>, ModelError> {
+        let mut children = Vec::new();
+        if path::is_valid(path) && after.len() <= path::PATH_BYTES_MAX {
+            self.scan(
+                &self.meta.child_key(path, ""),
+                &self.meta.child_key(path, after),
+                &mut |name, value| {
+                    children.push((
+                        layout::text(name)?.to_owned(),
+                        layout::decode::<Record>(value.clone())?.stat(),
+                    ));
+                    Ok(children.len() < count_max)
+                },
+            )?;
+        }
+        Ok(children)
+    }
+
+    /// Returns a page of all nodes, ordered by their parent's path and then by name. It begins behind the path
+    /// `after`, and ends with the node that reaches one of the limits.
+    pub fn nodes_after(
+        &self,
+        after: Option<&str>,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Node>, ModelError> {
+        let (mut nodes, mut bytes) = (Vec::new(), 0);
+        if after.is_none_or(path::is_valid) {
+            let after = after.map(|path| self.meta.node_key(path)).unwrap_or_default();
+            self.scan(&self.meta.nodes_prefix(""), &after, &mut |key, value| {
+                let record: Record = layout::decode(value.clone())?;
+                let node = self.to_node(layout::path_of(layout::text(key)?), &record)?;
+                bytes += key.len() + record.acl.bytes() + node.data.as_ref().map_or(0, Bytes::len);
+                nodes.push(node);
+                Ok(nodes.len() < count_max && bytes < bytes_max)
+            })?;
+        }
+        Ok(nodes)
+    }
+
+    /// Returns the paths of a session's ephemeral nodes, in order.
+    pub fn ephemerals(&self, session: SessionId) -> Result<Vec<String>, ModelError> {
+        let mut paths = Vec::new();
+        if self.ephemeral_bytes(session) > 0 {
+            self.scan(&numbered_key(EPHEMERALS, session.0, ""), &[], &mut |path, _| {
+                paths.push(layout::text(path)?.to_owned());
+                Ok(true)
+            })?;
+        }
+        Ok(paths)
+    }
+
+    pub(crate) fn record(&self, path: &str) -> Result<Option<Record>, ModelError> {
+        // An invalid path may have the key of another node.
+        if !path::is_valid(path) {
+            return Ok(None);
+        }
+        self.table.get(&self.meta.node_key(path))?.map(layout::decode).transpose()
+    }
+
+    pub(crate) fn data(&self, path: &str, record: &Record) -> Result<Option<Bytes>, ModelError> {
+        match &record.data {
+            Data::Null => Ok(None),
+            Data::Inline { bytes } => Ok(Some(bytes.clone())),
+            Data::Separate { .. } => self
+                .table
+                .get(&self.meta.data_key(path))?
+                .map(Some)
+                .ok_or(corrupt("a node's data is missing")),
+        }
+    }
+
+    /// Returns the names of all children, in order.
+    pub(crate) fn children(&self, path: &str, record: &Record) -> Result<Vec<String>, Failure> {
+        if record.children == 0 {
+            return Ok(Vec::new());
+        } else if let Some(names) = self.child_cache.borrow().get(path) {
+            return Ok(names);
+        }
+        let (mut names, mut bytes) =
+            (Vec::new(), (record.children as usize).saturating_mul(size_of::<String>()));
+        self.scan(&self.meta.child_key(path, ""), &[], &mut |name, _| {
+            bytes = bytes.saturating_add(name.len());
+            names.push(layout::text(name)?.to_owned());
+            Ok(bytes <= RESPONSE_BYTES_MAX && (names.len() as u64) < record.children)
+        })?;
+        if bytes > RESPONSE_BYTES_MAX {
+            return Err(ErrorCode::MARSHALLING.into());
+        }
+        self.child_cache.borrow_mut().insert(path, &names);
+        Ok(names)
+    }
+
+    /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for the
+    /// first part. Also returns its value for the next part, if there is one.
+    pub(crate) fn count_part(&self, path: &str, after: &[u8]) -> Result<(u64, Option<Vec<u8>>), ModelError> {
+        let (prefix, mut count, mut next) = (self.meta.nodes_prefix(&[path, "/"].concat()), 0, None);
+        self.scan(&prefix, after, &mut |key, _| {
+            count += 1;
+            next = (count == COUNT_PART_NODES).then(|| [&prefix, key].concat());
+            Ok(next.is_none())
+        })?;
+        Ok((count, next))
+    }
+
+    /// Visits the pairs with a prefix whose keys follow `after`.
+    pub(super) fn scan(&self, prefix: &[u8], after: &[u8], visit: Visit<'_>) -> Result<(), ModelError> {
+        let mut result = Ok(true);
+        self.table.scan_from(prefix, &[after, &[0]].concat(), &mut |key, value| {
+            result = visit(&key[prefix.len()..], value);
+            if matches!(result, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        result.map(drop)
+    }
+
+    fn to_node(&self, path: String, record: &Record) -> Result<Node, ModelError> {
+        Ok(Node { data: self.data(&path, record)?, acl: record.acl.entries(), stat: record.stat(), path })
+    }
+}

@@ -1,0 +1,159 @@
+//! The beginning and the end of sessions, and the end of timers.
+
+use super::Tree;
+use super::draft::Draft;
+use super::layout::{self, Kind, Record, SESSIONS, Session, TIMER_MAX, TIMERS, corrupt, numbered_key};
+use crate::command::{Applied, Attachment};
+use crate::protocol::{SessionId, Zxid};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use synod_protocols::Wire;
+use synod_replica::leases::LeaseTerm;
+use synod_replica::model::{Context, ModelError};
+
+/// Maximum number of sessions. The connections of further clients are closed.
+const SESSIONS_MAX: usize = 1 << 18;
+/// Maximum size of a session's ephemeral nodes, because they end in one step. More exceed the quota.
+pub(super) const EPHEMERAL_BYTES_MAX: u64 = 16 << 20;
+/// Number of session ids for each millisecond. Ids follow the clock, so a restored cluster repeats none.
+const IDS_PER_MS: u64 = 1 << 20;
+/// Time from which ids no longer follow the clock, so that they cannot overflow: the year 2109.
+const ID_TIME_MS_MAX: u64 = 1 << 42;
+
+/// A session, for operators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionInfo {
+    /// Its id.
+    pub id: SessionId,
+    /// Time without a request after which it ends.
+    pub timeout: Duration,
+    /// Number of its ephemeral nodes.
+    pub ephemerals: u64,
+}
+
+impl Tree {
+    /// Returns all sessions, oldest first.
+    pub fn sessions(&self) -> impl ExactSizeIterator<Item = SessionInfo> {
+        self.sessions.iter().map(|(id, session)| {
+            let timeout = self.table.leases().ttl(id.0).unwrap_or_default();
+            SessionInfo { id: *id, timeout, ephemerals: session.ephemerals }
+        })
+    }
+
+    /// True if the session exists, and has no later connection.
+    pub fn is_attached(&self, Attachment { session, number }: Attachment) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.attachment == number)
+    }
+
+    pub(super) fn connect(
+        &mut self,
+        context: &Context,
+        mut id: SessionId,
+        password_hash: &[u8],
+        timeout_ms: u64,
+        last_zxid: Zxid,
+    ) -> Applied {
+        let is_new = id == SessionId::default();
+        if !is_new && self.sessions.get(&id).is_none_or(|session| session.password_hash != password_hash) {
+            return Applied::Expired;
+        } else if last_zxid > self.zxid() {
+            return Applied::Refused(
+                "the client has seen a higher zxid than this cluster has. It comes from another cluster, or \
+                 from before a restore: restart it",
+            );
+        } else if is_new && self.sessions.len() >= SESSIONS_MAX {
+            return Applied::Refused("there are too many sessions");
+        }
+        if is_new {
+            self.maybe_initialise(context);
+            let by_clock = (context.time.0.min(ID_TIME_MS_MAX) * IDS_PER_MS).cast_signed();
+            id = SessionId(by_clock.max(self.meta.last_session.0 + 1));
+            self.meta.last_session = id;
+            self.meta.zxid.0 += 1;
+            let password_hash = Bytes::copy_from_slice(password_hash);
+            self.sessions.insert(id, Session { password_hash, ..Session::default() });
+        }
+        self.change_session(id, &|session| session.attachment += 1);
+        self.changes.iter_mut().for_each(|changes| changes.sessions.push(id));
+        // A new grant has the full timeout, and an expiry of the old one has no effect.
+        self.table.leases_mut().remove(id.0);
+        self.table.leases_mut().insert(id.0, Duration::from_millis(timeout_ms));
+        Applied::Connected(Attachment { session: id, number: self.sessions[&id].attachment })
+    }
+
+    /// Ends a session, and deletes its ephemeral nodes with one zxid.
+    pub(super) fn end_session(&mut self, context: &Context, id: SessionId) -> Result<(), ModelError> {
+        let mut draft = Draft::new(self, context);
+        for path in self.ephemerals(id)? {
+            draft.remove(&path)?;
+        }
+        let edits = draft.finish();
+        self.sessions.remove(&id);
+        self.table.remove(&numbered_key(SESSIONS, id.0, ""));
+        self.table.leases_mut().remove(id.0);
+        self.changes.iter_mut().for_each(|changes| changes.sessions.push(id));
+        self.store(context, edits);
+        Ok(())
+    }
+
+    pub(super) fn expire(
+        &mut self,
+        context: &Context,
+        term: LeaseTerm,
+        due: Vec<(i64, u64)>,
+    ) -> Result<(), ModelError> {
+        let mut bytes = 0;
+        for (id, grant) in due {
+            if !self.table.leases().may_expire(term, id, grant) {
+                continue;
+            }
+            bytes += self.ephemeral_bytes(SessionId(id));
+            if bytes > EPHEMERAL_BYTES_MAX {
+                self.table.leases_mut().leave_unfinished();
+                break;
+            }
+            if id < 0 { self.end_timer(context, id)? } else { self.end_session(context, SessionId(id))? }
+        }
+        Ok(())
+    }
+
+    pub(super) fn ephemeral_bytes(&self, id: SessionId) -> u64 {
+        self.sessions.get(&id).map_or(0, |session| session.ephemeral_bytes)
+    }
+
+    /// Changes and stores a session, if it exists.
+    pub(super) fn change_session(&mut self, id: SessionId, change: &dyn Fn(&mut Session)) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            change(session);
+            self.table.put(&numbered_key(SESSIONS, id.0, ""), session.to_bytes());
+        }
+    }
+
+    pub(super) fn load_sessions(&mut self) -> Result<(), ModelError> {
+        let mut sessions = BTreeMap::new();
+        self.scan(&[SESSIONS], &[], &mut |key, value| {
+            let id = i64::from_be_bytes(key.try_into().map_err(|_| corrupt("a session has no id"))?);
+            // Without the copy, each session would keep a block of the map in memory.
+            sessions.insert(SessionId(id), layout::decode(Bytes::copy_from_slice(value))?);
+            Ok(true)
+        })?;
+        self.sessions = sessions;
+        Ok(())
+    }
+
+    fn end_timer(&mut self, context: &Context, timer: i64) -> Result<(), ModelError> {
+        let path = self.table.get(&numbered_key(TIMERS, timer, ""))?.unwrap_or_default();
+        let (path, mut draft) = (layout::text(&path)?, Draft::new(self, context));
+        let node = draft.get(path)?.filter(|node| node.timer == Some(timer));
+        let node = node.ok_or(corrupt("a timer has no node"))?;
+        let is_long = matches!(node.kind, Kind::Ttl { ttl_ms } if Duration::from_millis(ttl_ms) > TIMER_MAX);
+        if is_long && node.time_left(context.time.0) > Some(Duration::ZERO) {
+            draft.set(path, Some(node.clone()), Some(Record { timer: None, ..node }));
+        } else {
+            draft.remove(path)?;
+        }
+        self.store(context, draft.finish());
+        Ok(())
+    }
+}

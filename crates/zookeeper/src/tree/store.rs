@@ -1,0 +1,130 @@
+//! Storing of changed nodes. Indexes, counts and timers follow from each node's state before and after.
+
+use super::Tree;
+use super::draft::{Edit, Edits};
+use super::layout::{
+    Data, EPHEMERALS, INLINE_BYTES_MAX, Record, TIMER_MAX, TIMERS, ephemeral_bytes, numbered_key,
+};
+use crate::acl::StoredAcl;
+use crate::path;
+use crate::protocol::{Acl, Id, SessionId};
+use bytes::Bytes;
+use std::time::Duration;
+use synod_protocols::Wire;
+use synod_replica::model::Context;
+
+/// Minimum time of a timer. It bounds the rate of log entries while the leader's clock stands still.
+const TIMER_MIN: Duration = Duration::from_millis(100);
+/// Usual size of an encoded record, in bytes.
+const RECORD_BYTES: usize = 192;
+
+impl Tree {
+    /// Stores a draft as the next change.
+    pub(super) fn store(&mut self, context: &Context, Edits { nodes, changes }: Edits) {
+        self.meta.zxid.0 += 1;
+        nodes.into_iter().for_each(|(path, edit)| self.store_node(context, &path, edit));
+        if let Some(recorded) = &mut self.changes {
+            changes.into_iter().for_each(|change| recorded.push(change));
+        }
+    }
+
+    /// Creates the built-in nodes if the tree has none, with the values that ZooKeeper shows.
+    pub(super) fn maybe_initialise(&mut self, context: &Context) {
+        if self.meta.node_count > 0 {
+            return;
+        }
+        for path in path::BUILT_IN {
+            let children = path::BUILT_IN.iter().filter(|other| path::parent(other) == Some(path)).count();
+            let mut node =
+                Record { children: children as u64, data: Some(Bytes::new()).into(), ..Record::default() };
+            if path == path::CONFIG {
+                node.acl =
+                    StoredAcl::new(vec![Acl { permissions: Acl::READ, id: Id::new("world", "anyone") }]);
+                node.aversion = -1;
+            }
+            self.store_node(context, path, Edit { before: None, after: Some(node) });
+        }
+    }
+
+    pub(super) fn store_node(&mut self, context: &Context, path: &str, Edit { before, mut after }: Edit) {
+        if before.is_none() && after.is_some() {
+            self.meta.node_count += 1;
+            self.child_cache.get_mut().on_created(path);
+        } else if before.is_some() && after.is_none() {
+            self.meta.node_count = self.meta.node_count.saturating_sub(1);
+            self.child_cache.get_mut().on_deleted(path);
+        }
+        let before = before.unwrap_or_default();
+        self.store_owner(path, before.owner(), after.as_ref().and_then(Record::owner));
+        self.store_timer(context, path, before.timer, after.as_mut());
+        self.store_data(path, &before.data, after.as_mut().map(|node| &mut node.data));
+        let key = self.meta.node_key(path);
+        let Some(node) = after else { return self.table.remove(&key) };
+        let mut encoded = Vec::with_capacity(RECORD_BYTES);
+        node.encode(&mut encoded);
+        self.table.put(&key, encoded.into());
+    }
+
+    fn store_owner(&mut self, path: &str, before: Option<SessionId>, after: Option<SessionId>) {
+        if before == after {
+            return;
+        }
+        if let Some(owner) = before {
+            self.table.remove(&numbered_key(EPHEMERALS, owner.0, path));
+            self.change_session(owner, &|session| {
+                session.ephemerals = session.ephemerals.saturating_sub(1);
+                session.ephemeral_bytes = session.ephemeral_bytes.saturating_sub(ephemeral_bytes(path));
+            });
+        }
+        if let Some(owner) = after {
+            self.table.put(&numbered_key(EPHEMERALS, owner.0, path), Bytes::new());
+            self.change_session(owner, &|session| {
+                session.ephemerals += 1;
+                session.ephemeral_bytes += ephemeral_bytes(path);
+            });
+        }
+    }
+
+    /// Starts or ends a node's timer. A draft restarts it by clearing [`Record::timer`].
+    fn store_timer(
+        &mut self,
+        context: &Context,
+        path: &str,
+        before: Option<i64>,
+        after: Option<&mut Record>,
+    ) {
+        let after = after.and_then(|node| {
+            let left = node.time_left(context.time.0);
+            node.timer = left.map(|left| node.timer.unwrap_or_else(|| self.start_timer(path, left)));
+            node.timer
+        });
+        if let Some(ended) = before.filter(|_| before != after) {
+            self.table.leases_mut().remove(ended);
+            self.table.remove(&numbered_key(TIMERS, ended, ""));
+        }
+    }
+
+    fn start_timer(&mut self, path: &str, left: Duration) -> i64 {
+        self.meta.last_timer -= 1;
+        let timer = self.meta.last_timer;
+        self.table.leases_mut().insert(timer, left.clamp(TIMER_MIN, TIMER_MAX));
+        self.table.put(&numbered_key(TIMERS, timer, ""), Bytes::copy_from_slice(path.as_bytes()));
+        timer
+    }
+
+    /// Moves large data out of the record.
+    fn store_data(&mut self, path: &str, before: &Data, after: Option<&mut Data>) {
+        let mut none = Data::Null;
+        let after = after.unwrap_or(&mut none);
+        match (before, &*after) {
+            (_, Data::Inline { bytes }) if bytes.len() > INLINE_BYTES_MAX => {
+                self.table.put(&self.meta.data_key(path), bytes.clone());
+                *after = Data::Separate { length: bytes.len() as u64 };
+            }
+            (Data::Separate { .. }, Data::Null | Data::Inline { .. }) => {
+                self.table.remove(&self.meta.data_key(path))
+            }
+            _ => {}
+        }
+    }
+}
