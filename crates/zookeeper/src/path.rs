@@ -14,7 +14,7 @@ pub(crate) const BUILT_IN: [&str; 4] = [ROOT, SYSTEM, CONFIG, QUOTA];
 pub(crate) fn is_valid(path: &str) -> bool {
     let is_name = |name: &str| !matches!(name, "" | "." | "..");
     let is_refused =
-        |c| matches!(c, ..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
+        |c| matches!(c, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     path.len() <= PATH_BYTES_MAX
         && path.strip_prefix('/').is_some_and(|rest| rest.is_empty() || rest.split('/').all(is_name))
         && !path.contains(is_refused)

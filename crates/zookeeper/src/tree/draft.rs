@@ -213,7 +213,7 @@ fn kind_of(create: &Create, owner: SessionId) -> Result<Kind, ErrorCode> {
         (CreateForm::Ttl(ttl @ 1..=TTL_MS_MAX), Create::TTL | Create::TTL_SEQUENTIAL) => {
             Ok(Kind::Ttl { ttl_ms: ttl.unsigned_abs() })
         }
-        (CreateForm::Ttl(_), _) | (_, ..Create::PERSISTENT | Create::TTL..) => Err(ErrorCode::BAD_ARGUMENTS),
+        (CreateForm::Ttl(_), _) | (_, ..=-1 | Create::TTL..) => Err(ErrorCode::BAD_ARGUMENTS),
         (CreateForm::Container, _) => Ok(Kind::Container),
         (_, Create::EPHEMERAL | Create::EPHEMERAL_SEQUENTIAL) => Ok(Kind::Ephemeral { owner }),
         _ => Ok(Kind::Persistent),
