@@ -1,0 +1,80 @@
+//! ACLs, and the cluster's users.
+
+use crate::member::*;
+use synod_zookeeper::digest_id;
+use synod_zookeeper::protocol::*;
+use synod_zookeeper::service::*;
+
+const DENIED: &str = "not authorised";
+
+fn protect(path: &str, entries: &[(i32, &str, &str)]) -> Request {
+    let acl =
+        entries.iter().map(|&(permissions, scheme, name)| Acl { permissions, id: Id::new(scheme, name) });
+    Request::SetAcl { path: path.into(), acl: acl.collect(), version: ANY_VERSION }
+}
+
+#[test]
+fn only_readers_get_events_and_only_administrators_see_digests() {
+    let mut member = Member::with(Config { super_user: Some(digest_id(b"super:s")), ..Config::default() });
+    let (owner, other) = (member.connect(), member.connect());
+    member.run(other, &[watch_all()]);
+    member.run(owner, &[login("u:p"), protect("/", &[(Acl::ALL, "auth", "")]), set("/", "secret")]);
+    let (exists, acl) =
+        (Request::Exists { path: "/".into(), watch: true }, Request::GetAcl { path: "/".into() });
+    let attempts =
+        [login("u:wrong"), get("/"), exists, list("/"), acl.clone(), set("/", ""), create("/a", 0)];
+    assert_eq!(member.run(other, &attempts)[1..], [DENIED; 6]);
+    member.run(
+        owner,
+        &[protect("/", &[(Acl::ALL, "auth", ""), (Acl::READ, "ip", "10.0.0.0/8")]), set("/", "")],
+    );
+    let seen = member.run(other, &[acl.clone(), login("super:s"), acl]);
+    assert_eq!(seen, ["Data /", "u:x", "ok", &digest_id(b"u:p").name]);
+}
+
+#[test]
+fn an_anonymous_client_can_do_nothing_and_loses_its_session() {
+    let mut member = Member::new();
+    member.conditions.users_revision = Some(1);
+    let id = member.connect();
+    assert_eq!(member.run(id, &[get("/"), watch_all(), create("/a", 0)]), [DENIED; 3]);
+    for _ in 0..10 {
+        member.wait_ms(3_000);
+        member.run(id, &[Request::Ping]);
+    }
+    assert_eq!(member.tree.sessions().len(), 0);
+    let id = member.connect();
+    member.run(id, &[Request::Close, create("/a", 0)]);
+    assert!(!member.has("/a"));
+}
+
+#[test]
+fn the_operator_can_admit_anonymous_clients() {
+    let mut member = Member::with(Config { allows_anonymous: true, ..Config::default() });
+    let id = member.connect();
+    member.conditions.users_revision = Some(1);
+    assert_eq!(member.run(id, &[login("u:p"), create("/a", 0)]), ["ok", "/a"]);
+}
+
+#[test]
+fn after_a_change_of_users_nothing_passes_before_a_new_check() {
+    for (access, expected) in [(Access::User, &["Data /", "Created /a", "/a"][..]), (Access::Denied, &[])] {
+        let mut member = Member::new();
+        member.conditions.users_revision = Some(1);
+        let [id, other] = [(); 2].map(|()| {
+            let id = member.connect();
+            assert!(member.run(id, &[login("u:p"), watch_all()]).is_empty());
+            member.service.on_verified(id, Access::User, Some(1));
+            assert_eq!(member.run(id, &[]), ["ok", "ok"]);
+            id
+        });
+        member.send(id, &[create("/a", 0)]);
+        member.conditions.users_revision = Some(2);
+        member.settle();
+        member.service.on_verified(other, Access::User, Some(2));
+        member.run(other, &[set("/", "1")]);
+        member.service.on_verified(id, access, Some(2));
+        assert_eq!(member.run(id, &[]), expected);
+        assert_eq!(member.has("/a"), access == Access::User);
+    }
+}

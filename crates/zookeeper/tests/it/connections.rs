@@ -1,0 +1,135 @@
+//! Order, renewals and limits of a connection.
+
+use crate::member::*;
+use synod_replica::ClientError;
+use synod_replica::model::DataModel;
+use synod_zookeeper::protocol::*;
+use synod_zookeeper::service::*;
+
+#[test]
+fn pipelined_requests_and_events_keep_their_order() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.send(id, &[watch_all(), set("/", "1"), delete("/no"), set("/", "2"), get("/"), set("/", "3")]);
+    assert_eq!(member.submitted.len(), 1, "consecutive writes are one command");
+    assert_eq!(member.run(id, &[]), ["ok", "Data /", "ok", "no node", "Data /", "ok", "2", "Data /", "ok"]);
+}
+
+#[test]
+fn a_write_without_room_is_repeated_and_an_unknown_outcome_closes_the_connection() {
+    for (error, expected) in [(ClientError::Busy, &["/a", "/a/b"][..]), (ClientError::Timeout, &[])] {
+        let mut member = Member::new();
+        let id = member.connect();
+        member.send(id, &[create("/a", 0)]);
+        let (token, _) = member.submitted.pop_front().expect("a command");
+        member.service.on_reply(token, Reply::Failed(error));
+        member.send(id, &[create("/a/b", 0)]);
+        member.wait_ms(100);
+        assert_eq!(member.run(id, &[]), expected);
+        assert_eq!(member.closed.contains_key(&id), expected.is_empty());
+    }
+}
+
+#[test]
+fn a_moved_session_ignores_late_writes_and_an_earlier_expiry() {
+    let mut member = Member::new();
+    let old = member.connect();
+    member.send(old, &[create("/late", 0)]);
+    let (late, expiry) = (std::mem::take(&mut member.submitted), member.expiry(true));
+    let (new, _) = member.resume(member.session(), Zxid(0));
+    assert!(member.closed.contains_key(&old));
+    member.submitted = late;
+    member.settle();
+    member.apply(expiry);
+    assert_eq!(member.run(new, &[get("/late")]), ["no node"]);
+}
+
+#[test]
+fn sync_waits_for_a_quorum() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.send(id, &[Request::Sync { path: "/".into() }, get("/no")]);
+    assert!(member.read(id).is_empty() && member.submitted[0].1 == ReplicaRequest::Barrier);
+    assert_eq!(member.run(id, &[]), ["ok", "no node"]);
+}
+
+#[test]
+fn a_member_that_cannot_renew_falls_silent_and_then_closes() {
+    let mut member = Member::new();
+    let id = member.connect();
+    for expected in [1, 0] {
+        member.wait_ms(1_500);
+        member.send(id, &[Request::Ping]);
+        assert_eq!((member.read(id).len(), member.submitted.len()), (expected, 1));
+    }
+    member.wait_ms(5_000);
+    assert!(member.closed.contains_key(&id));
+}
+
+#[test]
+fn the_last_request_before_a_disconnect_renews_the_session() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.send(id, &[get("/")]);
+    assert!(member.submitted.is_empty());
+    member.service.on_closed(id);
+    member.turn();
+    assert_eq!(member.submitted[0].1, ReplicaRequest::Renew(member.session()));
+}
+
+#[test]
+fn a_snapshot_a_quarantine_and_a_long_election_close_connections() {
+    let faults: [fn(&mut Member); 3] = [
+        |member| member.tree.reload().expect("a readable state"),
+        |member| member.conditions.is_trusted = false,
+        |member| member.wait_ms(1_000),
+    ];
+    for fault in faults {
+        let mut member = Member::new();
+        member.conditions.has_leader = false;
+        let id = member.connect();
+        member.wait_ms(1_000);
+        member.send(id, &[set("/", "1"), get("/")]);
+        member.answer_all();
+        assert!(member.closed.is_empty());
+        fault(&mut member);
+        assert!(member.run(id, &[]).is_empty() && member.closed.contains_key(&id));
+    }
+}
+
+#[test]
+fn requests_wait_for_a_client_that_does_not_read() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &[set("/", &"x".repeat(100_000))]);
+    member.send(id, &vec![get("/"); 2_000]);
+    assert!(!member.service.wants_frames(id));
+    assert_eq!((member.read(id).len(), member.run(id, &[]).len()), (3, 3));
+}
+
+#[test]
+fn watches_have_a_limit_and_end_with_their_connection() {
+    let mut member = Member::with(Config { watch_bytes_max: 1_000, ..Config::default() });
+    let exists = |path: &str| Request::Exists { path: path.into(), watch: true };
+    for _ in 0..10 {
+        let id = member.connect();
+        assert_eq!(member.run(id, &[exists("/a"), exists("/b")]), ["no node", "quota exceeded"]);
+        assert_eq!(
+            member.run(id, &[create("/a", 0), delete("/a"), exists("/b")]),
+            ["Created /a", "/a", "ok", "no node"]
+        );
+        member.run(id, &[Request::SetWatches(SetWatches { exist: vec!["/c".into()], ..Default::default() })]);
+        assert!(member.closed.contains_key(&id) && member.service.watched_paths() == 0);
+    }
+}
+
+#[test]
+fn a_restored_cluster_continues_no_session_and_accepts_no_client_that_is_ahead() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &[create("/e", Create::EPHEMERAL)]);
+    assert_eq!(member.resume(SessionId(0), Zxid(500)).1, None);
+    member.tree.skip_to(Zxid(1_000));
+    assert_eq!(member.resume(member.session(), Zxid(500)).1, Some(SessionId(0)));
+    assert!(member.resume(SessionId(0), Zxid(500)).1 > Some(member.session()) && member.has("/e"));
+}

@@ -1,0 +1,138 @@
+//! Kinds of nodes, multis, quotas and imports.
+
+use crate::member::*;
+use std::ops::ControlFlow;
+use synod_replica::WallTime;
+use synod_replica::map::OrderedMap;
+use synod_replica::model::DataModel;
+use synod_zookeeper::protocol::*;
+use synod_zookeeper::{Applied, Command, ImportError, ImportStep, Node};
+
+fn pairs(member: &Member) -> usize {
+    let mut count = 0;
+    let mut visit = |_: &_, _: &_| {
+        count += 1;
+        ControlFlow::Continue(())
+    };
+    member.map.scan(&[0], None, &mut visit).expect("memory does not fail");
+    count
+}
+
+fn nodes(member: &Member) -> Vec<Node> {
+    let next = |after: Option<&str>| member.tree.nodes_after(after, 1, 1).expect("a readable state").pop();
+    std::iter::successors(next(None), |node| next(Some(&node.path))).collect()
+}
+
+fn import(member: &mut Member, id: u64, step: ImportStep) -> Result<(), ImportError> {
+    match member.apply(Command::Import { id, users_revision: None, step }.to_log()) {
+        Applied::Import(result) => result,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_failed_multi_changes_nothing() {
+    let mut member = Member::new();
+    let id = member.connect();
+    let numbered = create("/", Create::EPHEMERAL_SEQUENTIAL);
+    let multi = Request::Multi(vec![numbered.clone(), delete("/no")]);
+    let seen = member.run(id, &[watch_all(), list("/"), multi, numbered, list("/")]);
+    assert_eq!(seen[2..], ["failed", "Created /0000000000", "/0000000000", "0000000000,zookeeper"]);
+}
+
+#[test]
+fn nodes_that_were_replaced_or_have_ended_leave_nothing_in_the_map() {
+    let mut member = Member::new();
+    let id = member.connect();
+    let (before, owner, large) = (pairs(&member), member.connect(), "x".repeat(1_000));
+    let (ttl, ephemeral) =
+        (create_as(CreateForm::Ttl(5), "/a", Create::TTL), create("/a", Create::EPHEMERAL));
+    member.run(owner, &[ttl, set("/a", &large), Request::Multi(vec![delete("/a"), ephemeral])]);
+    member.run(id, &[Request::Multi(vec![delete("/a"), create("/a", 0), set("/a", &large)])]);
+    member.run(owner, &[create("/a/e", Create::EPHEMERAL), set("/a/e", &large), list("/a"), Request::Close]);
+    assert_eq!(member.run(id, &[get("/a"), list("/a"), delete("/a")]), [&large, "", "ok"]);
+    assert_eq!((pairs(&member), member.tree.node_count()), (before, 4));
+}
+
+#[test]
+fn a_container_ends_only_after_its_last_child() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &[create_as(CreateForm::Container, "/c", Create::CONTAINER)]);
+    member.expire(false);
+    member.run(id, &[create("/c/a", 0), delete("/c/a")]);
+    let late = member.expiry(false);
+    member.run(id, &[create("/c/e", Create::EPHEMERAL)]);
+    member.apply(late);
+    member.tree.reload().expect("a readable state");
+    member.expire(true);
+    assert!(member.has("/c") && !member.has("/c/e"));
+    member.expire(false);
+    assert!(!member.has("/c"));
+}
+
+#[test]
+fn a_write_restarts_a_ttl_and_a_long_one_follows_the_clock() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(
+        id,
+        &[("/short", 500), ("/long", 3_600_000)]
+            .map(|(path, ms)| create_as(CreateForm::Ttl(ms), path, Create::TTL)),
+    );
+    let late = member.expiry(false);
+    member.run(id, &[set("/short", "")]);
+    member.apply(late);
+    assert!(member.has("/short"));
+    for (time, stays) in [(3_599_999, true), (3_600_000, false)] {
+        member.context.time = WallTime(time);
+        member.expire(false);
+        assert_eq!((member.has("/short"), member.has("/long")), (false, stays));
+    }
+}
+
+#[test]
+fn a_large_subtree_is_counted_in_parts() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &["/a", "/a/b", "/ab", "/ab/c"].map(|path| create(path, 0)));
+    member.run(id, &[Request::Multi(vec![create("/a/b/", Create::SEQUENTIAL); 5_000])]);
+    assert!(member.run(id, &[Request::CountDescendants { path: "/a".into() }, get("//a")]).is_empty());
+    (0..2).for_each(|_| member.wait_ms(1));
+    assert_eq!(member.read(id), ["5001", "no node"]);
+}
+
+#[test]
+fn above_the_quota_clients_connect_and_delete_but_add_nothing() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &[create("/a", 0)]);
+    member.context.cluster.exceeds_quota = true;
+    let id = member.connect();
+    assert_eq!(
+        member.run(id, &[create("/b", 0), set("/a", "1"), delete("/a")]),
+        ["quota exceeded", "quota exceeded", "ok"]
+    );
+}
+
+#[test]
+fn an_import_keeps_stats_and_counters_and_replaces_only_an_unfinished_one() {
+    let (mut source, mut copy) = (Member::new(), Member::new());
+    let id = source.connect();
+    source
+        .run(id, &[create("/a", 0), create("/a/b", 0), create("/a/c", 0), delete("/a/b"), set("/a/c", "1")]);
+    let (begin, add) =
+        (ImportStep::Begin { zxid: Zxid(1 << 40) }, ImportStep::Nodes { nodes: nodes(&source) });
+    let stray = ImportStep::Nodes { nodes: vec![Node { path: "/stray".into(), ..nodes(&source).remove(0) }] };
+    for (id, step) in [(1, &begin), (1, &stray), (2, &begin), (2, &add), (2, &begin), (2, &add)] {
+        assert_eq!(import(&mut copy, id, step.clone()), Ok(()));
+    }
+    assert_eq!(copy.resume(SessionId(0), Zxid(0)).1, None);
+    assert_eq!(import(&mut copy, 1, ImportStep::Finish), Err(ImportError::NotRunning));
+    assert_eq!(import(&mut copy, 2, ImportStep::Finish), Ok(()));
+    assert_eq!(import(&mut copy, 2, ImportStep::Abort), Err(ImportError::NotRunning));
+    assert_eq!(import(&mut copy, 3, begin), Err(ImportError::NotEmpty));
+    assert_eq!((nodes(&copy), copy.tree.node_count()), (nodes(&source), 6));
+    let (id, _) = copy.resume(SessionId(0), Zxid(1 << 40));
+    assert_eq!(copy.run(id, &[create("/a/", Create::SEQUENTIAL)]), ["/a/0000000002"]);
+}
