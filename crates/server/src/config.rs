@@ -3,11 +3,13 @@
 mod retention;
 mod units;
 mod url;
+mod zookeeper;
 
 pub use retention::CompactionMode;
 pub(crate) use retention::Retention;
 pub use units::{parse_duration, parse_size};
 pub use url::Url;
+pub use zookeeper::ZooKeeperConfig;
 
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -54,6 +56,8 @@ pub struct Config {
     pub listen_metrics_urls: Vec<Url>,
     /// Listen address for peers, `host:port`. Default: this member's `peers` address in `members`.
     pub listen_peers: Option<String>,
+    /// Ports for ZooKeeper's clients. Default none.
+    pub zookeeper: ZooKeeperConfig,
     /// TLS of the client port, and of connections to other clusters, services and databases. Default none.
     pub client_transport_security: Security,
     /// True if the common name of a client's certificate counts as a user. Default on.
@@ -220,6 +224,7 @@ impl Default for Config {
             listen_client_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
             listen_peers: shared.listen_peers,
+            zookeeper: ZooKeeperConfig::default(),
             client_transport_security: Security::default(),
             certificate_login: true,
             peer_transport_security: shared.peer_transport_security,
@@ -282,6 +287,7 @@ impl Config {
         self.check_urls(&mut problems);
         self.check_limits(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);
+        self.zookeeper.check(self.client_transport_security.cert_file.is_some(), &mut problems);
         let origins = self
             .allow_origin
             .iter()

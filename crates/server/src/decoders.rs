@@ -28,8 +28,9 @@ use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);
 
 /// All decoders.
-pub const ALL: [Decoder; 10] = [
+pub const ALL: [Decoder; 11] = [
     ("client requests", client_request),
+    ("frames of ZooKeeper", zookeeper_frame),
     ("peer frames", peer_frames),
     ("peer messages", peer_message),
     ("log commands", log_command),
@@ -65,6 +66,18 @@ fn client_request(input: &[u8]) -> bool {
     }
     RangeRequest::decode(input.slice(input.len().min(1)..))
         .is_ok_and(|range| validate_range(&range, &Limits::default()).is_ok())
+}
+
+/// Decodes a frame as each message of both directions, and as a command. It is valid if it is a request.
+fn zookeeper_frame(input: &[u8]) -> bool {
+    use synod_zookeeper::protocol::*;
+    let Ok(Some(frame)) = split_frame(&mut input.into(), FRAME_BYTES_MAX) else { return false };
+    let _ = (ConnectRequest::decode(frame.clone()), ConnectResponse::decode(frame.clone()));
+    let _ = is_valid::<synod_zookeeper::Command>(&frame);
+    if let Ok((header, body)) = ReplyHeader::decode(frame.clone()) {
+        let _ = (Event::decode(body.clone()), Response::decode(header.xid, body));
+    }
+    Request::decode(frame).is_ok()
 }
 
 fn peer_frames(input: &[u8]) -> bool {

@@ -4,9 +4,9 @@ use std::cell::{Ref, RefMut};
 use synod_service::Machine;
 use synod_storage::state::{FileMap, KeyPrefixes};
 
-/// The tables of the etcd store that the engine stores in a special way.
+/// The tables that the engine stores in a special way.
 pub(crate) const PREFIXES: KeyPrefixes =
-    KeyPrefixes { cached: &[synod_etcd::CURRENT], large: synod_etcd::LARGE_VALUES };
+    KeyPrefixes { cached: &[synod_etcd::CURRENT, synod_zookeeper::PREFIX], large: synod_etcd::LARGE_VALUES };
 
 /// Access to the [`FileMap`] below a member's state. Drop a mutable guard before the state is read.
 pub(crate) trait InFiles {

@@ -14,13 +14,14 @@ mod server;
 mod transactions;
 mod transport;
 mod verify;
+mod zookeeper;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
     Founders, Remains, Restored, RestoredEtcd, SnapshotInfo, recover, restore_etcd_snapshot,
     restore_snapshot, verify_snapshot,
 };
-pub use config::{CompactionMode, Config, Url, parse_duration, parse_size};
+pub use config::{CompactionMode, Config, Url, ZooKeeperConfig, parse_duration, parse_size};
 pub use etcd::api::VERSION as ETCD_VERSION;
 pub use etcd::{Access, PERMISSIONS, basic_authorization};
 pub use server::Server;

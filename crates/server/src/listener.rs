@@ -1,6 +1,7 @@
 //! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
 mod secure;
+mod zookeeper;
 
 use crate::config::{Config, Url};
 use crate::etcd::{EtcdService, Member, api};
@@ -55,6 +56,7 @@ pub(crate) struct OpenPort {
 enum Api {
     /// gRPC and HTTP/1.1.
     Etcd(Audience),
+    ZooKeeper,
 }
 
 /// Returns the ports to open, with their names in messages. The first is the member's address for clients.
@@ -62,6 +64,7 @@ fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
     vec![
         (config.client_urls(), Api::Etcd(Audience::Clients), "clients"),
         (config.listen_metrics_urls.clone(), Api::Etcd(Audience::Monitoring), "metrics"),
+        (config.zookeeper.urls(), Api::ZooKeeper, "ZooKeeper's clients"),
     ]
 }
 
@@ -97,6 +100,7 @@ impl Listener<EtcdService> for ClientPorts {
 
     fn serve(member: &Rc<Member>, (ClientPorts { on_start, has_been_ready }, ports): Self::Open) {
         on_start(member);
+        zookeeper::start(member);
         let transactions = Transactions::start(member);
         http::start(&transactions);
         for port in ports {
@@ -115,12 +119,12 @@ impl Listener<EtcdService> for ClientPorts {
 }
 
 /// Rejects client connections, forever.
-async fn reject_clients(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits) {
+async fn reject_clients(OpenPort { listener, tls, api }: &OpenPort, waits: &Waits) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (tls, waits) = (tls.clone(), waits.borrow().clone());
-                spawn_local(async move { reject_client(tls.as_deref(), stream, waits).await });
+                let (tls, api, waits) = (tls.clone(), *api, waits.borrow().clone());
+                spawn_local(async move { reject_client((tls.as_deref(), api), stream, waits).await });
             }
             Err(_) => sleep(Duration::from_millis(100)).await,
         }
@@ -171,7 +175,7 @@ async fn serve_client(
     }
     if !await_admission(member).await {
         let why = format!("this member is new, and has not caught up yet ({})", member.readiness());
-        return reject_client(tls, stream, why).await;
+        return reject_client((tls, api), stream, why).await;
     }
     let begun = match tls {
         Some(tls) => secure::begin(member, tls, stream, client).await,
@@ -188,6 +192,7 @@ async fn serve_client(
             api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
         }
         _ if is_http2 => {}
+        Api::ZooKeeper => zookeeper::serve(member, stream, client).await,
         Api::Etcd(audience) => http::serve(transactions, stream, client, audience).await,
     }
 }
@@ -207,7 +212,11 @@ async fn await_admission(member: &Member) -> bool {
 }
 
 /// Tells a client why the member has not started.
-async fn reject_client(tls: Option<&PortTls>, stream: TcpStream, why: String) {
+async fn reject_client((tls, api): (Option<&PortTls>, Api), stream: TcpStream, why: String) {
+    // That protocol has no message for it.
+    if api == Api::ZooKeeper {
+        return;
+    }
     let answer = async {
         let stream = match tls {
             Some(tls) => secure::begin_before_start(tls, stream).await,

@@ -4,6 +4,7 @@ mod background;
 mod log;
 mod notify;
 pub mod security;
+mod zookeeper;
 
 use self::log::{LogOptions, Logger};
 use clap::Args;
@@ -148,6 +149,8 @@ pub struct Serve {
     pub until_stdin_closes: bool,
     #[command(flatten)]
     pub security: Security,
+    #[command(flatten)]
+    pub zookeeper: zookeeper::ZooKeeper,
 }
 
 pub fn run(options: &Serve) -> Done {
@@ -282,6 +285,7 @@ pub fn configuration(options: &Serve, overrides: Table) -> Result<Config, Failur
         table.insert("priority".into(), Value::Integer(priority.into()));
     }
     options.security.merge(&mut table);
+    merge(&mut table, options.zookeeper.to_table());
     merge(&mut table, overrides);
     let mut config: Config = table.try_into().map_err(|e| Failure::Usage(e.to_string()))?;
     if !options.members.is_empty() {

@@ -43,7 +43,7 @@ const CLIENT_PORT: u16 = 23791;
 /// First port of the first block of peer ports.
 const PEER_PORT: u16 = 23891;
 /// Ports of the other APIs: the name, the flag of `synod serve`, and the first port of the first block.
-const FURTHER_PORTS: &[(&str, &str, u16)] = &[];
+const FURTHER_PORTS: &[(&str, &str, u16)] = &[("zookeeper", "--zookeeper-listen", 21811)];
 /// Number of client ports, and of peer ports, among which a demo looks for a free block.
 const PORTS: u16 = 90;
 
@@ -482,7 +482,8 @@ impl Supervisor {
 
 /// True for the environment variables with which `synod serve` finds or checks certificates and secrets.
 pub fn is_tls_variable(name: &str) -> bool {
-    name.starts_with("SYNOD_") && (name.contains("_CERT_") || name.ends_with("_FILE"))
+    name.starts_with("SYNOD_")
+        && (name.contains("_CERT_") || name.ends_with("_FILE") || name.ends_with("_TLS"))
 }
 
 /// Adds a link to a set, or removes it.

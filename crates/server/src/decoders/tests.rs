@@ -212,6 +212,13 @@ fn database(snapshot: &[u8]) -> Vec<u8> {
 fn samples(decoder: &str) -> Vec<Vec<u8>> {
     match decoder {
         "client requests" => client_requests(),
+        // The tests of `synod-zookeeper` damage every kind of frame.
+        "frames of ZooKeeper" => {
+            use synod_zookeeper::protocol::{Create, Request};
+            let mut frame = Vec::new();
+            Request::Multi(vec![Request::Create(Create::new("/a", "data".into(), 0))]).encode(1, &mut frame);
+            vec![frame]
+        }
         "peer frames" => {
             let mut frames = Vec::new();
             put_frame(&mut frames, Kind::Hello, |out| hello().encode(out));

@@ -12,6 +12,7 @@ use super::watch::Subscriptions;
 use crate::config::Config;
 use crate::transport::Clients;
 use crate::transport::grpc::Responder;
+use crate::zookeeper::ZooKeeper;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -63,6 +64,7 @@ pub(crate) struct EtcdService {
     pub(super) auth: Logins,
     /// Client connections, and the limits on them.
     pub(crate) clients: Rc<Clients>,
+    pub(crate) zookeeper: Rc<ZooKeeper>,
     pub(super) disk_alarm: DiskAlarm,
     pub(crate) backups: BackupStats,
     pub(super) trust: Trust,
@@ -143,6 +145,7 @@ impl EtcdService {
             deadlines: BTreeSet::new(),
             auth: Logins::default(),
             clients: Clients::new(config),
+            zookeeper: ZooKeeper::new(config),
             disk_alarm: DiskAlarm::default(),
             trust: Trust::default(),
             throttled: Arc::new(Semaphore::new(1)),

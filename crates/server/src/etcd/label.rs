@@ -29,6 +29,9 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
             synod_keyspaces::Command::Expire { .. } => "expire versions and outcomes".to_owned(),
         });
     }
+    if let Some(command) = synod_zookeeper::Command::from_log(&command) {
+        return of_zookeeper(command.ok()?);
+    }
     if let Some(command) = alarms::Command::from_log(&command) {
         return Some(match command.ok()? {
             alarms::Command::Alarm { member, is_raised: true } => format!("{member} has a full disk"),
@@ -46,6 +49,28 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
         Command::LeaseRevoke(revoke) => format!("revoke lease {:x}", revoke.id),
         Command::LeaseBegin(_) => "lease term".to_owned(),
         Command::LeaseExpire(expire) => format!("expire {} leases", expire.ids.len()),
+    })
+}
+
+fn of_zookeeper(command: synod_zookeeper::Command) -> Option<String> {
+    use synod_zookeeper::Command::*;
+    use synod_zookeeper::protocol::Request;
+    Some(match command {
+        Write { frames, .. } if frames.len() != 1 => format!("{} writes", frames.len()),
+        Write { mut frames, .. } => match Request::decode(frames.pop()?).ok()?.1 {
+            Request::Create(create) => format!("create {}", shorten(create.path.as_bytes())),
+            Request::Delete { path, .. } => format!("delete {}", shorten(path.as_bytes())),
+            Request::SetData { path, .. } | Request::SetAcl { path, .. } => {
+                format!("set {}", shorten(path.as_bytes()))
+            }
+            Request::Multi(operations) => format!("multi of {}", operations.len()),
+            _ => "close session".to_owned(),
+        },
+        Connect { .. } => "connect session".to_owned(),
+        Reject { .. } => "close session".to_owned(),
+        BeginTerm { .. } => "session term".to_owned(),
+        Expire { due, .. } => format!("expire {} sessions or nodes", due.len()),
+        Import { .. } => "import nodes".to_owned(),
     })
 }
 

@@ -50,6 +50,7 @@ impl Service for EtcdService {
         let status = core.status();
         let mut calls = member.service_mut();
         for reply in replies {
+            let Some(reply) = calls.zookeeper.maybe_take(reply) else { continue };
             calls.answer(reply, (core.state(), &status), |members| member.describe_members(core, members));
         }
     }
@@ -63,6 +64,8 @@ impl Service for EtcdService {
         }
         member.service_mut().state.on_applied(core.state_mut().store_mut());
         watch::maybe_wake(member);
+        // Its task runs after this turn, and so after all replies.
+        member.service().zookeeper.wake.notify_one();
         Ok(())
     }
 

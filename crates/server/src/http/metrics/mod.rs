@@ -4,6 +4,7 @@ mod etcd;
 mod integrity;
 mod latency;
 mod transactions;
+mod zookeeper;
 
 use crate::engine::InFiles;
 use crate::etcd::Member;
@@ -29,6 +30,7 @@ pub(super) fn text(member: &Member, work: &Stats) -> String {
     member.weak().metrics(&mut out);
     integrity::write(member, &mut out);
     transactions::write(work, &mut out);
+    zookeeper::write(member, &mut out);
     latency::write(member, &mut out);
     etcd::write(member, (size, in_use), &mut out);
     out.finish()
