@@ -1,6 +1,7 @@
 //! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
 mod secure;
+mod zookeeper;
 
 use crate::config::{Config, Url};
 use crate::consul;
@@ -60,6 +61,7 @@ enum Api {
     Dns,
     /// gRPC and HTTP/1.1.
     Etcd(Audience),
+    ZooKeeper,
 }
 
 /// Returns the ports to open, with their names in messages. The first is the member's address for clients.
@@ -70,6 +72,7 @@ fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
         (consul, Api::Etcd(Audience::Consul), "Consul's clients"),
         (dns, Api::Dns, "DNS"),
         (config.listen_metrics_urls.clone(), Api::Etcd(Audience::Monitoring), "metrics"),
+        (config.zookeeper.urls(), Api::ZooKeeper, "ZooKeeper's clients"),
     ]
 }
 
@@ -107,6 +110,7 @@ impl Listener<EtcdService> for ClientPorts {
 
     fn serve(member: &Rc<Member>, (ClientPorts { on_start, has_been_ready }, ports): Self::Open) {
         on_start(member);
+        zookeeper::start(member);
         let transactions = Transactions::start(member);
         http::start(&transactions);
         consul::start(member);
@@ -132,12 +136,12 @@ async fn bind_udp(address: SocketAddr) -> Result<UdpSocket, Error> {
 }
 
 /// Rejects client connections, forever.
-async fn reject_clients(OpenPort { listener, tls, .. }: &OpenPort, waits: &Waits) {
+async fn reject_clients(OpenPort { listener, tls, api, .. }: &OpenPort, waits: &Waits) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (tls, waits) = (tls.clone(), waits.borrow().clone());
-                spawn_local(async move { reject_client(tls.as_deref(), stream, waits).await });
+                let (tls, api, waits) = (tls.clone(), *api, waits.borrow().clone());
+                spawn_local(async move { reject_client((tls.as_deref(), api), stream, waits).await });
             }
             Err(_) => sleep(Duration::from_millis(100)).await,
         }
@@ -191,10 +195,10 @@ async fn serve_client(
     }
     if !await_admission(member).await {
         let why = format!("this member is new, and has not caught up yet ({})", member.readiness());
-        return reject_client(tls, stream, why).await;
+        return Box::pin(reject_client((tls, api), stream, why)).await;
     }
     let begun = match tls {
-        Some(tls) => secure::begin(member, tls, stream, client).await,
+        Some(tls) => Box::pin(secure::begin(member, tls, stream, client)).await,
         None => match timeout(SNIFF_TIMEOUT, speaks_http2(&stream)).await {
             Ok(Some(is_http2)) => Some((Stream::Plain(stream), is_http2)),
             Ok(None) | Err(_) => None,
@@ -205,11 +209,13 @@ async fn serve_client(
         Api::Etcd(Audience::Clients) if is_http2 => {
             let caller = Caller::new(&stream, client, &member.config);
             let clients = Rc::clone(&member.service().clients);
-            api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
+            // Without the boxes, each connection would need the memory of the largest protocol.
+            Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
         }
         _ if is_http2 => {}
         Api::Dns => Box::pin(consul::dns::serve_tcp(member, stream)).await,
-        Api::Etcd(audience) => http::serve(transactions, stream, client, audience).await,
+        Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, client)).await,
+        Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, client, audience)).await,
     }
 }
 
@@ -228,7 +234,11 @@ async fn await_admission(member: &Member) -> bool {
 }
 
 /// Tells a client why the member has not started.
-async fn reject_client(tls: Option<&PortTls>, stream: TcpStream, why: String) {
+async fn reject_client((tls, api): (Option<&PortTls>, Api), stream: TcpStream, why: String) {
+    // That protocol has no message for it.
+    if api == Api::ZooKeeper {
+        return;
+    }
     let answer = async {
         let stream = match tls {
             Some(tls) => secure::begin_before_start(tls, stream).await,

@@ -10,6 +10,7 @@
 //! | keyspaces, transactions and sagas | `40` | `K` |
 //! | [alarms] | `41` | `A` |
 //! | Consul's keys, sessions and catalog | `70` | `C` |
+//! | ZooKeeper's tree and sessions | `60` | `Z` |
 //! | none: the replica's metadata | | `#` |
 
 pub mod alarms;
@@ -20,7 +21,9 @@ mod models;
 mod registration;
 #[cfg(test)]
 mod tests;
+mod zookeeper;
 
 pub use etcd::{etcd_reply, etcd_request};
 pub use machine::{ModelMachine, is_own};
 pub use models::{Answer, Machine, Models, Query, Response};
+pub use zookeeper::{zookeeper_reply, zookeeper_request};

@@ -13,6 +13,7 @@ use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::ClusterId;
 use synod_replica::model::SharedMap;
+use synod_zookeeper::Tree;
 
 data_models! {
     /// The data models of a server.
@@ -23,6 +24,8 @@ data_models! {
         keyspaces: Keyspaces(Keyspaces),
         /// Consul's keys, sessions and catalog.
         consul: Consul(Consul),
+        /// ZooKeeper's tree and sessions.
+        zookeeper: ZooKeeper(Tree),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }

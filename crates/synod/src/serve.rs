@@ -5,6 +5,7 @@ pub mod consul;
 mod log;
 mod notify;
 pub mod security;
+mod zookeeper;
 
 use self::log::{LogOptions, Logger};
 use clap::Args;
@@ -151,6 +152,8 @@ pub struct Serve {
     pub security: Security,
     #[command(flatten)]
     pub consul: consul::ConsulOptions,
+    #[command(flatten)]
+    pub zookeeper: zookeeper::ZooKeeper,
 }
 
 pub fn run(options: &Serve) -> Done {
@@ -286,6 +289,7 @@ pub fn configuration(options: &Serve, overrides: Table) -> Result<Config, Failur
     }
     options.consul.merge(&mut table);
     options.security.merge(&mut table);
+    merge(&mut table, options.zookeeper.to_table());
     merge(&mut table, overrides);
     let mut config: Config = table.try_into().map_err(|e| Failure::Usage(e.to_string()))?;
     if !options.members.is_empty() {

@@ -26,7 +26,10 @@ fn every_change_of_a_result_raises_its_index_and_wakes_its_query() {
                 let new = member.read(query);
                 assert!(new.index >= old.index, "seed {seed}, step {step}: {query:?}");
                 if new.items != old.items {
-                    assert!(new.index > old.index && woken.contains(&i), "seed {seed}, step {step}: {query:?}");
+                    assert!(
+                        new.index > old.index && woken.contains(&i),
+                        "seed {seed}, step {step}: {query:?}"
+                    );
                     changed.insert(i);
                 }
                 *old = new;
@@ -57,7 +60,10 @@ fn an_index_of_a_lost_history_does_not_block() {
     member.consul.skip_to(Index(100)).expect("memory");
     member.restart();
     let index = member.read(&query).index;
-    assert_eq!([Index(50), index, Index(200)].map(|seen| member.consul.is_news(index, seen)), [true, false, false]);
+    assert_eq!(
+        [Index(50), index, Index(200)].map(|seen| member.consul.is_news(index, seen)),
+        [true, false, false]
+    );
     member.put("kv/k", "w");
     assert_eq!(member.read(&query).index, Index(101));
 }
@@ -70,9 +76,22 @@ fn change(member: &mut Member, state: &mut u64) {
     };
     let (node, id, check) = (pick(&["m", "M", "n"]), pick(&["", "x", "y"]), pick(&["", "c", "d"]));
     let session = SessionId(member.last_id.get()).to_string();
-    let path = pick(&["txn", "txn", "catalog/register", "catalog/register", "catalog/deregister", "agent/check/register", "session/create", "expire", "restart"]);
+    let path = pick(&[
+        "txn",
+        "txn",
+        "catalog/register",
+        "catalog/register",
+        "catalog/deregister",
+        "agent/check/register",
+        "session/create",
+        "expire",
+        "restart",
+    ]);
     let body = match path {
-        "expire" => return _ = member.expire(Duration::from_secs(60)),
+        "expire" => {
+            member.expire(Duration::from_secs(60));
+            return;
+        }
         "restart" => return member.restart(),
         "txn" => {
             let verbs = ["set", "lock", "lock", "unlock", "delete", "delete-tree"];

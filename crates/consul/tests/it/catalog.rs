@@ -13,7 +13,10 @@ fn a_failed_member_loses_its_sessions_and_joins_again() {
     assert!(matches!(agent.heartbeat(&member.consul), Ok(Heartbeat::Renew(_))));
     member.expire(MEMBER_TTL);
     assert_eq!(member.column("session/list", "/ID"), json!([independent]));
-    assert_eq!(member.call("PUT session/create", ""), (500, "Check 'serfHealth' is in critical state".into()));
+    assert_eq!(
+        member.call("PUT session/create", ""),
+        (500, "Check 'serfHealth' is in critical state".into())
+    );
     assert_eq!(agent.heartbeat(&member.consul), Ok(Heartbeat::Join));
     member.apply(agent.join()).expect("its own name");
     assert_eq!(member.column("agent/members", "/Status"), json!([1]));
@@ -51,7 +54,10 @@ fn a_stale_member_cannot_renew_a_check_whose_result_has_changed() {
     let pass = Command::UpdateCheck { node, id, status: Status::Passing, output, probe: None };
     let lease = member.consul.renewal_for(&pass).expect("memory").expect("nothing changes");
     member.put("agent/check/warn/c", "");
-    assert_eq!((member.consul.table().leases().ttl(lease), member.consul.renewal_for(&pass)), (None, Ok(None)));
+    assert_eq!(
+        (member.consul.table().leases().ttl(lease), member.consul.renewal_for(&pass)),
+        (None, Ok(None))
+    );
 }
 
 #[test]
@@ -76,7 +82,11 @@ fn parameters_and_filters_select_instances() {
         (r#"filter=Service.Meta["v-1"] == "warning""#, &[2]),
         ("filter=Service.Meta.none != x and rack in Node.Meta and b not in Service.Tags", &[2, 3]),
     ] {
-        assert_eq!(member.column(&format!("health/service/WEB?{query}"), "/Service/Port"), json!(ports), "{query}");
+        assert_eq!(
+            member.column(&format!("health/service/WEB?{query}"), "/Service/Port"),
+            json!(ports),
+            "{query}"
+        );
     }
     assert_eq!(member.get("catalog/services?filter=ServicePort == 2"), json!({"web": ["a"]}));
 }

@@ -20,7 +20,8 @@ fn conditional_writes_need_the_current_index() {
     let mut member = Member::new();
     assert_eq!([9, 0, 0].map(|cas| member.put(&format!("kv/k?cas={cas}"), "v")), [false, true, false]);
     let index = member.consul.index().0;
-    let deleted = [0, index + 1, index, index].map(|cas| member.call(&format!("DELETE kv/k?cas={cas}"), "").1);
+    let deleted =
+        [0, index + 1, index, index].map(|cas| member.call(&format!("DELETE kv/k?cas={cas}"), "").1);
     assert_eq!(deleted, [false, false, true, true]);
 }
 
@@ -47,8 +48,12 @@ fn a_failed_transaction_changes_nothing_and_lists_all_errors() {
     let id = member.session(json!({}));
     let before = (member.consul.index(), member.consul.counts());
     let drop_node = json!({"Node": {"Verb": "delete", "Node": {"Node": "m"}}});
-    let (status, body) = member.call("PUT txn", [op("lock", "k", &id), op("get", "x", ""), drop_node, op("cas", "k", "")]);
-    assert_eq!(json!([status, body["Errors"][0]["OpIndex"], body["Errors"][1]["OpIndex"]]), json!([409, 1, 3]));
+    let (status, body) =
+        member.call("PUT txn", [op("lock", "k", &id), op("get", "x", ""), drop_node, op("cas", "k", "")]);
+    assert_eq!(
+        json!([status, body["Errors"][0]["OpIndex"], body["Errors"][1]["OpIndex"]]),
+        json!([409, 1, 3])
+    );
     assert_eq!((member.consul.index(), member.consul.counts()), before);
     assert_eq!(member.get("kv/k"), "");
 }
@@ -59,7 +64,10 @@ fn the_lock_delay_follows_an_expiry_and_survives_a_restart() {
         let mut member = Member::new();
         let holder = member.session(json!({"TTL": "10s", "LockDelay": 3, "Behavior": behavior}));
         let acquire = format!("kv/k?acquire={}", member.session(json!({})));
-        assert_eq!([member.put(&format!("kv/k?acquire={holder}"), ""), member.put(&acquire, "")], [true, false]);
+        assert_eq!(
+            [member.put(&format!("kv/k?acquire={holder}"), ""), member.put(&acquire, "")],
+            [true, false]
+        );
         assert_eq!(member.expire(Duration::from_secs(20)), 1, "a session lasts twice its TTL");
         member.restart();
         assert_eq!(member.call("PUT txn", [op("check-session", "k", &holder)]).0, 409);

@@ -115,7 +115,9 @@ impl Member {
 
     /// Registers `web` on the nodes `n1` to `n3`: passing, with a warning, and critical.
     fn with_web(mut self) -> Member {
-        for (number, status, tags) in [(1, "passing", &["a", "b"][..]), (2, "warning", &["a"]), (3, "critical", &[])] {
+        for (number, status, tags) in
+            [(1, "passing", &["a", "b"][..]), (2, "warning", &["a"]), (3, "critical", &[])]
+        {
             let body = json!({
                 "Node": format!("n{number}"), "Address": format!("10.0.0.{number}"),
                 "NodeMeta": {"rack": status}, "Check": {"Name": "up", "ServiceID": "web", "Status": status},

@@ -26,14 +26,24 @@ fn bad_requests_get_a_status_and_a_reason() {
         ("PUT acl/bootstrap", "", 501, "Synod does not support Consul's ACLs"),
     ] {
         let (got, why) = member.call(line, body);
-        assert!(got == status && why.as_str().is_some_and(|why| why.starts_with(text)), "{line}: {got} {why}");
+        assert!(
+            got == status && why.as_str().is_some_and(|why| why.starts_with(text)),
+            "{line}: {got} {why}"
+        );
     }
 }
 
 #[test]
 fn an_unknown_filter_is_an_error_even_without_results() {
     let (mut member, deep) = (Member::new(), "(".repeat(40_000));
-    for filter in ["Nothing == 1", "Node.Node matches x", "Service.Port == x", "Service.Tags == a", "x in Checks", &deep] {
+    for filter in [
+        "Nothing == 1",
+        "Node.Node matches x",
+        "Service.Port == x",
+        "Service.Tags == a",
+        "x in Checks",
+        &deep,
+    ] {
         assert_eq!(member.call(&format!("GET health/service/none?filter={filter}"), "").0, 400, "{filter}");
     }
 }
@@ -55,7 +65,9 @@ fn damaged_requests_and_commands_never_panic_or_damage_the_state() {
             member.call(line, body);
         }
         if let Action::Write(command, _) = member.action(line, body.to_string().into()).expect("valid") {
-            for damaged in variants(&Proposal { command, users_revision: None, limits: member.limits }.to_log()) {
+            for damaged in
+                variants(&Proposal { command, users_revision: None, limits: member.limits }.to_log())
+            {
                 drop(member.consul.apply(&member.context, damaged.into()).expect("a consistent state"));
             }
         }
@@ -64,5 +76,6 @@ fn damaged_requests_and_commands_never_panic_or_damage_the_state() {
 
 fn variants(valid: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let replacements = [&b""[..], b"\0", b"\x01", b"\x05", b"\xff", b"\"", b"99999999999999999999"];
-    (0..valid.len()).flat_map(move |at| replacements.map(|new| [&valid[..at], new, &valid[at + 1..]].concat()))
+    (0..valid.len())
+        .flat_map(move |at| replacements.map(|new| [&valid[..at], new, &valid[at + 1..]].concat()))
 }

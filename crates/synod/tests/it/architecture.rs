@@ -17,9 +17,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("protocols", &[]),
     ("replica", &["protocols"]),
     ("etcd", &["protocols", "replica"]),
+    ("zookeeper", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
     ("consul", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "consul", "etcd", "keyspaces"]),
+    ("service", &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -33,6 +34,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "replica",
             "consul",
             "etcd",
+            "zookeeper",
             "keyspaces",
             "service",
             "storage",
@@ -43,7 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &[]),
-    ("sim", &["protocols", "replica", "consul", "etcd", "keyspaces", "service", "check"]),
+    ("sim", &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "service", "check"]),
     ("mutants", &["protocols"]),
     ("lab", &["sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
@@ -56,7 +58,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: [&str; 6] = ["protocols", "replica", "consul", "etcd", "keyspaces", "service"];
+const PURE: &[&str] = &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
