@@ -1,6 +1,6 @@
 //! A member as a node of the catalog.
 //!
-//! There is no gossip. A member's health check is a TTL check that the member renews. So it becomes critical
+//! Without gossip, a member's health check is a TTL check that the member renews. So it becomes critical
 //! if the member fails or loses the quorum, and the sessions that depend on it end.
 
 use crate::command::{CatalogVerb, Command, Op};

@@ -91,7 +91,7 @@ impl Draft<'_> {
                 if verb == CatalogVerb::Ensure && discriminant(&old.probe) == discriminant(&new.probe) =>
             {
                 let check = Check { status: old.status, output: old.output.clone(), ..new.clone() };
-                // A repeated registration is no sign of health, so it leaves the timer running.
+                // A repeated registration does not prove health, so it leaves the timer running.
                 if check != old.record {
                     self.set_check(node, check)?;
                 }

@@ -233,7 +233,7 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
     check_namespace(fields)?;
     let has_sidecar = !fields.object("Connect")?.get("SidecarService").is_null();
     if has_sidecar || ["Kind", "Connect", "Proxy"].iter().any(|field| fields.has(field)) {
-        return Err(unsupported(400, "the service mesh"));
+        return Err(unsupported("the service mesh"));
     }
     let mut tagged_addresses = Vec::new();
     for (tag, value) in fields.object("TaggedAddresses")?.entries() {
@@ -292,7 +292,7 @@ fn agent_check(fields: Fields<'_>) -> Parsed<Check> {
 fn probe(fields: Fields<'_>) -> Parsed<Probe> {
     let others = ["GRPC", "H2PING", "UDP", "OSService", "AliasNode", "AliasService", "TCPUseTLS"];
     if let Some(kind) = others.iter().find(|kind| fields.has(kind)) {
-        return Err(unsupported(400, &format!("checks with {kind}")));
+        return Err(unsupported(&format!("checks with {kind}")));
     }
     if ["Args", "ScriptArgs", "Script", "DockerContainerID"].iter().any(|field| fields.has(field)) {
         return Ok(Probe::Script);
@@ -338,7 +338,7 @@ fn http_probe(fields: Fields<'_>) -> Parsed<HttpProbe> {
 fn check_namespace(fields: Fields<'_>) -> Parsed<()> {
     let is_other = |name: &&str| fields.has(name) && fields.get(name) != "default";
     match ["Namespace", "Partition"].iter().any(is_other) {
-        true => Err(unsupported(400, "namespaces and partitions")),
+        true => Err(unsupported("namespaces and partitions")),
         false => Ok(()),
     }
 }

@@ -82,7 +82,8 @@ pub const ENDPOINTS: &[Endpoint] = &[
     }),
     Endpoint("PUT /v1/agent/force-leave/", |r| {
         let node = Node { name: node(r)?, ..Node::default() };
-        change(r, vec![Op::Node { verb: CatalogVerb::Delete, node }], Form::Empty)
+        let ops = [CatalogVerb::Get, CatalogVerb::Delete].map(|verb| Op::Node { verb, node: node.clone() });
+        change(r, ops.into(), Form::True)
     }),
     // A member notices new certificates by itself, and no other setting can be reloaded.
     Endpoint("PUT /v1/agent/reload", |r| describe(r, Description::Nothing)),
@@ -118,9 +119,9 @@ impl Endpoint {
         let area = path.strip_prefix("/v1/").unwrap_or_default();
         Err(match LEFT_OUT.iter().find(|(areas, _)| areas.iter().any(|one| area.starts_with(one))) {
             _ if is_known => Reply::text(405, format!("method {method} not allowed")),
-            Some((_, what)) => unsupported(501, what),
+            Some((_, what)) => unsupported(what),
             None if path == "/" => Reply::text(200, "Synod, with Consul's API below /v1/"),
-            None => unsupported(404, "this path"),
+            None => Reply { status: 404, ..unsupported("this path") },
         })
     }
 
@@ -228,7 +229,7 @@ fn read(request: &Request<'_>, query: Query, form: Form) -> Parsed<Action> {
 /// Reads the data of this agent, which needs no quorum.
 fn local(request: &Request<'_>, query: Query, form: Form) -> Parsed<Action> {
     if !request.text("hash").is_empty() {
-        return Err(unsupported(400, "blocking on a hash"));
+        return Err(unsupported("blocking on a hash"));
     }
     Ok(Action::Read(Read { query, is_stale: true, blocking: None }, View::new(request, form)?))
 }

@@ -113,7 +113,7 @@ fn bad<T>(why: impl Into<Bytes>) -> Parsed<T> {
     Err(Reply::text(400, why))
 }
 
-/// Refuses a part of Consul that Synod leaves out.
-fn unsupported(status: u16, what: &str) -> Reply {
-    Reply::text(status, format!("Synod does not support {what}: see docs/consul.md"))
+/// Refuses a part of Consul that Synod leaves out. Clients would repeat a request after a status 5xx.
+fn unsupported(what: &str) -> Reply {
+    Reply::text(400, format!("Synod does not support {what}: see docs/consul.md"))
 }

@@ -60,10 +60,10 @@ impl<'a> Request<'a> {
         let request = Request { site, name: decoded(rest)?, parameters, body, random };
         request.check_datacenter(request.text("dc"))?;
         if ["ns", "partition"].iter().any(|name| !matches!(request.text(name), "" | "default")) {
-            return Err(unsupported(400, "namespaces and partitions"));
+            return Err(unsupported("namespaces and partitions"));
         }
         if ["peer", "sameness-group"].iter().any(|name| !request.text(name).is_empty()) {
-            return Err(unsupported(400, "federation and peering"));
+            return Err(unsupported("federation and peering"));
         }
         Ok(request)
     }

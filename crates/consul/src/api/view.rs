@@ -124,7 +124,9 @@ impl View {
                 .map(|one| (one[field].as_str().unwrap_or_default().to_owned(), one))
                 .collect()
         };
-        let node = |row: &Row, services: Value| json!({"Node": documents::node(&row.node, &self.datacenter), "Services": services});
+        let node = |row: &Row, services: Value| {
+            Value::from_iter([("Node", documents::node(&row.node, &self.datacenter)), ("Services", services)])
+        };
         Reply::json(&match (&self.form, items.first()) {
             (Form::Empty, _) => return Reply::text(200, ""),
             (Form::Entries | Form::Raw | Form::Keys { .. }, None) => return Reply::text(404, ""),

@@ -23,7 +23,7 @@ fn bad_requests_get_a_status_and_a_reason() {
         ("PUT agent/check/register", r#"{"Name": "a", "GRPC": "x"}"#, 400, "Synod does not"),
         ("PUT agent/check/pass/serfHealth", "", 500, "CheckID"),
         ("PUT agent/check/deregister/none", "", 404, "Unknown check"),
-        ("PUT acl/bootstrap", "", 501, "Synod does not support Consul's ACLs"),
+        ("PUT acl/bootstrap", "", 400, "Synod does not support Consul's ACLs"),
     ] {
         let (got, why) = member.call(line, body);
         assert!(

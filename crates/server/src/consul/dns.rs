@@ -53,7 +53,7 @@ async fn exchange(host: &Host, stream: &mut Stream) -> io::Result<()> {
     stream.write_all(&[&(response.len() as u16).to_be_bytes()[..], &response].concat()).await
 }
 
-/// Returns the response to a packet, unless it is no query.
+/// Returns the response to a query. Other packets get none.
 async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<Vec<u8>> {
     let request =
         Message::from_vec(packet).ok().filter(|one| one.metadata.message_type == MessageType::Query)?;

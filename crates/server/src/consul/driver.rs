@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Time for which a request waits for a leader. Clients know only one member, and expect it to hide elections.
+/// Time for which a request waits for a leader. Clients know only one member, which must hide elections.
 const ELECTION_WAIT: Duration = Duration::from_secs(7);
 /// Pause before such a request is tried again.
 const ELECTION_POLL: Duration = Duration::from_millis(50);
