@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Time for which a request waits for a leader. Clients know only one member, and expect it to hide elections.
+/// Time for which a request waits for a leader. Clients know only one member, which must hide elections.
 const ELECTION_WAIT: Duration = Duration::from_secs(7);
 /// Pause before such a request is tried again.
 const ELECTION_POLL: Duration = Duration::from_millis(50);
@@ -121,7 +121,12 @@ impl Host {
                 Err(AskError::Replica(ClientError::Timeout)) if may_repeat() && !is_command => {}
                 result => return result.map_err(|error| failure(error, is_command)),
             }
-            sleep(ELECTION_POLL).await;
+            // Thousands of queries may be here, and polling would delay the election.
+            if self.member.log_status().leader.is_some() {
+                sleep(ELECTION_POLL).await;
+            } else if timeout_at(until, self.shared.elected.notified()).await.is_err() {
+                return Err(failure(AskError::Replica(ClientError::NoLeader), false));
+            }
         }
         Err(failure(AskError::Stopped, false))
     }

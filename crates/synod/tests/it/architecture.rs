@@ -17,10 +17,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("protocols", &[]),
     ("replica", &["protocols"]),
     ("etcd", &["protocols", "replica"]),
+    ("zookeeper", &["protocols", "replica"]),
     ("locks", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
     ("consul", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "consul", "etcd", "keyspaces", "locks"]),
+    ("service", &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -34,6 +35,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "replica",
             "consul",
             "etcd",
+            "zookeeper",
             "keyspaces",
             "locks",
             "service",
@@ -45,7 +47,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &[]),
-    ("sim", &["protocols", "replica", "consul", "etcd", "keyspaces", "locks", "service", "check"]),
+    (
+        "sim",
+        &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service", "check"],
+    ),
     ("mutants", &["protocols"]),
     ("lab", &["sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
@@ -58,7 +63,8 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: [&str; 7] = ["protocols", "replica", "consul", "etcd", "keyspaces", "locks", "service"];
+const PURE: &[&str] =
+    &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
