@@ -102,7 +102,7 @@ pub enum Refusal {
     /// Another claim has this idempotency key.
     #[error("the idempotency key was used for another claim: use a new key")]
     KeyReused,
-    /// There is no such claim.
+    /// The claim does not exist.
     #[error("the claim has expired, was released, or never existed: stop all work that needs the lock")]
     Unknown,
     /// The command depends on a sequencer that is not valid.

@@ -150,7 +150,13 @@ impl Client<'_> {
             };
             match answer {
                 Ok(Some(claim)) => match claim["sequencer"].as_str().and_then(|text| text.parse().ok()) {
-                    Some(sequencer) => return Ok((sequencer, Estimate::new(sent, remaining(&claim), grace))),
+                    Some(sequencer) => {
+                        let estimate = Estimate::new(sent, remaining(&claim), grace);
+                        // After a slow response, the command would begin close to jeopardy.
+                        if clock::now() < estimate.renew_at() {
+                            return Ok((sequencer, estimate));
+                        }
+                    }
                     None if has_waited => {}
                     None => {
                         eprintln!("Waiting for the lock `{}`.", self.name);
@@ -163,7 +169,7 @@ impl Client<'_> {
                 Err(CallError::Unknown(_)) if failures < self.options.cluster.endpoints().len() => {
                     failures += 1;
                 }
-                Err(_) if has_waited => sleep(PAUSE).await,
+                Err(_) if has_waited || self.path.is_some() => sleep(PAUSE).await,
                 Err(error) => return Err(error.into()),
             }
         }

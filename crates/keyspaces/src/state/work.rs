@@ -71,7 +71,7 @@ pub enum Executed {
     Locked(AbortReason),
     /// Nothing was done, because of the record that [`Once`] names.
     Skipped,
-    /// Nothing was done, because the entry depends on a stale sequencer. The host reports this.
+    /// The entry depends on a stale sequencer, and had no effect. The host reports this.
     Fenced,
 }
 
