@@ -231,7 +231,8 @@ impl Client {
         };
         if now >= estimate.renew_at() {
             requests.push(Request::Lease { model: Locks::ID, lease: id.0, renews: true });
-        } else if self.rng.chance(1, if sequencer.is_some() { 4 } else { 30 }) {
+        }
+        if self.rng.chance(1, if sequencer.is_some() { 6 } else { 30 }) {
             self.leave();
             let release = Command::Release { id: id.0, has_failed: self.rng.chance(1, 6) };
             requests.push(Request::Command(release.to_log()));
