@@ -211,6 +211,12 @@ impl<'a> Call<'a> {
 /// Redirects a path with `//` to the one without, as Consul does.
 fn redirect(request: &http::Request<Body>) -> Option<http::Response<Content>> {
     let path = Some(request.uri().path()).filter(|path| path.starts_with("/v1/") && path.contains("//"))?;
+    // With an empty variable, `app/$NAME/` would become all of `app/`.
+    if request.method() == Method::DELETE && request.uri().query().is_some_and(|all| all.contains("recurse"))
+    {
+        let why = "The prefix has a double slash, so nothing was deleted: remove one, or write it as %2F";
+        return Some(http1::text(StatusCode::BAD_REQUEST, why));
+    }
     let mut target = path.as_bytes().to_vec();
     target.dedup_by(|a, b| (*a, *b) == (b'/', b'/'));
     target.extend(request.uri().query().into_iter().flat_map(|query| "?".bytes().chain(query.bytes())));

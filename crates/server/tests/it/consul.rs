@@ -144,3 +144,11 @@ fn other_web_sites_are_refused_and_the_client_port_only_reads() {
     assert_eq!(ask(config.client_address(), "PUT", "/consul/v1/kv/k", &[], "3").status, 404);
     assert_eq!(ask(config.client_address(), "GET", "/consul/v1/kv/k?raw&stale", &[], "").text, "1");
 }
+
+#[test]
+fn a_recursive_deletion_is_not_redirected_to_a_shorter_prefix() {
+    let cluster = Cluster::with(1, open_ports);
+    let config = &cluster.configs[0];
+    surely(config, "PUT", "kv/app/k", &json!(1));
+    assert_eq!(ask(address(config), "DELETE", "/v1/kv/app//?recurse=", &[], "").status, 400);
+}
