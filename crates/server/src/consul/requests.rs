@@ -4,6 +4,7 @@ use super::driver::damaged;
 use super::{Host, agent};
 use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, basic_authorization};
 use crate::transport::Caller;
+use crate::transport::grpc::SEQUENCER;
 use crate::transport::http1::{self, Content};
 use axum::body::Body;
 use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION};
@@ -89,6 +90,10 @@ impl<'a> Call<'a> {
         let body = http1::body(body, config.request_size_max as usize, config.answer_timeout).await;
         let body =
             body.map_err(|error| Reply::text(error.outcome().0.as_u16(), error.message().to_owned()))?;
+        if head.headers.contains_key(SEQUENCER) {
+            let why = "Consul's API cannot depend on a sequencer: use check-session in a transaction";
+            return Err(Reply::text(400, why));
+        }
         // The model refuses the session id 0.
         let random = || synod_runtime::keys::random().map_or(0, u128::from_be_bytes);
         let request = Request::new(host.site(), (rest, head.uri.query().unwrap_or_default()), body, &random)?;

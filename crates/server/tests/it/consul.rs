@@ -152,3 +152,11 @@ fn a_recursive_deletion_is_not_redirected_to_a_shorter_prefix() {
     surely(config, "PUT", "kv/app/k", &json!(1));
     assert_eq!(ask(address(config), "DELETE", "/v1/kv/app//?recurse=", &[], "").status, 400);
 }
+
+#[test]
+fn a_write_with_a_sequencer_is_refused() {
+    let cluster = Cluster::with(1, open_ports);
+    let (config, headers) = (&cluster.configs[0], [("synod-sequencer", "job:exclusive:1:1")]);
+    surely(config, "PUT", "kv/k", &json!(1));
+    assert_eq!(ask(address(config), "PUT", "/v1/kv/k", &headers, "2").status, 400);
+}
