@@ -365,7 +365,7 @@ impl Item {
         match self {
             Item::Entry(entry) => size_of::<Entry>() + entry.key.len() + entry.value.len(),
             Item::Session(_) => size_of::<Session>(),
-            Item::Row(row) => size_of::<Row>() * (1 + row.checks.len()),
+            Item::Row(row) => size_of::<Row>() * (1 + row.checks.len()) + row.tags_bytes(),
         }
     }
 }

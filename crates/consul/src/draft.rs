@@ -163,7 +163,8 @@ impl<'a> Draft<'a> {
         Ok(pairs)
     }
 
-    fn charge(&self, records: u64, bytes: usize) -> Result<(), Refusal> {
+    /// Counts records and bytes against the limits.
+    pub(crate) fn charge(&self, records: u64, bytes: usize) -> Result<(), Refusal> {
         let (records_left, bytes_left) = self.budget.get();
         let left = records_left.checked_sub(records).zip(bytes_left.checked_sub(bytes as u64));
         left.map(|left| self.budget.set(left)).ok_or(Refusal::TooMuch)

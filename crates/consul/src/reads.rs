@@ -105,7 +105,7 @@ impl Draft<'_> {
     fn check_items(&self, prefix: &[u8]) -> Step<Vec<Item>> {
         self.list(prefix)?
             .into_iter()
-            .map(|(key, one)| self.check_row(&node_of(&key), one).map(item))
+            .map(|(key, one)| self.check_row(&node_of(&key), one).and_then(|row| self.charged(row)))
             .collect()
     }
 
@@ -117,13 +117,16 @@ impl Draft<'_> {
                 checks = self.checks(&node, "")?;
                 checks.extend(self.checks(&node, &id)?);
             }
-            items.push(item(Row {
-                node: self.registered(&node)?,
-                service: self.service(&node, &id)?,
-                checks,
-            }));
+            let row = Row { node: self.registered(&node)?, service: self.service(&node, &id)?, checks };
+            items.push(self.charged(row)?);
         }
         Ok(items)
+    }
+
+    /// Counts the tags of a result against the limits. They can be much larger than the stored records.
+    fn charged(&self, row: Row) -> Step<Item> {
+        self.charge(0, row.tags_bytes())?;
+        Ok(item(row))
     }
 }
 

@@ -335,4 +335,11 @@ impl Row {
     pub fn status(&self) -> Status {
         self.checks.iter().map(|check| check.status).max().unwrap_or(Status::Passing)
     }
+
+    /// Returns the memory for the tags in a response, in bytes. Each check of the service repeats them.
+    pub(crate) fn tags_bytes(&self) -> usize {
+        let tags = self.service.iter().flat_map(|service| &service.record.tags);
+        let copies = 1 + self.checks.iter().filter(|check| !check.service.is_empty()).count();
+        tags.map(|tag| size_of::<String>() + tag.len()).sum::<usize>().saturating_mul(copies)
+    }
 }

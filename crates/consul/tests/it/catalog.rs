@@ -112,3 +112,14 @@ fn dns_keeps_warnings_and_drops_critical_instances() {
         [Lookup::Address([10, 0, 0, 9].into()), Lookup::Unknown, Lookup::Parent, Lookup::Foreign]
     );
 }
+
+#[test]
+fn the_tags_that_checks_repeat_count_against_the_size_of_a_result() {
+    let mut member = Member::new();
+    let (tags, checks) = (vec![""; 1_000], vec![json!({"TTL": "1m"}); 16]);
+    member.put("agent/service/register", json!({"Name": "web", "Tags": tags, "Checks": checks}));
+    member.limits.bytes_max = 100_000;
+    assert_eq!(member.call("GET catalog/service/web", "").0, 200);
+    assert_eq!(member.call("GET health/service/web", "").0, 413);
+    assert_eq!(member.call("GET health/state/any", "").0, 413);
+}
