@@ -113,6 +113,10 @@ pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> P
         ops.push(Op::Service { verb, node: node.clone(), service });
     }
     for fields in checks(body)? {
+        let own = fields.text("Node")?;
+        if !own.is_empty() && !own.eq_ignore_ascii_case(&node) {
+            return Err(Reply::text(500, format!("check node \"{own}\" does not match node \"{node}\"")));
+        }
         ops.push(Op::Check { verb, node: node.clone(), check: check(fields)? });
     }
     Ok(ops)

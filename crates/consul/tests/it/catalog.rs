@@ -123,3 +123,9 @@ fn the_tags_that_checks_repeat_count_against_the_size_of_a_result() {
     assert_eq!(member.call("GET health/service/web", "").0, 413);
     assert_eq!(member.call("GET health/state/any", "").0, 413);
 }
+
+#[test]
+fn a_registration_with_the_check_of_another_node_is_refused() {
+    let body = json!({"Node": "a", "Address": "10.0.0.1", "Check": {"Node": "b", "Name": "up"}});
+    assert_eq!(Member::new().call("PUT catalog/register", body).0, 500);
+}
