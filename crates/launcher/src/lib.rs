@@ -167,14 +167,20 @@ pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
     Ok(kill_process(id, signal)?)
 }
 
-/// Same as [`Process::signal_tree`], for another child of this process.
+/// Same as [`Process::signal_tree`], for another child of this process. It can also send `TERM`.
 ///
 /// # Errors
 /// Errors of the operating system.
 pub fn signal_tree(id: u32, signal: Signal) -> io::Result<()> {
     send_signal(id, Signal::STOP)?;
     signal_descendants(id, signal);
-    send_signal(id, signal)
+    signal_stopped(id, signal)
+}
+
+/// Signals a stopped process. It is resumed after `TERM`, which it could not handle otherwise.
+fn signal_stopped(id: u32, signal: Signal) -> io::Result<()> {
+    send_signal(id, signal)?;
+    if signal == Signal::TERM { send_signal(id, Signal::CONT) } else { Ok(()) }
 }
 
 /// Signals the descendants of a stopped process. Each parent is stopped before its children are listed. It
@@ -187,7 +193,7 @@ fn signal_descendants(id: u32, signal: Signal) {
         tree.extend(children.into_iter().filter(|id| send_signal(*id, Signal::STOP).is_ok()));
     }
     // Ignore errors: a descendant may have ended by itself.
-    tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
+    tree[1..].iter().rev().for_each(|id| drop(signal_stopped(*id, signal)));
 }
 
 fn children_of(parents: &[u32]) -> Vec<u32> {

@@ -10,7 +10,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use synod_client::failure::{Done, Failure};
 use synod_client::runtime::asked_to_stop;
-use synod_launcher::{Signal, send_signal, signal_tree};
+use synod_launcher::{Signal, signal_tree};
 use synod_locks::{Estimate, Standing};
 use synod_server::{clock, parse_duration};
 use tokio::process::{Child, Command};
@@ -100,8 +100,9 @@ pub async fn supervise(
             () = &mut stop => {
                 stop.set(asked_to_stop());
                 if standing == Standing::Safe {
+                    // A shell does not pass the signal on, so its children would outlast the lock.
                     // Ignore the error: the program may have ended in the meantime.
-                    let _ = child.id().map(|id| send_signal(id, Signal::TERM));
+                    let _ = child.id().map(|id| signal_tree(id, Signal::TERM));
                     continue;
                 }
                 standing = Standing::Expired;

@@ -93,6 +93,7 @@ fn readers_share_a_lock_across_a_leader_kill_and_the_writer_gets_a_higher_token(
         assert_eq!(answer(&demo, &check), (0, "valid: job, shared, generation 1\n".into()));
         assert!(!writer.output().contains("holds"));
         reader.signal(Signal::TERM);
+        reader.reaches(&demo, "Z");
         assert_eq!(reader.exit_code(&demo), Some(128 + 15));
         assert_eq!(answer(&demo, &check).0, 1);
     }
