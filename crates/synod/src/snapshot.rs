@@ -322,7 +322,7 @@ fn show(file: &Path, info: &SnapshotInfo, json: bool) {
         return;
     }
     println!(
-        "{} is intact: revision {} with {} keys, of the cluster {}, taken at {}\n{} bytes, SHA-256 {}",
+        "{} is intact: revision {} with {} etcd keys, of the cluster {}, taken at {}\n{} bytes, SHA-256 {}",
         file.display(),
         info.revision,
         info.keys,

@@ -162,7 +162,9 @@ async fn fetch(config: &Config, url: &Uri, http: &HttpProbe) -> Attempt<Answer> 
 
 async fn connect(config: &Config, target: &str) -> Attempt<TcpStream> {
     let failed = |error| format!("cannot connect to {target}: {error}");
-    let addresses = lookup_host(target).await.map_err(failed)?;
+    // As in Go, an empty host is this machine.
+    let host = if target.starts_with(':') { "localhost" } else { "" };
+    let addresses = lookup_host(format!("{host}{target}")).await.map_err(failed)?;
     let allowed: Vec<_> = addresses.filter(|address| config.allows_check_of(address.ip())).collect();
     if allowed.is_empty() {
         return Err(format!("{target} is outside the allowed networks: see --consul-check-networks").into());

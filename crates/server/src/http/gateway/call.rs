@@ -77,8 +77,11 @@ impl Responses {
         let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };
         let mut connection =
             Connection::new(near, "http://localhost".into(), limits).await.map_err(stopped)?;
-        let passed_on =
-            PASSED_ON.into_iter().filter_map(|name| Some((name.clone(), headers.get(name)?.clone())));
+        let passed_on = PASSED_ON.into_iter().filter_map(|name| {
+            // etcd's gateway takes metadata with this prefix.
+            let value = headers.get(&name).or_else(|| headers.get(format!("grpc-metadata-{name}")))?;
+            Some((name, value.clone()))
+        });
         connection.metadata.extend(passed_on);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let frames = requests.into_iter().map(|request| frame_encoded(&request));
