@@ -168,7 +168,10 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     for write in writes.into_iter().chain(["txn|run|--at|one|get t"]) {
         assert!(matches!(fenced(write), (1, why) if why.contains("is stale")), "{write}");
     }
-    assert_eq!(ask(&demo, "POST /v3/kv/put", &headers[..1], &json!({"key": "aw=="})).1["code"], 9);
+    for name in ["synod-sequencer", "grpc-metadata-synod-sequencer"] {
+        let put = ask(&demo, "POST /v3/kv/put", &[(name, sequencer)], &json!({"key": "aw=="}));
+        assert_eq!(put.1["code"], 9, "{name}");
+    }
     assert_eq!(fenced(once).0, 0, "a repetition gets the first outcome");
     for read in ["get k", "get k --keyspace one", "get t --keyspace two"] {
         assert_eq!(demo.surely(&Vec::from_iter(read.split(' '))), "valid\n");
