@@ -118,7 +118,7 @@ pub enum Applied {
     Expired,
     /// Users or roles have changed since the client was admitted. Nothing was changed.
     UsersChanged,
-    /// Nothing was changed, for this reason.
+    /// The command has changed nothing, for this reason.
     Refused(&'static str),
 }
 

@@ -81,7 +81,7 @@ impl ZooKeeperConfig {
         let (min, max) = (self.session_timeout_min, self.session_timeout_max);
         if ![Duration::from_millis(100), min, max, Duration::from_secs(24 * 3600)].is_sorted() {
             problems.push(format!(
-                "zookeeper-session-timeout-min and -max: {min:?} to {max:?} is not a range within 100ms to 24h"
+                "zookeeper-session-timeout-min and -max: {min:?} to {max:?} is invalid: use 100ms to 24h"
             ));
         }
         let is_hash = |(_, hash): (&str, &str)| STANDARD.decode(hash).is_ok_and(|hash| hash.len() == 20);

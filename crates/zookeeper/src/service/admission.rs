@@ -74,7 +74,7 @@ impl Admission {
         }
     }
 
-    /// Adds a credential. As in ZooKeeper, a wrong password is no error: it only matches no ACL and no user.
+    /// Adds a credential. As in ZooKeeper, a wrong password succeeds, but matches no ACL and no user.
     pub(super) fn add(
         &mut self,
         connection: ConnectionId,

@@ -4,8 +4,8 @@
 //!
 //! # Order on a connection
 //!
-//! - Requests wait in a queue, and only its head runs. So a read sees the connection's earlier writes, and none
-//!   of its later ones.
+//! - Requests wait in a queue, and only its head runs. So a read sees the connection's earlier writes, and
+//!   none of its later ones.
 //! - Consecutive writes at the head become one command, and a connection has one command in flight. So the
 //!   replica cannot refuse a write and apply the next. An unknown outcome closes the connection.
 //! - A turn first sends the events of all applied changes, merged with the replies to writes by their zxids.
@@ -13,7 +13,7 @@
 //!   for changes after its read.
 //! - If changes are unknown, as after a snapshot, all connections are closed. Clients then set their watches
 //!   again, and learn what they have missed.
-//! - The handshake is a command. So the member has applied everything that the client has seen at another one.
+//! - The handshake is a command. So the member has applied all that the client has seen at another one.
 
 mod admission;
 mod connection;

@@ -1,7 +1,7 @@
 //! A cache of the names of children.
 //!
-//! Locks and queues create, list and delete children all the time. A scan of the map would pass every recently
-//! deleted one. Writes keep the cache current, and never read it.
+//! Locks and queues create, list and delete children all the time. A scan of the map would pass every
+//! recently deleted one. Writes keep the cache current, and never read it.
 
 use crate::path;
 use std::collections::{BTreeMap, BTreeSet};

@@ -57,7 +57,7 @@ impl Tree {
         Ok(children)
     }
 
-    /// Returns a page of all nodes, ordered by their parent's path and then by name. It begins behind the path
+    /// Returns a page of all nodes, ordered by their parent's path and then by name. It begins behind
     /// `after`, and ends with the node that reaches one of the limits.
     pub fn nodes_after(
         &self,
@@ -132,8 +132,8 @@ impl Tree {
         Ok(names)
     }
 
-    /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for the
-    /// first part. Also returns its value for the next part, if there is one.
+    /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for
+    /// the first part. Also returns its value for the next part, if there is one.
     pub(crate) fn count_part(&self, path: &str, after: &[u8]) -> Result<(u64, Option<Vec<u8>>), ModelError> {
         let (prefix, mut count, mut next) = (self.meta.nodes_prefix(&[path, "/"].concat()), 0, None);
         self.scan(&prefix, after, &mut |key, _| {

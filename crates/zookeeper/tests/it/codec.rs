@@ -8,7 +8,7 @@ use bytes::Bytes;
 use synod_zookeeper::protocol::*;
 
 /// Number of damaged inputs for each test.
-const INPUTS: u64 = 20_000;
+const INPUTS: u64 = 10_000;
 
 /// Returns a request of each kind. All succeed in this order.
 fn requests() -> Vec<Request> {

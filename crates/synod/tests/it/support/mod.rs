@@ -39,6 +39,8 @@ pub struct Demo {
     pub page: String,
     /// Client endpoints, separated by commas.
     pub endpoints: String,
+    /// Addresses for ZooKeeper's clients, separated by commas.
+    pub zookeeper: String,
 }
 
 impl Demo {
@@ -68,7 +70,13 @@ impl Demo {
         BufReader::new(stdout).read_line(&mut line).expect("the demo says where it is");
         let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
         let text = |field: &str| said[field].as_str().expect("a text").to_string();
-        let demo = Demo { page: text("page"), endpoints: text("endpoints"), process, folder };
+        let demo = Demo {
+            page: text("page"),
+            endpoints: text("endpoints"),
+            zookeeper: text("zookeeper"),
+            process,
+            folder,
+        };
         demo.eventually("one leader for all three", || demo.agreed_leader());
         demo
     }
