@@ -224,7 +224,12 @@ impl<'a> Connection<'a> {
         let why = loop {
             match outputs.recv().await {
                 Some(Output::Send { bytes, .. }) => {
-                    send(self.member, writer, &bytes).await?;
+                    match send(self.member, writer, &bytes).await {
+                        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                            break "the client has not read a reply within answer-timeout";
+                        }
+                        result => result?,
+                    }
                     let mut service = self.api.service.borrow_mut();
                     if service.on_sent(self.id, bytes.len()) {
                         self.api.wake.notify_one();
@@ -250,6 +255,7 @@ impl<'a> Connection<'a> {
                 _ => return Ok(()),
             }
         };
+        self.api.service.borrow_mut().close(self.id, why);
         self.member
             .log_once(NodeId(0), format!("closed a ZooKeeper connection from {}: {why}", self.address.ip()));
         Ok(())

@@ -400,7 +400,13 @@ impl Connection {
     /// Leaves the session with its full timeout after the last request, or ends that of an unknown client.
     fn finish(&self, why: &'static str, turn: &mut Turn<'_>) {
         if let Some(attachment) = self.attachment.filter(|_| why != DETACHED) {
-            if self.login_deadline().is_some_and(|deadline| attachment.number == 1 || deadline <= turn.now) {
+            // Some clients disconnect without waiting for the reply to `Close`.
+            let has_closed = self.queue.front().is_some_and(|head| head.request == Request::Close);
+            if has_closed
+                || self
+                    .login_deadline()
+                    .is_some_and(|deadline| attachment.number == 1 || deadline <= turn.now)
+            {
                 turn.out.push(rejection(self.id, attachment));
             } else if self.renewal.is_owed {
                 self.submit(Purpose::Renewal, ReplicaRequest::Renew(attachment.session), turn);

@@ -78,6 +78,16 @@ fn the_last_request_before_a_disconnect_renews_the_session() {
 }
 
 #[test]
+fn a_close_just_before_a_disconnect_ends_the_session() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.service.on_frame(member.now, id, frame(|out| Request::Close.encode(1, out)));
+    member.service.on_closed(id);
+    member.settle();
+    assert_eq!(member.tree.sessions().len(), 0);
+}
+
+#[test]
 fn a_snapshot_a_quarantine_and_a_long_election_close_connections() {
     let faults: [fn(&mut Member); 3] = [
         |member| member.tree.reload().expect("a readable state"),
