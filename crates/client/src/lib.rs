@@ -19,6 +19,7 @@ pub mod running_demos;
 pub mod runtime;
 pub mod state_folder;
 pub mod tls;
+pub mod zookeeper;
 
 use std::fmt::{Formatter, Result};
 

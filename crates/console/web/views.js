@@ -8,6 +8,7 @@ import { keys } from './views/keys.js';
 import { leases } from './views/leases.js';
 import { sagas } from './views/sagas.js';
 import { transactions } from './views/transactions.js';
+import { zookeeper } from './views/zookeeper.js';
 
 /**
  * A view at one address. The page repeats `load` while it is visible, and shows its errors.
@@ -28,6 +29,7 @@ export const VIEWS = [
   ['charts', 'Charts', 'M3 3v14h14M6 13l3-5 3 3 5-6', charts],
   ['elections', 'Elections', 'M2 4h16M2 16h16M5 4l5 12 5-12', elections],
   ['keys', 'Keys', 'M3 4h9M5 4v12h3M5 10h3M11 10h6M11 16h6', keys],
+  ['zookeeper', 'ZooKeeper', 'M10 2l5 7h-3l4 6H4l4-6H5zM10 15v3', zookeeper],
   ['leases', 'Leases and locks', 'M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3', leases],
   ['transactions', 'Transactions', 'M3 7h14l-4-4M17 13H3l4 4', transactions],
   ['sagas', 'Sagas', 'M2 5h7M6 10h8M11 15h7', sagas],

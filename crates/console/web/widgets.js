@@ -1,12 +1,14 @@
 /** Elements that all views use. Text always becomes a text node, and never markup. */
 
-import { byId, h } from './dom.js';
+import { byId, h, s } from './dom.js';
 
 /** @typedef {import('./dom.js').Child} Child */
 /** @typedef {'good'|'warning'|'bad'|'info'|'plain'} Tone */
 
 /** No state is shown by its colour alone. */
 const SIGNS = { good: '✓', warning: '!', bad: '✕', info: 'i', plain: '' };
+const FOLDER = 'M2 4h6l2 2h8v10H2z';
+const FILE = 'M5 2h7l3 3v13H5zM8 10h4M8 13h4';
 const TOAST_MS = 6_000;
 let toastTimer = 0;
 
@@ -116,6 +118,10 @@ export function tabs(name, choices) {
     ...choices.map(([text, href, isCurrent]) => h('a', { href, 'aria-current': isCurrent && 'true' }, text)),
   );
 }
+
+/** @param {boolean} [isFolder] */
+export const treeIcon = (isFolder) =>
+  s('svg', { viewBox: '0 0 20 20', 'aria-hidden': 'true' }, s('path', { d: isFolder ? FOLDER : FILE }));
 
 /** A bar beside a number. @param {number} part from 0 to 1 */
 export const bar = (part) => h('progress', { max: 1, value: part || 0, 'aria-hidden': 'true' });

@@ -1,7 +1,7 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, cert, del, elect, etcd, flp, get, health, keyspace, lab, lease, lock, manual, member, move_leader,
+    auth, cert, del, elect, etcd, flp, get, health, import, keyspace, lab, lease, lock, manual, member, move_leader,
     participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, verify,
     watch,
 };
@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
-        &["serve", "etcd", "status", "health", "member", "move-leader", "snapshot", "verify", "recover"],
+        &["serve", "etcd", "status", "health", "member", "move-leader", "snapshot", "import", "verify", "recover"],
     ),
     ("Security", &["cert", "auth", "user", "role"]),
     ("Test and measure", &["sim", "shrink", "check", "test", "bench", "failover"]),
@@ -71,7 +71,7 @@ pub enum Command {
     /// Check which consistency models a recorded history satisfies
     #[command(after_help = check::EXAMPLE)]
     Check(check::Check),
-    /// Test Synod, etcd, PostgreSQL or your own system under faults
+    /// Test Synod, etcd, ZooKeeper, PostgreSQL or your own system under faults
     #[command(after_help = test::EXAMPLE)]
     Test(Box<test::Test>),
     /// Show a member's flight recording on the laboratory page
@@ -125,6 +125,9 @@ pub enum Command {
     /// Save, check and restore backups
     #[command(subcommand, after_help = snapshot::EXAMPLE)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Copy the data of a ZooKeeper ensemble into a cluster
+    #[command(subcommand, after_help = import::EXAMPLE)]
+    Import(import::ImportCommand),
     /// Check a stopped data directory or a running cluster for damage
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),

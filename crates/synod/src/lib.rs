@@ -20,6 +20,7 @@ mod flp;
 mod get;
 mod health;
 mod holding;
+mod import;
 mod keys;
 mod keyspace;
 mod lab;
@@ -96,6 +97,7 @@ pub fn run() -> ExitCode {
         Command::Participant(command) => participant::run(&command),
         Command::Recover(options) => recover::run(&options),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Import(command) => import::run(&command),
         Command::Verify(options) => verify::run(&options),
         Command::MoveLeader(options) => move_leader::run(&options),
         Command::Bench(options) => bench::run(&options),

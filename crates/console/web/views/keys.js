@@ -3,7 +3,7 @@
 import { change } from '../api.js';
 import { decoded, label, utf8 } from '../bytes.js';
 import { actionButton, cli } from '../dialog.js';
-import { h, s } from '../dom.js';
+import { h } from '../dom.js';
 import { count, size } from '../format.js';
 import { creation } from '../keys/edit.js';
 import { Keyspace } from '../keys/keyspace.js';
@@ -11,13 +11,10 @@ import { ChangesPanel, KeyPanel, SizesPanel } from '../keys/panels.js';
 import { mayWrite, readableParts } from '../keys/source.js';
 import { store } from '../keys/store.js';
 import { address, isAdministrator, state } from '../state.js';
-import { code, empty, field, form, heading, link, muted, note, pager, tabs } from '../widgets.js';
+import { code, empty, field, form, heading, link, muted, note, pager, tabs, treeIcon } from '../widgets.js';
 
 /** @typedef {import('../keys/source.js').Entry & {hasChanged?:boolean}} Entry */
 /** @typedef {{space:string, prefix:string, after:string}} Place */
-
-const FOLDER = 'M2 4h6l2 2h8v10H2z';
-const FILE = 'M5 2h7l3 3v13H5zM8 10h4M8 13h4';
 
 /** The latest page. It stays on the screen while the user selects its keys. */
 let latest = { id: '', entries: /** @type {Entry[]} */ ([]), next: '' };
@@ -179,7 +176,7 @@ function item(place, { key, isFolder, kind, bytes, about, hasChanged }, isSelect
     h(
       'a',
       { href, class: isFolder && 'folder', 'aria-current': isSelected && !isFolder && 'true' },
-      s('svg', { viewBox: '0 0 20 20', 'aria-hidden': 'true' }, s('path', { d: isFolder ? FOLDER : FILE })),
+      treeIcon(isFolder),
       code(label(key.slice(place.prefix.lastIndexOf('/') + 1) || key)),
       bytes !== undefined && muted([hasChanged && 'changed', about, size(bytes)].filter(Boolean).join(' · ')),
     ),

@@ -37,6 +37,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod verify n1.data", Not("needs a stopped member; verify.rs runs it")),
     // Other commands add members that never start.
     ("synod verify --cluster", With("", &[0, 3])),
+    ("synod import zookeeper", Not("needs ZooKeeper; zookeeper_tools runs it")),
     ("synod recover", Not("needs a stopped member; members.rs runs it")),
     ("synod snapshot restore --from-etcd", Not("needs a snapshot of etcd; members.rs runs it")),
     ("synod member replace", Not("stops a member of the shared cluster; members.rs runs it")),
@@ -60,6 +61,8 @@ const SPECIAL: &[(&str, How)] = &[
     ("curl -LX POST localhost:23791/v1/transactions", Not("needs PostgreSQL or a second cluster, as above")),
     ("synod bench", With("--clients 4 --for 1s --warmup 100ms", &[0])),
     ("synod bench --endpoints https", Not("needs a cluster with TLS; tls.rs measures one")),
+    ("synod bench --api zookeeper", Not("needs that port; zookeeper_tools runs it")),
+    ("bash benches/zookeeper.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("synod bench watchers", With("--watchers 50 --for 200ms --warmup 100ms", &[0])),
     ("synod bench kubernetes", With("--keys 300 --clients 4 --for 200ms", &[0])),
     ("synod bench leases", With("--leases 20 --ttl 5s --for 200ms --warmup 100ms", &[0])),
@@ -70,6 +73,7 @@ const SPECIAL: &[(&str, How)] = &[
     // On a busy machine, such a short run is inconclusive.
     ("synod test", With("--for 2s", &[0, 2])),
     ("synod test etcd", Not("needs etcd and half a minute; test_command and `.ci/nightly` run it")),
+    ("synod test zookeeper", Not("needs ZooKeeper and a minute; `.ci/nightly` runs it")),
     ("synod test postgres", Not("needs PostgreSQL and half a minute, as above")),
     ("synod test examples/recipe/store.toml --faults", With("--for 2s", &[0, 1, 2])),
     ("synod failover", Not("takes minutes; the next entry is a short run")),

@@ -36,3 +36,4 @@ mod txn;
 mod users;
 mod verify;
 mod waiting;
+mod zookeeper_tools;

@@ -6,6 +6,7 @@ mod levels;
 mod processes;
 mod transfers;
 mod watchers;
+mod zookeeper;
 
 use crate::prefix::random_prefix;
 use bytes::Bytes;
@@ -33,6 +34,7 @@ Examples:
   synod bench --endpoints 127.0.0.1:2379 --clients 64 --outstanding 16 --for 10s
   # With the processor time of the members
   synod bench --server-pid $(pgrep -d, -x synod) --json
+  synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90 --local
   synod bench watchers
   synod bench leases
   synod bench levels --quick
@@ -178,8 +180,10 @@ fn measure(options: &Bench) -> Done {
         Some(clients) => vec![Row { clients, outstanding_per_connection: options.outstanding }],
         None => standard_rows().to_vec(),
     };
-    name_keys_if_interrupted(base.key_prefix.clone());
-    if options.reads > 0 {
+    name_keys_if_interrupted(remaining_keys(&base));
+    if options.api == Api::ZooKeeper {
+ zookeeper::create_nodes(&base)?;
+ } else if options.reads > 0 {
         write_keys(&base)?;
     }
     let mut reports = Vec::new();
@@ -234,34 +238,45 @@ fn tls_of(endpoints: &[String]) -> Result<Option<Tls>, Failure> {
 
 /// Deletes the keys of the benchmark. Prints a warning if that fails.
 fn delete_keys(options: &Options) {
+    let deleted = match options.api {
+        Api::Etcd => delete_prefix(options),
+        Api::ZooKeeper => zookeeper::delete_nodes(options),
+    };
+    if let Err(failure) = deleted {
+        eprintln!("{}\n{}", failure.text(), remaining_keys(options));
+    }
+}
+
+fn delete_prefix(options: &Options) -> Done {
     let prefix = Bytes::from(options.key_prefix.clone());
     let request =
         DeleteRangeRequest { range_end: prefix_end(&prefix), key: prefix, ..DeleteRangeRequest::default() };
     let keys = DELETE_BATCH_BYTES / (1024 + 10 * options.key_bytes + options.value_bytes);
     let batch = NonZeroU32::new(keys as u32).unwrap_or(NonZeroU32::MIN);
-    let deleted = block_on(delete::in_batches(
+    block_on(delete::in_batches(
         &Login { user: None },
         &options.endpoints,
         DELETE_TIMEOUT,
         request,
         batch,
-    ));
-    if let Err(failure) = deleted {
-        eprintln!("{}\n{}", failure.text(), remaining_keys(&options.key_prefix));
-    }
+    )).map(drop)
 }
 
 /// Ends the program after SIGINT or SIGTERM, and prints how to delete the keys.
-fn name_keys_if_interrupted(prefix: String) {
+fn name_keys_if_interrupted(advice: String) {
     std::thread::spawn(move || {
         block_on(asked_to_stop());
-        eprintln!("\nThe benchmark was interrupted. {}", remaining_keys(&prefix));
+        eprintln!("\nThe benchmark was interrupted. {advice}");
         std::process::exit(INTERRUPTED);
     });
 }
 
-fn remaining_keys(prefix: &str) -> String {
-    format!("The benchmark's keys may remain. Delete them with `synod del --prefix {prefix} --batch 20000`.")
+fn remaining_keys(options: &Options) -> String {
+    let command = match options.api {
+        Api::Etcd => format!("synod del --prefix {} --batch 20000", options.key_prefix),
+        Api::ZooKeeper => format!("zkCli.sh deleteall {}", zookeeper::parent(options)),
+    };
+    format!("The benchmark's keys may remain. Delete them with `{command}`.")
 }
 
 /// Measures one row, and shows the progress.

@@ -41,6 +41,7 @@ use workload::postgres::Isolation;
 pub const EXAMPLE: &str = "\
 Examples, of up to a minute each:
   synod test etcd
+  synod test zookeeper
   synod test postgres --isolation repeatable-read --require serializable
   synod test synod --workload txn-bank --faults kill,partition --protocol zab
   # Any other system
@@ -52,13 +53,16 @@ Examples, of up to a minute each:
 Workloads; the first is the default:
   etcd:      watch, progress, lease, lock, served-lock, register, kv, revisions,
              append, bank
-  synod:     the same, and txn-append, txn-bank, keyspace-linearizable,
+  zookeeper: zookeeper-append, zookeeper-register, zookeeper-bank,
+             zookeeper-sequential
+  synod:     all above, and txn-append, txn-bank, keyspace-linearizable,
              keyspace-sequential, keyspace-causal, keyspace-eventual
   postgres:  append, bank
 
 Faults:
   postgres:  kill, pause, partition, delay
-  etcd:      also kill-all, compact, member
+  zookeeper: also kill-all
+  etcd:      also compact, member
   synod:     also lost-disk, older-copy, log-cut, two-processes
 
 docs/checking.md describes them, and recipes.
@@ -75,7 +79,8 @@ Exit codes:
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
 pub struct Test {
-    /// System to test: synod, etcd, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
+    /// System to test: synod, etcd, zookeeper, postgres, or a recipe FILE.toml [default with --endpoints:
+    /// etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
     /// Further arguments for each node's program
@@ -97,10 +102,10 @@ pub struct Test {
     /// random]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
-    /// Number of nodes, from 1 to 9 [default: 3 for synod and etcd]
+    /// Number of nodes, from 1 to 9 [default: 3 for synod, etcd and zookeeper]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=targets::NODES_MAX as i64))]
     nodes: Option<u8>,
-    /// Program of the nodes [default: etcd or postgres from PATH, or this program]
+    /// Program of the nodes [default: etcd, java or postgres from PATH, or this program]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Consensus protocol of synod: raft, multi-paxos, zab or viewstamped [default: raft]

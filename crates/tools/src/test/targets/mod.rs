@@ -7,6 +7,7 @@ mod etcd;
 mod postgres;
 mod recipe;
 mod synod;
+mod zookeeper;
 
 use super::Test;
 use super::cluster::{Cluster, Node, Problem};
@@ -25,7 +26,7 @@ type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
 const BUILT_IN: &[(&str, Constructor)] =
-    &[("synod", synod::target), ("etcd", etcd::target), ("postgres", postgres::target)];
+    &[("synod", synod::target), ("etcd", etcd::target), ("postgres", postgres::target), ("zookeeper", zookeeper::target)];
 
 /// Maximum number of nodes. More are refused.
 pub const NODES_MAX: usize = 9;

@@ -261,7 +261,7 @@ impl Generator {
     }
 }
 
-fn key(number: u64) -> String {
+pub fn key(number: u64) -> String {
     format!("k{number}")
 }
 

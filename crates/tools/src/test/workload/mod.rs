@@ -12,6 +12,7 @@ pub mod generated;
 pub mod keyspaces;
 pub mod postgres;
 pub mod program;
+pub mod zookeeper;
 
 use super::wait::Boxed;
 use crate::log::Log;

@@ -1,0 +1,226 @@
+//! `synod import`: copies the data of another system into a running cluster.
+//!
+//! An import has three passes: it copies the source, reads the copy back, and reads the source again. Versions
+//! and zxids only grow. So if both passes over the source agree, they have read one state.
+
+mod source;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::{Args, Subcommand};
+use http::Method;
+use serde_json::{Value, json};
+use source::{Source, Summary};
+use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
+use std::time::{Duration, Instant};
+use synod_client::api::{Session, insist};
+use synod_client::arguments::{Cluster, PasswordSource};
+use synod_client::failure::{Done, Failure};
+use synod_client::progress::Progress;
+use synod_client::runtime::{asked_to_stop, block_on};
+use synod_protocols::Wire;
+use synod_zookeeper::protocol::{Stat, Zxid};
+use synod_zookeeper::{ImportStep, Node};
+
+pub const EXAMPLE: &str = "\
+Examples:
+  synod import zookeeper 127.0.0.1:2181
+  # With ACLs, as ZooKeeper's super user
+  synod import zookeeper 127.0.0.1:2181 --digest super --password-file super.txt
+
+Stop the source's clients first. The cluster must have no ZooKeeper nodes, and
+refuses ZooKeeper's clients until the copy is verified. The source is only read.
+Sessions, ephemeral nodes and quotas are not copied. Containers and nodes with a
+TTL become ordinary nodes.
+
+Exit codes:
+  0  the copy is complete and verified
+  1  the source has changed, a node is unreadable, or the cluster has refused
+  2  the options are invalid
+  3  the source or the cluster did not answer";
+
+/// Size of the nodes in one log entry in bytes, unless a single node is larger.
+const STEP_BYTES_MAX: usize = 128 << 10;
+/// Number of timeouts for which a request to the cluster is repeated, so that an election does no harm.
+const RETRY_TIMEOUTS: u32 = 4;
+/// The bits of ZooKeeper's zxid that count within an epoch.
+const COUNTER_BITS: i64 = 0xffff_ffff;
+
+/// Systems whose data can be imported.
+#[derive(Subcommand, Debug)]
+pub enum ImportCommand {
+    /// Copy a quiet ZooKeeper ensemble with versions, counters and ACLs, and verify the copy
+    #[command(name = "zookeeper", after_help = EXAMPLE)]
+    ZooKeeper(ImportZooKeeper),
+}
+
+/// Options of `synod import zookeeper`.
+#[derive(Args, Debug)]
+pub struct ImportZooKeeper {
+    /// Client port of one ZooKeeper server. With https:// before it, the options for TLS apply
+    #[arg(value_name = "HOST:PORT")]
+    pub source: String,
+    /// User of the scheme `digest` at the source, who may read all nodes and their ACLs
+    #[arg(long, value_name = "NAME")]
+    pub digest: Option<String>,
+    #[command(flatten)]
+    pub password: PasswordSource,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
+    let password = options.password.read().map_err(|error| Failure::Usage(error.to_string()))?;
+    if password.is_some() != options.digest.is_some() {
+        return Err(Failure::Usage("Use --digest together with --password-file or --password-env.".into()));
+    }
+    let credential = options.digest.as_ref().zip(password).map(|(name, password)| format!("{name}:{password}"));
+    let import = Import {
+        source: Source { address: &options.source, credential, timeout: options.cluster.timeout },
+        target: Session::of(&options.cluster)?,
+        retry: options.cluster.timeout * RETRY_TIMEOUTS,
+        id: RandomState::new().hash_one(()) | 1,
+        progress: Progress::spinner(),
+    };
+    let (Summary { nodes, bytes, ephemerals, system, foreign_acls, .. }, zxid) = block_on(import.run())?;
+    if options.cluster.json {
+        let left_out = json!({"ephemeral": ephemerals, "system": system});
+        println!("{}", json!({
+            "nodes": nodes, "bytes": bytes, "zxid": zxid.to_string(), "left-out": left_out,
+            "foreign-acls": foreign_acls,
+        }));
+        return Ok(());
+    }
+    println!("Copied and verified {nodes} nodes with {bytes} bytes of data. New zxids are above {zxid}.");
+    let warnings = [
+        (ephemerals, "Ephemeral nodes, which are left out", "Their clients may still use the source."),
+        (system, "Nodes below /zookeeper, which are left out", "Quotas do not apply here."),
+        (foreign_acls, "Nodes whose ACL has an unsupported scheme", "Give them other ACLs as the super user."),
+    ];
+    for (count, what, advice) in warnings.into_iter().filter(|(count, ..)| *count > 0) {
+        println!("{what}: {count}. {advice}");
+    }
+    Ok(())
+}
+
+struct Import<'a> {
+    source: Source<'a>,
+    target: Session,
+    retry: Duration,
+    id: u64,
+    progress: Progress,
+}
+
+impl Import<'_> {
+    async fn run(mut self) -> Result<(Summary, Zxid), Failure> {
+        let first = self.source.zxid().await?;
+        // Sessions take zxids also in a quiet source, and its clients may see those.
+        let zxid = Zxid(first.0 | COUNTER_BITS);
+        self.step(ImportStep::Begin { zxid }).await?;
+        let copied = tokio::select! {
+            copied = self.copy_and_verify(first, zxid) => copied,
+            () = asked_to_stop() => Err(Failure::No("The import was interrupted.".into())),
+        };
+        match copied {
+            Ok(summary) => match self.step(ImportStep::Finish).await {
+                Ok(()) => Ok((summary, zxid)),
+                Err(failure) => Err(failure.with("The copy is verified. If the cluster refuses ZooKeeper's clients, import again.")),
+            },
+            Err(failure) => Err(failure.with(match self.step(ImportStep::Abort).await {
+                Ok(()) => "Nothing was imported.",
+                Err(_) => "The cluster refuses ZooKeeper's clients until an import ends.",
+            })),
+        }
+    }
+
+    async fn copy_and_verify(&mut self, first: Zxid, zxid_max: Zxid) -> Result<Summary, Failure> {
+        let (mut walk, mut expected) = (self.source.walk(first).await?, Checksum::default());
+        while let Some(nodes) = walk.next().await? {
+            nodes.iter().for_each(|node| expected.add(&comparable(node)));
+            for nodes in steps(nodes) {
+                self.step(ImportStep::Nodes { nodes }).await?;
+            }
+            self.progress.set_message(format!("{} nodes copied", expected.count));
+        }
+        let (copied, _) = walk.finish().await;
+        let found = self.read_copy().await?;
+        if found != expected {
+            return Err(Failure::No(format!(
+                "The copy of {} nodes differs from the source's {}. Check the cluster with `synod verify \
+                 --cluster`.",
+                found.count, expected.count
+            )));
+        }
+        let mut walk = self.source.walk(first).await?;
+        while walk.next().await?.is_some() {
+            self.progress.set_message(format!("{} of {} nodes unchanged", walk.summary.nodes, copied.nodes));
+        }
+        match walk.finish().await {
+            (again, _) if again != copied => Err(source::changed("an ACL")),
+            (_, last) if last > zxid_max => Err(source::changed("its leader")),
+            _ => Ok(copied),
+        }
+    }
+
+    async fn read_copy(&mut self) -> Result<Checksum, Failure> {
+        let (mut checksum, mut request) = (Checksum::default(), json!({}));
+        loop {
+            let page = self.post("/v1/zookeeper/export", &request).await?;
+            let bytes = page["nodes"].as_str().and_then(|text| STANDARD.decode(text).ok());
+            let nodes = bytes.and_then(|bytes| Vec::<Node>::from_bytes(bytes.into()).ok());
+            let nodes = nodes.ok_or_else(|| Failure::No("Cannot decode the copy. Use the cluster's release of `synod`.".into()))?;
+            let Some(last) = nodes.last() else { return Ok(checksum) };
+            request["after"] = last.path.as_str().into();
+            nodes.iter().filter(|node| !source::is_system(&node.path)).for_each(|node| checksum.add(&comparable(node)));
+            self.progress.set_message(format!("{} nodes verified", checksum.count));
+        }
+    }
+
+    async fn step(&mut self, step: ImportStep) -> Done {
+        let request = json!({"id": self.id, "step": STANDARD.encode(step.to_bytes())});
+        self.post("/v1/zookeeper/import", &request).await.map(drop)
+    }
+
+    async fn post(&mut self, path: &str, body: &Value) -> Result<Value, Failure> {
+        let until = Instant::now() + self.retry;
+        Ok(insist(until, async || self.target.call(Method::POST, path, Some(body)).await).await?)
+    }
+}
+
+/// A checksum of nodes that does not depend on their order.
+#[derive(Default, PartialEq)]
+struct Checksum {
+    count: u64,
+    sum: u64,
+}
+
+impl Checksum {
+    fn add(&mut self, node: &Node) {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&node.to_bytes());
+        (self.count, self.sum) = (self.count + 1, self.sum.wrapping_add(hasher.finish()));
+    }
+}
+
+/// Returns a node as if all its children were deleted, because ephemeral ones are. That keeps its counter.
+fn comparable(node: &Node) -> Node {
+    let cversion = node.stat.cversion.wrapping_add(node.stat.num_children);
+    Node { stat: Stat { cversion, num_children: 0, ..node.stat }, ..node.clone() }
+}
+
+/// Divides nodes into log entries.
+fn steps(nodes: Vec<Node>) -> Vec<Vec<Node>> {
+    let (mut steps, mut filled) = (Vec::<Vec<Node>>::new(), 0);
+    for node in nodes {
+        let bytes = node.to_bytes().len();
+        filled += bytes;
+        match steps.last_mut() {
+            Some(step) if filled <= STEP_BYTES_MAX => step.push(node),
+            _ => {
+                filled = bytes;
+                steps.push(vec![node]);
+            }
+        }
+    }
+    steps
+}
