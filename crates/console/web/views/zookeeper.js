@@ -71,7 +71,7 @@ function tree(page, place) {
 function child(parent, { name, stat }) {
   const href = address('zookeeper', { path: `${parent.replace(/\/$/, '')}/${name}` });
   const isFolder = stat.children > 0;
-  const about = [stat.kind !== 'persistent' && stat.kind, isFolder && count(stat.children, 'child', 'children'), size(stat['data-bytes'])];
+  const about = [stat.session && 'ephemeral', isFolder && count(stat.children, 'child', 'children'), size(stat['data-bytes'])];
   return h('li', { key: href },
     h('a', { href, class: isFolder && 'folder' }, treeIcon(isFolder), text(name), muted(about.filter(Boolean).join(' · '))));
 }
@@ -85,7 +85,7 @@ function panel(path, { data, acl, stat }) {
     cells: [scheme, text(id), PERMISSIONS.filter((_, bit) => permissions & (1 << bit)).join(', ') || 'none'],
   }));
   return h('div', { class: 'stack panel' },
-    card(label(utf8(path)), [badge(stat.kind), bytes && button('Download', () => download('data', [toArray(bytes)]))],
+    card(label(utf8(path)), [stat.session && badge('ephemeral'), bytes && button('Download', () => download('data', [toArray(bytes)]))],
       facts({
         Created: moment(stat['created-ms'], stat.czxid),
         Changed: moment(stat['changed-ms'], stat.mzxid),

@@ -33,6 +33,7 @@ mod sagas;
 mod space;
 mod store;
 mod transactions;
+mod zookeeper;
 
 use crate::config::Config;
 use crate::etcd::{Access, Audited, Client, Credentials, Identity, Member, Route, session as session_text};

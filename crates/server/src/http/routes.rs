@@ -5,7 +5,7 @@
 
 use super::{
     Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
-    keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions, zookeeper,
 };
 use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};
@@ -57,6 +57,11 @@ fn router() -> Router {
         .add("PUT /v1/keyspaces/{keyspace}/keys/{key}", keys::put)
         .add("DELETE /v1/keyspaces/{keyspace}/keys/{key}", keys::delete)
         .add("POST /v1/keyspaces/{keyspace}/batch", keys::batch)
+        .add("GET /v1/zookeeper/nodes", zookeeper::nodes)
+        .add("GET /v1/zookeeper/sessions", zookeeper::sessions)
+        .add("GET /v1/zookeeper/connections", zookeeper::connections)
+        .add("POST /v1/zookeeper/import", zookeeper::import)
+        .add("POST /v1/zookeeper/export", zookeeper::export)
         .add("GET /v1/participants", participants::list)
         .add("GET /v1/participants/{participant}", participants::show)
         .add("PUT /v1/participants/{participant}", participants::put)

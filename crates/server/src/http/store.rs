@@ -133,7 +133,7 @@ fn may_read(call: &Call, key: &[u8], end: &[u8]) -> bool {
     !call.client.is_restricted() || call.client.check(&|auth, user| auth.check_read(user, key, end)).is_ok()
 }
 
-fn page(mut content: Value, next: Option<String>) -> Answer {
+pub(super) fn page(mut content: Value, next: Option<String>) -> Answer {
     content["more"] = next.is_some().into();
     if let Some(next) = next {
         content["next"] = next.into();
@@ -141,14 +141,14 @@ fn page(mut content: Value, next: Option<String>) -> Answer {
     Ok(json_response(StatusCode::OK, &content))
 }
 
-fn invalid_after() -> ApiError {
+pub(super) fn invalid_after() -> ApiError {
     bad_request(
         "after",
         "`after` is invalid: send the field `next` of the previous response unchanged".into(),
     )
 }
 
-fn unreadable(error: impl std::fmt::Display) -> ApiError {
+pub(super) fn unreadable(error: impl std::fmt::Display) -> ApiError {
     let why = format!("this member cannot read its state ({error}): use another member");
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "storage", why)
 }

@@ -5,18 +5,21 @@ use crate::Invalid;
 
 /// An API with simulated clients and checks of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Api {}
+pub enum Api {
+    /// ZooKeeper's client protocol.
+    ZooKeeper,
+}
 
 impl Api {
     /// All APIs.
-    pub const ALL: &[Api] = &[];
+    pub const ALL: &[Api] = &[Api::ZooKeeper];
 
     /// False on the static site, whose download would grow by the services and their clients.
     pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
 
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
-        match self {}
+        match self { Api::ZooKeeper => "zookeeper", }
     }
 }
 

@@ -15,3 +15,4 @@ mod topologies;
 mod watches;
 mod weak;
 mod world;
+mod zookeeper;

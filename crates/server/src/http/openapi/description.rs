@@ -4,7 +4,7 @@ use crate::etcd::{Access, Route};
 use crate::http::codes::CODES;
 use crate::http::{
     access, cluster, elections, fault, health, history, integrity, keys, keyspaces, level, messages, observe,
-    participants, sagas, store, transactions,
+    participants, sagas, store, transactions, zookeeper,
 };
 use serde_json::{Map, Value, json};
 
@@ -26,6 +26,7 @@ pub(super) fn document() -> Value {
         messages::paths(),
         transactions::paths(),
         sagas::paths(),
+        zookeeper::paths(),
     ] {
         merge(&mut paths, area);
     }

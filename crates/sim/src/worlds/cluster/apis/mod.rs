@@ -3,6 +3,8 @@
 //! The script line `api NAME` selects a [`Workload`]. It contains the API's service of every member, the
 //! clients and the checks. It sees the members through a [`Cluster`], as a front end sees its handle.
 
+mod zookeeper;
+
 use super::World;
 use super::clients::Machine;
 use super::member::{Member, Membership};
@@ -47,13 +49,13 @@ trait Workload {
     fn finish(&mut self, cluster: &mut Cluster<'_, '_>, calm_since: Option<u64>);
 }
 
-fn workload(api: Api, _script: &Script) -> Box<dyn Workload> {
-    match api {}
+fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
+    match api { Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)), }
 }
 
 /// Returns the situations that a long campaign with all kinds of faults must reach.
 pub(crate) fn situations(api: Api) -> &'static [Situation] {
-    match api {}
+    match api { Api::ZooKeeper => zookeeper::ALL, }
 }
 
 /// The members, as a workload sees them.
