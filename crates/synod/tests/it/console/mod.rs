@@ -5,6 +5,7 @@ mod cluster;
 mod demo;
 mod keys;
 mod transactions;
+mod zookeeper;
 
 use crate::support::TIMEOUT;
 use serde_json::{Value, json};
@@ -23,6 +24,8 @@ const PASSWORD: &str = "pässword";
 struct Cluster {
     members: Vec<Option<Server>>,
     endpoints: Vec<String>,
+    /// Address of the first member for ZooKeeper's clients.
+    zookeeper: String,
     folder: tempfile::TempDir,
 }
 
@@ -32,7 +35,8 @@ impl Cluster {
             (tempfile::tempdir().expect("a directory"), local_addresses(2 * count).expect("ports"));
         let (peers, clients) = addresses.split_at(count);
         let endpoints = clients.iter().map(|address| format!("https://{address}")).collect();
-        let mut cluster = Cluster { members: Vec::new(), endpoints, folder };
+        let zookeeper = local_addresses(1).expect("a port")[0].to_string();
+        let mut cluster = Cluster { members: Vec::new(), endpoints, zookeeper: zookeeper.clone(), folder };
         let path = cluster.folder.path().to_owned();
         std::fs::write(path.join("password"), PASSWORD).expect("written");
         assert!(cluster.shell("synod cert --host 127.0.0.1").output().expect("it runs").status.success());
@@ -42,6 +46,7 @@ impl Cluster {
                 .map(|i| format!("n{}={},{}", i + 1, peers[i], clients[i]).parse().expect("a member"))
                 .collect(),
             data_dir: path.join(format!("n{i}")),
+            zookeeper_listen: (i == 1).then(|| zookeeper.parse().expect("an address")),
             election_timeout: Duration::from_secs(3),
             client_transport_security: Security {
                 cert_file: Some(path.join("certs/member.pem")),
@@ -200,6 +205,7 @@ fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
     let mut page = cluster.open(&browser, 0, "root");
     add_examples(&mut page);
     transactions::leave_in_doubt(&mut page, "bank1");
+    synod_client::runtime::block_on(zookeeper::add_nodes(&cluster));
     page.evaluate(&format!("{axe}; 0"));
     let views = [
         ("cluster", "#health"),
@@ -207,6 +213,8 @@ fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
         ("elections", ".spacetime"),
         ("keys?key=example/config/shop", "del"),
         ("keys?show=sizes", "progress"),
+        ("zookeeper?path=/app", ".facts"),
+        ("zookeeper?show=sessions", "h2"),
         ("leases", "[data-action=Revoke]"),
         ("transactions", "[data-action=Abort]"),
         ("sagas", "[data-row=s3]"),

@@ -34,7 +34,9 @@ impl Server {
             command.args(["serve", "--until-stdin-closes", "--name", "n1", "--zookeeper-listen", address]);
             command.arg(format!("--member=n1={peers},{endpoint}")).arg("--data-dir").arg(folder.join("data"));
             // A busy machine must not end the only leader's term, or a request.
-            command.envs([("SYNOD_ELECTION_TIMEOUT", "5s"), ("SYNOD_REQUEST_TIMEOUT", "60s")]);
+            let settings = folder.join("synod.toml");
+std::fs::write(&settings, "election-timeout = '5s'\nrequest-timeout = '60s'").expect("written");
+command.arg("--config").arg(settings);
             command
         })
     }
