@@ -48,11 +48,18 @@ impl Session {
     }
 
     /// Opens or continues a session. Returns `None` if it has ended.
-    pub async fn connect(endpoint: &str, timeout: Duration, handshake: &ConnectRequest) -> io::Result<Option<Session>> {
-        let (stream, mut output) = tokio::io::split(within(timeout, tls::connect(endpoint, Protocol::Http1)).await?);
-        let mut input = Input { stream, buffer: BytesMut::new(), timeout, zxid: handshake.last_zxid, events: Vec::new() };
+    pub async fn connect(
+        endpoint: &str,
+        timeout: Duration,
+        handshake: &ConnectRequest,
+    ) -> io::Result<Option<Session>> {
+        let (stream, mut output) =
+            tokio::io::split(within(timeout, tls::connect(endpoint, Protocol::Http1)).await?);
+        let mut input =
+            Input { stream, buffer: BytesMut::new(), timeout, zxid: handshake.last_zxid, events: Vec::new() };
         let mut frame = Vec::new();
-        ConnectRequest { timeout_ms: SESSION_TIMEOUT_MS, read_only: Some(false), ..handshake.clone() }.encode(&mut frame);
+        ConnectRequest { timeout_ms: SESSION_TIMEOUT_MS, read_only: Some(false), ..handshake.clone() }
+            .encode(&mut frame);
         let ((), frame) = tokio::try_join!(send(&mut output, &frame), input.frame())?;
         let granted = ConnectResponse::decode(frame).map_err(foreign)?;
         Ok((granted.timeout_ms > 0).then_some(Session { output, input, granted, xid: 0 }))

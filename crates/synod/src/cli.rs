@@ -1,9 +1,9 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, cert, del, elect, etcd, flp, get, health, import, keyspace, lab, lease, lock, manual, member, move_leader,
-    participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, verify,
-    watch,
+    auth, cert, del, elect, etcd, flp, get, health, import, keyspace, lab, lease, lock, manual, member,
+    move_leader, participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn,
+    user, verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -17,7 +17,18 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
-        &["serve", "etcd", "status", "health", "member", "move-leader", "snapshot", "import", "verify", "recover"],
+        &[
+            "serve",
+            "etcd",
+            "status",
+            "health",
+            "member",
+            "move-leader",
+            "snapshot",
+            "import",
+            "verify",
+            "recover",
+        ],
     ),
     ("Security", &["cert", "auth", "user", "role"]),
     ("Test and measure", &["sim", "shrink", "check", "test", "bench", "failover"]),

@@ -30,16 +30,19 @@ pub(super) async fn nodes(call: &Call) -> Answer {
     let (path, limit) = (call.query("path").unwrap_or("/"), call.limit(PAGE.0, PAGE.1)?);
     let state = call.member().state();
     let tree = &state.models().zookeeper;
-    let children = tree.children_after(path, call.query("after").unwrap_or_default(), limit + 1).map_err(unreadable)?;
+    let children =
+        tree.children_after(path, call.query("after").unwrap_or_default(), limit + 1).map_err(unreadable)?;
     let (children, next) = first_page(children.into_iter(), limit, |(name, _)| name.clone());
-    let children: Value = children.iter().map(|(name, stat)| json!({"name": name, "stat": shown_stat(stat)})).collect();
+    let children: Value =
+        children.iter().map(|(name, stat)| json!({"name": name, "stat": shown_stat(stat)})).collect();
     let mut content = json!({
         "zxid": tree.zxid().to_string(), "nodes": tree.node_count(), "importing": tree.is_importing(),
         "children": children,
     });
     if let Some(Node { data, acl, stat, .. }) = tree.node(path).map_err(unreadable)? {
         let acl: Value = acl.iter().map(shown_entry).collect();
-        content["node"] = json!({"data": shown(&data.unwrap_or_default()), "acl": acl, "stat": shown_stat(&stat)});
+        content["node"] =
+            json!({"data": shown(&data.unwrap_or_default()), "acl": acl, "stat": shown_stat(&stat)});
     }
     page(content, next)
 }
@@ -88,7 +91,9 @@ pub(super) async fn import(call: &Call) -> Answer {
     }
     let Body { id, step } = call.json("`id` and `step`, as `synod import zookeeper` does")?;
     let step = STANDARD.decode(step).ok().and_then(|bytes| ImportStep::from_bytes(bytes.into()).ok());
-    let step = step.ok_or_else(|| ApiError::malformed("`step` is invalid: use the cluster's release of `synod`".to_owned()))?;
+    let step = step.ok_or_else(|| {
+        ApiError::malformed("`step` is invalid: use the cluster's release of `synod`".to_owned())
+    })?;
     if matches!(step, ImportStep::Begin { .. } | ImportStep::Nodes { .. }) {
         space::require(call)?;
     }
@@ -114,12 +119,20 @@ pub(super) async fn export(call: &Call) -> Answer {
         after: Option<String>,
     }
     let Body { after } = call.json("an object, with the last path of the previous page in `after`")?;
-    let nodes = call.member().state().models().zookeeper.nodes_after(after.as_deref(), PAGE.1, EXPORT_BYTES_MAX);
-    Ok(json_response(StatusCode::OK, &json!({"nodes": STANDARD.encode(nodes.map_err(unreadable)?.to_bytes())})))
+    let nodes =
+        call.member().state().models().zookeeper.nodes_after(after.as_deref(), PAGE.1, EXPORT_BYTES_MAX);
+    Ok(json_response(
+        StatusCode::OK,
+        &json!({"nodes": STANDARD.encode(nodes.map_err(unreadable)?.to_bytes())}),
+    ))
 }
 
 /// Returns the first items, and the position of the last one if more follow.
-fn first_page<T>(mut items: impl Iterator<Item = T>, limit: usize, position: fn(&T) -> String) -> (Vec<T>, Option<String>) {
+fn first_page<T>(
+    mut items: impl Iterator<Item = T>,
+    limit: usize,
+    position: fn(&T) -> String,
+) -> (Vec<T>, Option<String>) {
     let first: Vec<T> = items.by_ref().take(limit).collect();
     let next = items.next().and(first.last()).map(position);
     (first, next)
@@ -151,11 +164,13 @@ pub(super) fn paths() -> Value {
         (fields["more"], fields["next"]) = (boolean.clone(), string.clone());
         let limit = json!({"type": "integer", "minimum": 1, "maximum": PAGE.1, "default": PAGE.0});
         let limit = query_parameter("limit", "Maximum length of the page.", limit, json!(10));
-        let parameters = own.into_iter().chain([text("after", "Field `next` of the previous response."), limit]);
+        let parameters =
+            own.into_iter().chain([text("after", "Field `next` of the previous response."), limit]);
         json!({"get": operation(summary, description, parameters, [answer(200, "A page.", object_with(fields))])})
     };
     let internal = |summary, request, example, response| {
-        let description = "Only for `synod import zookeeper` of the same release: steps and nodes are encoded.";
+        let description =
+            "Only for `synod import zookeeper` of the same release: steps and nodes are encoded.";
         let answers = [answer(200, "Done.", object_with(response)), super::openapi::elsewhere()];
         json!({"post": body(operation(summary, description, [], answers), object_with(request), example)})
     };
@@ -173,7 +188,8 @@ pub(super) fn paths() -> Value {
         "address": string, "session": string, "watches": integer, "queued": integer, "received": integer
     });
     let abort = json!({"id": 1, "step": STANDARD.encode(ImportStep::Abort.to_bytes())});
-    let mut import = internal("Apply a step of an import", json!({"id": integer, "step": string}), abort, json!({}));
+    let mut import =
+        internal("Apply a step of an import", json!({"id": integer, "step": string}), abort, json!({}));
     import["post"]["x-example-status"] = 409.into();
     json!({
         "/v1/zookeeper/nodes": listing(

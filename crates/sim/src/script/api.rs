@@ -19,7 +19,9 @@ impl Api {
 
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
-        match self { Api::ZooKeeper => "zookeeper", }
+        match self {
+            Api::ZooKeeper => "zookeeper",
+        }
     }
 }
 

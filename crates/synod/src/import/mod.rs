@@ -74,7 +74,8 @@ pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
     if password.is_some() != options.digest.is_some() {
         return Err(Failure::Usage("Use --digest together with --password-file or --password-env.".into()));
     }
-    let credential = options.digest.as_ref().zip(password).map(|(name, password)| format!("{name}:{password}"));
+    let credential =
+        options.digest.as_ref().zip(password).map(|(name, password)| format!("{name}:{password}"));
     let import = Import {
         source: Source { address: &options.source, credential, timeout: options.cluster.timeout },
         target: Session::of(&options.cluster)?,
@@ -85,17 +86,24 @@ pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
     let (Summary { nodes, bytes, ephemerals, system, foreign_acls, .. }, zxid) = block_on(import.run())?;
     if options.cluster.json {
         let left_out = json!({"ephemeral": ephemerals, "system": system});
-        println!("{}", json!({
-            "nodes": nodes, "bytes": bytes, "zxid": zxid.to_string(), "left-out": left_out,
-            "foreign-acls": foreign_acls,
-        }));
+        println!(
+            "{}",
+            json!({
+                "nodes": nodes, "bytes": bytes, "zxid": zxid.to_string(), "left-out": left_out,
+                "foreign-acls": foreign_acls,
+            })
+        );
         return Ok(());
     }
     println!("Copied and verified {nodes} nodes with {bytes} bytes of data. New zxids are above {zxid}.");
     let warnings = [
         (ephemerals, "Ephemeral nodes, which are left out", "Their clients may still use the source."),
         (system, "Nodes below /zookeeper, which are left out", "Quotas do not apply here."),
-        (foreign_acls, "Nodes whose ACL has an unsupported scheme", "Give them other ACLs as the super user."),
+        (
+            foreign_acls,
+            "Nodes whose ACL has an unsupported scheme",
+            "Give them other ACLs as the super user.",
+        ),
     ];
     for (count, what, advice) in warnings.into_iter().filter(|(count, ..)| *count > 0) {
         println!("{what}: {count}. {advice}");
@@ -124,7 +132,8 @@ impl Import<'_> {
         match copied {
             Ok(summary) => match self.step(ImportStep::Finish).await {
                 Ok(()) => Ok((summary, zxid)),
-                Err(failure) => Err(failure.with("The copy is verified. If the cluster refuses ZooKeeper's clients, import again.")),
+                Err(failure) => Err(failure
+                    .with("The copy is verified. If the cluster refuses ZooKeeper's clients, import again.")),
             },
             Err(failure) => Err(failure.with(match self.step(ImportStep::Abort).await {
                 Ok(()) => "Nothing was imported.",
@@ -168,10 +177,15 @@ impl Import<'_> {
             let page = self.post("/v1/zookeeper/export", &request).await?;
             let bytes = page["nodes"].as_str().and_then(|text| STANDARD.decode(text).ok());
             let nodes = bytes.and_then(|bytes| Vec::<Node>::from_bytes(bytes.into()).ok());
-            let nodes = nodes.ok_or_else(|| Failure::No("Cannot decode the copy. Use the cluster's release of `synod`.".into()))?;
+            let nodes = nodes.ok_or_else(|| {
+                Failure::No("Cannot decode the copy. Use the cluster's release of `synod`.".into())
+            })?;
             let Some(last) = nodes.last() else { return Ok(checksum) };
             request["after"] = last.path.as_str().into();
-            nodes.iter().filter(|node| !source::is_system(&node.path)).for_each(|node| checksum.add(&comparable(node)));
+            nodes
+                .iter()
+                .filter(|node| !source::is_system(&node.path))
+                .for_each(|node| checksum.add(&comparable(node)));
             self.progress.set_message(format!("{} nodes verified", checksum.count));
         }
     }

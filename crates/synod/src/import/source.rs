@@ -57,7 +57,9 @@ impl Source<'_> {
         let opened = Session::open(self.address, self.timeout).await;
         let mut session = opened.map_err(|why| unreachable(format!("{}: {why}", self.address)))?;
         let login = |text: String| Request::Auth { scheme: "digest".into(), credential: text.into() };
-        for request in self.credential.clone().map(login).into_iter().chain([Request::Sync { path: "/".into() }]) {
+        for request in
+            self.credential.clone().map(login).into_iter().chain([Request::Sync { path: "/".into() }])
+        {
             session.call(request).await.map_err(unreachable)?.map_err(|error| unreadable("/", error))?;
         }
         Ok(Walk { session, first, waiting: vec!["/".into()], summary: Summary::default() })
@@ -71,14 +73,17 @@ impl Walk {
         if paths.is_empty() {
             return Ok(None);
         }
-        let reads = |path: &String| [
-            Request::GetData { path: path.clone(), watch: false },
-            Request::GetAcl { path: path.clone() },
-            Request::GetChildren { path: path.clone(), watch: false, with_stat: false },
-        ];
+        let reads = |path: &String| {
+            [
+                Request::GetData { path: path.clone(), watch: false },
+                Request::GetAcl { path: path.clone() },
+                Request::GetChildren { path: path.clone(), watch: false, with_stat: false },
+            ]
+        };
         let requests: Vec<Request> = paths.iter().flat_map(reads).collect();
         let replies = self.session.pipeline(&requests).await.map_err(unreachable)?;
-        let nodes = paths.into_iter().zip(replies.chunks(3)).map(|(path, replies)| self.on_node(path, replies));
+        let nodes =
+            paths.into_iter().zip(replies.chunks(3)).map(|(path, replies)| self.on_node(path, replies));
         nodes.filter_map(Result::transpose).collect::<Result<_, _>>().map(Some)
     }
 
@@ -91,7 +96,9 @@ impl Walk {
 
     /// Returns the node, unless it is left out.
     fn on_node(&mut self, path: String, replies: &[Reply]) -> Result<Option<Node>, Failure> {
-        let [Ok(Response::Data(data, stat)), Ok(Response::Acl(acl, _)), Ok(Response::Children(names, _))] = replies else {
+        let [Ok(Response::Data(data, stat)), Ok(Response::Acl(acl, _)), Ok(Response::Children(names, _))] =
+            replies
+        else {
             return Err(match replies.iter().find_map(|reply| reply.clone().err()).unwrap_or_default() {
                 ErrorCode::NO_NODE => changed(&path),
                 error => unreadable(&path, error),
@@ -116,7 +123,8 @@ impl Walk {
         }
         summary.nodes += 1;
         summary.bytes += data.as_ref().map_or(0, |data| data.len());
-        summary.foreign_acls += u64::from(acl.iter().any(|Acl { id, .. }| !SCHEMES.contains(&id.scheme.as_str())));
+        summary.foreign_acls +=
+            u64::from(acl.iter().any(|Acl { id, .. }| !SCHEMES.contains(&id.scheme.as_str())));
         let acl = if acl.is_empty() { Acl::open() } else { acl.clone() };
         let node = Node { path, data: data.clone(), acl, stat: *stat };
         summary.checksum.add(&node);

@@ -182,8 +182,8 @@ fn measure(options: &Bench) -> Done {
     };
     name_keys_if_interrupted(remaining_keys(&base));
     if options.api == Api::ZooKeeper {
- zookeeper::create_nodes(&base)?;
- } else if options.reads > 0 {
+        zookeeper::create_nodes(&base)?;
+    } else if options.reads > 0 {
         write_keys(&base)?;
     }
     let mut reports = Vec::new();
@@ -253,13 +253,8 @@ fn delete_prefix(options: &Options) -> Done {
         DeleteRangeRequest { range_end: prefix_end(&prefix), key: prefix, ..DeleteRangeRequest::default() };
     let keys = DELETE_BATCH_BYTES / (1024 + 10 * options.key_bytes + options.value_bytes);
     let batch = NonZeroU32::new(keys as u32).unwrap_or(NonZeroU32::MIN);
-    block_on(delete::in_batches(
-        &Login { user: None },
-        &options.endpoints,
-        DELETE_TIMEOUT,
-        request,
-        batch,
-    )).map(drop)
+    block_on(delete::in_batches(&Login { user: None }, &options.endpoints, DELETE_TIMEOUT, request, batch))
+        .map(drop)
 }
 
 /// Ends the program after SIGINT or SIGTERM, and prints how to delete the keys.

@@ -35,8 +35,10 @@ pub(super) fn create_nodes(options: &Options) -> Done {
 }
 
 pub(super) fn delete_nodes(options: &Options) -> Done {
-    let deletions = paths(options).chain([parent(options)]).map(|path| Request::Delete { path, version: ANY_VERSION });
-    block_on(apply(options, deletions)).map_err(|why| Failure::Unreachable(format!("Cannot delete the nodes ({why}).")))
+    let deletions =
+        paths(options).chain([parent(options)]).map(|path| Request::Delete { path, version: ANY_VERSION });
+    block_on(apply(options, deletions))
+        .map_err(|why| Failure::Unreachable(format!("Cannot delete the nodes ({why}).")))
 }
 
 pub(super) fn parent(options: &Options) -> String {
@@ -61,7 +63,9 @@ async fn apply(options: &Options, mut writes: impl Iterator<Item = Request>) -> 
         let multis: Vec<Request> = next.chunks(length).map(|part| Request::Multi(part.to_vec())).collect();
         for reply in session.pipeline(&multis).await? {
             let results = if let Ok(Response::Multi(results)) = reply { results } else { vec![reply] };
-            if let Some(error) = results.into_iter().filter_map(Result::err).find(|error| *error != ErrorCode::OK) {
+            if let Some(error) =
+                results.into_iter().filter_map(Result::err).find(|error| *error != ErrorCode::OK)
+            {
                 return Err(io::Error::other(error.to_string()));
             }
         }

@@ -81,11 +81,16 @@ impl Tree {
 
     /// Returns the paths of a session's ephemeral nodes, in order.
     pub fn ephemerals(&self, session: SessionId) -> Result<Vec<String>, ModelError> {
+        self.first_ephemerals(session, usize::MAX)
+    }
+
+    /// Returns the first of these paths: up to `count_max`, which is at least 1.
+    pub fn first_ephemerals(&self, session: SessionId, count_max: usize) -> Result<Vec<String>, ModelError> {
         let mut paths = Vec::new();
         if self.ephemeral_bytes(session) > 0 {
             self.scan(&numbered_key(EPHEMERALS, session.0, ""), &[], &mut |path, _| {
                 paths.push(layout::text(path)?.to_owned());
-                Ok(true)
+                Ok(paths.len() < count_max)
             })?;
         }
         Ok(paths)

@@ -81,10 +81,14 @@ async fn play(server: &Server, root: &str, steps: &[Step]) -> Vec<(Vec<Reply>, V
                 let moved = Session::connect(&server.address, TIMEOUT, &sessions[*client].handshake()).await;
                 sessions[*client] = moved.expect("a reply").expect("the session continues");
                 let zxid = zxids[zxids.len().saturating_sub(1 + age)];
-                sessions[*client].pipeline(&[Request::SetWatches(SetWatches { zxid, ..watches.clone() })]).await
+                sessions[*client]
+                    .pipeline(&[Request::SetWatches(SetWatches { zxid, ..watches.clone() })])
+                    .await
             }
             Step::Close(client) => {
-                std::mem::replace(&mut sessions[*client], server.session().await).pipeline(&[Request::Close]).await
+                std::mem::replace(&mut sessions[*client], server.session().await)
+                    .pipeline(&[Request::Close])
+                    .await
             }
         };
         let mut replies = replies.unwrap_or_else(|why| panic!("{root}: {step:?}: {why}"));
@@ -116,14 +120,19 @@ struct Numbers {
 impl Numbers {
     fn normalise(&mut self, response: &mut Response) {
         match response {
-            Response::Created(_, Some(stat)) | Response::Stat(stat) | Response::Data(_, stat) | Response::Acl(_, stat) => self.replace(stat),
+            Response::Created(_, Some(stat))
+            | Response::Stat(stat)
+            | Response::Data(_, stat)
+            | Response::Acl(_, stat) => self.replace(stat),
             Response::Children(names, stat) => {
                 names.sort();
                 stat.iter_mut().for_each(|stat| self.replace(stat));
             }
             Response::Ephemerals(paths) => paths.sort(),
             Response::Identities(ids) => ids.sort(),
-            Response::Multi(results) => results.iter_mut().flatten().for_each(|result| self.normalise(result)),
+            Response::Multi(results) => {
+                results.iter_mut().flatten().for_each(|result| self.normalise(result))
+            }
             _ => {}
         }
     }
@@ -177,7 +186,9 @@ impl Calls {
             (5 | 6, _) => Request::GetData { path, watch },
             (7 | 8, _) => Request::GetChildren { path, watch, with_stat: self.rng.chance(1, 2) },
             (9, _) => Request::GetAcl { path },
-            (10, _) if path != self.root => Request::SetAcl { path, acl: self.acl(), version: self.version() },
+            (10, _) if path != self.root => {
+                Request::SetAcl { path, acl: self.acl(), version: self.version() }
+            }
             (11, _) => Request::MultiRead(self.several(|calls| match calls.rng.chance(1, 2) {
                 true => Request::GetData { path: calls.path(), watch },
                 false => Request::GetChildren { path: calls.path(), watch, with_stat: false },
@@ -223,11 +234,17 @@ impl Calls {
 
     fn acl(&mut self) -> Vec<Acl> {
         let ids = [
-            ("world", "anyone"), ("world", "anyone"), ("auth", ""), ("ip", "127.0.0.0/8"), ("ip", "10.0.0.1"),
+            ("world", "anyone"),
+            ("world", "anyone"),
+            ("auth", ""),
+            ("ip", "127.0.0.0/8"),
+            ("ip", "10.0.0.1"),
             ("digest", &digest_id(b"ann:secret").name),
             self.pick(&[("world", "nobody"), ("digest", "ann"), ("ip", "host"), ("unknown", "")]),
-        ].map(|(scheme, name)| Id::new(scheme, name));
-        let entry = |_| Acl { permissions: (self.rng.below(32) | self.rng.below(32)) as i32, id: self.pick(&ids) };
+        ]
+        .map(|(scheme, name)| Id::new(scheme, name));
+        let entry =
+            |_| Acl { permissions: (self.rng.below(32) | self.rng.below(32)) as i32, id: self.pick(&ids) };
         let mut acl: Vec<Acl> = (0..3).map(entry).collect();
         acl.extend(self.is_old.then(|| Acl { permissions: Acl::READ, id: ids[0].clone() }));
         acl.split_off(self.rng.below(4) as usize)

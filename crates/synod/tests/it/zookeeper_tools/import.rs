@@ -13,7 +13,11 @@ fn import(target: &Server, source: &str) -> (i32, String) {
 }
 
 fn set_data(path: &str, bytes: Option<usize>) -> Request {
-    Request::SetData { path: path.into(), data: bytes.map(|bytes| vec![0xff; bytes].into()), version: ANY_VERSION }
+    Request::SetData {
+        path: path.into(),
+        data: bytes.map(|bytes| vec![0xff; bytes].into()),
+        version: ANY_VERSION,
+    }
 }
 
 /// Gives `ann` all permissions, and the others these.
@@ -53,12 +57,18 @@ fn an_import_keeps_data_stats_acls_and_counters() {
 
         // A client that knows the source's last zxid is admitted, but not with its old session.
         ok(&mut old, Request::Sync { path: "/".into() }).await;
-        assert!(Session::connect(&target.address, TIMEOUT, &old.handshake()).await.expect("a reply").is_none());
+        assert!(
+            Session::connect(&target.address, TIMEOUT, &old.handshake()).await.expect("a reply").is_none()
+        );
         let handshake = ConnectRequest { last_zxid: old.zxid(), ..ConnectRequest::default() };
-        let mut new = Session::connect(&target.address, TIMEOUT, &handshake).await.expect("a reply").expect("new");
+        let mut new =
+            Session::connect(&target.address, TIMEOUT, &handshake).await.expect("a reply").expect("new");
         ok(&mut new, login("ann")).await;
         let reads = paths[..6].iter().chain(&["/", "/queue/n0000000700"]).flat_map(|path| {
-            [Request::GetData { path: (*path).into(), watch: false }, Request::GetAcl { path: (*path).into() }]
+            [
+                Request::GetData { path: (*path).into(), watch: false },
+                Request::GetAcl { path: (*path).into() },
+            ]
         });
         for request in reads.chain(["/queue/n", "/n"].map(|path| create(path, Create::SEQUENTIAL))) {
             assert_eq!(ok(&mut new, request.clone()).await, ok(&mut old, request).await);
@@ -85,7 +95,9 @@ fn an_unreadable_or_changing_source_is_not_imported() {
     }
     block_on(as_ann(&source, [restrict("/a/b", Acl::ALL)]));
     let delete = Request::Delete { path: "/a/b".into(), version: ANY_VERSION };
-    for (change, why) in [(set_data("/a/b", None), "(/a/b)"), (restrict("/a", Acl::ALL), "(an ACL)"), (delete, "(/a)")] {
+    for (change, why) in
+        [(set_data("/a/b", None), "(/a/b)"), (restrict("/a", Acl::ALL), "(an ACL)"), (delete, "(/a)")]
+    {
         let address = changing_before_the_last_pass(source.address.clone(), change);
         assert_refused(import(&target, &address), why);
     }

@@ -35,8 +35,8 @@ impl Server {
             command.arg(format!("--member=n1={peers},{endpoint}")).arg("--data-dir").arg(folder.join("data"));
             // A busy machine must not end the only leader's term, or a request.
             let settings = folder.join("synod.toml");
-std::fs::write(&settings, "election-timeout = '5s'\nrequest-timeout = '60s'").expect("written");
-command.arg("--config").arg(settings);
+            std::fs::write(&settings, "election-timeout = '5s'\nrequest-timeout = '60s'").expect("written");
+            command.arg("--config").arg(settings);
             command
         })
     }
@@ -48,7 +48,8 @@ command.arg("--config").arg(settings);
         }
         Some(Server::start(|folder, [address, ..]| {
             let (host, port) = address.split_once(':').expect("an address");
-            let settings = "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\npreAllocSize=1024";
+            let settings =
+                "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\npreAllocSize=1024";
             let own = format!("dataDir={}\nclientPortAddress={host}\nclientPort={port}", folder.display());
             std::fs::write(folder.join("zoo.cfg"), format!("{settings}\n{own}\n")).expect("written");
             let mut command = java("org.apache.zookeeper.server.ZooKeeperServerMain");
@@ -60,7 +61,8 @@ command.arg("--config").arg(settings);
     fn start(command: impl Fn(&Path, &[String; 3]) -> Command) -> Server {
         let (folder, ports) = (tempfile::tempdir().expect("a directory"), local_addresses(3).expect("ports"));
         let (ports, log) = ([0, 1, 2].map(|at| ports[at].to_string()), folder.path().join("log"));
-        let process = Process::start_group(&mut command(folder.path(), &ports), Some(&log)).expect("it starts");
+        let process =
+            Process::start_group(&mut command(folder.path(), &ports), Some(&log)).expect("it starts");
         let [address, endpoint, _] = ports;
         Server { _process: process, address, endpoint, folder }
     }
@@ -73,7 +75,10 @@ command.arg("--config").arg(settings);
     /// Runs `synod` against this server. Returns its exit code and all its output.
     fn run(&self, arguments: &str) -> (i32, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
-        command.args(arguments.split(' ')).env("SYNOD_ENDPOINTS", &self.endpoint).env("TMPDIR", self.folder.path());
+        command
+            .args(arguments.split(' '))
+            .env("SYNOD_ENDPOINTS", &self.endpoint)
+            .env("TMPDIR", self.folder.path());
         let output = command.env("PASSWORD", "secret").output().expect("it runs");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         (output.status.code().expect("an exit code"), text)
@@ -109,12 +114,19 @@ fn login(user: &str) -> Request {
 }
 
 async fn ok(session: &mut Session, request: Request) -> Response {
-    session.call(request.clone()).await.expect("a reply").unwrap_or_else(|error| panic!("{request:?}: {error}"))
+    session
+        .call(request.clone())
+        .await
+        .expect("a reply")
+        .unwrap_or_else(|error| panic!("{request:?}: {error}"))
 }
 
 async fn assert_empty(server: &Server) {
     let list = Request::GetChildren { path: "/".into(), watch: false, with_stat: false };
-    assert_eq!(ok(&mut server.session().await, list).await, Response::Children(vec!["zookeeper".into()], None));
+    assert_eq!(
+        ok(&mut server.session().await, list).await,
+        Response::Children(vec!["zookeeper".into()], None)
+    );
 }
 
 #[test]
@@ -122,7 +134,8 @@ fn a_benchmark_and_each_workload_succeed_and_leave_no_nodes() {
     let server = Server::synod();
     block_on(assert_empty(&server));
     let bench = "bench --api zookeeper --clients 2 --outstanding 3 --reads 50 --warmup 0s";
-    let tests = ["append", "register", "bank", "sequential"].map(|name| format!("test synod --workload zookeeper-{name}"));
+    let tests = ["append", "register", "bank", "sequential"]
+        .map(|name| format!("test synod --workload zookeeper-{name}"));
     for command in tests.iter().map(String::as_str).chain([bench]) {
         let seconds = std::cell::Cell::new(1);
         let run = || {

@@ -25,8 +25,12 @@ use synod_protocols::rng::Rng;
 type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
-const BUILT_IN: &[(&str, Constructor)] =
-    &[("synod", synod::target), ("etcd", etcd::target), ("postgres", postgres::target), ("zookeeper", zookeeper::target)];
+const BUILT_IN: &[(&str, Constructor)] = &[
+    ("synod", synod::target),
+    ("etcd", etcd::target),
+    ("postgres", postgres::target),
+    ("zookeeper", zookeeper::target),
+];
 
 /// Maximum number of nodes. More are refused.
 pub const NODES_MAX: usize = 9;

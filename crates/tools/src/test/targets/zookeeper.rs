@@ -4,8 +4,8 @@ use super::{Fault, Target, program};
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Node};
 use crate::test::wait::Boxed;
-use crate::test::workload::zookeeper::{self, Barrier};
 use crate::test::workload::Workload;
+use crate::test::workload::zookeeper::{self, Barrier};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,7 +24,8 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let classes = env::var_os("CLASSPATH");
     if options.endpoints.is_empty() && classes.is_none() && !Path::new(DEBIAN_JARS[1]).exists() {
         return Err("Cannot find ZooKeeper. Install Debian's package `zookeeper`, or set CLASSPATH to the \
-            files of a release, as in CLASSPATH='zookeeper/lib/*'.".into());
+            files of a release, as in CLASSPATH='zookeeper/lib/*'."
+            .into());
     }
     let classes = classes.unwrap_or_else(|| DEBIAN_JARS.join(":").into());
     Ok(Rc::new(ZooKeeper { java: program(options, "java".as_ref(), Vec::new())?, classes }))

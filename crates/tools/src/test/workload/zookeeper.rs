@@ -94,7 +94,8 @@ impl Driver for Nodes {
             let listed = self.require(&[list], ErrorCode::NO_NODE).await?;
             let Some(Response::Children(names, _)) = listed else { return Ok(()) };
             let paths = names.iter().map(|name| self.path(name)).chain([self.root.clone()]);
-            let deletions: Vec<_> = paths.map(|path| Request::Delete { path, version: ANY_VERSION }).collect();
+            let deletions: Vec<_> =
+                paths.map(|path| Request::Delete { path, version: ANY_VERSION }).collect();
             self.require(&deletions, ErrorCode::NO_NODE).await.map(drop)
         })
     }
@@ -107,7 +108,8 @@ impl Nodes {
             return Ok(Reply::value(self.read(&[name]).await?[0].value()));
         };
         let Some(expected) = &call.expect else {
-            let set = Request::SetData { path: self.path(name), data: Some(value.into()), version: ANY_VERSION };
+            let set =
+                Request::SetData { path: self.path(name), data: Some(value.into()), version: ANY_VERSION };
             return self.require(&[set], ErrorCode::OK).await.map(|_| Reply::none());
         };
         let read = self.read(&[name]).await?;
@@ -120,7 +122,8 @@ impl Nodes {
 
     async fn append(&mut self, call: &Call) -> Result<Reply, Lost> {
         let read = self.read(&generated::lists(call)).await?;
-        let (reply, changed) = generated::apply(call, &read.iter().map(|node| node.data.as_deref()).collect::<Vec<_>>());
+        let (reply, changed) =
+            generated::apply(call, &read.iter().map(|node| node.data.as_deref()).collect::<Vec<_>>());
         if !changed.is_empty() {
             self.write_if_unchanged(&read, changed).await?;
         }
@@ -165,7 +168,11 @@ impl Nodes {
         read.collect()
     }
 
-    async fn write_if_unchanged(&mut self, read: &[Read<'_>], writes: LiteMap<&str, String>) -> Result<(), Lost> {
+    async fn write_if_unchanged(
+        &mut self,
+        read: &[Read<'_>],
+        writes: LiteMap<&str, String>,
+    ) -> Result<(), Lost> {
         let operations = read.iter().map(|node| {
             let (path, data) = (self.path(node.name), writes.get(node.name).cloned().map(Bytes::from));
             match node.version {
@@ -181,9 +188,15 @@ impl Nodes {
     }
 
     /// Sends requests that must succeed or have the `tolerated` error. Returns the last response.
-    async fn require(&mut self, requests: &[Request], tolerated: ErrorCode) -> Result<Option<Response>, Lost> {
+    async fn require(
+        &mut self,
+        requests: &[Request],
+        tolerated: ErrorCode,
+    ) -> Result<Option<Response>, Lost> {
         let mut replies = self.pipeline(requests).await?;
-        if let Some(error) = replies.iter().filter_map(|reply| reply.as_ref().err()).find(|error| **error != tolerated) {
+        if let Some(error) =
+            replies.iter().filter_map(|reply| reply.as_ref().err()).find(|error| **error != tolerated)
+        {
             self.session = None;
             return Err(self.route.leave(error));
         }
@@ -202,9 +215,11 @@ impl Nodes {
     }
 
     async fn connect(&mut self) -> Result<Session, Lost> {
-        let connected = Session::connect(&self.route.node().address, self.route.timeout, &self.handshake).await;
+        let connected =
+            Session::connect(&self.route.node().address, self.route.timeout, &self.handshake).await;
         connected.map_err(|why| self.route.leave(why))?.ok_or_else(|| {
-            self.handshake = ConnectRequest { last_zxid: self.handshake.last_zxid, ..ConnectRequest::default() };
+            self.handshake =
+                ConnectRequest { last_zxid: self.handshake.last_zxid, ..ConnectRequest::default() };
             Lost::without_effect("the session has expired")
         })
     }

@@ -50,12 +50,16 @@ trait Workload {
 }
 
 fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
-    match api { Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)), }
+    match api {
+        Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)),
+    }
 }
 
 /// Returns the situations that a long campaign with all kinds of faults must reach.
 pub(crate) fn situations(api: Api) -> &'static [Situation] {
-    match api { Api::ZooKeeper => zookeeper::ALL, }
+    match api {
+        Api::ZooKeeper => zookeeper::ALL,
+    }
 }
 
 /// The members, as a workload sees them.

@@ -7,8 +7,8 @@ use super::{Fault, Target, etcd, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT, spawn};
 use crate::test::wait::{Boxed, eventually, insist};
-use crate::test::workload::{self, Endpoint, Workload};
 use crate::test::workload::zookeeper::{self, Barrier};
+use crate::test::workload::{self, Endpoint, Workload};
 use log_cut::{Cut, cut_log};
 use serde_json::Value;
 use std::cell::RefCell;
@@ -50,7 +50,11 @@ struct Synod {
 
 impl Target for Synod {
     fn workloads(&self) -> Vec<Workload> {
-        workload::etcd::workloads().into_iter().chain(workload::keyspaces::workloads()).chain(zookeeper::workloads(Barrier::Sync)).collect()
+        workload::etcd::workloads()
+            .into_iter()
+            .chain(workload::keyspaces::workloads())
+            .chain(zookeeper::workloads(Barrier::Sync))
+            .collect()
     }
 
     fn faults(&self, workload: &Workload, nodes: usize) -> Vec<Fault> {

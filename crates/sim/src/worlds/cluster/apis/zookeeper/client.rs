@@ -15,7 +15,8 @@ use std::collections::VecDeque;
 use synod_protocols::Rng;
 use synod_zookeeper::Written;
 use synod_zookeeper::protocol::{
-    ConnectRequest, ConnectResponse, EVENT_XID, ErrorCode, Event, Malformed, ReplyHeader, Request, Response, SessionId, Zxid,
+    ConnectRequest, ConnectResponse, EVENT_XID, ErrorCode, Event, Malformed, ReplyHeader, Request, Response,
+    SessionId, Zxid,
 };
 
 /// Number of requests without a reply at which a client waits.
@@ -70,10 +71,19 @@ struct Pending {
 /// Requests.
 impl Client {
     pub(super) fn new(script: &Script, mut rng: Rng) -> Client {
-        let timeout_ms = rng.between(SESSION_ELECTIONS.0, SESSION_ELECTIONS.1) * script.election.0 / MILLISECOND;
+        let timeout_ms =
+            rng.between(SESSION_ELECTIONS.0, SESSION_ELECTIONS.1) * script.election.0 / MILLISECOND;
         let handshake = ConnectRequest { timeout_ms: timeout_ms as i32, ..ConnectRequest::default() };
         let trust = trust(script, timeout_ms * MILLISECOND);
-        Client { rng, handshake, trust, watches: Watches::default(), connection: None, member: 0, served_at: 0 }
+        Client {
+            rng,
+            handshake,
+            trust,
+            watches: Watches::default(),
+            connection: None,
+            member: 0,
+            served_at: 0,
+        }
     }
 
     pub(super) fn link(&self) -> Option<LinkId> {
@@ -81,9 +91,15 @@ impl Client {
     }
 
     /// Connects, sends requests or leaves. Returns the pause before the next action.
-    pub(super) fn act(&mut self, cluster: &mut Cluster<'_, '_>, network: &mut Network, ledger: &mut Ledger) -> u64 {
+    pub(super) fn act(
+        &mut self,
+        cluster: &mut Cluster<'_, '_>,
+        network: &mut Network,
+        ledger: &mut Ledger,
+    ) -> u64 {
         let (now, election) = (cluster.run.now, cluster.run.script.election.0);
-        let (timeout, pause) = (self.handshake.timeout_ms as u64 * MILLISECOND, self.rng.between(1, election));
+        let (timeout, pause) =
+            (self.handshake.timeout_ms as u64 * MILLISECOND, self.rng.between(1, election));
         ledger.on_used(self.handshake.session, now);
         let Some(connection) = &mut self.connection else {
             self.connect(cluster, network);
@@ -128,8 +144,15 @@ impl Client {
         self.handshake.encode(&mut frame);
         network.send(cluster, link, Some(frame));
         self.connection = Some(Connection {
-            link, member, phase: Phase::Connecting, opened_at: cluster.run.now, pending: VecDeque::new(),
-            last_write: None, answered: None, synced: Zxid(0), events: Events::default(),
+            link,
+            member,
+            phase: Phase::Connecting,
+            opened_at: cluster.run.now,
+            pending: VecDeque::new(),
+            last_write: None,
+            answered: None,
+            synced: Zxid(0),
+            events: Events::default(),
         });
     }
 
@@ -141,10 +164,20 @@ impl Client {
 /// Replies.
 impl Client {
     /// Checks a frame. `None` is the end of the connection. A violation ends it too.
-    pub(super) fn on_frame(&mut self, run: &mut Run<'_>, ledger: &mut Ledger, frame: Option<Bytes>) -> Checked {
+    pub(super) fn on_frame(
+        &mut self,
+        run: &mut Run<'_>,
+        ledger: &mut Ledger,
+        frame: Option<Bytes>,
+    ) -> Checked {
         let (Some(mut connection), Some(frame)) = (self.connection.take(), frame) else { return Ok(()) };
         if connection.phase == Phase::Connecting {
-            return self.on_handshake(run, ledger, connection, ConnectResponse::decode(frame).map_err(malformed)?);
+            return self.on_handshake(
+                run,
+                ledger,
+                connection,
+                ConnectResponse::decode(frame).map_err(malformed)?,
+            );
         }
         let (header @ ReplyHeader { xid, zxid, .. }, body) = ReplyHeader::decode(frame).map_err(malformed)?;
         run.note_digest(14, xid as u64, zxid.0 as u64);
@@ -166,12 +199,20 @@ impl Client {
         Ok(())
     }
 
-    fn on_handshake(&mut self, run: &mut Run<'_>, ledger: &mut Ledger, connection: Connection, response: ConnectResponse) -> Checked {
+    fn on_handshake(
+        &mut self,
+        run: &mut Run<'_>,
+        ledger: &mut Ledger,
+        connection: Connection,
+        response: ConnectResponse,
+    ) -> Checked {
         let (old, until) = (self.handshake.session, connection.opened_at + self.trust);
         if response.timeout_ms == 0 {
             run.reach(SESSION_REFUSED);
             self.forget_session();
-            return ensure(ledger.has_ended(old), "sessions", || format!("session {old} exists, but is refused"));
+            return ensure(ledger.has_ended(old), "sessions", || {
+                format!("session {old} exists, but is refused")
+            });
         }
         if old != SessionId::default() {
             ensure(response.session == old, "sessions", || format!("session {old} was silently replaced"))?;
@@ -185,20 +226,35 @@ impl Client {
         ledger.trust(response.session, until)
     }
 
-    fn on_reply(&mut self, run: &mut Run<'_>, ledger: &mut Ledger, connection: &mut Connection, ReplyHeader { xid, zxid, error }: ReplyHeader, body: Bytes) -> Checked {
+    fn on_reply(
+        &mut self,
+        run: &mut Run<'_>,
+        ledger: &mut Ledger,
+        connection: &mut Connection,
+        ReplyHeader { xid, zxid, error }: ReplyHeader,
+        body: Bytes,
+    ) -> Checked {
         let oldest = connection.pending.pop_front().filter(|oldest| oldest.xid == xid);
-        let Pending { request, sent_at, committed, .. } = oldest.ok_or_else(|| ("order", format!("request {xid} is answered out of order")))?;
+        let Pending { request, sent_at, committed, .. } =
+            oldest.ok_or_else(|| ("order", format!("request {xid} is answered out of order")))?;
         let result = match error {
             ErrorCode::OK => Ok(Response::decode(request.opcode(), body).map_err(malformed)?),
             error => Err(error),
         };
-        let (reply, seen) = (Written { zxid, result }, std::mem::replace(&mut self.handshake.last_zxid, zxid));
-        ensure(zxid >= seen, "order", || format!("{request:?} is answered at {zxid}, after a reply at {seen}"))?;
+        let (reply, seen) =
+            (Written { zxid, result }, std::mem::replace(&mut self.handshake.last_zxid, zxid));
+        ensure(zxid >= seen, "order", || {
+            format!("{request:?} is answered at {zxid}, after a reply at {seen}")
+        })?;
         if request.is_write() {
             let logged = ledger.written(xid);
-            ensure(logged == Some(&reply), "writes", || format!("{request:?} got {reply:?}, and not {logged:?}"))?;
+            ensure(logged == Some(&reply), "writes", || {
+                format!("{request:?} got {reply:?}, and not {logged:?}")
+            })?;
         } else if let Some(expected) = requests::read(ledger.state(zxid), self.handshake.session, &request) {
-            ensure(reply.result == expected, "reads", || format!("{request:?} got {reply:?}, and not {expected:?}"))?;
+            ensure(reply.result == expected, "reads", || {
+                format!("{request:?} got {reply:?}, and not {expected:?}")
+            })?;
             connection.check_read(run, ledger, zxid, committed)?;
         } else if matches!(request, Request::Sync { .. }) {
             connection.synced = committed;
@@ -239,7 +295,9 @@ impl Connection {
         }
         let mut later = self.pending.iter().filter_map(|later| ledger.written(later.xid));
         let sees_later = later.any(|written| written.zxid <= zxid && has_changed(written));
-        ensure(!sees_later, "order", || format!("a read at {zxid} has seen a later write of its connection"))?;
+        ensure(!sees_later, "order", || {
+            format!("a read at {zxid} has seen a later write of its connection")
+        })?;
         ensure(zxid >= self.synced, "linearizability", || {
             format!("a read is at {zxid}, but {} was committed before its sync", self.synced)
         })

@@ -80,7 +80,8 @@ impl Ledger {
 
     /// Notes that a client relies on its session up to a time, and checks that it has not expired before.
     pub(super) fn trust(&mut self, id: SessionId, until: u64) -> Checked {
-        let session = self.sessions.get_mut(&id).ok_or(("sessions", "a session is not in the log".to_owned()))?;
+        let session =
+            self.sessions.get_mut(&id).ok_or(("sessions", "a session is not in the log".to_owned()))?;
         session.trusted_until = session.trusted_until.max(until);
         let early = session.expired_at.map_or(0, |at| session.trusted_until.saturating_sub(at));
         ensure(early == 0, "sessions", || format!("session {id} expired {} early", Span(early)))
@@ -89,7 +90,9 @@ impl Ledger {
     /// Checks that all sessions have ended that were not used since a time.
     pub(super) fn check_ended(&self, since: u64) -> Checked {
         self.sessions.iter().try_for_each(|(id, Session { has_ended, used_at, .. })| {
-            ensure(*has_ended || *used_at > since, "sessions", || format!("session {id} still exists, but was last used at {}", Span(*used_at)))
+            ensure(*has_ended || *used_at > since, "sessions", || {
+                format!("session {id} still exists, but was last used at {}", Span(*used_at))
+            })
         })
     }
 
@@ -103,9 +106,16 @@ impl Ledger {
                 }
                 for frame in frames {
                     let (xid, _) = Request::decode(frame.clone()).expect("a client has encoded it");
-                    let part = Command::Write { attachment, caller: caller.clone(), users_revision, frames: vec![frame] };
+                    let part = Command::Write {
+                        attachment,
+                        caller: caller.clone(),
+                        users_revision,
+                        frames: vec![frame],
+                    };
                     match self.step(run, context, &part, &mut checks) {
-                        Applied::Written(mut written) => checks.push(self.on_written(attachment, xid, written.remove(0))),
+                        Applied::Written(mut written) => {
+                            checks.push(self.on_written(attachment, xid, written.remove(0)))
+                        }
                         _ if self.has_ended(attachment.session) => {}
                         _ => run.reach(WRITE_FENCED),
                     }
@@ -117,7 +127,9 @@ impl Ledger {
                 }
             }
             command => {
-                if let Applied::Connected(Attachment { session, .. }) = self.step(run, context, &command, &mut checks) {
+                if let Applied::Connected(Attachment { session, .. }) =
+                    self.step(run, context, &command, &mut checks)
+                {
                     self.sessions.entry(session).or_default().attachment += 1;
                     self.on_used(session, run.now);
                 }
@@ -129,13 +141,20 @@ impl Ledger {
     fn on_written(&mut self, attachment: Attachment, xid: i32, written: Written) -> Checked {
         let is_first = self.requests[xid as usize].written.replace(written).is_none();
         ensure(is_first, "order", || format!("write {xid} was applied twice"))?;
-        let is_next = self.requests[xid as usize].previous_write.is_none_or(|xid| self.written(xid).is_some());
+        let is_next =
+            self.requests[xid as usize].previous_write.is_none_or(|xid| self.written(xid).is_some());
         ensure(is_next, "order", || format!("write {xid} was applied without the one before it"))?;
         let is_latest = self.sessions[&attachment.session].attachment == attachment.number;
         ensure(is_latest, "order", || format!("write {xid} was applied after its session had moved"))
     }
 
-    fn step(&mut self, run: &mut Run<'_>, context: &Context, command: &Command, checks: &mut Vec<Checked>) -> Applied {
+    fn step(
+        &mut self,
+        run: &mut Run<'_>,
+        context: &Context,
+        command: &Command,
+        checks: &mut Vec<Checked>,
+    ) -> Applied {
         let last = self.zxid();
         let applied = self.tree.apply(context, command.to_log()).expect("the tree is consistent");
         self.tree.commit().expect("memory does not fail");
@@ -159,14 +178,18 @@ impl Ledger {
     /// Checks that the end of a session has deleted exactly its nodes, and did not come early.
     fn check_ends(&mut self, run: &mut Run<'_>, last: Zxid, is_expiry: bool) -> Checked {
         let mut open = self.sessions.iter_mut().filter(|(_, session)| !session.has_ended);
-        let Some((&id, session)) = open.find(|(id, _)| self.tree.sessions().all(|info| info.id != **id)) else {
+        let Some((&id, session)) = open.find(|(id, _)| self.tree.sessions().all(|info| info.id != **id))
+        else {
             return Ok(());
         };
         (session.has_ended, session.expired_at) = (true, is_expiry.then_some(run.now));
         for (path, node) in self.state(last) {
-            let (is_owned, is_left) = (node.stat.ephemeral_owner == id, self.state(self.zxid()).contains_key(path));
+            let (is_owned, is_left) =
+                (node.stat.ephemeral_owner == id, self.state(self.zxid()).contains_key(path));
             let verb = if is_left { "left" } else { "deleted" };
-            ensure(is_owned != is_left, "ephemeral nodes", || format!("the end of session {id} has {verb} {path}"))?;
+            ensure(is_owned != is_left, "ephemeral nodes", || {
+                format!("the end of session {id} has {verb} {path}")
+            })?;
             if is_owned {
                 run.reach(if is_expiry { EPHEMERALS_EXPIRED } else { EPHEMERALS_CLOSED });
             }
@@ -181,14 +204,21 @@ impl Ledger {
         parents.try_for_each(|Event { path, .. }| {
             let stat = state[path.as_str()].stat;
             let is_right = stat.pzxid == zxid && stat.num_children as usize == children(state, path).len();
-            ensure(is_right, "tree", || format!("the stat of {path} lacks the change of its children at {zxid}"))
+            ensure(is_right, "tree", || {
+                format!("the stat of {path} lacks the change of its children at {zxid}")
+            })
         })
     }
 }
 
 /// Returns the names of a node's children, in order.
 pub(super) fn children(state: &State, path: &str) -> Vec<String> {
-    state.keys().filter_map(|other| split(other)).filter(|(parent, _)| *parent == path).map(|(_, name)| name.to_owned()).collect()
+    state
+        .keys()
+        .filter_map(|other| split(other))
+        .filter(|(parent, _)| *parent == path)
+        .map(|(_, name)| name.to_owned())
+        .collect()
 }
 
 /// Returns the parent and the name of a node other than the root.
@@ -208,7 +238,9 @@ fn differences(before: &State, after: &State) -> Vec<Event> {
             _ => continue,
         };
         events.push(Event { kind, path: path.to_string() });
-        if let Some((parent, _)) = split(path).filter(|(parent, _)| kind != EventKind::Data && before.contains_key(*parent)) {
+        if let Some((parent, _)) =
+            split(path).filter(|(parent, _)| kind != EventKind::Data && before.contains_key(*parent))
+        {
             events.push(Event { kind: EventKind::Children, path: parent.to_owned() });
         }
     }

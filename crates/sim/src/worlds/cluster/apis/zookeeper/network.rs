@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use synod_protocols::Rng;
-use synod_replica::{ClientError, Outcome};
 use synod_replica::map::StateMap;
+use synod_replica::{ClientError, Outcome};
 use synod_service::{zookeeper_reply, zookeeper_request};
 use synod_zookeeper::protocol::split_frame;
 use synod_zookeeper::service::{Client, Conditions, Config, ConnectionId, Output, Service, Token};
@@ -88,7 +88,12 @@ impl Network {
         let client = Client { address: ([127, 0, 0, 1], 1).into(), certificate: None, password };
         let id = host.service.open(cluster.clock(member), client);
         host.links.insert(id, link);
-        self.links.push(Link { member, id: Some(id), to_member: VecDeque::new(), to_client: VecDeque::new() });
+        self.links.push(Link {
+            member,
+            id: Some(id),
+            to_member: VecDeque::new(),
+            to_client: VecDeque::new(),
+        });
         link
     }
 
@@ -137,10 +142,12 @@ impl Network {
     /// Runs a member's service, as the server does after each turn of its event loop.
     pub(super) fn turn(&mut self, cluster: &mut Cluster<'_, '_>, member: u8) {
         let (now, mut outputs) = (cluster.clock(member), Vec::new());
-        let (machine, host) = (&mut cluster.members[usize::from(member)], &mut self.hosts[usize::from(member)]);
+        let (machine, host) =
+            (&mut cluster.members[usize::from(member)], &mut self.hosts[usize::from(member)]);
         let Some(replica) = machine.node.as_mut().filter(|_| !machine.state.paused) else { return };
         let has_leader = replica.log_status().leader.is_some();
-        let conditions = Conditions { is_trusted: replica.is_state_trusted(), has_leader, users_revision: None };
+        let conditions =
+            Conditions { is_trusted: replica.is_state_trusted(), has_leader, users_revision: None };
         let tree = &mut replica.machine_mut().models_mut().zookeeper;
         let turned = host.service.turn(now, tree, conditions, &mut outputs);
         // The replica finds the damage in its next turn.

@@ -44,14 +44,22 @@ fn write(rng: &mut Rng, path: &str) -> Request {
 }
 
 /// Returns the reply to a read of a state, or `None` if the request reads no nodes.
-pub(super) fn read(state: &State, session: SessionId, request: &Request) -> Option<Result<Response, ErrorCode>> {
+pub(super) fn read(
+    state: &State,
+    session: SessionId,
+    request: &Request,
+) -> Option<Result<Response, ErrorCode>> {
     let node = |path: &str| state.get(path).ok_or(ErrorCode::NO_NODE);
     Some(match request {
         Request::Exists { path, .. } => node(path).map(|node| Response::Stat(node.stat)),
         Request::GetData { path, .. } => node(path).map(|node| Response::Data(node.data.clone(), node.stat)),
-        Request::GetChildren { path, .. } => node(path).map(|node| Response::Children(children(state, path), Some(node.stat))),
+        Request::GetChildren { path, .. } => {
+            node(path).map(|node| Response::Children(children(state, path), Some(node.stat)))
+        }
         Request::GetEphemerals { prefix } => {
-            let own = state.values().filter(|node| node.stat.ephemeral_owner == session && node.path.starts_with(prefix));
+            let own = state
+                .values()
+                .filter(|node| node.stat.ephemeral_owner == session && node.path.starts_with(prefix));
             Ok(Response::Ephemerals(own.map(|node| node.path.clone()).collect()))
         }
         _ => return None,

@@ -37,7 +37,9 @@ impl Watches {
     pub(super) fn on_reply(&mut self, request: &Request, is_ok: bool) {
         let (mode, path) = match (request, is_ok) {
             (Request::Exists { path, watch: true }, false) => (Mode::Missing, path),
-            (Request::Exists { path, watch: true } | Request::GetData { path, watch: true }, true) => (Mode::Data, path),
+            (Request::Exists { path, watch: true } | Request::GetData { path, watch: true }, true) => {
+                (Mode::Data, path)
+            }
             (Request::GetChildren { path, watch: true, .. }, true) => (Mode::Children, path),
             (Request::AddWatch { path, mode: 0 }, true) => (Mode::Persistent, path),
             (Request::AddWatch { path, .. }, true) => (Mode::Recursive, path),
@@ -81,12 +83,20 @@ impl Events {
         }
         self.advance(ledger, zxid)?;
         let at = self.due.iter().position(|due| *due == event);
-        self.due.remove(at.ok_or_else(|| ("watches", format!("{event:?} at {zxid} has no watch, or no change")))?);
+        self.due.remove(
+            at.ok_or_else(|| ("watches", format!("{event:?} at {zxid} has no watch, or no change")))?,
+        );
         Ok(())
     }
 
     /// Checks that all events up to a reply have arrived.
-    pub(super) fn on_reply(&mut self, ledger: &Ledger, zxid: Zxid, request: &Request, is_ok: bool) -> Checked {
+    pub(super) fn on_reply(
+        &mut self,
+        ledger: &Ledger,
+        zxid: Zxid,
+        request: &Request,
+        is_ok: bool,
+    ) -> Checked {
         self.advance(ledger, zxid)?;
         self.check_complete()?;
         self.watches.on_reply(request, is_ok);
@@ -104,10 +114,15 @@ impl Events {
     fn restore(&mut self, ledger: &Ledger, set: &SetWatches) -> Vec<Event> {
         let mut missed = Vec::new();
         let lists = [
-            (Mode::Data, &set.data), (Mode::Missing, &set.exist), (Mode::Children, &set.children),
-            (Mode::Persistent, &set.persistent), (Mode::Recursive, &set.recursive),
+            (Mode::Data, &set.data),
+            (Mode::Missing, &set.exist),
+            (Mode::Children, &set.children),
+            (Mode::Persistent, &set.persistent),
+            (Mode::Recursive, &set.recursive),
         ];
-        for (mode, path) in lists.into_iter().flat_map(|(mode, paths)| paths.iter().map(move |path| (mode, path))) {
+        for (mode, path) in
+            lists.into_iter().flat_map(|(mode, paths)| paths.iter().map(move |path| (mode, path)))
+        {
             let mut watch = Watches([(mode, path.clone())].into());
             let mut changes = (set.zxid.0 + 1..=self.position.0).flat_map(|zxid| ledger.changes(Zxid(zxid)));
             let has_fired = changes.any(|change| watch.fire(change));
@@ -128,19 +143,25 @@ impl Events {
     }
 
     fn advance(&mut self, ledger: &Ledger, zxid: Zxid) -> Checked {
-        ensure(zxid >= self.position, "order", || format!("zxid {zxid} follows {} on a connection", self.position))?;
+        ensure(zxid >= self.position, "order", || {
+            format!("zxid {zxid} follows {} on a connection", self.position)
+        })?;
         if self.watches.0.is_empty() && self.due.is_empty() {
             self.position = zxid;
         }
         while self.position < zxid {
             self.check_complete()?;
             self.position.0 += 1;
-            self.due.extend(ledger.changes(self.position).iter().filter(|change| self.watches.fire(change)).cloned());
+            self.due.extend(
+                ledger.changes(self.position).iter().filter(|change| self.watches.fire(change)).cloned(),
+            );
         }
         Ok(())
     }
 
     fn check_complete(&self) -> Checked {
-        ensure(self.due.is_empty(), "watches", || format!("{:?} at {} is late or lost", self.due[0], self.position))
+        ensure(self.due.is_empty(), "watches", || {
+            format!("{:?} at {} is late or lost", self.due[0], self.position)
+        })
     }
 }
