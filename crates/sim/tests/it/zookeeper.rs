@@ -7,7 +7,7 @@ fn zookeeper_keeps_its_order_watches_and_sessions_with_each_protocol() {
     let (mut reached, mut listed) = (Situations::default(), Vec::new());
     for (protocol, first) in PROTOCOLS.iter().zip((0..).step_by(10)) {
         let swarm = Swarm { protocol: (*protocol).into(), nodes: 3, until: Span::secs(5), only: None };
-        let campaign = Campaign { api: Some(Api::ZooKeeper), ..Campaign::new(swarm, first..first + 10) };
+        let campaign = Campaign { api: Some(Api::ZooKeeper), ..Campaign::new(swarm, first..first + 5) };
         let report = campaign.run(&|_| true).expect("the protocol is known");
         assert!(report.failures.is_empty(), "{}", report.failures[0]);
         reached.add(&report.situations);

@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use synod_browser::{Browser, Page};
 use synod_server::tls::Security;
-use synod_server::{Config, Server, local_addresses};
+use synod_server::{Config, Server, ZooKeeperConfig, local_addresses};
 
 /// Text that runs a script if it is parsed as markup.
 const MARKUP: &str = "<img src=x onerror=window.hacked=1>";
@@ -46,7 +46,10 @@ impl Cluster {
                 .map(|i| format!("n{}={},{}", i + 1, peers[i], clients[i]).parse().expect("a member"))
                 .collect(),
             data_dir: path.join(format!("n{i}")),
-            zookeeper_listen: (i == 1).then(|| zookeeper.parse().expect("an address")),
+            zookeeper: ZooKeeperConfig {
+                listen: (i == 1).then(|| zookeeper.clone()),
+                ..ZooKeeperConfig::default()
+            },
             election_timeout: Duration::from_secs(3),
             client_transport_security: Security {
                 cert_file: Some(path.join("certs/member.pem")),

@@ -1,7 +1,7 @@
 //! A client that pipelines requests, moves between members, and checks each frame.
 
 use super::ledger::Ledger;
-use super::network::{LinkId, Network};
+use super::network::{Frame, LinkId, Network};
 use super::watches::{Events, Watches};
 use super::{
     Checked, Cluster, EVENT_BEFORE_OWN_WRITE, EVENT_MISSED, READ_BETWEEN_WRITES, READ_STALE, READ_SYNCED,
@@ -10,7 +10,6 @@ use super::{
 use crate::engine::Run;
 use crate::script::{Action, ClockFault, Script};
 use crate::worlds::cluster::leases::guaranteed;
-use bytes::Bytes;
 use std::collections::VecDeque;
 use synod_protocols::Rng;
 use synod_zookeeper::Written;
@@ -168,9 +167,11 @@ impl Client {
         &mut self,
         run: &mut Run<'_>,
         ledger: &mut Ledger,
-        frame: Option<Bytes>,
+        frame: Option<Frame>,
     ) -> Checked {
-        let (Some(mut connection), Some(frame)) = (self.connection.take(), frame) else { return Ok(()) };
+        let (Some(mut connection), Some((frame, applied))) = (self.connection.take(), frame) else {
+            return Ok(());
+        };
         if connection.phase == Phase::Connecting {
             return self.on_handshake(
                 run,
@@ -193,7 +194,7 @@ impl Client {
             self.watches.fire(&event);
             connection.events.on_event(ledger, zxid, event)?;
         } else {
-            self.on_reply(run, ledger, &mut connection, header, body)?;
+            self.on_reply(run, ledger, &mut connection, header, (body, applied))?;
         }
         self.connection = Some(connection);
         Ok(())
@@ -232,7 +233,7 @@ impl Client {
         ledger: &mut Ledger,
         connection: &mut Connection,
         ReplyHeader { xid, zxid, error }: ReplyHeader,
-        body: Bytes,
+        (body, applied): Frame,
     ) -> Checked {
         let oldest = connection.pending.pop_front().filter(|oldest| oldest.xid == xid);
         let Pending { request, sent_at, committed, .. } =
@@ -259,7 +260,9 @@ impl Client {
         } else if matches!(request, Request::Sync { .. }) {
             connection.synced = committed;
         }
-        connection.events.on_reply(ledger, zxid, &request, reply.result.is_ok())?;
+        // This reply repeats the client's zxid, because further watches may follow.
+        let position = if matches!(request, Request::SetWatches(_)) { applied } else { zxid };
+        connection.events.on_reply(ledger, position, &request, reply.result.is_ok())?;
         self.watches.on_reply(&request, reply.result.is_ok());
         if request == Request::Close {
             self.forget_session();

@@ -12,12 +12,15 @@ use synod_protocols::Rng;
 use synod_replica::map::StateMap;
 use synod_replica::{ClientError, Outcome};
 use synod_service::{zookeeper_reply, zookeeper_request};
-use synod_zookeeper::protocol::split_frame;
+use synod_zookeeper::protocol::{Zxid, split_frame};
 use synod_zookeeper::service::{Client, Conditions, Config, ConnectionId, Output, Service, Token};
 
 /// Number of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct LinkId(usize);
+
+/// A frame for a client, and the zxid of the member that sent it.
+pub(super) type Frame = (Bytes, Zxid);
 
 pub(super) enum Alarm {
     /// The client with this number acts.
@@ -54,7 +57,7 @@ struct Link {
     /// `None` once the member has closed or lost the connection.
     id: Option<ConnectionId>,
     to_member: VecDeque<Option<Vec<u8>>>,
-    to_client: VecDeque<Option<Bytes>>,
+    to_client: VecDeque<Option<Frame>>,
 }
 
 impl Host {
@@ -103,13 +106,13 @@ impl Network {
         self.deliver_later(cluster, Alarm::AtMember(link));
     }
 
-    pub(super) fn receive(&mut self, link: LinkId) -> Option<Bytes> {
+    pub(super) fn receive(&mut self, link: LinkId) -> Option<Frame> {
         self.links[link.0].to_client.pop_front().expect("each frame has one alarm")
     }
 
     pub(super) fn on_arrival(&mut self, cluster: &mut Cluster<'_, '_>, link: LinkId) {
         let Link { member, id: Some(id), ref mut to_member, .. } = self.links[link.0] else { return };
-        if cluster.members[usize::from(member)].state.paused {
+        if cluster.replica(member).is_none() {
             return self.set_alarm(cluster, cluster.run.script.election.0 / 2, Alarm::AtMember(link));
         }
         let (service, now) = (&mut self.hosts[usize::from(member)].service, cluster.clock(member));
@@ -150,6 +153,7 @@ impl Network {
             Conditions { is_trusted: replica.is_state_trusted(), has_leader, users_revision: None };
         let tree = &mut replica.machine_mut().models_mut().zookeeper;
         let turned = host.service.turn(now, tree, conditions, &mut outputs);
+        let zxid = tree.zxid();
         // The replica finds the damage in its next turn.
         assert!(turned.is_ok() || machine.map.damage().is_some(), "the tree cannot be read: {turned:?}");
         let due = host.service.deadline().map(|at| machine.state.clock.when(at).max(cluster.run.now + 1));
@@ -161,17 +165,17 @@ impl Network {
             if !has_leader && matches!(output, Output::Close { why, .. } if why.contains("no quorum")) {
                 cluster.run.reach(CLOSED_WITHOUT_LEADER);
             }
-            self.on_output(cluster, member, output);
+            self.on_output(cluster, member, zxid, output);
         }
     }
 
-    fn on_output(&mut self, cluster: &mut Cluster<'_, '_>, member: u8, output: Output) {
+    fn on_output(&mut self, cluster: &mut Cluster<'_, '_>, member: u8, zxid: Zxid, output: Output) {
         let host = &mut self.hosts[usize::from(member)];
         match output {
             Output::Send { connection, bytes } => {
                 host.service.on_sent(connection, bytes.len());
                 let link = host.links[&connection];
-                frames(&bytes).for_each(|frame| self.respond(cluster, link, Some(frame)));
+                frames(&bytes).for_each(|frame| self.respond(cluster, link, Some((frame, zxid))));
             }
             Output::Close { connection, .. } => {
                 let link = host.links.remove(&connection).expect("a connection is closed once");
@@ -191,7 +195,7 @@ impl Network {
         }
     }
 
-    fn respond(&mut self, cluster: &mut Cluster<'_, '_>, link: LinkId, frame: Option<Bytes>) {
+    fn respond(&mut self, cluster: &mut Cluster<'_, '_>, link: LinkId, frame: Option<Frame>) {
         self.links[link.0].id.take_if(|_| frame.is_none());
         self.links[link.0].to_client.push_back(frame);
         self.deliver_later(cluster, Alarm::AtClient(link));
