@@ -286,12 +286,12 @@ impl Connection {
             (_, Some(head)) if self.admission.is_denied() && !precedes_login(&head.request) => {
                 self.conclude(Err(ErrorCode::NO_AUTH), turn);
             }
+            (_, Some(head)) if !self.renewal.covers(head.arrived) => return Ok(false),
             (_, Some(head)) if head.request.is_write() => self.propose_writes(turn),
             (State::Idle, Some(Queued { request: Request::Sync { .. }, .. })) => {
                 self.state = State::Waiting;
                 self.submit(Purpose::Request, ReplicaRequest::Barrier, turn);
             }
-            (_, Some(head)) if !self.renewal.covers(head.arrived) => return Ok(false),
             (_, Some(Queued { request: Request::Auth { scheme, credential }, .. })) => {
                 let result = self.admission.add(self.id, scheme, credential, turn);
                 self.conclude(result.map(|()| Response::Empty), turn);
@@ -319,9 +319,10 @@ impl Connection {
 
     fn propose_writes(&mut self, turn: &mut Turn<'_>) {
         let (mut frames, mut bytes) = (Vec::new(), 0);
-        for Queued { frame, .. } in self.queue.iter().take_while(|queued| queued.request.is_write()) {
+        for Queued { frame, arrived, .. } in self.queue.iter().take_while(|queued| queued.request.is_write())
+        {
             bytes += frame.len();
-            if bytes > BATCH_BYTES_MAX && !frames.is_empty() {
+            if bytes > BATCH_BYTES_MAX && !frames.is_empty() || !self.renewal.covers(*arrived) {
                 break;
             }
             frames.push(frame.clone());

@@ -34,16 +34,22 @@ fn synod_answers_random_calls_like_zookeeper() {
     let setting = |name, usual| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
     let (first, count): (u64, u64) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 4));
     let (mut succeeded, mut failed, mut events) = (0, 0, 0);
+    let mut differences = Vec::new();
     for seed in first..first + count {
         let mut calls = Calls { rng: Rng::new(seed), root: format!("/{seed}"), is_old };
         let steps: Vec<Step> = (0..STEPS).map(|_| calls.step()).collect();
         let [expected, found] = [&real, &synod].map(|server| block_on(play(server, &calls.root, &steps)));
         if let Some(at) = (0..STEPS).find(|at| expected[*at] != found[*at]) {
-            steps.iter().zip(&expected).take(at).for_each(|before| println!("{before:?}"));
-            panic!(
+            steps
+                .iter()
+                .zip(&expected)
+                .take(at)
+                .filter(|_| count == 1)
+                .for_each(|before| println!("{before:?}"));
+            differences.push(format!(
                 "replay: SYNOD_SEED={seed} SYNOD_SEEDS=1\n{:?}\nZooKeeper: {:?}\nSynod:     {:?}",
                 steps[at], expected[at], found[at]
-            );
+            ));
         }
         for (replies, received) in found {
             succeeded += replies.iter().filter(|reply| reply.is_ok()).count();
@@ -51,6 +57,7 @@ fn synod_answers_random_calls_like_zookeeper() {
             events += received.len();
         }
     }
+    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
     println!("equal: {succeeded} successes, {failed} errors, {events} events");
     assert!(succeeded > failed / 2 && failed > 0 && events > 0);
 }
