@@ -169,6 +169,10 @@ impl Client {
         ledger: &mut Ledger,
         frame: Option<Frame>,
     ) -> Checked {
+        // The client is cut off with its member. Only an abandoned session shows how long it really lasts.
+        if frame.is_none() && self.rng.chance(1, 3) {
+            self.forget_session();
+        }
         let (Some(mut connection), Some((frame, applied))) = (self.connection.take(), frame) else {
             return Ok(());
         };

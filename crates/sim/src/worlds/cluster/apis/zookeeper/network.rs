@@ -62,7 +62,7 @@ struct Link {
 
 impl Host {
     fn new(script: &Script) -> Host {
-        let leaderless_max = Duration::from_nanos(script.election.0);
+        let leaderless_max = Duration::from_nanos(script.election.0 * [1, 2, 8][script.seed as usize % 3]);
         let (session_timeout_min, session_timeout_max) = (Duration::ZERO, Duration::MAX);
         let config = Config { session_timeout_min, session_timeout_max, leaderless_max, ..Config::default() };
         Host { service: Service::new(config), links: BTreeMap::new(), tickets: BTreeMap::new(), wakes_at: 0 }
