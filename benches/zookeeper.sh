@@ -4,7 +4,7 @@
 #
 #   bash benches/zookeeper.sh [--quick] [FOLDER]
 #
-# `java` and `synod` must be in the PATH. CLASSPATH has ZooKeeper; the default is Debian's package `zookeeper`.
+# `java` and `synod` must be in the PATH. CLASSPATH has ZooKeeper; the default is Debian's package.
 # FOLDER is a folder on the disk to measure; the default is the current one. --quick checks that everything
 # works; its figures mean nothing. The variable PROTOCOL selects Synod's protocol. The default is Zab.
 set -euo pipefail

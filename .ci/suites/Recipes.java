@@ -74,11 +74,11 @@ public class Recipes {
     static void cache() throws Exception {
         String expected = increments.toString();
         for (Client client : clients) {
-            await("the cache is current",
-                () -> client.cache.get(COUNTER).filter(n -> new String(n.getData()).equals(expected)).isPresent());
+            await("the cache is current", () -> client.cache.get(COUNTER)
+                .filter(n -> new String(n.getData()).equals(expected)).isPresent());
         }
         clients.get(0).curator.create().forPath("/data/new");
-        for (Client client : clients) await("a node appears", () -> client.cache.get("/data/new").isPresent());
+        for (Client client : clients) await("a node comes", () -> client.cache.get("/data/new").isPresent());
         clients.get(0).curator.delete().forPath("/data/new");
         for (Client client : clients) await("a node goes", () -> client.cache.get("/data/new").isEmpty());
     }

@@ -6,7 +6,25 @@ import { h } from '../dom.js';
 import { count, duration, number, size, time } from '../format.js';
 import { formatsOf, valueBox } from '../keys/value.js';
 import { address, isAdministrator, state } from '../state.js';
-import { badge, button, card, code, download, empty, facts, field, form, heading, link, muted, notice, pager, table, tabs, treeIcon } from '../widgets.js';
+import {
+  badge,
+  button,
+  card,
+  code,
+  download,
+  empty,
+  facts,
+  field,
+  form,
+  heading,
+  link,
+  muted,
+  notice,
+  pager,
+  table,
+  tabs,
+  treeIcon,
+} from '../widgets.js';
 
 /** @typedef {Record<string, string>} Place */
 
@@ -36,10 +54,17 @@ export function zookeeper(place) {
     },
     draw: () => [
       heading('ZooKeeper', page?.zxid && muted(`${count(page.nodes, 'node')} · zxid ${page.zxid}`)),
-      tabs('Part', TABS.map(([show, title]) => [title, address('zookeeper', { show }), show === route])),
+      tabs(
+        'Part',
+        TABS.map(([show, title]) => [title, address('zookeeper', { show }), show === route]),
+      ),
       route === 'connections' && members(member ?? state.cluster['view-of'].name),
       page?.importing &&
-        notice('warning', 'An import has not finished, so clients are refused.', 'If it was interrupted, run it again.'),
+        notice(
+          'warning',
+          'An import has not finished, so clients are refused.',
+          'If it was interrupted, run it again.',
+        ),
       page && content(page, place),
     ],
   };
@@ -52,8 +77,11 @@ function tree(page, place) {
   const parts = [...path.matchAll(/[^/]*\/|[^/]+/g)].map((part) =>
     nodeLink(path.slice(0, part.index + part[0].length).replace(/\/$/, ''), part[0]),
   );
-  const list = h('section', { class: 'card', 'aria-label': 'Children' },
-    form('search',
+  const list = h(
+    'section',
+    { class: 'card', 'aria-label': 'Children' },
+    form(
+      'search',
       (values) => (location.hash = address('zookeeper', { path: values.path.replace(/\/+$/, '') })),
       field({ name: 'path', label: 'Path', type: 'search', value: path, pattern: '/.*' }),
       h('button', {}, 'Go'),
@@ -64,16 +92,34 @@ function tree(page, place) {
       : empty(page.node ? 'No children' : 'This node does not exist', ''),
     pages(page, place),
   );
-  return h('div', { class: page.node ? 'split' : 'stack', key: 'tree' }, list, page.node && panel(path, page.node));
+  return h(
+    'div',
+    { class: page.node ? 'split' : 'stack', key: 'tree' },
+    list,
+    page.node && panel(path, page.node),
+  );
 }
 
 /** @param {string} parent @param {{name:string, stat:any}} child */
 function child(parent, { name, stat }) {
   const href = address('zookeeper', { path: `${parent.replace(/\/$/, '')}/${name}` });
   const isFolder = stat.children > 0;
-  const about = [stat.session && 'ephemeral', isFolder && count(stat.children, 'child', 'children'), size(stat['data-bytes'])];
-  return h('li', { key: href },
-    h('a', { href, class: isFolder && 'folder' }, treeIcon(isFolder), text(name), muted(about.filter(Boolean).join(' · '))));
+  const about = [
+    stat.session && 'ephemeral',
+    isFolder && count(stat.children, 'child', 'children'),
+    size(stat['data-bytes']),
+  ];
+  return h(
+    'li',
+    { key: href },
+    h(
+      'a',
+      { href, class: isFolder && 'folder' },
+      treeIcon(isFolder),
+      text(name),
+      muted(about.filter(Boolean).join(' · ')),
+    ),
+  );
 }
 
 /** @param {string} path @param {{data:any, acl:any[], stat:any}} node */
@@ -84,8 +130,15 @@ function panel(path, { data, acl, stat }) {
     key: String(i),
     cells: [scheme, text(id), PERMISSIONS.filter((_, bit) => permissions & (1 << bit)).join(', ') || 'none'],
   }));
-  return h('div', { class: 'stack panel' },
-    card(label(utf8(path)), [stat.session && badge('ephemeral'), bytes && button('Download', () => download('data', [toArray(bytes)]))],
+  return h(
+    'div',
+    { class: 'stack panel' },
+    card(
+      label(utf8(path)),
+      [
+        stat.session && badge('ephemeral'),
+        bytes && button('Download', () => download('data', [toArray(bytes)])),
+      ],
       facts({
         Created: moment(stat['created-ms'], stat.czxid),
         Changed: moment(stat['changed-ms'], stat.mzxid),
@@ -107,33 +160,65 @@ function sessions(page, place) {
     cells: [
       sessionLink(id),
       duration(timeout),
-      h('div', {}, ...paths.map((/** @type {string} */ path) => h('div', {}, nodeLink(path))),
-        muted(ephemerals > paths.length ? `and ${number(ephemerals - paths.length)} more` : !ephemerals && 'none')),
+      h(
+        'div',
+        {},
+        ...paths.map((/** @type {string} */ path) => h('div', {}, nodeLink(path))),
+        muted(
+          ephemerals > paths.length ? `and ${number(ephemerals - paths.length)} more` : !ephemerals && 'none',
+        ),
+      ),
     ],
   }));
-  return card('Sessions', [],
-    rows.length ? table(['Session', 'Timeout', 'Ephemeral nodes'], rows) : place.id ? empty('This session has ended', '') : empty('No sessions', ADVICE),
-    pages(page, place));
+  return card(
+    'Sessions',
+    [],
+    rows.length
+      ? table(['Session', 'Timeout', 'Ephemeral nodes'], rows)
+      : place.id
+        ? empty('This session has ended', '')
+        : empty('No sessions', ADVICE),
+    pages(page, place),
+  );
 }
 
 /** @param {any} page @param {Place} place */
 function connections(page, place) {
   const rows = page.connections.map((/** @type {any} */ one) => ({
     key: one.address,
-    cells: [code(one.address), one.session ? sessionLink(one.session) : muted('none'), ...[one.watches, one.queued, one.received].map(number)],
+    cells: [
+      code(one.address),
+      one.session ? sessionLink(one.session) : muted('none'),
+      ...[one.watches, one.queued, one.received].map(number),
+    ],
   }));
-  return card('Connections', [],
-    rows.length ? table(['Client', 'Session', 'Watches', 'Queued requests', 'All requests'], rows) : empty('No connections to this member', ADVICE),
-    pages(page, place));
+  return card(
+    'Connections',
+    [],
+    rows.length
+      ? table(['Client', 'Session', 'Watches', 'Queued requests', 'All requests'], rows)
+      : empty('No connections to this member', ADVICE),
+    pages(page, place),
+  );
 }
 
 /** @param {string} current */
 const members = (current) =>
-  tabs('Member', state.cluster.members.map(({ name }) => [name, address('zookeeper', { show: 'connections', member: name }), name === current]));
+  tabs(
+    'Member',
+    state.cluster.members.map(({ name }) => [
+      name,
+      address('zookeeper', { show: 'connections', member: name }),
+      name === current,
+    ]),
+  );
 
 /** @param {{next:string}} page @param {Place} place */
 const pages = ({ next }, place) =>
-  pager(place.after && address('zookeeper', { ...place, after: '' }), next && address('zookeeper', { ...place, after: next }));
+  pager(
+    place.after && address('zookeeper', { ...place, after: '' }),
+    next && address('zookeeper', { ...place, after: next }),
+  );
 
 /** @param {string} name */
 const text = (name) => code(label(utf8(name)));

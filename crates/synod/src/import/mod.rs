@@ -1,7 +1,7 @@
 //! `synod import`: copies the data of another system into a running cluster.
 //!
-//! An import has three passes: it copies the source, reads the copy back, and reads the source again. Versions
-//! and zxids only grow. So if both passes over the source agree, they have read one state.
+//! An import has three passes: it copies the source, reads the copy back, and reads the source again.
+//! Versions and zxids only grow. So if both passes over the source agree, they have read one state.
 
 mod source;
 

@@ -176,8 +176,8 @@ impl Calls {
                 let watches = SetWatches { zxid: Zxid(0), data, exist, children, persistent, recursive };
                 Step::Reconnect(client, watches, self.rng.below(20) as usize)
             }
-            // ZooKeeper answers a login at once, so it is not in a pipeline. One user for each client keeps the
-            // order of a hash table out of the ACLs.
+            // ZooKeeper answers a login at once, so it is not in a pipeline. One user for each client
+            // keeps the order of a hash table out of the ACLs.
             3..6 => Step::Pipeline(client, vec![login(["ann", "bob"][client % 2])]),
             _ => Step::Pipeline(client, self.several(|calls| calls.request(client))),
         }
