@@ -5,7 +5,8 @@
 
 use super::{
     Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
-    keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions, zookeeper,
+    keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    zookeeper,
 };
 use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};
@@ -62,6 +63,13 @@ fn router() -> Router {
         .add("GET /v1/zookeeper/connections", zookeeper::connections)
         .add("POST /v1/zookeeper/import", zookeeper::import)
         .add("POST /v1/zookeeper/export", zookeeper::export)
+        .add("GET /v1/locks", locks::list)
+        .add("GET /v1/locks/{lock}", locks::show)
+        .add("POST /v1/locks/{lock}/claims", locks::claim)
+        .add("GET /v1/locks/{lock}/claims/{claim}", locks::show_claim)
+        .add("DELETE /v1/locks/{lock}/claims/{claim}", locks::release)
+        .add("POST /v1/locks/{lock}/claims/{claim}/renew", locks::renew)
+        .add("GET /v1/sequencers/{sequencer}", locks::check)
         .add("GET /v1/participants", participants::list)
         .add("GET /v1/participants/{participant}", participants::show)
         .add("PUT /v1/participants/{participant}", participants::put)

@@ -129,7 +129,7 @@ async fn read(call: &Call, measures: bool) -> Result<Listing, ApiError> {
     Ok(listing)
 }
 
-fn may_read(call: &Call, key: &[u8], end: &[u8]) -> bool {
+pub(super) fn may_read(call: &Call, key: &[u8], end: &[u8]) -> bool {
     !call.client.is_restricted() || call.client.check(&|auth, user| auth.check_read(user, key, end)).is_ok()
 }
 

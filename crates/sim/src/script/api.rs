@@ -6,13 +6,17 @@ use crate::Invalid;
 /// An API with simulated clients and checks of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Api {
+    /// The locks of `synod lock`.
+    Locks,
+    /// Consul's sessions, locks and blocking queries.
+    Consul,
     /// ZooKeeper's client protocol.
     ZooKeeper,
 }
 
 impl Api {
     /// All APIs.
-    pub const ALL: &[Api] = &[Api::ZooKeeper];
+    pub const ALL: &[Api] = &[Api::Locks, Api::Consul, Api::ZooKeeper];
 
     /// False on the static site, whose download would grow by the services and their clients.
     pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
@@ -20,6 +24,8 @@ impl Api {
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
         match self {
+            Api::Locks => "locks",
+            Api::Consul => "consul",
             Api::ZooKeeper => "zookeeper",
         }
     }

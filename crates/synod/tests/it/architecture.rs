@@ -18,8 +18,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["protocols"]),
     ("etcd", &["protocols", "replica"]),
     ("zookeeper", &["protocols", "replica"]),
+    ("locks", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "etcd", "zookeeper", "keyspaces"]),
+    ("consul", &["protocols", "replica"]),
+    ("service", &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -31,9 +33,11 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "protocols",
             "replica",
+            "consul",
             "etcd",
             "zookeeper",
             "keyspaces",
+            "locks",
             "service",
             "storage",
             "runtime",
@@ -43,7 +47,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("check", &[]),
-    ("sim", &["protocols", "replica", "etcd", "zookeeper", "keyspaces", "service", "check"]),
+    (
+        "sim",
+        &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service", "check"],
+    ),
     ("mutants", &["protocols"]),
     ("lab", &["sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
@@ -70,7 +77,8 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: &[&str] = &["protocols", "replica", "etcd", "zookeeper", "keyspaces", "service"];
+const PURE: &[&str] =
+    &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];

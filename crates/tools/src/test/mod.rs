@@ -58,12 +58,15 @@ Workloads; the first is the default:
   synod:     all above, and txn-append, txn-bank, keyspace-linearizable,
              keyspace-sequential, keyspace-causal, keyspace-eventual
   postgres:  append, bank
+  consul:    consul-append, consul-register, consul-kv, consul-bank,
+             consul-lock. synod has them too
 
 Faults:
   postgres:  kill, pause, partition, delay
   zookeeper: also kill-all
   etcd:      also compact, member
   synod:     also lost-disk, older-copy, log-cut, two-processes
+  consul:    only kill, kill-all, pause
 
 docs/checking.md describes them, and recipes.
 
@@ -79,8 +82,8 @@ Exit codes:
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
 pub struct Test {
-    /// System to test: synod, etcd, zookeeper, postgres, or a recipe FILE.toml [default with --endpoints:
-    /// etcd]
+    /// System to test: synod, etcd, consul, postgres, zookeeper, or a recipe FILE.toml [default with
+    /// --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
     /// Further arguments for each node's program

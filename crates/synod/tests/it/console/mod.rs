@@ -219,6 +219,8 @@ fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
         ("zookeeper?path=/app", ".facts"),
         ("zookeeper?show=sessions", "h2"),
         ("leases", "[data-action=Revoke]"),
+        ("locks", "[data-action=Break]"),
+        ("services", ".empty"),
         ("transactions", "[data-action=Abort]"),
         ("sagas", "[data-row=s3]"),
         ("sagas?id=s3", ".timeline"),

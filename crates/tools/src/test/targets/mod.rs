@@ -3,6 +3,7 @@
 //! A new system needs a module that implements [`Target`], and a line in [`BUILT_IN`]. If it has a new API,
 //! its workloads are a module of [`workload`](super::workload).
 
+mod consul;
 mod etcd;
 mod postgres;
 mod recipe;
@@ -28,6 +29,7 @@ type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 const BUILT_IN: &[(&str, Constructor)] = &[
     ("synod", synod::target),
     ("etcd", etcd::target),
+    ("consul", consul::target),
     ("postgres", postgres::target),
     ("zookeeper", zookeeper::target),
 ];
