@@ -116,6 +116,11 @@ impl Workload for ZooKeeper {
         self.network.on_lost(cluster, member);
     }
 
+    fn on_bumped(&mut self, cluster: &mut Cluster<'_, '_>, successor: &Machine) {
+        let (zxid, used) = (successor.models().zookeeper.zxid(), self.ledger.zxid());
+        report(cluster, ensure(zxid >= used, "restore", || format!("the zxid fell from {used} to {zxid}")));
+    }
+
     fn finish(&mut self, cluster: &mut Cluster<'_, '_>, calm_since: Option<u64>) {
         let (now, settle) = (cluster.run.now, SETTLE_ELECTIONS * cluster.run.script.election.0);
         let Some(since) = calm_since.filter(|since| since + settle <= now) else { return };
