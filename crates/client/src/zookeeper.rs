@@ -160,5 +160,5 @@ async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>)
 }
 
 fn foreign(why: Malformed) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("the answer is not in ZooKeeper's protocol: {why}"))
+    io::Error::new(ErrorKind::InvalidData, why.to_string())
 }
