@@ -4,6 +4,7 @@ mod secure;
 mod zookeeper;
 
 use crate::config::{Config, Url};
+use crate::consul;
 use crate::etcd::{EtcdService, Member, api};
 use crate::http::{self, Audience};
 use crate::transactions::Transactions;
@@ -20,7 +21,7 @@ use synod_runtime::os::close_when_silent;
 use synod_runtime::runtime::{Listener, Waits, is_public, listen};
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::{PortTls, Stream, client_port, outgoing};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 /// Timeout for detecting a new client's protocol.
@@ -49,11 +50,15 @@ pub(crate) struct OpenPort {
     listener: TcpListener,
     tls: Option<Rc<PortTls>>,
     api: Api,
+    /// The same port for UDP.
+    datagrams: Option<UdpSocket>,
 }
 
 /// Protocol of a port.
 #[derive(Clone, Copy, PartialEq)]
 enum Api {
+    /// Names of Consul's catalog.
+    Dns,
     /// gRPC and HTTP/1.1.
     Etcd(Audience),
     ZooKeeper,
@@ -61,8 +66,11 @@ enum Api {
 
 /// Returns the ports to open, with their names in messages. The first is the member's address for clients.
 fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
+    let [consul, dns] = config.consul_urls();
     vec![
         (config.client_urls(), Api::Etcd(Audience::Clients), "clients"),
+        (consul, Api::Etcd(Audience::Consul), "Consul's clients"),
+        (dns, Api::Dns, "DNS"),
         (config.listen_metrics_urls.clone(), Api::Etcd(Audience::Monitoring), "metrics"),
         (config.zookeeper.urls(), Api::ZooKeeper, "ZooKeeper's clients"),
     ]
@@ -80,14 +88,16 @@ impl Listener<EtcdService> for ClientPorts {
             for Url { has_tls, address } in &urls {
                 let (listener, address) = listen(address, what).await?;
                 let needs_certificates = *has_tls && security.trusted_ca_file.is_some();
-                if api != Api::Etcd(Audience::Monitoring) && is_public(address) && !needs_certificates {
+                let is_read_only = matches!(api, Api::Etcd(Audience::Monitoring) | Api::Dns);
+                if !is_read_only && is_public(address) && !needs_certificates {
                     tracing::warn!(
                         "other machines can reach the port for {what}, and every client can read and \
                          change everything. To require certificates, see `synod cert --help`"
                     );
                 }
                 first.get_or_insert(address);
-                ports.push(OpenPort { listener, tls: tls.clone().filter(|_| *has_tls), api });
+                let datagrams = if api == Api::Dns { Some(bind_udp(address).await?) } else { None };
+                ports.push(OpenPort { listener, datagrams, tls: tls.clone().filter(|_| *has_tls), api });
             }
         }
         outgoing::configure(security);
@@ -103,6 +113,7 @@ impl Listener<EtcdService> for ClientPorts {
         zookeeper::start(member);
         let transactions = Transactions::start(member);
         http::start(&transactions);
+        consul::start(member);
         for port in ports {
             spawn_local(accept_clients(Rc::clone(member), transactions.clone(), port));
         }
@@ -118,8 +129,14 @@ impl Listener<EtcdService> for ClientPorts {
     }
 }
 
+async fn bind_udp(address: SocketAddr) -> Result<UdpSocket, Error> {
+    UdpSocket::bind(address).await.map_err(|error| {
+        Error::Config(vec![format!("cannot listen at {address} for UDP ({error}): choose another port")])
+    })
+}
+
 /// Rejects client connections, forever.
-async fn reject_clients(OpenPort { listener, tls, api }: &OpenPort, waits: &Waits) {
+async fn reject_clients(OpenPort { listener, tls, api, .. }: &OpenPort, waits: &Waits) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
@@ -133,7 +150,10 @@ async fn reject_clients(OpenPort { listener, tls, api }: &OpenPort, waits: &Wait
 
 /// Accepts client connections, forever.
 async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
-    let OpenPort { listener, tls, api } = open;
+    let OpenPort { listener, tls, api, datagrams } = open;
+    if let Some(socket) = datagrams {
+        spawn_local(consul::dns::serve_udp(Rc::clone(&member), socket));
+    }
     let clients = Rc::clone(&member.service().clients);
     loop {
         match listener.accept().await {
@@ -175,10 +195,10 @@ async fn serve_client(
     }
     if !await_admission(member).await {
         let why = format!("this member is new, and has not caught up yet ({})", member.readiness());
-        return reject_client((tls, api), stream, why).await;
+        return Box::pin(reject_client((tls, api), stream, why)).await;
     }
     let begun = match tls {
-        Some(tls) => secure::begin(member, tls, stream, client).await,
+        Some(tls) => Box::pin(secure::begin(member, tls, stream, client)).await,
         None => match timeout(SNIFF_TIMEOUT, speaks_http2(&stream)).await {
             Ok(Some(is_http2)) => Some((Stream::Plain(stream), is_http2)),
             Ok(None) | Err(_) => None,
@@ -189,11 +209,13 @@ async fn serve_client(
         Api::Etcd(Audience::Clients) if is_http2 => {
             let caller = Caller::new(&stream, client, &member.config);
             let clients = Rc::clone(&member.service().clients);
-            api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller).await;
+            // Without the boxes, each connection would need the memory of the largest protocol.
+            Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
         }
         _ if is_http2 => {}
-        Api::ZooKeeper => zookeeper::serve(member, stream, client).await,
-        Api::Etcd(audience) => http::serve(transactions, stream, client, audience).await,
+        Api::Dns => Box::pin(consul::dns::serve_tcp(member, stream)).await,
+        Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, client)).await,
+        Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, client, audience)).await,
     }
 }
 

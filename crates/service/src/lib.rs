@@ -8,7 +8,9 @@
 //! |---|---|---|
 //! | the etcd store, with users and roles | `00` to `3f` | `a` to `z` |
 //! | keyspaces, transactions and sagas | `40` | `K` |
+//! | locks, and commands that depend on a sequencer | `80`, `81` | `L` |
 //! | [alarms] | `41` | `A` |
+//! | Consul's keys, sessions and catalog | `70` | `C` |
 //! | ZooKeeper's tree and sessions | `60` | `Z` |
 //! | none: the replica's metadata | | `#` |
 

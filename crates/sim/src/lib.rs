@@ -29,15 +29,15 @@ pub use report::shrink::{Shrunk, broken, shrink};
 pub use report::situations::{Situation, Situations};
 pub use report::story::Story;
 pub use report::trace::{Facts, TRACE_BYTES_MAX, TRACE_EVENTS_MAX, TRACE_VERSION, Trace};
-pub use script::Script;
 pub use script::parse::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ScriptError, WORD_BYTES_MAX};
 pub use script::swarm::{Expected, Fault, Faults, Swarm, swarm};
 pub use script::units::{Factor, Share, Span};
+pub use script::{Api, Script};
 pub use worlds::cluster::disk::{SECTOR_BYTES, SimDisk};
 pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulated, Simulation, Told};
 pub use worlds::replay::{ReplayError, Replayed, replay};
 pub use worlds::system::{Engine, System, SystemInput};
-pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, keyspaces, run, run_with, weak};
+pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, keyspaces, paused_holder, run, run_with, weak};
 
 pub use synod_protocols::paxos::Paxos;
 pub use synod_protocols::{Describe, NodeId, wire_format};

@@ -1,6 +1,7 @@
 //! `synod serve`: runs one member, configured by flags, environment variables and a file.
 
 mod background;
+pub mod consul;
 mod log;
 mod notify;
 pub mod security;
@@ -150,6 +151,8 @@ pub struct Serve {
     #[command(flatten)]
     pub security: Security,
     #[command(flatten)]
+    pub consul: consul::ConsulOptions,
+    #[command(flatten)]
     pub zookeeper: zookeeper::ZooKeeper,
 }
 
@@ -284,6 +287,7 @@ pub fn configuration(options: &Serve, overrides: Table) -> Result<Config, Failur
     if let Some(priority) = options.priority {
         table.insert("priority".into(), Value::Integer(priority.into()));
     }
+    options.consul.merge(&mut table);
     options.security.merge(&mut table);
     merge(&mut table, options.zookeeper.to_table());
     merge(&mut table, overrides);

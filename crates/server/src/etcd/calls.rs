@@ -64,6 +64,7 @@ pub(crate) struct EtcdService {
     pub(super) auth: Logins,
     /// Client connections, and the limits on them.
     pub(crate) clients: Rc<Clients>,
+    pub(crate) consul: Rc<super::ConsulState>,
     pub(crate) zookeeper: Rc<ZooKeeper>,
     pub(super) disk_alarm: DiskAlarm,
     pub(crate) backups: BackupStats,
@@ -145,6 +146,7 @@ impl EtcdService {
             deadlines: BTreeSet::new(),
             auth: Logins::default(),
             clients: Clients::new(config),
+            consul: Rc::default(),
             zookeeper: ZooKeeper::new(config),
             disk_alarm: DiskAlarm::default(),
             trust: Trust::default(),
@@ -306,6 +308,9 @@ impl EtcdService {
                     Outcome::Applied { index, response: Response::Keyspaces(response) } => {
                         Ok((index, response))
                     }
+                    Outcome::Applied { index, response: Response::Locks(Err(_)) } => {
+                        Ok((index, synod_keyspaces::Response::Executed(synod_keyspaces::Executed::Fenced)))
+                    }
                     Outcome::Failed(error) => Err(error),
                     _ => unreachable!("what a process wants recorded is answered in kind"),
                 };
@@ -319,6 +324,7 @@ impl EtcdService {
     /// Tells all waiting clients that the member stops.
     pub(crate) fn stop(&mut self) {
         self.deadlines.clear();
+        self.consul.wake(synod_consul::Changes::everything());
         (self.tell_host)(ProcessEvent::Stop);
         self.subscriptions.stop();
         for (_, waiter) in self.waiting.drain() {

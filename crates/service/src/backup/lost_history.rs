@@ -12,6 +12,7 @@ use synod_keyspaces::processes::{beyond_lost_history, renumber};
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::metadata::Metadata;
+use synod_replica::model::locks::{Generation, last_generation};
 use synod_replica::{LogProtocol, skip_member_ids};
 use synod_zookeeper::protocol::Zxid;
 
@@ -66,8 +67,12 @@ impl Skip {
     /// Raises the counter of each data model, if there is a bump.
     pub(super) fn revisions(self, machine: &mut Machine) -> Result<(), FoundingError> {
         let Some(bump) = self.bump else { return Ok(()) };
+        let index = self.beyond(bump, machine.consul().index().0)?;
+        machine.models_mut().consul.skip_to(synod_consul::Index(index))?;
         let revision = self.beyond(bump, machine.store().revision().0.unsigned_abs())?;
         machine.store_mut().skip_to(Revision(revision.cast_signed()))?;
+        let generation = self.beyond(bump, last_generation(machine.locks().table())?.0)?;
+        machine.models_mut().locks.skip_to(Generation(generation))?;
         let tree = &mut machine.models_mut().zookeeper;
         tree.skip_to(Zxid(self.beyond(bump, tree.zxid().0.unsigned_abs())?.cast_signed()));
         Ok(())

@@ -6,6 +6,7 @@ mod levels;
 mod processes;
 mod transfers;
 mod watchers;
+mod zookeeper;
 
 use crate::prefix::random_prefix;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use clap::{Args, Subcommand};
 use prost::Message;
 use std::num::NonZeroU32;
 use std::time::Duration;
-use synod_bench::{Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
+use synod_bench::{Api, Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
 use synod_client::arguments::{Endpoints, Login};
 use synod_client::failure::{Done, Failure};
 use synod_client::grpc::{CallError, Connection, NoAnswer, Status};
@@ -33,6 +34,7 @@ Examples:
   synod bench --endpoints 127.0.0.1:2379 --clients 64 --outstanding 16 --for 10s
   # With the processor time of the members
   synod bench --server-pid $(pgrep -d, -x synod) --json
+  synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90 --local
   synod bench watchers
   synod bench leases
   synod bench levels --quick
@@ -71,6 +73,9 @@ pub struct Bench {
     pub command: Option<BenchCommand>,
     #[command(flatten)]
     pub at: Endpoints,
+    /// API of the endpoints: etcd or zookeeper
+    #[arg(long, value_name = "NAME", default_value = "etcd", value_parser = api)]
+    pub api: Api,
     /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
     #[arg(long, value_name = "NUMBER")]
     pub clients: Option<usize>,
@@ -101,6 +106,9 @@ pub struct Bench {
     #[arg(long, value_name = "PERCENT", default_value_t = 0,
           value_parser = clap::value_parser!(u8).range(..=100))]
     pub reads: u8,
+    /// Read from the state of the contacted member, which may be stale
+    #[arg(long, requires = "reads")]
+    pub local: bool,
     /// Process ids of the servers, whose processor time per request is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
@@ -140,8 +148,19 @@ pub fn run(options: &Bench) -> Done {
     }
 }
 
+fn api(name: &str) -> Result<Api, &'static str> {
+    match name {
+        "etcd" => Ok(Api::Etcd),
+        "zookeeper" => Ok(Api::ZooKeeper),
+        _ => Err("use etcd or zookeeper"),
+    }
+}
+
 fn measure(options: &Bench) -> Done {
+    let reads = u32::from(options.reads);
+    let (get, serializable_get) = if options.local { (0, reads) } else { (reads, 0) };
     let base = Options {
+        api: options.api,
         endpoints: options.at.endpoints.clone(),
         tls: tls_of(&options.at.endpoints)?,
         key_bytes: options.key_bytes.into(),
@@ -151,7 +170,7 @@ fn measure(options: &Bench) -> Done {
             0 => options.keys.unwrap_or(Options::default().key_space),
             _ => READ_KEYS,
         },
-        mix: Mix { put: 100 - u32::from(options.reads), get: u32::from(options.reads), serializable_get: 0 },
+        mix: Mix { put: 100 - reads, get, serializable_get },
         limit: Limit::Time(options.span),
         warmup: options.warmup,
         server_pids: options.server_pids.clone(),
@@ -161,8 +180,10 @@ fn measure(options: &Bench) -> Done {
         Some(clients) => vec![Row { clients, outstanding_per_connection: options.outstanding }],
         None => standard_rows().to_vec(),
     };
-    name_keys_if_interrupted(base.key_prefix.clone());
-    if options.reads > 0 {
+    name_keys_if_interrupted(remaining_keys(&base));
+    if options.api == Api::ZooKeeper {
+        zookeeper::create_nodes(&base)?;
+    } else if options.reads > 0 {
         write_keys(&base)?;
     }
     let mut reports = Vec::new();
@@ -217,34 +238,40 @@ fn tls_of(endpoints: &[String]) -> Result<Option<Tls>, Failure> {
 
 /// Deletes the keys of the benchmark. Prints a warning if that fails.
 fn delete_keys(options: &Options) {
+    let deleted = match options.api {
+        Api::Etcd => delete_prefix(options),
+        Api::ZooKeeper => zookeeper::delete_nodes(options),
+    };
+    if let Err(failure) = deleted {
+        eprintln!("{}\n{}", failure.text(), remaining_keys(options));
+    }
+}
+
+fn delete_prefix(options: &Options) -> Done {
     let prefix = Bytes::from(options.key_prefix.clone());
     let request =
         DeleteRangeRequest { range_end: prefix_end(&prefix), key: prefix, ..DeleteRangeRequest::default() };
     let keys = DELETE_BATCH_BYTES / (1024 + 10 * options.key_bytes + options.value_bytes);
     let batch = NonZeroU32::new(keys as u32).unwrap_or(NonZeroU32::MIN);
-    let deleted = block_on(delete::in_batches(
-        &Login { user: None },
-        &options.endpoints,
-        DELETE_TIMEOUT,
-        request,
-        batch,
-    ));
-    if let Err(failure) = deleted {
-        eprintln!("{}\n{}", failure.text(), remaining_keys(&options.key_prefix));
-    }
+    block_on(delete::in_batches(&Login { user: None }, &options.endpoints, DELETE_TIMEOUT, request, batch))
+        .map(drop)
 }
 
 /// Ends the program after SIGINT or SIGTERM, and prints how to delete the keys.
-fn name_keys_if_interrupted(prefix: String) {
+fn name_keys_if_interrupted(advice: String) {
     std::thread::spawn(move || {
         block_on(asked_to_stop());
-        eprintln!("\nThe benchmark was interrupted. {}", remaining_keys(&prefix));
+        eprintln!("\nThe benchmark was interrupted. {advice}");
         std::process::exit(INTERRUPTED);
     });
 }
 
-fn remaining_keys(prefix: &str) -> String {
-    format!("The benchmark's keys may remain. Delete them with `synod del --prefix {prefix} --batch 20000`.")
+fn remaining_keys(options: &Options) -> String {
+    let command = match options.api {
+        Api::Etcd => format!("synod del --prefix {} --batch 20000", options.key_prefix),
+        Api::ZooKeeper => format!("zkCli.sh deleteall {}", zookeeper::parent(options)),
+    };
+    format!("The benchmark's keys may remain. Delete them with `{command}`.")
 }
 
 /// Measures one row, and shows the progress.

@@ -43,6 +43,9 @@ fn http(route: &str, body: Value, least: Least) -> Case {
         ("{key}", "a1"),
         ("{participant}", "none"),
         ("{id}", id),
+        ("{lock}", "job"),
+        ("{claim}", "7"),
+        ("{sequencer}", "job:shared:1:7"),
         ("{step}", "x"),
         ("{check}", "serializable_read"),
     ];
@@ -166,6 +169,11 @@ fn routes() -> Vec<Case> {
         http("GET /events", null(), one(named(Scope::Events, ""))),
         http("POST /fault", json!({}), Root),
         http("POST /verify", null(), Root),
+        http("GET /v1/zookeeper/nodes", null(), Root),
+        http("GET /v1/zookeeper/sessions", null(), Root),
+        http("GET /v1/zookeeper/connections", null(), Root),
+        http("POST /v1/zookeeper/import", json!({}), Root),
+        http("POST /v1/zookeeper/export", json!({}), Root),
         http("GET /cluster", null(), User),
         http("GET /elections", null(), User),
         http("GET /history", null(), User),
@@ -206,9 +214,24 @@ fn routes() -> Vec<Case> {
     cases
 }
 
+fn routes_about_locks() -> Vec<Case> {
+    vec![
+        http("GET /v1/locks", Value::Null, User),
+        http("GET /v1/locks/{lock}", Value::Null, store("job/", &[Read])),
+        http("POST /v1/locks/{lock}/claims", Value::Null, store("job/", &[Write])),
+        http("GET /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Read])),
+        http("DELETE /v1/locks/{lock}/claims/{claim}", Value::Null, store("job/", &[Write])),
+        http("POST /v1/locks/{lock}/claims/{claim}/renew", Value::Null, store("job/", &[Write])),
+        http("GET /v1/sequencers/{sequencer}", Value::Null, store("job/", &[Read])),
+    ]
+}
+
 /// Returns all cases. The last one disables authentication.
 fn cases() -> Vec<Case> {
-    [routes(), calls_about_keys(), calls_about_the_cluster()].into_iter().flatten().collect()
+    [routes(), routes_about_locks(), calls_about_keys(), calls_about_the_cluster()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Returns the gRPC error or HTTP status of a request, if it was refused for its login or permissions.
@@ -313,9 +336,12 @@ fn the_table_and_its_test_cover_the_schema_and_the_openapi_document() {
         let methods = item.as_object().expect("operations").keys();
         offered.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }
+    assert_eq!(cases().into_iter().map(|Case(name, ..)| name).collect::<BTreeSet<_>>(), offered);
+    // The module `consul` tests these.
+    let endpoints = synod_consul::api::ENDPOINTS.iter().map(|endpoint| endpoint.name());
+    offered.extend(endpoints.chain(["DNS"]).map(|name| format!("Consul {name}")));
     assert_eq!(PERMISSIONS.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), offered);
     assert_eq!(PERMISSIONS.len(), offered.len(), "an entry is there twice");
-    assert_eq!(cases().into_iter().map(|Case(name, ..)| name).collect::<BTreeSet<_>>(), offered);
 }
 
 #[test]

@@ -3,10 +3,12 @@
 //! A new system needs a module that implements [`Target`], and a line in [`BUILT_IN`]. If it has a new API,
 //! its workloads are a module of [`workload`](super::workload).
 
+mod consul;
 mod etcd;
 mod postgres;
 mod recipe;
 mod synod;
+mod zookeeper;
 
 use super::Test;
 use super::cluster::{Cluster, Node, Problem};
@@ -24,8 +26,13 @@ use synod_protocols::rng::Rng;
 type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
-const BUILT_IN: &[(&str, Constructor)] =
-    &[("synod", synod::target), ("etcd", etcd::target), ("postgres", postgres::target)];
+const BUILT_IN: &[(&str, Constructor)] = &[
+    ("synod", synod::target),
+    ("etcd", etcd::target),
+    ("consul", consul::target),
+    ("postgres", postgres::target),
+    ("zookeeper", zookeeper::target),
+];
 
 /// Maximum number of nodes. More are refused.
 pub const NODES_MAX: usize = 9;
@@ -84,6 +91,11 @@ pub trait Target {
 
     /// True if a node can serve clients now.
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool>;
+
+    /// Returns the address at which a node serves the workload.
+    fn workload_address(&self, node: &Node) -> SocketAddr {
+        node.client
+    }
 
     /// Returns an address in the form that the workloads' clients need.
     fn endpoint(&self, address: SocketAddr) -> String {
