@@ -5,6 +5,7 @@ PROTOCOL  Synod's protocol
 SB_TESTS  selects tests
 SB_CACHE  folder for packages, logs and data (default: `synod-suites` in the user's cache)
 """
+
 import atexit
 import ctypes
 import json
@@ -34,9 +35,12 @@ for ending in (signal.SIGTERM, signal.SIGHUP):
 
 # --- packages -------------------------------------------------------------------------------------
 
+
 def quiet(*command, **more):
     """Run a step of the preparation; show what it said only if it fails."""
-    done = subprocess.run([str(c) for c in command], text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **more)
+    done = subprocess.run(
+        [str(c) for c in command], text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **more
+    )
     if done.returncode:
         sys.exit(f'{" ".join(map(str, command))} failed:\n{done.stdout[-4000:]}')
     return done.stdout
@@ -65,7 +69,19 @@ def sdist(name, version):
     """The unpacked source distribution of a Python package, tests included."""
     home = CACHE / 'src' / f'{name}-{version}'
     if not home.exists():
-        quiet(sys.executable, '-m', 'pip', 'download', '-q', '--no-deps', '--no-binary', ':all:', '-d', RUN, f'{name}=={version}')
+        quiet(
+            sys.executable,
+            '-m',
+            'pip',
+            'download',
+            '-q',
+            '--no-deps',
+            '--no-binary',
+            ':all:',
+            '-d',
+            RUN,
+            f'{name}=={version}',
+        )
         home.parent.mkdir(parents=True, exist_ok=True)
         with tarfile.open(RUN / f'{name}-{version}.tar.gz') as packed:
             packed.extractall(home.parent)
@@ -73,6 +89,7 @@ def sdist(name, version):
 
 
 # --- servers --------------------------------------------------------------------------------------
+
 
 def own_network():
     """Move this process and what it starts to a network of its own, where the usual ports are free. Nothing can be
@@ -84,6 +101,7 @@ def own_network():
 
 
 # --- results --------------------------------------------------------------------------------------
+
 
 def suite():
     return pathlib.Path(sys.argv[0]).stem
@@ -118,8 +136,14 @@ def run(command, seconds=1500, **more):
     """Run a suite with its output in a file, and end it when it takes too long. Gives that file."""
     output = LOGS / f'{suite()}.output'
     with open(output, 'w') as out:
-        process = subprocess.Popen([str(c) for c in command], stdout=out, stderr=subprocess.STDOUT,
-                                   stdin=subprocess.DEVNULL, start_new_session=True, **more)
+        process = subprocess.Popen(
+            [str(c) for c in command],
+            stdout=out,
+            stderr=subprocess.STDOUT,
+            stdin=subprocess.DEVNULL,
+            start_new_session=True,
+            **more,
+        )
         try:
             process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -138,8 +162,28 @@ def pytest(python, source, *arguments, env=None, paths=(), timeout=60):
     record = RUN / 'record'
     path = os.pathsep.join(map(str, [pathlib.Path(__file__).parent, source, *paths]))
     # No tracebacks: a client may recurse without end where watches are refused, and pytest crashes or hangs upon formatting that.
-    run([python, '-m', 'pytest', '-p', 'record', '-p', 'no:cacheprovider', '--tb=line', f'--timeout={timeout}', *arguments],
-        cwd=source, env={**os.environ, 'PYTHONDONTWRITEBYTECODE': '1', 'PYTHONPATH': path, 'SB_RECORD': str(record), **(env or {})})
+    run(
+        [
+            python,
+            '-m',
+            'pytest',
+            '-p',
+            'record',
+            '-p',
+            'no:cacheprovider',
+            '--tb=line',
+            f'--timeout={timeout}',
+            *arguments,
+        ],
+        cwd=source,
+        env={
+            **os.environ,
+            'PYTHONDONTWRITEBYTECODE': '1',
+            'PYTHONPATH': path,
+            'SB_RECORD': str(record),
+            **(env or {}),
+        },
+    )
     if not record.exists():
         sys.exit(f'{suite()}: pytest collected nothing; see {LOGS}')
     results, skipped = {}, []

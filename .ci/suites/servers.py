@@ -1,4 +1,5 @@
 """Clusters that speak ZooKeeper's or Consul's protocol, started through `server-shim`."""
+
 import atexit
 import json
 import os
@@ -22,7 +23,12 @@ def isolate():
     """Move to a network of our own. Some suites listen on all addresses, or register checks of foreign ones."""
     if not lib.own_network():
         sys.exit('Cannot create a network namespace. Run this as root.')
-    os.environ.update(TMPDIR=str(lib.RUN), no_proxy='*', NO_PROXY='*', SB_SERVER_LOG=str(lib.LOGS / f'{lib.suite()}.servers'))
+    os.environ.update(
+        TMPDIR=str(lib.RUN),
+        no_proxy='*',
+        NO_PROXY='*',
+        SB_SERVER_LOG=str(lib.LOGS / f'{lib.suite()}.servers'),
+    )
 
 
 def conda(package, version):
@@ -78,10 +84,15 @@ class Members:
 
     def start(self, i):
         with open(os.environ.get('SB_SERVER_LOG', os.devnull), 'a') as log:
-            self.processes[i] = subprocess.Popen([sys.executable, SHIM, *self.arguments[i]], stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+            self.processes[i] = subprocess.Popen(
+                [sys.executable, SHIM, *self.arguments[i]], stdout=log, stderr=log, stdin=subprocess.DEVNULL
+            )
 
     def wait(self, i):
-        return until(lambda: self.processes[i].poll() is not None or self.serves(i), 120) and self.processes[i].poll() is None
+        return (
+            until(lambda: self.processes[i].poll() is not None or self.serves(i), 120)
+            and self.processes[i].poll() is None
+        )
 
     def kill(self, i):
         self.processes[i].kill()
@@ -100,9 +111,18 @@ class ZooKeeper(Members):
     FIRST = 26100
 
     def configure(self, i, data, settings):
-        settings = {'tickTime': 2000, 'initLimit': 10, 'syncLimit': 5, 'dataDir': data, 'clientPort': self.ports[i], 'maxClientCnxns': 0,
-                    '4lw.commands.whitelist': '*', 'extendedTypesEnabled': 'true', **settings,
-                    **{f'server.{k + 1}': f'127.0.0.1:{port + 1}:{port + 2}' for k, port in enumerate(self.ports)}}
+        settings = {
+            'tickTime': 2000,
+            'initLimit': 10,
+            'syncLimit': 5,
+            'dataDir': data,
+            'clientPort': self.ports[i],
+            'maxClientCnxns': 0,
+            '4lw.commands.whitelist': '*',
+            'extendedTypesEnabled': 'true',
+            **settings,
+            **{f'server.{k + 1}': f'127.0.0.1:{port + 1}:{port + 2}' for k, port in enumerate(self.ports)},
+        }
         (data / 'myid').write_text(str(i + 1))
         (data / 'zoo.cfg').write_text(''.join(f'{key}={value}\n' for key, value in settings.items()))
         return ['zookeeper', '-Dznode.container.checkIntervalMs=1000', data / 'zoo.cfg']
@@ -123,11 +143,30 @@ class Consul(Members):
 
     def configure(self, i, data, settings):
         port = self.ports[i]
-        (data / 'config.json').write_text(json.dumps({
-            'server': True, 'bootstrap_expect': len(self.ports), 'node_name': f'member{i + 1}', 'data_dir': str(data), 'bind_addr': '127.0.0.1',
-            'ports': {'http': port, 'serf_lan': port + 1, 'server': port + 2, 'dns': port + 3, 'serf_wan': port + 4},
-            'retry_join': [f'127.0.0.1:{each + 1}' for each in self.ports], 'retry_interval': '1s', 'disable_update_check': True,
-            'performance': {'raft_multiplier': 1}, 'log_level': 'warn', **settings}))
+        (data / 'config.json').write_text(
+            json.dumps(
+                {
+                    'server': True,
+                    'bootstrap_expect': len(self.ports),
+                    'node_name': f'member{i + 1}',
+                    'data_dir': str(data),
+                    'bind_addr': '127.0.0.1',
+                    'ports': {
+                        'http': port,
+                        'serf_lan': port + 1,
+                        'server': port + 2,
+                        'dns': port + 3,
+                        'serf_wan': port + 4,
+                    },
+                    'retry_join': [f'127.0.0.1:{each + 1}' for each in self.ports],
+                    'retry_interval': '1s',
+                    'disable_update_check': True,
+                    'performance': {'raft_multiplier': 1},
+                    'log_level': 'warn',
+                    **settings,
+                }
+            )
+        )
         return ['consul', 'agent', '-config-file', data / 'config.json']
 
     def serves(self, i):
@@ -153,5 +192,11 @@ def compare(checks):
     if os.environ.get('SB_WRITE') and lib.TARGET == 'real':
         expected.update({name: got for name, got in seen.items() if not name.startswith('better_')})
         file.write_text(''.join(f'{name} {expected[name]}\n' for name in checks if name in expected))
-    lib.report({name: None if got == expected.get(name) and not got.startswith('raised') else f'{got}, expected {expected.get(name)}'
-                for name, got in seen.items()})
+    lib.report(
+        {
+            name: None
+            if got == expected.get(name) and not got.startswith('raised')
+            else f'{got}, expected {expected.get(name)}'
+            for name, got in seen.items()
+        }
+    )
