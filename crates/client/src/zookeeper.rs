@@ -53,8 +53,17 @@ impl Session {
         timeout: Duration,
         handshake: &ConnectRequest,
     ) -> io::Result<Option<Session>> {
-        let (stream, mut output) =
-            tokio::io::split(within(timeout, tls::connect(endpoint, Protocol::Http1)).await?);
+        Session::over(within(timeout, tls::connect(endpoint, Protocol::Http1)).await?, timeout, handshake)
+            .await
+    }
+
+    /// Same as [`Session::connect`], on a connection that is open.
+    pub async fn over(
+        stream: Stream,
+        timeout: Duration,
+        handshake: &ConnectRequest,
+    ) -> io::Result<Option<Session>> {
+        let (stream, mut output) = tokio::io::split(stream);
         let mut input =
             Input { stream, buffer: BytesMut::new(), timeout, zxid: handshake.last_zxid, events: Vec::new() };
         let mut frame = Vec::new();

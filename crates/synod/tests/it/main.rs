@@ -37,4 +37,5 @@ mod txn;
 mod users;
 mod verify;
 mod waiting;
+mod zookeeper;
 mod zookeeper_tools;

@@ -1,9 +1,9 @@
 //! Renewals of a session, which every request implies.
 //!
 //! A client trusts its session for two thirds of the timeout after each reply. So each request waits for a
-//! renewal, unless a quorum has confirmed one that was sent at most a quarter of the timeout before it arrived.
-//! A member that is cut off thus falls silent in time. A busy client never waits, because its session is
-//! renewed after each eighth.
+//! renewal, unless a quorum has confirmed one that was sent at most a quarter of the timeout before it
+//! arrived. A member that is cut off thus falls silent in time. A busy client never waits, because its
+//! session is renewed after each eighth.
 
 use std::time::Duration;
 use synod_protocols::Time;

@@ -73,7 +73,8 @@ impl Demo {
         let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
         let text = |field: &str| said[field].as_str().expect("a text").to_string();
         let (consul, zookeeper) = (text("consul"), text("zookeeper"));
-        let demo = Demo { page: text("page"), endpoints: text("endpoints"), consul, zookeeper, process, folder };
+        let demo =
+            Demo { page: text("page"), endpoints: text("endpoints"), consul, zookeeper, process, folder };
         demo.eventually("one leader for all three", || demo.agreed_leader());
         demo
     }

@@ -110,11 +110,11 @@ pub(crate) fn create(path: &str, flags: i32) -> Request {
     Request::Create(Create::new(path, path.to_owned().into(), flags))
 }
 
-fn login(user: &str) -> Request {
+pub(crate) fn login(user: &str) -> Request {
     Request::Auth { scheme: "digest".into(), credential: format!("{user}:secret").into() }
 }
 
-async fn ok(session: &mut Session, request: Request) -> Response {
+pub(crate) async fn ok(session: &mut Session, request: Request) -> Response {
     session
         .call(request.clone())
         .await
