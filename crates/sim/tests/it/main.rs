@@ -16,3 +16,4 @@ mod topologies;
 mod watches;
 mod weak;
 mod world;
+mod zookeeper;

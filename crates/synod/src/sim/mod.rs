@@ -139,7 +139,7 @@ pub struct Run {
     /// Inject random faults of all kinds, or of one kind only, as in --swarm=crash-leader
     #[arg(long, value_name = "FAULT", num_args = 0..=1, require_equals = true)]
     pub swarm: Option<Option<Fault>>,
-    /// Run and check the clients of a further API: zookeeper
+    /// Run and check the clients of a further API: zookeeper, consul or locks
     #[arg(long, value_name = "NAME")]
     pub api: Option<Api>,
     /// Script to run instead of the options above: see docs/scripts.md

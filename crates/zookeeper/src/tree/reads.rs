@@ -57,7 +57,7 @@ impl Tree {
         Ok(children)
     }
 
-    /// Returns a page of all nodes, ordered by their parent's path and then by name. It begins behind the path
+    /// Returns a page of all nodes, ordered by their parent's path and then by name. It begins behind
     /// `after`, and ends with the node that reaches one of the limits.
     pub fn nodes_after(
         &self,
@@ -81,11 +81,16 @@ impl Tree {
 
     /// Returns the paths of a session's ephemeral nodes, in order.
     pub fn ephemerals(&self, session: SessionId) -> Result<Vec<String>, ModelError> {
+        self.first_ephemerals(session, usize::MAX)
+    }
+
+    /// Returns the first of these paths: up to `count_max`, which is at least 1.
+    pub fn first_ephemerals(&self, session: SessionId, count_max: usize) -> Result<Vec<String>, ModelError> {
         let mut paths = Vec::new();
         if self.ephemeral_bytes(session) > 0 {
             self.scan(&numbered_key(EPHEMERALS, session.0, ""), &[], &mut |path, _| {
                 paths.push(layout::text(path)?.to_owned());
-                Ok(true)
+                Ok(paths.len() < count_max)
             })?;
         }
         Ok(paths)
@@ -132,8 +137,8 @@ impl Tree {
         Ok(names)
     }
 
-    /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for the
-    /// first part. Also returns its value for the next part, if there is one.
+    /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for
+    /// the first part. Also returns its value for the next part, if there is one.
     pub(crate) fn count_part(&self, path: &str, after: &[u8]) -> Result<(u64, Option<Vec<u8>>), ModelError> {
         let (prefix, mut count, mut next) = (self.meta.nodes_prefix(&[path, "/"].concat()), 0, None);
         self.scan(&prefix, after, &mut |key, _| {

@@ -8,6 +8,7 @@ mod etcd;
 mod postgres;
 mod recipe;
 mod synod;
+mod zookeeper;
 
 use super::Test;
 use super::cluster::{Cluster, Node, Problem};
@@ -30,6 +31,7 @@ const BUILT_IN: &[(&str, Constructor)] = &[
     ("etcd", etcd::target),
     ("consul", consul::target),
     ("postgres", postgres::target),
+    ("zookeeper", zookeeper::target),
 ];
 
 /// Maximum number of nodes. More are refused.

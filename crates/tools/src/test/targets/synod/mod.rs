@@ -7,6 +7,7 @@ use super::{Fault, Target, etcd, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT, spawn};
 use crate::test::wait::{Boxed, eventually, insist};
+use crate::test::workload::zookeeper::{self, Barrier};
 use crate::test::workload::{self, Endpoint, Workload};
 use log_cut::{Cut, cut_log};
 use serde_json::Value;
@@ -52,6 +53,7 @@ impl Target for Synod {
         workload::etcd::workloads()
             .into_iter()
             .chain(workload::keyspaces::workloads())
+            .chain(zookeeper::workloads(Barrier::Sync))
             .chain(workload::consul::workloads())
             .collect()
     }
