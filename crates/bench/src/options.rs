@@ -24,6 +24,8 @@ pub enum Api {
     /// ZooKeeper's protocol. A put is `setData` of the node `/KEY`, which must exist. A serializable get is
     /// `getData`, and a get is `sync` and `getData`.
     ZooKeeper,
+    /// Consul's keys. A get has `?consistent`, and a serializable get `?stale`.
+    Consul,
 }
 
 /// Relative frequency of each operation.

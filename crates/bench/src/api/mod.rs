@@ -2,6 +2,7 @@
 //!
 //! An API whose responses keep the order of its requests needs only a [`pipeline::Codec`].
 
+mod consul;
 mod pipeline;
 mod zookeeper;
 
@@ -13,6 +14,7 @@ use pipeline::Pipeline;
 pub(crate) fn connect(api: Api, authority: &str, is_secure: bool) -> Box<dyn Protocol> {
     match api {
         Api::Etcd => Box::new(Connection::new(authority, 1, is_secure)),
+        Api::Consul => Box::new(Pipeline::new(Box::new(consul::Consul { host: authority.to_owned() }))),
         Api::ZooKeeper => Box::new(Pipeline::new(Box::new(zookeeper::ZooKeeper::default()))),
     }
 }

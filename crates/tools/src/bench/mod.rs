@@ -35,6 +35,7 @@ Examples:
   # With the processor time of the members
   synod bench --server-pid $(pgrep -d, -x synod) --json
   synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90 --local
+  synod bench --api consul --endpoints localhost:8500
   synod bench watchers
   synod bench leases
   synod bench levels --quick
@@ -73,7 +74,7 @@ pub struct Bench {
     pub command: Option<BenchCommand>,
     #[command(flatten)]
     pub at: Endpoints,
-    /// API of the endpoints: etcd or zookeeper
+    /// API of the endpoints: etcd, zookeeper or consul
     #[arg(long, value_name = "NAME", default_value = "etcd", value_parser = api)]
     pub api: Api,
     /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
@@ -151,8 +152,9 @@ pub fn run(options: &Bench) -> Done {
 fn api(name: &str) -> Result<Api, &'static str> {
     match name {
         "etcd" => Ok(Api::Etcd),
+        "consul" => Ok(Api::Consul),
         "zookeeper" => Ok(Api::ZooKeeper),
-        _ => Err("use etcd or zookeeper"),
+        _ => Err("use etcd, zookeeper or consul"),
     }
 }
 
@@ -162,7 +164,7 @@ fn measure(options: &Bench) -> Done {
     let base = Options {
         api: options.api,
         endpoints: options.at.endpoints.clone(),
-        tls: tls_of(&options.at.endpoints)?,
+        tls: tls_of(options.api, &options.at.endpoints)?,
         key_bytes: options.key_bytes.into(),
         key_prefix: random_prefix(KEY_BEGINNING),
         value_bytes: options.value_bytes,
@@ -228,23 +230,37 @@ fn write_keys(options: &Options) -> Result<(), Failure> {
 }
 
 /// Returns the load generator's TLS configuration, if an endpoint needs one.
-fn tls_of(endpoints: &[String]) -> Result<Option<Tls>, Failure> {
+fn tls_of(api: Api, endpoints: &[String]) -> Result<Option<Tls>, Failure> {
     if !endpoints.iter().any(|endpoint| is_secure(endpoint)) {
         return Ok(None);
     }
     let client = tls::client().map_err(|error| Failure::Usage(error.to_string()))?;
-    Ok(Some(Tls(client.config(Protocol::Http2))))
+    Ok(Some(Tls(client.config(if api == Api::Etcd { Protocol::Http2 } else { Protocol::Http1 }))))
 }
 
 /// Deletes the keys of the benchmark. Prints a warning if that fails.
 fn delete_keys(options: &Options) {
     let deleted = match options.api {
         Api::Etcd => delete_prefix(options),
+        Api::Consul => delete_consul_prefix(options),
         Api::ZooKeeper => zookeeper::delete_nodes(options),
     };
     if let Err(failure) = deleted {
         eprintln!("{}\n{}", failure.text(), remaining_keys(options));
     }
+}
+
+fn delete_consul_prefix(options: &Options) -> Done {
+    let mut client = synod_client::http::HttpClient::new(&options.endpoints[0]);
+    let path = format!("/v1/kv/{}?recurse", options.key_prefix);
+    let deletion = client.ask(&http::Method::DELETE, &path, &[], String::new());
+    let why = match block_on(async { tokio::time::timeout(DELETE_TIMEOUT, deletion).await }) {
+        Ok(Ok(answer)) if answer.status.is_success() => return Ok(()),
+        Ok(Ok(answer)) => String::from_utf8_lossy(&answer.body).into_owned(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer in time".to_owned(),
+    };
+    Err(Failure::Usage(format!("Cannot delete the keys: {why}.")))
 }
 
 fn delete_prefix(options: &Options) -> Done {
@@ -269,6 +285,7 @@ fn name_keys_if_interrupted(advice: String) {
 fn remaining_keys(options: &Options) -> String {
     let command = match options.api {
         Api::Etcd => format!("synod del --prefix {} --batch 20000", options.key_prefix),
+        Api::Consul => format!("consul kv delete -recurse {}", options.key_prefix),
         Api::ZooKeeper => format!("zkCli.sh deleteall {}", zookeeper::parent(options)),
     };
     format!("The benchmark's keys may remain. Delete them with `{command}`.")

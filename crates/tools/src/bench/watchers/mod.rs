@@ -132,7 +132,7 @@ pub fn run(options: &BenchWatchers) -> Done {
     }
     let puts = Options {
         endpoints: options.at.endpoints.clone(),
-        tls: tls_of(&options.at.endpoints)?,
+        tls: tls_of(synod_bench::Api::Etcd, &options.at.endpoints)?,
         clients: options.clients,
         key_bytes: KEY_BYTES_MIN.into(),
         key_prefix: random_prefix(KEY_BEGINNING),
