@@ -80,7 +80,9 @@ impl Action {
             Op::Key { key, .. } => Subject::Key(key),
             _ => Subject::Catalog,
         });
-        subjects.zip(ops.iter().map(Op::writes)).collect()
+        // A deregistration first reads its record, but does not return it.
+        let only_writes = matches!(self, Action::Write(_, view) if view.form != view::Form::Txn);
+        subjects.zip(ops.iter().map(|op| only_writes || op.writes())).collect()
     }
 }
 

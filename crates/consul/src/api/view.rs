@@ -49,7 +49,7 @@ pub(super) enum Form {
 /// Converts the result of a request into its response. It needs no state, so it can run on any thread.
 #[derive(Debug)]
 pub struct View {
-    form: Form,
+    pub(super) form: Form,
     /// The end of the path.
     name: String,
     datacenter: String,
