@@ -4,7 +4,8 @@
 //!   [`Registry`], the versions of linearizable and sequential keyspaces, outcomes, sagas, and the journals
 //!   of the processes.
 //! - [`processes`] runs transaction participants, the coordinator and the saga orchestrator on that log.
-//! - [`transactions`] serves the clients of these processes.
+//! - [`transactions`] serves the clients of these processes. In a cluster with several groups, it also
+//!   routes requests and moves ranges: see [`Layout`].
 //! - [`reads`], [`writes`] and [`session`] serve the clients of linearizable and sequential keyspaces.
 //! - [`weak`] runs one member's replica of a causal or eventual keyspace, on a log of its own.
 
@@ -17,6 +18,10 @@ pub mod transactions;
 pub mod weak;
 pub mod writes;
 
+pub use state::{
+    BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
+    GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
+};
 pub use state::{
     Branches, CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact,
     DESCRIPTION_BYTES_MAX, Done, EXTERNAL_PARTICIPANTS_MAX, Entry, Executed, ExternalParticipant, History,

@@ -113,6 +113,9 @@ pub enum ReadError {
     /// The keyspace was dropped meanwhile. Another one may have its name now.
     #[error("the keyspace was deleted")]
     Dropped,
+    /// The keyspace has ranges. Read it with `Request::Page`.
+    #[error("the cluster has just got a second group: try again")]
+    Divided,
     /// The storage of the state has failed.
     #[error("this member cannot read its state ({0}): use another member")]
     Storage(String),
@@ -197,7 +200,10 @@ impl Read {
         if state.registry().keyspace_on_log(space).is_none() {
             return Err(ReadError::Dropped);
         }
-        if !state.has_version(at) {
+        if state.is_divided(space) {
+            return Err(ReadError::Divided);
+        }
+        if !state.has_version(at) || at < state.last_move_of(space) {
             return Err(ReadError::TooOld(at));
         }
         let visible = match &self.request.keys {

@@ -86,7 +86,7 @@ pub enum Input {
         branches: ByParticipant,
         /// Time after which the transaction is aborted, if it still can be.
         timeout: Duration,
-        /// The client's encoded [`IdempotencyKey`](crate::IdempotencyKey), if it has one.
+        /// The encoded place of the outcome, if that is stored.
         receipt: Option<Bytes>,
     },
     /// An operator's [`commit::Request::Forget`]. It is answered by a [`Reply`].

@@ -3,7 +3,9 @@
 use super::hosted::{Heard, Hosted};
 use super::instance::Output;
 use super::{Notice, Outbox, ProcessHost, ProcessMessage};
-use crate::state::{KeyspaceId, Keyspaces, ProcessId, ReadCheck, Resolution, Step, Verdict, View};
+use crate::state::{
+    CONTACTS_MAX, GROUP_IDS_MAX, KeyspaceId, Keyspaces, ProcessId, ReadCheck, Resolution, Step, Verdict, View,
+};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use synod_protocols::commit::{
@@ -59,7 +61,8 @@ impl ProcessHost {
         // The participant refuses work that is malformed.
         let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
         let values = state.load(View::Pending(self.unapplied.entry(space).or_default()), space, &ops)?;
-        let check = values.as_ref().ok().and_then(|values| ReadCheck::new(&ops, values));
+        let check =
+            values.as_ref().ok().and_then(|values| ReadCheck::new(&ops, values, state.division().is_some()));
         instance.process_mut().resource_mut().set_values(values);
         Ok(check)
     }
@@ -127,6 +130,7 @@ impl ProcessHost {
                     is_kept: true,
                     transactions_max: TRANSACTIONS_MAX,
                     ended_max: ENDED_MAX,
+                    coordinators_max: CONTACTS_MAX + GROUP_IDS_MAX,
                     ..ParticipantConfig::new(NodeId(space.0), Keyspace::kept(values))
                 };
                 let (output, held) = self.keyspace(space).begin(now, incarnation, config, records);
@@ -176,7 +180,7 @@ fn values_in_doubt(
         // These held when the work was prepared. Their versions may have expired since.
         ops.retain(|op| !matches!(op, KeyOp::Unchanged { .. }));
         let corrupt = |_| ModelError::Corrupt { table: "journals", what: "prepared work cannot be repeated" };
-        values.append(&mut state.load(View::Stored, space, &ops)?.map_err(corrupt)?);
+        values.append(&mut state.load_locked(View::Stored, space, &ops)?.map_err(corrupt)?);
     }
     Ok(values)
 }

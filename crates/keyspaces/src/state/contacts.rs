@@ -86,6 +86,11 @@ impl Keyspaces {
         Ok(Ok(()))
     }
 
+    /// True if another cluster has ever used the keyspace.
+    pub(crate) fn has_contacts(&self, space: KeyspaceId) -> Result<bool, ModelError> {
+        Ok(self.count_contacts(space)? > 0)
+    }
+
     fn count_contacts(&self, space: KeyspaceId) -> Result<usize, ModelError> {
         let mut count = 0;
         let mut visit = |_, _: &_| {

@@ -6,8 +6,8 @@
 //! [`crate::processes`].
 
 use super::{
-    Entry, IdempotencyKey, Journal, KeyspaceId, Keyspaces, Label, Outcome, ReadCheck, Receipt, Route,
-    Verdict, Version, value_key,
+    Assembly, Entry, Journal, KeyspaceId, Keyspaces, Label, Once, Outcome, ReadCheck, Route, Verdict,
+    Version, value_key,
 };
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -158,14 +158,14 @@ fn checkpoint_key(process: ProcessId) -> Vec<u8> {
     [&b"k"[..], &process.number().to_be_bytes()].concat()
 }
 
-/// Returns the receipt in a record of the coordinator, with its key.
-fn receipt_in(record: &Bytes) -> Option<(IdempotencyKey, Receipt)> {
+/// Returns the outcome in a record of the coordinator, with its place. It lacks its version.
+fn receipt_in(record: &Bytes) -> Option<(Once, Outcome)> {
     let CoordinatorRecord::Receipt { txn, label, answers } = Wire::from_bytes(record.clone()).ok()? else {
         return None;
     };
-    let outcome =
-        Outcome { txn: Some(txn), route: Route::TwoPhase, version: Version(0), result: Ok(answers) };
-    Some((IdempotencyKey::from_bytes(label).ok()?, Receipt::Transaction { outcome }))
+    let (once, assembly) = <(Once, Assembly)>::from_bytes(label).ok()?;
+    let result = Ok(assembly.assemble(answers));
+    Some((once, Outcome { txn: Some(txn), route: Route::TwoPhase, version: Version(0), result }))
 }
 
 impl Keyspaces {
@@ -294,7 +294,9 @@ impl Keyspaces {
             if !self.may_count(process, &records, check)? {
                 return Ok(Verdict::Broken);
             }
-            let committed = self.follow_promises(process, &records);
+            let decided = self.timing.and_then(|timing| timing.commit);
+            self.raise(decided.unwrap_or_default());
+            let committed = decided.or(self.follow_promises(process, &records));
             let records = match process {
                 ProcessId::Keyspace(space) if !writes.is_empty() => {
                     let version = committed.unwrap_or_else(|| self.tick());
@@ -302,7 +304,7 @@ impl Keyspaces {
                     records
                 }
                 ProcessId::Keyspace(_) => records,
-                ProcessId::Coordinator => self.store_receipts(records),
+                ProcessId::Coordinator => self.store_receipts(records)?,
                 ProcessId::Orchestrator => self.store_saga_records(index, records)?,
             };
             if replaces {
@@ -333,17 +335,22 @@ impl Keyspaces {
         check: Option<ReadCheck>,
     ) -> Result<bool, ModelError> {
         if let ProcessId::Keyspace(space) = process {
+            let lacks_version = self.timing.is_none_or(|timing| timing.commit.is_none());
+            if self.lacks_timing() || lacks_version && self.commit_of_other_group(process, records).is_some()
+            {
+                return Ok(false);
+            }
             return check.map_or(Ok(true), |check| self.holds(space, &check));
         }
-        let key = |record: &Bytes| match process {
-            ProcessId::Coordinator => receipt_in(record).map(|(key, _)| key),
+        let once = |record: &Bytes| match process {
+            ProcessId::Coordinator => receipt_in(record).map(|(once, _)| once),
             _ => match SagaRecord::from_bytes(record.clone()) {
-                Ok(SagaRecord::Began { plan, .. }) => Label::of(&plan).key,
+                Ok(SagaRecord::Began { plan, .. }) => Label::of(&plan).key.map(|key| Once::Key { key }),
                 _ => None,
             },
         };
-        for key in records.iter().filter_map(key) {
-            if self.receipt(&key)?.is_some() {
+        for once in records.iter().filter_map(once) {
+            if !self.is_due(&once)? {
                 return Ok(false);
             }
         }
@@ -351,11 +358,19 @@ impl Keyspaces {
     }
 
     /// Stores the receipts among the coordinator's records, and returns the other records.
-    fn store_receipts(&mut self, mut records: Vec<Bytes>) -> Vec<Bytes> {
-        records.retain(|record| {
-            receipt_in(record).map(|(key, receipt)| self.keep_outcome(&key, receipt)).is_none()
-        });
-        records
+    fn store_receipts(&mut self, records: Vec<Bytes>) -> Result<Vec<Bytes>, ModelError> {
+        self.follow_decisions(&records)?;
+        let mut others = Vec::new();
+        for record in records {
+            match receipt_in(&record) {
+                Some((once, outcome @ Outcome { txn: Some(txn), .. })) => {
+                    let version = self.decided_version(txn)?.unwrap_or_default();
+                    self.track(once, &Outcome { version, ..outcome });
+                }
+                _ => others.push(record),
+            }
+        }
+        Ok(others)
     }
 
     /// Removes a keyspace's values and its journal. Its replaced values expire as usual.

@@ -19,8 +19,13 @@
 //! | `g`, inverted id of a saga, 255, name of a step | the result of that step at a keyspace |
 //! | `o`, inverted id of an unfinished saga | nothing |
 //! | `y`, a version | the receipt or the saga whose retention began then |
+//! | `m` | the [`Membership`] in a cluster with several groups |
+//! | `t`, id of a commit that some participant has not acknowledged | its version |
+//! | `w` | the [`Transfer`] |
+//! | `d`, id of a move, a number | a key that has changed during the move |
 
 mod contacts;
+mod groups;
 mod incarnations;
 mod journals;
 mod outcomes;
@@ -32,6 +37,11 @@ mod versions;
 mod work;
 
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
+pub(crate) use groups::{Assembly, GROUP_IDS_MAX, Parts, is_placement, participant_in};
+pub use groups::{
+    BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
+    GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
+};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
@@ -134,10 +144,10 @@ pub enum Command {
         /// The record that prevents a second execution.
         once: Once,
     },
-    /// Stores the outcome of an aborted transaction, unless its key has a receipt.
+    /// Stores the outcome of an aborted transaction, unless it has one already.
     Abort {
-        /// The client's key.
-        key: IdempotencyKey,
+        /// The place of the outcome.
+        once: Once,
         /// The outcome.
         outcome: Outcome,
     },
@@ -145,6 +155,18 @@ pub enum Command {
     Expire {
         /// The leader's configuration.
         retention: Retention,
+    },
+    /// Changes the layout, or continues a move.
+    Groups {
+        /// The command.
+        command: GroupCommand,
+    },
+    /// Another command, with the timestamps that it needs in a cluster with several groups.
+    Timed {
+        /// The timestamps.
+        timing: Timing,
+        /// The encoded command.
+        command: Bytes,
     },
 }
 
@@ -157,8 +179,10 @@ wire_format!(enum Command {
     6 => Seal { secret },
     7 => Contact { space, coordinator, contact },
     8 => Execute { branches, once },
-    9 => Abort { key, outcome },
+    9 => Abort { once, outcome },
     10 => Expire { retention },
+    11 => Groups { command },
+    12 => Timed { timing, command },
 });
 
 impl Command {
@@ -203,6 +227,8 @@ pub enum Response {
     Executed(Executed),
     /// Time until more data expires, if there is any left.
     Expired(Option<Duration>),
+    /// Response about groups. The error is a message for the operator.
+    Groups(Result<(), String>),
 }
 
 /// The replicated state of the keyspaces: the registry, the values on the log, and the journals of processes.
@@ -218,6 +244,10 @@ pub struct Keyspaces {
     clock: Clock,
     /// Time of the entry that is being applied.
     time: WallTime,
+    /// Its timestamps, if it has any.
+    timing: Option<Timing>,
+    membership: Option<Membership>,
+    transfer: Transfer,
 }
 
 impl Keyspaces {
@@ -274,6 +304,7 @@ impl Keyspaces {
         };
         self.generation += 1;
         self.load_clock()?;
+        self.load_membership()?;
         self.load_must_run()?;
         self.load_prepared()
     }
@@ -283,12 +314,21 @@ impl Keyspaces {
         match command {
             Command::Process { step } => self.take_step(index, step).map(Response::Process),
             Command::Execute { branches, once } => self.execute_work(&branches, once).map(Response::Executed),
-            Command::Abort { key, .. } if self.receipt(&key)?.is_some() => {
-                Ok(Response::Executed(Executed::Skipped))
-            }
-            Command::Abort { key, outcome } => {
-                self.keep_outcome(&key, Receipt::Transaction { outcome: outcome.clone() });
-                Ok(Response::Executed(Executed::Ended(outcome)))
+            Command::Abort { once, outcome } => self.store_abort(once, outcome).map(Response::Executed),
+            Command::Groups { command } => self.apply_to_groups(command).map(Response::Groups),
+            Command::Timed { timing, command } if self.timing.is_none() => {
+                let Ok(command) = Command::from_bytes(command) else {
+                    return Ok(Response::Registry(Err(Refusal::Malformed)));
+                };
+                // An expiry that raised the clock would cause the next one.
+                if !matches!(command, Command::Expire { .. }) {
+                    self.raise(timing.floor);
+                }
+                (self.timing, self.time) =
+                    (Some(timing), WallTime(self.version().max(timing.floor).0 / 1_000));
+                let response = self.execute(index, command);
+                self.timing = None;
+                response
             }
             Command::Expire { retention } => self.expire(retention).map(Response::Expired),
             command => self.apply_to_registry(index, command).map(Response::Registry),
@@ -300,6 +340,9 @@ impl Keyspaces {
         index: Index,
         command: Command,
     ) -> Result<Result<Done, Refusal>, ModelError> {
+        if let Some(objection) = self.objection(&command) {
+            return Ok(Err(objection));
+        }
         if let Command::Drop { name, force } = &command
             && let Some(space) = self.registry.keyspace(name)
         {
@@ -326,6 +369,7 @@ impl Keyspaces {
         if done.is_ok() {
             self.table.put(REGISTRY_KEY, self.registry.to_bytes());
             self.generation += 1;
+            self.publish_keyspaces()?;
         }
         Ok(done)
     }
@@ -365,8 +409,19 @@ impl DataModel for Keyspaces {
     fn open(map: SharedMap) -> Result<Self, ModelError> {
         let (table, registry) = (Table::open(map, PREFIX)?, Registry::default());
         let (must_run, prepared) = (MustRun::new(), Prepared::default());
-        let (clock, time) = Default::default();
-        let mut keyspaces = Keyspaces { table, registry, generation: 0, must_run, prepared, clock, time };
+        let (clock, time, timing, membership, transfer) = Default::default();
+        let mut keyspaces = Keyspaces {
+            table,
+            registry,
+            generation: 0,
+            must_run,
+            prepared,
+            clock,
+            time,
+            timing,
+            membership,
+            transfer,
+        };
         keyspaces.load_all()?;
         Ok(keyspaces)
     }

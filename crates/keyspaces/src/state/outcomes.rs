@@ -4,9 +4,11 @@
 //! coordinator's commit, or with the beginning of the saga. An entry that finds a receipt under its key has
 //! no effect. So of all requests with one key, only the first in the log takes effect, under any leaders.
 
-use super::{Keyspaces, Version, decode};
+use super::groups::{Budget, Span};
+use super::{KeyspaceId, Keyspaces, Version, decode};
 use bytes::Bytes;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, TxnId};
 use synod_protocols::saga::SagaId;
@@ -26,9 +28,18 @@ pub struct IdempotencyKey {
     pub id: Bytes,
     /// Digest of the request.
     pub request: Bytes,
+    /// The first key of the transaction. The receipt moves with it between groups.
+    pub(crate) anchor: Option<(KeyspaceId, String)>,
 }
 
-wire_format!(struct IdempotencyKey { id, request });
+wire_format!(struct IdempotencyKey { id, request, anchor });
+
+impl IdempotencyKey {
+    /// Creates a key from its two digests.
+    pub fn new(id: Bytes, request: Bytes) -> IdempotencyKey {
+        IdempotencyKey { id, request, anchor: None }
+    }
+}
 
 /// The way in which a transaction was run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +71,7 @@ pub struct Outcome {
     pub txn: Option<TxnId>,
     /// The way in which it was run.
     pub route: Route,
-    /// Version that it has read or written. Without meaning for two-phase commit.
+    /// Version that it has read or written. Two-phase commit has one only with several groups.
     pub version: Version,
     /// Data that it has read, by participant, or the reason for its abort.
     pub result: Result<Vec<(NodeId, Bytes)>, AbortReason>,
@@ -116,11 +127,11 @@ impl Wire for Retention {
 
 /// An entry of the queue of outcomes.
 pub(super) enum Expiring {
-    Receipt { id: Bytes },
+    Receipt { id: Bytes, anchor: Option<(KeyspaceId, String)> },
     Saga { saga: SagaId },
 }
 
-wire_format!(enum Expiring { 1 => Receipt { id }, 2 => Saga { saga } });
+wire_format!(enum Expiring { 1 => Receipt { id, anchor }, 2 => Saga { saga } });
 
 fn receipt_key(id: &[u8]) -> Vec<u8> {
     [b"i", id].concat()
@@ -145,7 +156,41 @@ impl Keyspaces {
     /// Stores a receipt for the retention of outcomes.
     pub(super) fn keep_outcome(&mut self, key: &IdempotencyKey, receipt: Receipt) {
         self.put_receipt(key, receipt);
-        self.begin_retention(&Expiring::Receipt { id: key.id.clone() });
+        self.begin_retention(&Expiring::Receipt { id: key.id.clone(), anchor: key.anchor.clone() });
+    }
+
+    /// Copies the receipts of an interval, from the place `next` of the queue on. True at its end.
+    pub(super) fn copy_receipts(
+        &self,
+        span: &Span,
+        next: &mut Version,
+        budget: &mut Budget,
+        copies: &mut Vec<(IdempotencyKey, Receipt)>,
+    ) -> Result<bool, ModelError> {
+        let (mut entries, mut has_all, mut examined) = (Vec::new(), true, Budget::default());
+        self.table.scan_from(
+            QUEUE,
+            &self.clock.outcomes_swept.max(*next).key(QUEUE),
+            &mut |place, entry| {
+                has_all = examined.take(entry.len());
+                entries.push((Version::in_key(&place, QUEUE.len()), entry.clone()));
+                if has_all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            },
+        )?;
+        for (place, entry) in entries {
+            if let Expiring::Receipt { id, anchor: Some((space, key)) } = decode(entry)?
+                && span.contains(space, key.as_bytes())
+                && let Some(stored) = self.table.get(&receipt_key(&id))?
+            {
+                if !budget.take(key.len() + stored.len()) {
+                    return Ok(false);
+                }
+                let (request, receipt) = decode(stored)?;
+                copies.push((IdempotencyKey { id, request, anchor: Some((space, key)) }, receipt));
+            }
+            *next = Version(place.0 + 1);
+        }
+        Ok(has_all)
     }
 
     pub(super) fn begin_retention(&mut self, expiring: &Expiring) {
@@ -160,7 +205,7 @@ impl Keyspaces {
             self.due(QUEUE, self.clock.outcomes_swept, retention.outcomes, EXPIRED_OUTCOMES_MAX)?;
         for (place, entry) in due {
             let id = match decode(entry)? {
-                Expiring::Receipt { id } => Some(id),
+                Expiring::Receipt { id, .. } => Some(id),
                 Expiring::Saga { saga } => {
                     self.clock.expired_saga = self.clock.expired_saga.max(saga);
                     self.remove_saga(saga)?.map(|key| key.id)

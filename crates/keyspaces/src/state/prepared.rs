@@ -8,13 +8,14 @@
 //!   its decision. A snapshot from that version on includes its writes, and never waits.
 //! - The decision of **another cluster's coordinator** is unknown until it arrives. The transaction gets the
 //!   version at which the last keyspace here has prepared it. It has all of its locks here from then on. A
-//!   snapshot from that version on names it as in doubt, and its host waits.
+//!   snapshot from that version on names it as in doubt, and its host waits. Another **group** is
+//!   treated in the same way, but its decision brings a higher version.
 //!
 //! Either way, a transaction has one version in all keyspaces of this log. The limits of a participant bound
 //! the number and the size of prepared transactions.
 
 use super::values::Range;
-use super::{KeyspaceId, Keyspaces, ProcessId, Version, decode};
+use super::{KeyspaceId, Keyspaces, ProcessId, Span, Version, decode, is_placement};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use synod_protocols::commit::{
@@ -42,6 +43,8 @@ struct Branch {
     locks: Footprint,
     /// The operations that write, ordered by key. Those on one key are in their original order.
     writes: Vec<KeyOp>,
+    /// The keys that it only reads. The flag is true for a prefix.
+    reads: Vec<(String, bool)>,
 }
 
 fn version_key(txn: TxnId) -> Vec<u8> {
@@ -52,6 +55,10 @@ impl Keyspaces {
     /// True if a keyspace has prepared this transaction, and has not ended it.
     pub fn is_prepared(&self, space: KeyspaceId, txn: TxnId) -> bool {
         self.prepared.0.get(&txn).is_some_and(|promise| promise.branches.contains_key(&space))
+    }
+
+    pub(crate) fn is_prepared_anywhere(&self, txn: TxnId) -> bool {
+        self.prepared.0.contains_key(&txn)
     }
 
     /// Returns [`Refusal::Locked`] if a prepared transaction has a lock that conflicts with `footprint`.
@@ -162,6 +169,18 @@ impl Prepared {
         self.foreign(own, space).find(|(_, branch)| !branch.writes_to(range).is_empty()).map(|(txn, _)| txn)
     }
 
+    pub(super) fn version(&self, txn: TxnId) -> Option<Version> {
+        self.0.get(&txn).map(|promise| promise.version)
+    }
+
+    /// True if a transaction has a lock in the interval.
+    pub(super) fn uses(&self, span: &Span) -> bool {
+        self.at(span.space).any(|(.., branch)| {
+            branch.writes.iter().any(|op| span.meets(span.space, op.key(), false))
+                || branch.reads.iter().any(|(key, is_prefix)| span.meets(span.space, key, *is_prefix))
+        })
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -212,9 +231,11 @@ impl Branch {
     fn new(work: Vec<Bytes>) -> Branch {
         let mut ops: Vec<KeyOp> = work.into_iter().flat_map(Vec::<KeyOp>::from_bytes).flatten().collect();
         let locks = Footprint::of(&ops);
+        let reads = ops.iter().filter(|op| !op.writes() && !is_placement(op));
+        let reads = reads.map(|op| (op.key().to_owned(), op.is_prefix())).collect();
         ops.retain(KeyOp::writes);
         ops.sort_by(|one, other| one.key().cmp(other.key()));
-        Branch { locks, writes: ops }
+        Branch { locks, writes: ops, reads }
     }
 
     fn writes_to(&self, range: Range<'_>) -> &[KeyOp] {

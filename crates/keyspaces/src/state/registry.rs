@@ -161,6 +161,10 @@ pub enum Refusal {
     Endpoints,
     /// The keyspace knows the maximum number of coordinators.
     Coordinators,
+    /// Some ranges of the keyspace are not in the first group.
+    Spread(String),
+    /// This is not the first group.
+    OtherGroup,
     /// The command cannot be decoded.
     Malformed,
 }
@@ -213,6 +217,14 @@ impl fmt::Display for Refusal {
                 "{CONTACTS_MAX} other clusters already coordinate transactions on this keyspace, which is \
                  the maximum: use another keyspace"
             ),
+            Refusal::Spread(name) => write!(
+                f,
+                "the keyspace `{name}` has ranges in other groups: run `synod group balance off`, and move \
+                 them to group 1 first"
+            ),
+            Refusal::OtherGroup => {
+                f.write_str("only the first group does this: send the request to its members")
+            }
             Refusal::Malformed => f.write_str(
                 "the command cannot be decoded: this member may be older than the one that \
                     proposed it. Upgrade this member",
@@ -302,6 +314,11 @@ impl Registry {
         self.secret.get_or_insert(secret);
         self.keyspaces.insert(space.name.clone(), space.clone());
         Ok(space)
+    }
+
+    /// Replaces the keyspaces by those of the first group.
+    pub(super) fn replace_keyspaces(&mut self, keyspaces: &[Keyspace]) {
+        self.keyspaces = keyspaces.iter().map(|space| (space.name.clone(), space.clone())).collect();
     }
 
     /// Makes `member` the only founder of all keyspaces.

@@ -175,7 +175,7 @@ impl Keyspaces {
     pub(crate) fn abandon_saga(&mut self, saga: SagaId) -> Result<(), ModelError> {
         self.table.remove(&saga_key(OPEN, saga));
         if let Some(key) = self.remove_saga(saga)? {
-            self.begin_retention(&Expiring::Receipt { id: key.id });
+            self.begin_retention(&Expiring::Receipt { id: key.id, anchor: None });
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use synod_replica::model::ModelError;
 pub const LIST_BYTES_MAX: usize = 4 << 20;
 
 /// Length in bytes of the prefix of a value's key: the table's letter and the keyspace's id.
-const VALUE_PREFIX_BYTES: usize = 9;
+pub(super) const VALUE_PREFIX_BYTES: usize = 9;
 
 pub(super) fn value_key(space: KeyspaceId, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(VALUE_PREFIX_BYTES + key.len());
@@ -211,7 +211,7 @@ impl Keyspaces {
                 view.pending().flatten().chain(&committed).filter(|(key, _)| range.contains(key.as_bytes()));
             let stored = stored.pairs.into_iter().filter(|(key, _)| range.contains(key));
             let mut part: BTreeMap<_, _> = stored.map(|(key, value)| (key, Some(value))).collect();
-            part.extend(undone.values);
+            part.extend(undone.values.into_iter().filter(|(key, _)| self.owns(space, key)));
             part.extend(newer.map(|(key, value)| (Bytes::from(key.clone()), value.clone())));
             let _ = part.into_iter().try_for_each(|pair| page.push(pair));
             let Some(last) = undone.last else { break };
@@ -227,11 +227,23 @@ impl Keyspaces {
         max: usize,
     ) -> Result<Page, ModelError> {
         let mut page = Page::new(max);
-        if self.registry.keyspace_on_log(space).is_some() {
-            let (prefix, from) = (value_key(space, prefix), value_key(space, &[after, &[0]].concat()));
-            let mut visit =
-                |key: Bytes, value: &Bytes| page.push((key.slice(VALUE_PREFIX_BYTES..), Some(value.clone())));
-            self.table.scan_from(&prefix, &from, &mut visit)?;
+        if self.registry.keyspace_on_log(space).is_none() {
+            return Ok(page);
+        }
+        let (first, stored_prefix) = ([after, &[0]].concat(), value_key(space, prefix));
+        for span in self.own_spans(space) {
+            let from = first.as_slice().max(prefix).max(span.start.as_bytes());
+            if page.is_full() || !from.starts_with(prefix) || !span.contains(space, from) {
+                continue;
+            }
+            self.table.scan_from(&stored_prefix, &value_key(space, from), &mut |key, value| {
+                let key = key.slice(VALUE_PREFIX_BYTES..);
+                if span.contains(space, &key) {
+                    page.push((key, Some(value.clone())))
+                } else {
+                    ControlFlow::Break(())
+                }
+            })?;
         }
         Ok(page)
     }

@@ -144,9 +144,19 @@ impl Keyspaces {
         self.table.put(CLOCK_KEY, self.clock.to_bytes());
     }
 
+    /// Raises the clock to at least `version`.
+    pub(super) fn raise(&mut self, version: Version) {
+        if version > self.clock.now {
+            self.clock.now = version;
+            self.store_clock();
+        }
+    }
+
     /// Advances the clock, and returns the new version.
     pub(super) fn tick(&mut self) -> Version {
-        self.clock.now = self.clock.now.next().max(Version(self.time.0.saturating_mul(1_000)));
+        // Among several groups, only a time that the leader has compared with other clocks counts.
+        let time = if self.division().is_some() { 0 } else { self.time.0.saturating_mul(1_000) };
+        self.clock.now = self.clock.now.next().max(Version(time));
         self.store_clock();
         self.clock.now
     }
@@ -175,6 +185,7 @@ impl Keyspaces {
                 Some(value) => self.table.put(&stored, value),
                 None => self.table.remove(&stored),
             }
+            self.note_change(space, &key);
             if version > self.clock.swept {
                 self.table.put(&version.key(&undo_entries(space, key.as_bytes())), old.to_bytes());
                 changed.push(key);
@@ -182,6 +193,12 @@ impl Keyspaces {
         }
         if !changed.is_empty() {
             let place = [&version.key(QUEUE)[..], &space.0.to_be_bytes()].concat();
+            // Two groups may give the same version to transactions that do not conflict.
+            if self.membership.is_some()
+                && let Some(other) = self.table.get(&place)?
+            {
+                changed.extend(decode::<(KeyspaceId, Vec<String>)>(other)?.1);
+            }
             self.table.put(&place, (space, changed).to_bytes());
         }
         Ok(())

@@ -10,12 +10,12 @@
 use super::outcomes::{IdempotencyKey, Outcome, Receipt, Route};
 use super::sagas::Mark;
 use super::values::View;
-use super::{KeyspaceId, Keyspaces, Version};
+use super::{KeyspaceId, Keyspaces, Version, is_placement};
 use bytes::Bytes;
 use std::hash::Hasher;
-use synod_protocols::commit::{AbortReason, Changes, Footprint, KeyOp, Refusal, Values, execute};
+use synod_protocols::commit::{AbortReason, Changes, Footprint, Found, KeyOp, Refusal, Values, execute};
 use synod_protocols::saga::SagaId;
-use synod_protocols::{Fingerprint, NodeId, wire_format};
+use synod_protocols::{Fingerprint, NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
 
 /// Size of the values that are loaded for the work on one keyspace, in bytes. It may return far less, but
@@ -67,7 +67,7 @@ wire_format!(enum Once {
 pub enum Executed {
     /// The work has committed or aborted.
     Ended(Outcome),
-    /// Nothing was done, because a prepared transaction has a lock.
+    /// Nothing was done, because a prepared transaction has a lock, or this group does not serve a key.
     Locked(AbortReason),
     /// Nothing was done, because of the record that [`Once`] names.
     Skipped,
@@ -83,9 +83,12 @@ pub struct ReadCheck {
 wire_format!(struct ReadCheck { reads, digest });
 
 impl ReadCheck {
-    /// Creates the check for values that [`Keyspaces::load`] has returned.
-    pub(crate) fn new(ops: &[KeyOp], values: &Values) -> Option<ReadCheck> {
-        let reads = reads_of(ops);
+    /// Creates the check for values that [`Keyspaces::load`] has returned. With `has_groups`, it also names
+    /// the keys that are only written, because they may move.
+    pub(crate) fn new(ops: &[KeyOp], values: &Values, has_groups: bool) -> Option<ReadCheck> {
+        let puts = ops.iter().filter(|op| has_groups && matches!(op, KeyOp::Put { .. }));
+        let puts = puts.map(|op| KeyOp::Put { key: op.key().into(), value: Some(Bytes::new()) });
+        let reads: Vec<KeyOp> = puts.chain(reads_of(ops)).collect();
         (!reads.is_empty()).then(|| ReadCheck { reads, digest: digest(values) })
     }
 }
@@ -126,10 +129,25 @@ impl Keyspaces {
         space: KeyspaceId,
         ops: &[KeyOp],
     ) -> Result<Result<Values, Refusal>, ModelError> {
+        match self.misplacement(space, ops) {
+            Some(why) => Ok(Err(why)),
+            None if self.predates_move(view, space, ops) => Ok(Err(Refusal::TooOld)),
+            None => self.load_locked(view, space, ops),
+        }
+    }
+
+    /// Same as [`Keyspaces::load`] for work that has its locks. Its range may be frozen.
+    pub(crate) fn load_locked(
+        &self,
+        view: View<'_>,
+        space: KeyspaceId,
+        ops: &[KeyOp],
+    ) -> Result<Result<Values, Refusal>, ModelError> {
         let (mut values, mut bytes, mut examined) = (Values::new(), 0, 0);
         for read in reads_of(ops) {
             match read {
                 _ if bytes > LOADED_BYTES_MAX => return Ok(Err(Refusal::TooMuch)),
+                _ if is_placement(&read) => {}
                 KeyOp::Unchanged { key, is_prefix, since } => {
                     let (name, since) = ((key.as_str(), is_prefix), Version(since));
                     if let Err(why) =
@@ -166,6 +184,29 @@ impl Keyspaces {
         Ok(Outcome { txn: None, route: Route::Snapshot, version: at, result })
     }
 
+    /// Same as [`Keyspaces::read_snapshot`] for one get or scan, with the limits of a plain read.
+    pub(crate) fn read_page(&self, branches: &Branches, at: Version) -> Result<Outcome, ModelError> {
+        let view = View::At(at);
+        let is_stored =
+            |(space, ops): &&(_, Vec<_>)| self.has_version(at) && !self.predates_move(view, *space, ops);
+        let (space, found) = match branches.first().filter(is_stored).map(|(space, ops)| (*space, &ops[..])) {
+            Some((space, [KeyOp::Get { key }])) => {
+                let value = self.value_in(view, space, key.as_bytes())?;
+                (space, value.map_or(Found::Missing, |value| Found::Value { value }))
+            }
+            Some((space, [KeyOp::Scan { prefix, after, limit }, ..])) => {
+                let page =
+                    self.page_in(view, space, (prefix.as_bytes(), after.as_bytes()), *limit as usize)?;
+                let pairs =
+                    page.pairs.into_iter().map(|(key, value)| (String::from_utf8_lossy(&key).into(), value));
+                (space, Found::Pairs { pairs: pairs.collect() })
+            }
+            _ => return self.read_snapshot(branches, at),
+        };
+        let result = Ok(vec![(NodeId(space.0), vec![found].to_bytes())]);
+        Ok(Outcome { txn: None, route: Route::Snapshot, version: at, result })
+    }
+
     /// True if the values that a participant has read are still the stored ones.
     pub(super) fn holds(&self, space: KeyspaceId, check: &ReadCheck) -> Result<bool, ModelError> {
         Ok(self.load(View::Stored, space, &check.reads)?.is_ok_and(|values| digest(&values) == check.digest))
@@ -174,6 +215,12 @@ impl Keyspaces {
     pub(super) fn execute_work(&mut self, branches: &Branches, once: Once) -> Result<Executed, ModelError> {
         if !self.is_due(&once)? {
             return Ok(Executed::Skipped);
+        }
+        for (space, ops) in branches {
+            let untimed = || self.lacks_timing().then_some(Refusal::Busy);
+            if let Some(why) = self.misplacement(*space, ops).or_else(untimed) {
+                return Ok(Executed::Locked(AbortReason::No { participant: NodeId(space.0), why }));
+            }
         }
         for (space, ops) in branches.iter().take_while(|_| !self.prepared.is_empty()) {
             if let Some(why) = self.lock_against(*space, &Footprint::of(ops)) {
@@ -195,8 +242,24 @@ impl Keyspaces {
         Ok(Executed::Ended(outcome))
     }
 
+    pub(super) fn store_abort(&mut self, once: Once, outcome: Outcome) -> Result<Executed, ModelError> {
+        if !self.is_due(&once)? {
+            return Ok(Executed::Skipped);
+        }
+        if matches!(&once, Once::Key { key } if !self.is_home_of(key)) {
+            return Ok(Executed::Locked(outcome.result.err().unwrap_or(AbortReason::TooLong)));
+        }
+        self.track(once, &outcome);
+        Ok(Executed::Ended(outcome))
+    }
+
+    /// True if this group may store an outcome under the key now.
+    pub(crate) fn is_home_of(&self, key: &IdempotencyKey) -> bool {
+        key.anchor.as_ref().is_none_or(|(space, key)| self.serves(*space, key))
+    }
+
     /// True if the record that `once` names allows the work.
-    fn is_due(&self, once: &Once) -> Result<bool, ModelError> {
+    pub(super) fn is_due(&self, once: &Once) -> Result<bool, ModelError> {
         Ok(match once {
             Once::Untracked => true,
             Once::Key { key } => self.receipt(key)?.is_none(),
@@ -211,7 +274,7 @@ impl Keyspaces {
         })
     }
 
-    fn track(&mut self, once: Once, outcome: &Outcome) {
+    pub(super) fn track(&mut self, once: Once, outcome: &Outcome) {
         match (once, outcome.result.clone()) {
             (Once::Key { key }, _) => {
                 self.keep_outcome(&key, Receipt::Transaction { outcome: outcome.clone() })

@@ -1,9 +1,10 @@
 //! The host of transactions and sagas on one member.
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
-//! sagas at keyspaces.
+//! sagas at keyspaces. `groups` connects them to the other groups of the cluster.
 
 mod expiry;
+mod groups;
 mod jobs;
 
 use super::interface::{
@@ -19,6 +20,7 @@ use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordina
 use crate::{Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, ProcessId, Receipt, Registry, Retention};
 use bytes::Bytes;
 use expiry::Expiry;
+use groups::Groups;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use synod_protocols::commit::{
@@ -47,6 +49,8 @@ pub struct TransactionConfig {
     pub work_bytes_max: usize,
     /// Retention of versions and outcomes while this member is the leader.
     pub retention: Retention,
+    /// Random number for this incarnation. It distinguishes its requests to other groups.
+    pub nonce: u64,
 }
 
 /// Serves the clients of transactions and sagas while this member is the leader.
@@ -67,6 +71,7 @@ pub struct TransactionHost {
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
     steps: BTreeSet<StepCall>,
     expiry: Expiry,
+    groups: Groups,
     /// The coordinator's oldest transaction, and the time since which it is the oldest.
     oldest: Option<(TxnId, Time)>,
     /// Time of the latest step.
@@ -103,11 +108,11 @@ impl Context<'_> {
 impl TransactionHost {
     /// Creates the host of a member that is not the leader.
     pub fn new(config: TransactionConfig) -> TransactionHost {
-        let TransactionConfig { cluster, member, work_bytes_max, retention } = config;
+        let TransactionConfig { cluster, member, work_bytes_max, retention, nonce } = config;
         let wait = TIMEOUT_MAX + VOTE_MARGIN;
         let timing = Timing { retry: RETRY, vote: wait, open: wait };
         let mut coordinator = commit::Config { timing, ..commit::Config::new(coordinator_of(cluster)) };
-        coordinator.limits.participants_max = PARTICIPANTS_MAX;
+        coordinator.limits.participants_max = PARTICIPANTS_MAX * crate::GROUPS_MAX;
         coordinator.limits.work_bytes_max = work_bytes_max;
         TransactionHost {
             work_bytes_max,
@@ -124,6 +129,7 @@ impl TransactionHost {
             keys: BTreeSet::new(),
             steps: BTreeSet::new(),
             expiry: Expiry::new(retention),
+            groups: Groups { nonce, ..Groups::default() },
             oldest: None,
             now: Time::ZERO,
             rng: Rng::new(cluster.0 ^ member.0),
@@ -133,6 +139,7 @@ impl TransactionHost {
     /// Handles one input. `state` covers the log up to `applied`. `now` must not decrease.
     pub fn step(&mut self, now: Time, input: Input, applied: Index, state: &Keyspaces, out: &mut Outbox) {
         let context = &mut Context { now, applied, state, out };
+        self.groups.clock.error = state.membership().map_or(0, |it| it.layout.clock_error_us);
         match input {
             Input::Role { leads } => self.on_role(leads, context),
             Input::Proposed { proposal, outcome } => self.on_proposed(proposal, outcome, context),
@@ -143,6 +150,11 @@ impl TransactionHost {
             Input::Served { from, message } => {
                 self.inputs.push_back(processes::Input::Served { from, message })
             }
+            Input::Envelope(envelope) => self.on_envelope(envelope),
+            Input::Surroundings { clocks, endpoints, is_full } => {
+                self.groups.clock.samples = Some(clocks);
+                (self.groups.endpoints, self.groups.is_full) = (endpoints, is_full);
+            }
             Input::Interrupt => self.on_interrupt(context),
             Input::Timeout => self.on_timeout(context),
         }
@@ -152,7 +164,7 @@ impl TransactionHost {
     /// Time at which the host needs [`Input::Timeout`], if any.
     pub fn deadline(&self) -> Option<Time> {
         let deadlines = [self.processes.deadline(), self.queue.deadline(self.now), self.expiry.deadline()];
-        deadlines.into_iter().flatten().min().filter(|_| self.leads())
+        deadlines.into_iter().flatten().chain(self.groups.leading.wake).min().filter(|_| self.leads())
     }
 
     /// True if this member is the leader.
@@ -181,6 +193,7 @@ impl TransactionHost {
             self.fail(job, HostError::NotLeader, context);
         }
         self.expiry.step_down();
+        self.leave_groups(context);
         self.retry_deferred(context);
     }
 
@@ -202,6 +215,7 @@ impl TransactionHost {
         if !self.leads() {
             return;
         }
+        self.open_envelopes(context);
         self.inputs.extend(self.queue.take_messages(context.now).into_iter().map(processes::Input::Message));
         self.inputs.push_back(processes::Input::Timeout);
         self.run_processes(context);
@@ -212,8 +226,9 @@ impl TransactionHost {
             self.run_processes(context);
         }
         self.retry_deferred(context);
+        self.poll_groups(context);
         if let Some(retention) = self.expiry.poll(context.now, context.state.version()) {
-            context.propose(Proposer::Expiry, Command::Expire { retention });
+            context.propose(Proposer::Expiry, self.timed(Command::Expire { retention }, context));
         }
         let first = self.processes.coordinator().and_then(Coordinator::oldest);
         self.oldest =
@@ -236,6 +251,10 @@ impl TransactionHost {
             (Proposer::Job(id), Err(error)) => return self.on_executed(id, Err(error), context),
             (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
             (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
+            (Proposer::Layout | Proposer::Transfer | Proposer::Clock, outcome) => {
+                let has_failed = !matches!(outcome, Ok((_, crate::Response::Groups(Ok(())))));
+                return self.groups.on_proposed(context.now, proposer, has_failed);
+            }
             (_, Ok(other)) => unreachable!("a proposal is answered in kind: {other:?}"),
         };
         if let Proposer::Process(proposal) = proposer {
@@ -249,9 +268,12 @@ impl TransactionHost {
             let mut effects = processes::Outbox::default();
             self.processes.step(context.now, input, context.state, &mut effects);
             for processes::Proposal { id, step } in effects.proposals {
-                context.propose(Proposer::Process(id), Command::Process { step });
+                context.propose(Proposer::Process(id), self.timed(Command::Process { step }, context));
             }
-            context.out.messages.append(&mut effects.messages);
+            for sent in effects.messages {
+                let external = self.maybe_send_to_group(sent, context);
+                context.out.messages.extend(external);
+            }
             effects.services.into_iter().for_each(|(to, message)| self.call_service(to, message, context));
             effects.notices.into_iter().for_each(|notice| self.on_notice(notice, context));
             effects.replies.into_iter().for_each(|reply| self.on_reply(reply, context));
@@ -296,7 +318,7 @@ impl TransactionHost {
         let is_duplicate = key.as_ref().is_some_and(|key| self.keys.contains(&key.id));
         match (request, receipt) {
             (Request::Run(asked), Some(Receipt::Transaction { outcome })) => {
-                return Ok(Some(Response::Ended(self.ended(outcome, asked.timeout, context))));
+                self.reply(client, outcome, asked.timeout, context);
             }
             (Request::Saga(_), Some(Receipt::Saga { saga })) => return Ok(Some(Response::Saga(Ok(saga)))),
             (_, Some(_)) => return Err(HostError::KeyReused),
@@ -307,7 +329,9 @@ impl TransactionHost {
                     false => return Err(HostError::Busy),
                 }
             }
-            (Request::Run(transaction), _) => self.begin_transaction(client, transaction, context)?,
+            (Request::Run(transaction), _) => self.begin_transaction(client, transaction, false, context)?,
+            (Request::Page(transaction), _) => self.begin_transaction(client, transaction, true, context)?,
+            (Request::Reports, _) => return Ok(Some(Response::Reports(self.groups.reports(context.now)))),
             (Request::Resolve { txn, participant, decision }, _) => {
                 return self.resolve(client, txn, resolvable(registry, &participant)?, decision, registry);
             }
@@ -349,7 +373,9 @@ impl TransactionHost {
             Request::Stats { must_be_complete } => *must_be_complete && lacks(SagaId(0)),
             Request::Saga(SagaRequest::Intervene { saga, .. }) => lacks(*saga),
             Request::Saga(SagaRequest::Report { message, .. }) => lacks(message.step().0),
-            Request::Run(_) | Request::Saga(SagaRequest::Begin(_)) => false,
+            Request::Run(_) | Request::Page(_) | Request::Reports | Request::Saga(SagaRequest::Begin(_)) => {
+                false
+            }
         }
     }
 

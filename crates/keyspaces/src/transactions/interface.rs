@@ -1,8 +1,9 @@
 //! Types that a [`TransactionHost`](super::TransactionHost) and its program exchange.
 
+use super::groups::{ClockSample, Envelope, Report};
 use super::{PartialListing, Transaction};
 use crate::processes::{self, ProcessMessage};
-use crate::{Command, Route, Version};
+use crate::{Command, GroupId, Route, Version};
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Decision, Found, Refusal, TxnId};
 use synod_protocols::log::{Index, Ticket};
@@ -35,6 +36,18 @@ pub enum Input {
     },
     /// A message from an external participant.
     Message(ProcessMessage),
+    /// A message from another group.
+    Envelope(Envelope),
+    /// The surroundings of a member in a cluster with several groups. Pass it about once a second, also to a
+    /// member that does not lead.
+    Surroundings {
+        /// Readings of the clocks of those members that have answered, in any groups.
+        clocks: Vec<ClockSample>,
+        /// Client URLs of this group's members.
+        endpoints: Vec<String>,
+        /// True if this group is out of space.
+        is_full: bool,
+    },
     /// The answer of an HTTP service to a [`ServiceCall`].
     Served {
         /// The service.
@@ -57,6 +70,11 @@ pub enum Input {
 pub enum Request {
     /// Executes the work on all participants, or on none. Answered by [`Response::Ended`].
     Run(Transaction),
+    /// Same as [`Request::Run`] for one get or scan in a keyspace with ranges. A scan ends early after
+    /// [`LIST_BYTES_MAX`](crate::LIST_BYTES_MAX), and is complete only up to the pair that exceeds them.
+    Page(Transaction),
+    /// Lists the reports that the first group has. Answered by [`Response::Reports`].
+    Reports,
     /// Stops waiting for an external participant's acknowledgement of a commit. Answered by
     /// [`Response::Resolved`].
     Forget {
@@ -118,6 +136,12 @@ pub(super) enum Proposer {
     Process(processes::ProposalId),
     Job(Ticket),
     Expiry,
+    /// An entry that may change which keys this group serves.
+    Layout,
+    /// A chunk or a sweep.
+    Transfer,
+    /// An entry that raises the clock.
+    Clock,
 }
 
 /// A log entry to propose.
@@ -149,6 +173,8 @@ pub struct Outbox {
     pub proposals: Vec<Proposal>,
     /// Messages of two-phase commit to external participants and other clusters.
     pub messages: Vec<ProcessMessage>,
+    /// Messages for the leaders of other groups.
+    pub envelopes: Vec<(GroupId, Envelope)>,
     /// Requests to HTTP services. An answer within the timeout is passed as [`Input::Served`].
     pub calls: Vec<ServiceCall>,
     /// Events for the operator.
@@ -243,6 +269,8 @@ pub enum Response {
     Saga(Result<SagaId, saga::Refusal>),
     /// The unfinished work.
     Stats(Stats),
+    /// The last report of each group, with its age.
+    Reports(Vec<(GroupId, Duration, Report)>),
 }
 
 /// The unfinished work that the leader knows of.
@@ -269,7 +297,7 @@ pub struct Ended {
     pub abort: Option<Abort>,
     /// The way in which it was run.
     pub route: Route,
-    /// Version that it has read or written; `None` with two-phase commit.
+    /// Version that it has read or written; `None` with two-phase commit in a cluster of one group.
     pub version: Option<Version>,
     /// Data read, by participant, in the order of the `get` and `scan` operations. Empty after an abort.
     pub answers: Vec<(String, Vec<Found>)>,
@@ -341,7 +369,8 @@ pub struct BadRequest {
     pub why: String,
 }
 
-/// Reason why a request failed. It was not executed, except possibly with [`HostError::UnknownOutcome`].
+/// Reason why a request failed. It was not executed, except possibly with [`HostError::UnknownOutcome`] and
+/// [`HostError::UnknownInGroup`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HostError {
     /// This member is not the leader.
@@ -368,6 +397,21 @@ pub enum HostError {
     /// The idempotency key belongs to another request.
     #[error("the Idempotency-Key was used for another request, so nothing was done: use a new key")]
     KeyReused,
+    /// A group has not answered, or a range of it is frozen.
+    #[error("{0} did not serve the keys in time, so nothing was done: try again, and see `synod group list`")]
+    GroupUnavailable(GroupId),
+    /// The request was sent to a group, which has not reported an outcome.
+    #[error(
+        "{0} has not reported the outcome in time: the request may have taken effect, or may still do so. If \
+         it had an Idempotency-Key, repeat it with the same key. See also `synod group list`"
+    )]
+    UnknownInGroup(GroupId),
+    /// This member's clock disagrees with most others.
+    #[error(
+        "this member's clock differs from most others by more than twice `clock-error-max`, so nothing was \
+         done: correct the clock, or use another member"
+    )]
+    WrongClock,
     /// The state cannot be read.
     #[error("this member cannot read its state ({0}): use another member")]
     Storage(#[from] ModelError),

@@ -14,6 +14,7 @@
 //!
 //! Keyspaces of other clusters take part with the same code. [`admitted`] validates their messages.
 
+pub mod groups;
 mod host;
 mod interface;
 mod listing;
@@ -38,7 +39,7 @@ pub use plan::{Branch, RouteChoice, Transaction, Work, check_op, takes_keys};
 pub use remote_cluster::admitted;
 pub use sagas::{SAGA_EVENTS, SAGA_FILTERS, SagaEvent, SagaFilter, SagaStatus, StepStatus};
 
-use crate::Registry;
+use crate::{GroupId, Registry};
 use std::time::Duration;
 use synod_protocols::NodeId;
 
@@ -59,6 +60,9 @@ pub fn participant_names(registry: &Registry) -> impl Iterator<Item = (NodeId, &
 
 /// Returns the name of a participant, or its id if it is no longer registered.
 pub fn participant_name(registry: &Registry, id: NodeId) -> String {
+    if let Some((group, space)) = GroupId::of_participant(id) {
+        return format!("{} in {group}", participant_name(registry, NodeId(space.0)));
+    }
     let found = participant_names(registry).find(|(other, _)| *other == id);
     found.map_or_else(|| id.to_string(), |(_, name)| name.to_owned())
 }

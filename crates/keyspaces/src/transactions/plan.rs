@@ -1,7 +1,7 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
 use super::{BadRequest, HostError, OPS_MAX, PARTICIPANTS_MAX, TIMEOUT_MAX};
-use crate::{ExternalParticipant, IdempotencyKey, Registry, Route, Version};
+use crate::{ExternalParticipant, IdempotencyKey, KeyspaceId, Model, Registry, Route, Version};
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::Value;
@@ -78,6 +78,20 @@ pub(super) struct Planned {
     pub(super) route: Route,
     /// True if a participant cannot decide alone.
     pub(super) needs_two_phases: bool,
+}
+
+impl Planned {
+    /// Returns the first key, if all participants are linearizable keyspaces of this cluster.
+    pub(super) fn anchor(&self, registry: &Registry) -> Option<(KeyspaceId, String)> {
+        let model = |id: &NodeId| registry.keyspace_on_log(KeyspaceId(id.0)).map(|space| space.model);
+        if !self.others.is_empty() || self.keys.iter().any(|(id, _)| model(id) != Some(Model::Linearizable)) {
+            return None;
+        }
+        let first = |(id, ops): &(NodeId, Vec<KeyOp>)| {
+            Some((KeyspaceId(id.0), ops.iter().map(KeyOp::key).min()?.to_owned()))
+        };
+        self.keys.iter().find_map(first)
+    }
 }
 
 /// Validates a transaction and chooses the route. `bytes_max` limits the work of one participant, and that of

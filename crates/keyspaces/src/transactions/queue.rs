@@ -6,10 +6,13 @@
 //!
 //! Safety does not depend on this queue. It only avoids attempts that would fail.
 
+use super::groups::RequestId;
 use super::plan::Planned;
 use super::steps::KeyspaceStep;
 use crate::processes::ProcessMessage;
-use crate::{IdempotencyKey, KeyspaceId, Keyspaces, Route, Version};
+use crate::state::Parts;
+use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Once, Route, Version};
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Coordinator, Footprint, KeyOp, Message, Refusal, TxnId};
@@ -41,12 +44,48 @@ pub(super) struct Job {
     claims: Claims,
     /// The prepared transaction that the job last had to wait for.
     pub(super) awaited: Option<(KeyspaceId, TxnId)>,
+    pub(super) routing: Box<Routing>,
+}
+
+/// The way of a job through the groups.
+#[derive(Debug)]
+pub(super) struct Routing {
+    /// Its route if all keys are in one group.
+    pub(super) planned: Route,
+    /// The key whose owner decides it; `None` for the first group.
+    pub(super) anchor: Option<(KeyspaceId, String)>,
+    /// Its work by group, with the placement for which that holds.
+    pub(super) divided: Option<(Version, Parts)>,
+    pub(super) gathering: Option<Gathering>,
+    /// The last group to which it was forwarded. It may take effect there at any time.
+    pub(super) forwarded: Option<GroupId>,
+    /// True while it waits for answers. It reserves no keys then.
+    pub(super) is_away: bool,
+    /// True while a failed condition is checked on a snapshot.
+    pub(super) is_checking: bool,
+    /// See [`Request::Page`](super::Request::Page).
+    pub(super) is_page: bool,
+}
+
+/// A snapshot whose parts are arriving.
+#[derive(Debug)]
+pub(super) struct Gathering {
+    pub(super) at: Version,
+    pub(super) missing: Parts,
+    pub(super) answers: Vec<(NodeId, Bytes)>,
+}
+
+/// The sender of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Recipient {
+    Client(Ticket),
+    Group(GroupId, RequestId),
 }
 
 /// The receiver of a job's outcome.
 #[derive(Debug)]
 pub(super) enum Owner {
-    Client { ticket: Ticket, key: Option<IdempotencyKey> },
+    Client { recipient: Recipient, key: Option<IdempotencyKey> },
     Step(Box<KeyspaceStep>),
 }
 
@@ -58,7 +97,18 @@ impl Job {
         (at, timeout): (Option<Version>, Duration),
     ) -> Job {
         let claims = Claims(work.keys.iter().map(|(id, ops)| (*id, Footprint::of(ops))).collect());
+        let routing = Routing {
+            planned: work.route,
+            anchor: None,
+            divided: None,
+            gathering: None,
+            forwarded: None,
+            is_away: false,
+            is_checking: false,
+            is_page: false,
+        };
         Job {
+            routing: Box::new(routing),
             owner,
             work,
             at,
@@ -76,6 +126,35 @@ impl Job {
         self.since + self.timeout
     }
 
+    pub(super) fn key(&self) -> Option<&IdempotencyKey> {
+        if let Owner::Client { key, .. } = &self.owner { key.as_ref() } else { None }
+    }
+
+    /// Returns the place of the job's outcome.
+    pub(super) fn once(&self) -> Once {
+        match &self.owner {
+            Owner::Client { key, .. } => key.clone().map_or(Once::Untracked, |key| Once::Key { key }),
+            Owner::Step(step) => step.once.clone(),
+        }
+    }
+
+    pub(super) fn branches(&self) -> Branches {
+        self.work.keys.iter().map(|(id, ops)| (KeyspaceId(id.0), ops.clone())).collect()
+    }
+
+    /// Same as [`Job::branches`], without the keyspaces of other clusters.
+    pub(super) fn branches_in(&self, state: &Keyspaces) -> Branches {
+        self.branches()
+            .into_iter()
+            .filter(|(space, _)| state.registry().keyspace_on_log(*space).is_some())
+            .collect()
+    }
+
+    /// True if the job's current attempt reads a snapshot.
+    pub(super) fn is_reading(&self) -> bool {
+        self.routing.planned == Route::Snapshot || self.routing.is_checking
+    }
+
     /// Gives up the keys of a job that is aborted.
     pub(super) fn release(&mut self) {
         self.claims.0.clear();
@@ -84,7 +163,7 @@ impl Job {
     /// True if the jobs exclude each other when their keys conflict. The log orders entries by itself.
     fn excludes(&self, other: &Job) -> bool {
         let routes = [self.work.route, other.work.route];
-        routes.contains(&Route::TwoPhase) && !routes.contains(&Route::Snapshot)
+        routes.contains(&Route::TwoPhase) && !routes.contains(&Route::Snapshot) && !other.routing.is_away
     }
 }
 
@@ -212,7 +291,9 @@ impl Queue {
 
     fn must_wait(&self, now: Time, claims: &Claims) -> bool {
         let entries = self.running.values().filter(|job| job.work.route == Route::OneEntry);
-        let is_reserving = |job: &&Job| job.work.route == Route::Snapshot && now < job.since + RESERVATION;
+        let is_reserving = |job: &&Job| {
+            job.work.route == Route::Snapshot && !job.routing.is_away && now < job.since + RESERVATION
+        };
         entries
             .chain(self.waiting.values().filter(is_reserving))
             .any(|job| job.claims.conflict(claims).is_some())

@@ -93,7 +93,7 @@ fn unchanged_notices_a_value_that_came_back_and_a_new_key_with_the_prefix() {
 #[test]
 fn a_key_is_used_once_until_its_outcome_expires() {
     let (mut machine, retention) = (bank(), Retention::default());
-    let key = |request: &'static str| IdempotencyKey { id: "id".into(), request: request.into() };
+    let key = |request: &'static str| IdempotencyKey::new("id".into(), request.into());
     let run = |machine: &mut Keyspaces, request| {
         execute(machine, vec![put("a", Some(request))], Once::Key { key: key(request) })
     };

@@ -3,13 +3,17 @@
 use super::super::interface::{Abort, Ended, HostError, Proposer, Response};
 use super::super::participant_name;
 use super::super::plan::{Planned, Transaction, plan};
-use super::super::queue::{Job, Owner};
+use super::super::queue::{Job, Owner, Recipient};
 use super::super::steps::{KeyspaceStep, Next};
+use super::groups::Held;
 use super::{Context, TransactionHost};
 use crate::processes;
-use crate::{Branches, Command, Executed, KeyspaceId, Once, Outcome, Receipt, Route};
+use crate::state::{Assembly, participant_in};
+use crate::{
+    Command, Executed, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Once, Outcome, Receipt, Route, Version,
+};
 use std::time::Duration;
-use synod_protocols::commit::{AbortReason, Found, Refusal, TxnId};
+use synod_protocols::commit::{AbortReason, ByParticipant, Found, Refusal, TxnId};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::Failure;
 use synod_protocols::{Describe, NodeId, Wire};
@@ -29,6 +33,7 @@ impl TransactionHost {
         &mut self,
         ticket: Ticket,
         asked: Transaction,
+        is_page: bool,
         context: &mut Context<'_>,
     ) -> Result<(), HostError> {
         let (key, at, timeout) = (asked.key.clone(), asked.at, asked.timeout);
@@ -36,7 +41,14 @@ impl TransactionHost {
         // A snapshot changes nothing, so it needs no receipt.
         let key = key.filter(|_| work.route != Route::Snapshot);
         self.keys.extend(key.as_ref().map(|key| key.id.clone()));
-        self.enqueue(Job::new(context.now, Owner::Client { ticket, key }, work, (at, timeout)), context);
+        // A receipt may have to move later, also if there is only one group now.
+        let needs_anchor = key.is_some() || context.state.membership().is_some();
+        let anchor = needs_anchor.then(|| work.anchor(context.state.registry())).flatten();
+        let key = key.map(|key| IdempotencyKey { anchor: anchor.clone(), ..key });
+        let owner = Owner::Client { recipient: Recipient::Client(ticket), key };
+        let mut job = Job::new(context.now, owner, work, (at, timeout));
+        (job.routing.anchor, job.routing.is_page) = (anchor, is_page);
+        self.enqueue(job, context);
         Ok(())
     }
 
@@ -58,12 +70,12 @@ impl TransactionHost {
                 let job = Job::new(context.now, Owner::Step(step), work, (None, timeout));
                 self.enqueue(job, context);
             }
-            Next::Run(_) => self.end_step(&step, Next::Answer(None)),
-            answer => self.end_step(&step, answer),
+            Next::Run(_) => self.end_step(&step, Next::Answer(None), context),
+            answer => self.end_step(&step, answer, context),
         }
     }
 
-    fn enqueue(&mut self, job: Job, context: &mut Context<'_>) {
+    pub(super) fn enqueue(&mut self, job: Job, context: &mut Context<'_>) {
         let id = self.next_ticket();
         self.queue.waiting.insert(id, job);
         self.maybe_start(id, context);
@@ -83,6 +95,9 @@ impl TransactionHost {
         if !is_late && job.awaited.is_some_and(|(space, txn)| context.state.is_prepared(space, txn)) {
             return;
         }
+        if !self.route(id, context) {
+            return;
+        }
         let blocker = self.queue.blocker(context.now, id, self.coordinator_id(), context.state);
         if let Some(blocker) = blocker.as_ref().filter(|_| !is_late) {
             if let AbortReason::No { participant, why: Refusal::Locked { holder, .. } } = blocker {
@@ -96,23 +111,25 @@ impl TransactionHost {
         let job = self.queue.waiting.remove(&id).expect("it was just found");
         match job.work.route {
             _ if is_late => self.abort(id, job, (None, blocker.unwrap_or(AbortReason::TooLong)), context),
-            Route::Snapshot => match context
-                .state
-                .read_snapshot(&branches_of(&job), job.at.unwrap_or(context.state.version()))
-            {
-                Ok(outcome) => self.finish(job, outcome, context),
-                Err(error) => self.fail(job, error.into(), context),
-            },
+            Route::Snapshot => {
+                match context.state.read_snapshot(&job.branches(), job.at.unwrap_or(context.state.version()))
+                {
+                    Ok(outcome) => self.finish(job, outcome, context),
+                    Err(error) => self.fail(job, error.into(), context),
+                }
+            }
             Route::OneEntry => {
-                let once = match &job.owner {
-                    Owner::Client { key, .. } => key.clone().map_or(Once::Untracked, |key| Once::Key { key }),
-                    Owner::Step(step) => step.once.clone(),
-                };
-                context.propose(Proposer::Job(id), Command::Execute { branches: branches_of(&job), once });
+                let command = Command::Execute { branches: job.branches(), once: job.once() };
+                context.propose(Proposer::Job(id), self.timed(command, context));
                 self.queue.running.insert(id, job);
             }
             Route::TwoPhase => {
-                self.inputs.push_back(coordination(id, &job, job.deadline().since(context.now)));
+                self.inputs.push_back(coordination(
+                    id,
+                    &job,
+                    job.deadline().since(context.now),
+                    context.state,
+                ));
                 self.queue.running.insert(id, job);
             }
         }
@@ -153,11 +170,13 @@ impl TransactionHost {
                 self.retry(id, job, (Some(txn), why), context);
             }
             processes::Outcome::Decided { txn, why: Some(why), .. } => {
-                self.abort(id, job, (Some(txn), why), context)
+                self.on_aborted(id, job, txn, why, context)
             }
             processes::Outcome::Decided { txn, answers, .. } => {
                 self.queue.on_committed(txn, &mut job);
-                let (result, version) = (Ok(answers.into_iter().collect()), context.state.version());
+                let result = Ok(assembly_of(&job).assemble(answers.into_iter().collect()));
+                let version =
+                    context.state.decided_version(txn).ok().flatten().unwrap_or(context.state.version());
                 self.finish(
                     job,
                     Outcome { txn: Some(txn), route: Route::TwoPhase, version, result },
@@ -169,9 +188,44 @@ impl TransactionHost {
         }
     }
 
+    fn on_aborted(
+        &mut self,
+        id: Ticket,
+        mut job: Job,
+        txn: TxnId,
+        why: AbortReason,
+        context: &mut Context<'_>,
+    ) {
+        use Refusal::{Busy, NoNumber, Over, Overdraft, Overflow, Unexpected, Unknown};
+        let is_keyspace = |id: NodeId| {
+            GroupId::of_participant(id).is_some()
+                || context.state.registry().keyspace_on_log(KeyspaceId(id.0)).is_some()
+        };
+        match why {
+            _ if context.state.division().is_none() => self.abort(id, job, (Some(txn), why), context),
+            AbortReason::No {
+                participant,
+                why: NoNumber { .. } | Overdraft { .. } | Overflow { .. } | Unexpected { .. } | Unknown { .. },
+            } if is_keyspace(participant) => {
+                (job.routing.is_checking, job.not_before) = (true, context.now + Duration::from_nanos(1));
+                job.attempts += 1;
+                self.queue.waiting.insert(id, job);
+            }
+            AbortReason::No { why: Busy | Over, .. } => self.retry(id, job, (Some(txn), why), context),
+            AbortReason::No { .. } => {
+                self.conclude(id, job, (Some(txn), why), self.newest(context.state), context)
+            }
+            _ => {
+                let silent = self.silent_participant(&job, context).filter(|_| job.work.others.is_empty());
+                let why = silent.map_or(why, |participant| AbortReason::Silent { participant });
+                self.abort(id, job, (Some(txn), why), context);
+            }
+        }
+    }
+
     /// Queues a job again after a conflict. It keeps its place. The pause is random, so that two clusters do
     /// not abort each other for ever.
-    fn retry(
+    pub(super) fn retry(
         &mut self,
         id: Ticket,
         mut job: Job,
@@ -181,6 +235,7 @@ impl TransactionHost {
         let longest = BACKOFF.saturating_mul(1 << job.attempts.min(16)).min(BACKOFF_MAX);
         job.not_before = context.now + Duration::from_micros(1 + self.rng.below(longest.as_micros() as u64));
         job.attempts += 1;
+        (job.routing.gathering, job.routing.is_checking) = (None, false);
         if !self.leads() || job.is_interrupted {
             self.fail(job, HostError::NotLeader, context);
         } else if job.not_before + job.timeout / LAST_ATTEMPT_DIVISOR < job.deadline() {
@@ -192,29 +247,44 @@ impl TransactionHost {
 
     /// Ends a job that has had no effect. With a key, the abort is stored first, so that no repetition
     /// commits.
-    fn abort(
+    pub(super) fn abort(
         &mut self,
         id: Ticket,
-        mut job: Job,
+        job: Job,
         (txn, why): (Option<TxnId>, AbortReason),
         context: &mut Context<'_>,
     ) {
         if let Owner::Step(step) = &job.owner {
             let failure = Failure::error(explain(&why, job.timeout, context));
-            return self.end_step(step, Next::Answer(Some(step.call.failed(failure))));
+            return self.end_step(step, Next::Answer(Some(step.call.failed(failure))), context);
         }
-        let outcome =
-            Outcome { txn, route: job.work.route, version: context.state.version(), result: Err(why) };
-        let Owner::Client { key: Some(key), .. } = &job.owner else {
-            return self.finish(job, outcome, context);
-        };
-        context.propose(Proposer::Job(id), Command::Abort { key: key.clone(), outcome });
+        self.conclude(id, job, (txn, why), context.state.version(), context);
+    }
+
+    /// Stores an abort that holds at `version`, if the job has a place for it. A step counts as refused.
+    pub(super) fn conclude(
+        &mut self,
+        id: Ticket,
+        mut job: Job,
+        (txn, why): (Option<TxnId>, AbortReason),
+        version: Version,
+        context: &mut Context<'_>,
+    ) {
+        let outcome = Outcome { txn, route: job.work.route, version, result: Err(why) };
+        match job.once() {
+            Once::Untracked => return self.finish(job, outcome, context),
+            Once::Key { key } if !context.state.is_home_of(&key) => {
+                let own = context.state.membership().map_or(GroupId::FIRST, |it| it.own);
+                return self.fail(job, HostError::GroupUnavailable(own), context);
+            }
+            once => context.propose(Proposer::Job(id), self.timed(Command::Abort { once, outcome }, context)),
+        }
         job.release();
         self.queue.running.insert(id, job);
     }
 
     /// Answers from the receipt or the mark that an earlier entry has stored.
-    fn on_skipped(&mut self, job: Job, context: &mut Context<'_>) {
+    pub(super) fn on_skipped(&mut self, job: Job, context: &mut Context<'_>) {
         let receipt = match job.owner {
             Owner::Step(step) => return self.continue_step(step, job.timeout, context),
             Owner::Client { ref key, .. } => key.as_ref().map_or(Ok(None), |key| context.state.receipt(key)),
@@ -226,15 +296,18 @@ impl TransactionHost {
         }
     }
 
-    fn finish(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
+    pub(super) fn finish(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
         match (job.owner, &outcome.result) {
             (Owner::Step(step), Err(AbortReason::No { why, .. })) => {
-                self.end_step(&step, step.refuse(why.detail()))
+                self.end_step(&step, step.refuse(why.detail()), context)
             }
             (Owner::Step(step), _) => self.continue_step(step, job.timeout, context),
-            (Owner::Client { ticket, key }, _) => {
+            (Owner::Client { recipient, key }, _) => {
                 key.into_iter().for_each(|key| _ = self.keys.remove(&key.id));
-                context.reply(ticket, Ok(Response::Ended(self.ended(outcome, job.timeout, context))));
+                match recipient {
+                    Recipient::Client(ticket) => self.reply(ticket, outcome, job.timeout, context),
+                    Recipient::Group(group, id) => self.answer((group, id), Ok(outcome), context),
+                }
             }
         }
     }
@@ -244,26 +317,50 @@ impl TransactionHost {
             Owner::Step(step) => {
                 let failure = match error {
                     HostError::TooLarge(why) => Failure::refused(why),
+                    HostError::GroupUnavailable(_) | HostError::WrongClock => {
+                        Failure::error(error.to_string())
+                    }
                     _ => Failure::error("the log did not accept the step in time"),
                 };
-                self.end_step(&step, Next::Answer(Some(step.call.failed(failure))));
+                self.end_step(&step, Next::Answer(Some(step.call.failed(failure))), context);
             }
-            Owner::Client { ticket, key } => {
+            Owner::Client { recipient, key } => {
                 key.into_iter().for_each(|key| _ = self.keys.remove(&key.id));
-                context.reply(ticket, Err(error));
+                let is_final = matches!(error, HostError::KeyReused | HostError::TooLarge(_));
+                let error =
+                    job.routing.forwarded.filter(|_| !is_final).map_or(error, HostError::UnknownInGroup);
+                match recipient {
+                    Recipient::Client(ticket) => context.reply(ticket, Err(error)),
+                    Recipient::Group(group, id) => self.answer((group, id), Err(error), context),
+                }
             }
         }
     }
 
-    fn end_step(&mut self, step: &KeyspaceStep, next: Next) {
+    fn end_step(&mut self, step: &KeyspaceStep, next: Next, context: &mut Context<'_>) {
         self.steps.remove(&step.call);
         if let Next::Answer(Some(message)) = next {
-            self.inputs.push_back(processes::Input::Served { from: step.call.service, message });
+            let answer = Held::Step(processes::Input::Served { from: step.call.service, message });
+            self.after_commit_wait(context.state.version(), answer, context);
         }
+    }
+
+    /// Gives a client its outcome.
+    pub(super) fn reply(
+        &mut self,
+        ticket: Ticket,
+        outcome: Outcome,
+        timeout: Duration,
+        context: &mut Context<'_>,
+    ) {
+        let error =
+            if outcome.route == Route::Snapshot { HostError::NotLeader } else { HostError::UnknownOutcome };
+        let (version, response) = (outcome.version, Response::Ended(self.ended(outcome, timeout, context)));
+        self.after_commit_wait(version, Held::Reply(ticket, response, error), context);
     }
 
     /// Converts an outcome for the client.
-    pub(super) fn ended(&self, outcome: Outcome, timeout: Duration, context: &Context<'_>) -> Ended {
+    fn ended(&self, outcome: Outcome, timeout: Duration, context: &Context<'_>) -> Ended {
         let Outcome { txn, route, version, result } = outcome;
         let (answers, abort) = match result {
             Ok(answers) => (answers, None),
@@ -278,26 +375,36 @@ impl TransactionHost {
             txn: txn.unwrap_or(TxnId { coordinator: self.coordinator_id(), epoch: 0, number: version.0 }),
             abort,
             route,
-            version: (route != Route::TwoPhase).then_some(version),
+            version: (route != Route::TwoPhase || context.state.membership().is_some() && version.0 > 0)
+                .then_some(version),
             answers: answers.collect(),
             index: context.applied,
         }
     }
 }
 
-fn branches_of(job: &Job) -> Branches {
-    job.work.keys.iter().map(|(id, ops)| (KeyspaceId(id.0), ops.clone())).collect()
+fn assembly_of(job: &Job) -> Assembly {
+    job.routing.divided.as_ref().map(|(_, parts)| parts.assembly.clone()).unwrap_or_default()
 }
 
 /// Returns the request that lets the coordinator run a job.
-fn coordination(ticket: Ticket, job: &Job, timeout: Duration) -> processes::Input {
-    let keys = job.work.keys.iter().map(|(id, ops)| (*id, ops.to_bytes()));
-    let branches = keys.chain(job.work.others.iter().cloned()).collect();
-    let receipt = match &job.owner {
-        Owner::Client { key, .. } => key.as_ref().map(Wire::to_bytes),
-        Owner::Step(_) => None,
-    };
-    match receipt.is_some() || job.work.needs_two_phases {
+fn coordination(ticket: Ticket, job: &Job, timeout: Duration, state: &Keyspaces) -> processes::Input {
+    let divided = job.routing.divided.as_ref().zip(state.membership());
+    let is_whole = |id: &NodeId| divided.is_none_or(|((_, parts), _)| !parts.assembly.covers(*id));
+    let keys = job.work.keys.iter().filter(|(id, _)| is_whole(id)).map(|(id, ops)| (*id, ops.to_bytes()));
+    let mut branches: ByParticipant = keys.chain(job.work.others.iter().cloned()).collect();
+    if let Some(((_, parts), membership)) = divided {
+        for (group, work) in &parts.work {
+            branches.extend(
+                work.iter()
+                    .map(|(space, ops)| (participant_in(membership.own, *group, *space), ops.to_bytes())),
+            );
+        }
+    }
+    let once = Some(job.once()).filter(|once| *once != Once::Untracked);
+    let receipt = once.map(|once| (once, assembly_of(job)).to_bytes());
+    // Only a decision of the coordinator has a version for all groups.
+    match receipt.is_some() || job.work.needs_two_phases || divided.is_some() {
         true => processes::Input::RunInTwoPhases { ticket, branches, timeout, receipt },
         false => processes::Input::Run { ticket, branches, timeout },
     }

@@ -1,0 +1,474 @@
+//! The layout of a cluster: its groups, the owner of each range, and the move in progress.
+//!
+//! Only the first group changes the layout. All others have copies, which may be old.
+
+use crate::state::{Keyspace, KeyspaceId, Secret, Version};
+use std::fmt;
+use std::time::Duration;
+use synod_protocols::commit::KeyOp;
+use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
+
+/// Maximum number of groups. A further one is refused.
+pub const GROUPS_MAX: usize = 16;
+
+/// Maximum number of groups, including removed ones. Their ids are never reused.
+pub(crate) const GROUP_IDS_MAX: usize = 128;
+
+/// Number of ranges from which on splits are refused. The layout must fit into one log entry.
+pub const RANGES_MAX: usize = 512;
+
+/// Maximum length of the first key of a range, in bytes. A split at a longer key is refused.
+pub const BOUNDARY_BYTES_MAX: usize = 256;
+
+/// Maximum declared error of the clocks. Each request takes twice as long.
+pub const CLOCK_ERROR_MAX: Duration = Duration::from_millis(500);
+
+/// Marks the id of a keyspace in another group. The ids of coordinators are lower.
+const REMOTE: u64 = 1 << 63;
+
+/// Number of bits of a keyspace's id.
+const KEYSPACE_BITS: u32 = 40;
+
+/// Number of a group, from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupId(pub u64);
+
+impl GroupId {
+    /// The group that has the layout, and all data outside of linearizable keyspaces.
+    pub const FIRST: GroupId = GroupId(1);
+
+    /// Returns the id under which other groups' coordinators know a keyspace in this group.
+    pub(crate) fn participant(self, space: KeyspaceId) -> NodeId {
+        NodeId(REMOTE | self.0 << KEYSPACE_BITS | space.0)
+    }
+
+    /// Reverses [`GroupId::participant`]. Returns `None` for all other ids.
+    pub(crate) fn of_participant(id: NodeId) -> Option<(GroupId, KeyspaceId)> {
+        let rest = id.0.checked_sub(REMOTE)?;
+        Some((GroupId(rest >> KEYSPACE_BITS), KeyspaceId(rest % (1 << KEYSPACE_BITS))))
+    }
+}
+
+impl fmt::Display for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {}", self.0)
+    }
+}
+
+impl Wire for GroupId {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<GroupId, DecodeError> {
+        input.varint("group").map(GroupId)
+    }
+}
+
+/// Members with one replicated log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    /// Its number.
+    pub id: GroupId,
+    /// Id of its transaction coordinator, which is random.
+    pub coordinator: NodeId,
+    /// Client URLs of its members.
+    pub endpoints: Vec<String>,
+    /// Progress of its removal.
+    pub state: GroupState,
+}
+
+wire_format!(struct Group { id, coordinator, endpoints, state });
+
+/// Progress of a group's removal. It never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupState {
+    /// The group accepts ranges.
+    Active,
+    /// Its ranges are moving to other groups.
+    Draining,
+    /// It has no range and no unfinished commit. Its members may stop.
+    Removed,
+}
+
+wire_format!(enum GroupState { 0 => Active, 1 => Draining, 2 => Removed });
+
+/// An interval of the keys of one keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Span {
+    /// The keyspace.
+    pub space: KeyspaceId,
+    /// First key; empty at the beginning of the keyspace.
+    pub start: String,
+    /// First key after the interval; `None` at the end of the keyspace.
+    pub end: Option<String>,
+}
+
+wire_format!(struct Span { space, start, end });
+
+impl Span {
+    pub(crate) fn whole(space: KeyspaceId) -> Span {
+        Span { space, start: String::new(), end: None }
+    }
+
+    /// True if the key is in the interval.
+    pub fn contains(&self, space: KeyspaceId, key: &[u8]) -> bool {
+        self.space == space
+            && self.start.as_bytes() <= key
+            && self.end.as_ref().is_none_or(|end| key < end.as_bytes())
+    }
+
+    /// True if the interval has the key, or a key with this prefix.
+    pub(crate) fn meets(&self, space: KeyspaceId, key: &str, is_prefix: bool) -> bool {
+        self.contains(space, key.as_bytes())
+            || is_prefix && self.space == space && self.start.starts_with(key)
+    }
+}
+
+/// An interval with its owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Range {
+    /// The keys.
+    pub span: Span,
+    /// The owner.
+    pub group: GroupId,
+    /// Version of its last move. Earlier versions are too old, because replaced values do not move.
+    pub since: Version,
+}
+
+wire_format!(struct Range { span, group, since });
+
+/// The move of a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Version of the layout in which it began.
+    pub id: Version,
+    /// The keys.
+    pub span: Span,
+    /// The source.
+    pub from: GroupId,
+    /// The target.
+    pub to: GroupId,
+}
+
+wire_format!(struct Move { id, span, from, to });
+
+/// The groups of a cluster, and their ranges.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// Clock of the first group at the last change. It orders the layouts.
+    pub version: Version,
+    /// Version of the last change of an owner.
+    pub placement: Version,
+    /// Declared error of all wall clocks, in microseconds.
+    pub clock_error_us: u64,
+    /// Key that authenticates the messages between groups.
+    pub secret: Secret,
+    /// True if the balancer evens out size and load. It drains groups in any case.
+    pub is_balancing: bool,
+    /// All groups that ever were added, by id.
+    pub groups: Vec<Group>,
+    /// The linearizable keyspaces.
+    pub keyspaces: Vec<Keyspace>,
+    /// Their ranges, in order. They cover each key once.
+    pub ranges: Vec<Range>,
+    /// The move in progress.
+    pub moving: Option<Move>,
+}
+
+wire_format!(struct Layout {
+    version, placement, clock_error_us, secret, is_balancing, groups, keyspaces, ranges, moving
+});
+
+/// A change of the layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Adds a group that has joined. A repetition changes nothing.
+    Add {
+        /// The layout with which it has joined, from [`Layout::new`].
+        invitation: Box<Layout>,
+        /// Id of its coordinator.
+        coordinator: NodeId,
+        /// Client URLs of its members.
+        endpoints: Vec<String>,
+    },
+    /// Begins the removal of a group.
+    Drain {
+        /// The group.
+        group: GroupId,
+    },
+    /// Completes the removal of a group that has reported that it is drained.
+    Remove {
+        /// The group.
+        group: GroupId,
+    },
+    /// Updates the endpoints of a group.
+    Locate {
+        /// The group.
+        group: GroupId,
+        /// Client URLs of its members.
+        endpoints: Vec<String>,
+    },
+    /// Lets a range begin at a key.
+    Split {
+        /// The keyspace.
+        space: KeyspaceId,
+        /// The key.
+        key: String,
+    },
+    /// Joins the range that begins at a key with the one before it.
+    Merge {
+        /// The keyspace.
+        space: KeyspaceId,
+        /// The key.
+        key: String,
+    },
+    /// Begins to move the range that contains a key.
+    Move {
+        /// The keyspace.
+        space: KeyspaceId,
+        /// The key.
+        key: String,
+        /// The target.
+        to: GroupId,
+    },
+    /// Commits a move whose target has all data.
+    Finish {
+        /// The move.
+        id: Version,
+        /// Clock of the source after its last use of the range.
+        since: Version,
+    },
+    /// Aborts a move.
+    Cancel {
+        /// The move.
+        id: Version,
+    },
+    /// Turns the balancer on or off.
+    Balance {
+        /// True to turn it on.
+        is_on: bool,
+    },
+}
+
+wire_format!(enum Change {
+    1 => Add { invitation, coordinator, endpoints },
+    2 => Drain { group },
+    3 => Remove { group },
+    4 => Locate { group, endpoints },
+    5 => Split { space, key },
+    6 => Merge { space, key },
+    7 => Move { space, key, to },
+    8 => Finish { id, since },
+    9 => Cancel { id },
+    10 => Balance { is_on },
+});
+
+impl Wire for Box<Layout> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        Layout::encode(self, out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Box<Layout>, DecodeError> {
+        Layout::decode(input).map(Box::new)
+    }
+}
+
+impl Layout {
+    /// Creates a layout that has only the first group, with this coordinator and these endpoints.
+    pub fn new(coordinator: NodeId, endpoints: Vec<String>, clock_error: Duration, secret: Secret) -> Layout {
+        Layout {
+            version: Version(0),
+            placement: Version(0),
+            clock_error_us: clock_error.min(CLOCK_ERROR_MAX).as_micros() as u64,
+            secret,
+            is_balancing: true,
+            groups: vec![Group { id: GroupId::FIRST, coordinator, endpoints, state: GroupState::Active }],
+            keyspaces: Vec::new(),
+            ranges: Vec::new(),
+            moving: None,
+        }
+    }
+
+    /// Returns a group, also a removed one.
+    pub fn group(&self, id: GroupId) -> Option<&Group> {
+        self.groups.iter().find(|group| group.id == id)
+    }
+
+    /// Returns the group with this coordinator, also a removed one.
+    pub fn group_of(&self, coordinator: NodeId) -> Option<&Group> {
+        self.groups.iter().find(|group| group.coordinator == coordinator)
+    }
+
+    /// Returns the groups that are not removed.
+    pub fn live_groups(&self) -> impl Iterator<Item = &Group> {
+        self.groups.iter().filter(|group| group.state != GroupState::Removed)
+    }
+
+    /// Returns the owner of a key. The first group owns all keyspaces that have no ranges.
+    pub fn owner(&self, space: KeyspaceId, key: &[u8]) -> GroupId {
+        self.place(space, key).map_or(GroupId::FIRST, |place| self.ranges[place].group)
+    }
+
+    /// Returns the ranges that an operation uses.
+    pub(crate) fn ranges_of(&self, space: KeyspaceId, op: &KeyOp) -> &[Range] {
+        let rest = &self.ranges[self.place(space, op.key().as_bytes()).unwrap_or(self.ranges.len())..];
+        &rest[..rest.partition_point(|range| range.span.meets(space, op.key(), op.is_prefix()))]
+    }
+
+    /// True if the first group has all of a keyspace, and none of it is moving.
+    pub(crate) fn is_gathered(&self, space: KeyspaceId) -> bool {
+        self.ranges.iter().all(|range| range.span.space != space || range.group == GroupId::FIRST)
+            && self.moving.as_ref().is_none_or(|moving| moving.span.space != space)
+    }
+
+    /// Replaces the keyspaces. A new one is one range of the first group.
+    pub(super) fn set_keyspaces(&mut self, keyspaces: Vec<Keyspace>) {
+        self.ranges.retain(|range| keyspaces.iter().any(|space| space.id == range.span.space));
+        for space in &keyspaces {
+            if let Err(place) = self.ranges.binary_search_by_key(&space.id, |range| range.span.space) {
+                let range = Range { span: Span::whole(space.id), group: GroupId::FIRST, since: Version(0) };
+                self.ranges.insert(place, range);
+            }
+        }
+        self.keyspaces = keyspaces;
+    }
+
+    /// Makes a change, after `version` was raised. The error is a message for the operator.
+    pub(crate) fn change(&mut self, change: Change) -> Result<(), String> {
+        match change {
+            Change::Add { invitation, coordinator, endpoints } => {
+                self.add(&invitation, coordinator, endpoints)?
+            }
+            Change::Drain { group: GroupId::FIRST } => {
+                return Err("the first group cannot be removed: choose another one".into());
+            }
+            Change::Drain { group } => {
+                self.live_mut(group)?.state = GroupState::Draining;
+                self.moving.take_if(|moving| moving.to == group);
+            }
+            Change::Remove { group } if self.is_drained(group) => {
+                self.live_mut(group)?.state = GroupState::Removed
+            }
+            Change::Remove { group } => return Err(format!("{group} is not drained")),
+            Change::Locate { group, endpoints } => self.live_mut(group)?.endpoints = endpoints,
+            Change::Split { space, key } => self.split(space, key)?,
+            Change::Merge { space, key } => self.merge(space, &key)?,
+            Change::Move { space, key, to } => self.begin_move(space, &key, to)?,
+            Change::Finish { id, since } => {
+                let Move { span, to, .. } = self.end_move(id)?;
+                let place = self.resting_place(span.space, &span.start)?;
+                (self.ranges[place], self.placement) = (Range { span, group: to, since }, self.version);
+            }
+            Change::Cancel { id } => _ = self.end_move(id)?,
+            Change::Balance { is_on } => self.is_balancing = is_on,
+        }
+        Ok(())
+    }
+
+    /// True if a group has no range, and cannot get one any more.
+    pub(crate) fn is_drained(&self, id: GroupId) -> bool {
+        self.group(id).is_some_and(|group| group.state == GroupState::Draining)
+            && self.ranges.iter().all(|range| range.group != id)
+    }
+
+    /// Checks that there is room for a further group.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn check_room(&self) -> Result<(), String> {
+        match self.live_groups().count() < GROUPS_MAX && self.groups.len() < GROUP_IDS_MAX {
+            true => Ok(()),
+            false => Err(format!(
+                "a cluster has at most {GROUPS_MAX} groups, and {GROUP_IDS_MAX} with the removed ones"
+            )),
+        }
+    }
+
+    fn add(
+        &mut self,
+        invitation: &Layout,
+        coordinator: NodeId,
+        endpoints: Vec<String>,
+    ) -> Result<(), String> {
+        if let Some(known) = self.group_of(coordinator) {
+            let why = format!("these members were {}: start new ones, with empty directories", known.id);
+            return if known.state == GroupState::Active { Ok(()) } else { Err(why) };
+        }
+        self.check_room()?;
+        if self.live_groups().count() == 1 {
+            (self.clock_error_us, self.secret) = (invitation.clock_error_us, invitation.secret);
+        }
+        let id = GroupId(self.groups.len() as u64 + 1);
+        self.groups.push(Group { id, coordinator, endpoints, state: GroupState::Active });
+        Ok(())
+    }
+
+    fn split(&mut self, space: KeyspaceId, key: String) -> Result<(), String> {
+        let place = self.resting_place(space, &key)?;
+        if self.ranges[place].span.start == key {
+            return Ok(());
+        }
+        if key.len() > BOUNDARY_BYTES_MAX {
+            return Err(format!("the key is too long: split at one of at most {BOUNDARY_BYTES_MAX} bytes"));
+        }
+        if self.ranges.len() >= RANGES_MAX {
+            return Err(format!("{RANGES_MAX} ranges exist, which is the maximum: merge some first"));
+        }
+        let mut second = self.ranges[place].clone();
+        (self.ranges[place].span.end, second.span.start) = (Some(key.clone()), key);
+        self.ranges.insert(place + 1, second);
+        Ok(())
+    }
+
+    fn merge(&mut self, space: KeyspaceId, key: &str) -> Result<(), String> {
+        let place = self.resting_place(space, key)?;
+        if key.is_empty() || self.ranges[place].span.start != key {
+            return Err("no two ranges meet at this key: see `synod range list`".into());
+        }
+        let before = self.resting_place(space, &self.ranges[place - 1].span.start)?;
+        let (second, first) = (self.ranges.remove(place), &mut self.ranges[before]);
+        if first.group != second.group {
+            return Err(format!("the ranges are in {} and {}: move one first", first.group, second.group));
+        }
+        (first.span.end, first.since) = (second.span.end, first.since.max(second.since));
+        Ok(())
+    }
+
+    fn begin_move(&mut self, space: KeyspaceId, key: &str, to: GroupId) -> Result<(), String> {
+        match &self.moving {
+            Some(same) if same.to == to && same.span.contains(space, key.as_bytes()) => return Ok(()),
+            Some(_) => return Err("another range is moving: try again when it has arrived".into()),
+            None => {}
+        }
+        if self.live_mut(to)?.state != GroupState::Active {
+            return Err(format!("{to} is being removed: choose another one"));
+        }
+        let Range { span, group: from, .. } = self.ranges[self.resting_place(space, key)?].clone();
+        self.moving = (from != to).then_some(Move { id: self.version, span, from, to });
+        Ok(())
+    }
+
+    fn end_move(&mut self, id: Version) -> Result<Move, String> {
+        self.moving.take_if(|moving| moving.id == id).ok_or_else(|| "the move has already ended".into())
+    }
+
+    fn live_mut(&mut self, id: GroupId) -> Result<&mut Group, String> {
+        let found = self.groups.iter_mut().find(|it| it.id == id && it.state != GroupState::Removed);
+        found.ok_or_else(|| format!("there is no {id}: see `synod group list`"))
+    }
+
+    /// Returns the index of the range with a key, unless that range is moving.
+    fn resting_place(&self, space: KeyspaceId, key: &str) -> Result<usize, String> {
+        if self.moving.as_ref().is_some_and(|moving| moving.span.contains(space, key.as_bytes())) {
+            return Err("the range is moving: try again when it has arrived".into());
+        }
+        self.place(space, key.as_bytes()).ok_or_else(|| "only linearizable keyspaces have ranges".into())
+    }
+
+    fn place(&self, space: KeyspaceId, key: &[u8]) -> Option<usize> {
+        let after =
+            self.ranges.partition_point(|it| (it.span.space, it.span.start.as_bytes()) <= (space, key));
+        after.checked_sub(1).filter(|place| self.ranges[*place].span.space == space)
+    }
+}

@@ -1,0 +1,171 @@
+//! Clusters with several groups: messages between groups, clocks, and the balancer.
+//!
+//! The leader of each group runs a [`TransactionHost`](super::TransactionHost), which routes requests and
+//! moves ranges. Its program delivers [`Envelope`]s to the other leaders, and reads the other members'
+//! clocks. Envelopes may be lost, repeated or late, but must be authentic.
+
+pub(super) mod balancer;
+pub(super) mod clock;
+pub(super) mod survey;
+
+pub use clock::ClockSample;
+pub use survey::Usage;
+
+use crate::state::{Chunk, Cursor};
+use crate::{Branches, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version};
+use synod_protocols::{Describe, NodeId, commit, wire_format};
+
+/// Maximum size of the data that one group returns to another for a snapshot, in bytes. A larger one aborts.
+pub const ANSWER_BYTES_MAX: usize = 8 << 20;
+
+/// A message from the leader of one group to that of another.
+#[derive(Clone, Debug)]
+pub struct Envelope {
+    /// Coordinators of the two groups.
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+    /// Version of the sender's layout. The receiver keeps the message until it has that one.
+    pub(super) layout: Version,
+    pub(super) message: Message,
+}
+
+wire_format!(struct Envelope { from, to, layout, message });
+
+#[derive(Clone, Debug)]
+pub(super) enum Message {
+    Layout {
+        layout: Box<Layout>,
+    },
+    /// A message of two-phase commit. `version` is that of a commit, or else the sender's clock.
+    Commit {
+        space: KeyspaceId,
+        is_for_coordinator: bool,
+        version: Version,
+        message: commit::Message,
+    },
+    /// A whole transaction, for the group that has its first key.
+    Forward {
+        id: RequestId,
+        branches: Branches,
+        route: Route,
+        key: IdempotencyKey,
+        timeout_ms: u64,
+    },
+    Read {
+        id: RequestId,
+        part: ReadPart,
+    },
+    /// The answer to `Forward` or `Read`, with the sender's clock.
+    Answer {
+        id: RequestId,
+        version: Version,
+        result: Result<Outcome, Rejection>,
+    },
+    /// The target of a move asks for the next chunk.
+    Fetch {
+        id: Version,
+        from: Cursor,
+    },
+    Chunk {
+        chunk: Chunk,
+    },
+    Report {
+        report: Report,
+    },
+}
+
+wire_format!(enum Message {
+    1 => Layout { layout },
+    2 => Commit { space, is_for_coordinator, version, message },
+    3 => Forward { id, branches, route, key, timeout_ms },
+    4 => Read { id, part },
+    5 => Answer { id, version, result },
+    6 => Fetch { id, from },
+    7 => Chunk { chunk },
+    8 => Report { report },
+});
+
+/// Identifies an attempt of a job among those of all leaders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RequestId {
+    pub(super) nonce: u64,
+    pub(super) job: u64,
+    pub(super) attempt: u64,
+}
+
+wire_format!(struct RequestId { nonce, job, attempt });
+
+/// One group's part of a snapshot. Writes are evaluated, and then dropped.
+#[derive(Clone, Debug)]
+pub(super) struct ReadPart {
+    pub(super) at: Version,
+    pub(super) branches: Branches,
+    /// See [`Request::Page`](super::Request::Page).
+    pub(super) is_page: bool,
+}
+
+wire_format!(struct ReadPart { at, branches, is_page });
+
+/// Reason why a group has no outcome for a request.
+#[derive(Clone, Debug)]
+pub(super) enum Rejection {
+    /// The request should be routed and sent again.
+    Retry,
+    KeyReused,
+    TooLarge {
+        why: String,
+    },
+}
+
+wire_format!(enum Rejection { 1 => Retry, 2 => KeyReused, 3 => TooLarge { why } });
+
+/// The state of a group, which its leader sends to the first group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Version of its layout.
+    pub layout: Version,
+    /// Client URLs of its members. Empty if they are not known yet.
+    pub endpoints: Vec<String>,
+    /// Size and load of its ranges, as far as they are measured.
+    pub usage: Vec<Usage>,
+    /// Bytes that it has received as the target of the current move.
+    pub moved_bytes: u64,
+    /// True if it refuses new data.
+    pub is_full: bool,
+    /// True if its leader's clock disagrees with the others.
+    pub has_wrong_clock: bool,
+    /// See [`Transfer::steps`](crate::Transfer::steps).
+    pub(super) steps: u64,
+    /// The move for which it has all data, with the source's clock.
+    pub(super) ready: Option<(Version, Version)>,
+    /// True if it can be removed.
+    pub(super) is_drained: bool,
+}
+
+wire_format!(struct Report {
+    layout, endpoints, usage, moved_bytes, is_full, has_wrong_clock, steps, ready, is_drained
+});
+
+impl Describe for Envelope {
+    fn name(&self) -> &'static str {
+        match &self.message {
+            Message::Layout { .. } => "Layout",
+            Message::Commit { message, .. } => message.name(),
+            Message::Forward { .. } => "Forward",
+            Message::Read { .. } => "Read",
+            Message::Answer { .. } => "Answer",
+            Message::Fetch { .. } => "Fetch",
+            Message::Chunk { .. } => "Chunk",
+            Message::Report { .. } => "Report",
+        }
+    }
+
+    fn detail(&self) -> String {
+        match &self.message {
+            Message::Commit { message, version, .. } => format!("{}, version {version}", message.detail()),
+            Message::Read { part, .. } => format!("version {}", part.at),
+            Message::Forward { id, .. } | Message::Answer { id, .. } => format!("request {}", id.job),
+            _ => format!("layout {}", self.layout),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Two-phase commit between groups. Coordinator and participants are those of a single group. This file
+//! carries the versions beside their messages and entries.
+
+use super::super::super::admitted;
+use super::super::super::groups::Message as GroupMessage;
+use super::{Context, TransactionHost};
+use crate::processes::{self, ProcessMessage};
+use crate::state::Timing;
+use crate::{Command, Entry, GroupId, GroupState, KeyspaceId, ProcessId, Step, Version};
+use synod_protocols::commit::{Decision, KeyOp, Message, Refusal, Stamp, Vote};
+use synod_protocols::{NodeId, Wire};
+
+impl TransactionHost {
+    /// Adds the timestamps to an entry.
+    pub(in super::super) fn timed(&self, command: Command, context: &Context<'_>) -> Command {
+        if context.state.division().is_none() {
+            return command;
+        }
+        // With a wrong clock, no new work begins. The entries that end earlier work need no time.
+        let clock = &self.groups.clock;
+        let latest = if clock.is_trusted(context.now) { clock.latest() } else { Version(0) };
+        let (floor, commit) = match &command {
+            Command::Process { step: Step { process: ProcessId::Coordinator, .. } } => {
+                (self.groups.heard, None)
+            }
+            Command::Process { step: Step { process, entry: Entry::Records { records, .. }, .. } } => {
+                let txn = context.state.commit_of_other_group(*process, records);
+                (latest, txn.and_then(|txn| self.groups.leading.commits.get(&txn).copied()))
+            }
+            _ => (latest, None),
+        };
+        Command::Timed { timing: Timing { floor, commit }, command: command.to_bytes() }
+    }
+
+    /// Sends a message of the processes to another group. Returns it if it is for somebody else.
+    pub(in super::super) fn maybe_send_to_group(
+        &mut self,
+        sent: ProcessMessage,
+        context: &mut Context<'_>,
+    ) -> Option<ProcessMessage> {
+        let Some(membership) = context.state.membership() else { return Some(sent) };
+        let (layout, is_for_coordinator) = (&membership.layout, sent.from != self.coordinator_id());
+        let (group, space) = match (GroupId::of_participant(sent.to), layout.group_of(sent.to)) {
+            // Only the coordinator knows the version of a commit, so participants do not ask each other.
+            (Some(_), _) if is_for_coordinator => return None,
+            (Some((group, space)), _) => (layout.group(group), space),
+            (None, None) if membership.own == GroupId::FIRST => return Some(sent),
+            (None, group) => (group, KeyspaceId(sent.from.0)),
+        };
+        let ProcessMessage { from, to, message } = sent;
+        let Some(group) = group.filter(|group| group.state != GroupState::Removed) else {
+            let is_peer = is_for_coordinator && group.is_none();
+            let message = answer_for_absent(&message).filter(|_| !is_peer)?;
+            self.inputs.push_back(processes::Input::Message(ProcessMessage { from: to, to: from, message }));
+            return None;
+        };
+        let version = match message {
+            // Without a version, all have acknowledged the commit.
+            Message::Decide { txn, decision: Decision::Commit, .. } => {
+                context.state.decided_version(txn).ok()??
+            }
+            _ => self.newest(context.state),
+        };
+        self.send(group.id, GroupMessage::Commit { space, is_for_coordinator, version, message }, context);
+        None
+    }
+
+    pub(super) fn on_commit_message(
+        &mut self,
+        (group, space): (GroupId, KeyspaceId),
+        is_for_coordinator: bool,
+        version: Version,
+        message: Message,
+        context: &mut Context<'_>,
+    ) {
+        let Some(layout) = context.state.membership().map(|it| &it.layout) else { return };
+        let Some(sender) = layout.group(group) else { return };
+        let (coordinator, from, to) = match is_for_coordinator {
+            true => (self.coordinator_id(), group.participant(space), self.coordinator_id()),
+            false => (sender.coordinator, sender.coordinator, NodeId(space.0)),
+        };
+        let Some(mut message) = admitted(coordinator, is_for_coordinator, message) else { return };
+        let mut answer = None;
+        match &mut message {
+            other if !is_for_coordinator && context.state.registry().keyspace_on_log(space).is_none() => {
+                let Some(absent) = answer_for_absent(other) else { return };
+                answer = Some(absent);
+            }
+            Message::Vote { vote, .. } if self.groups.clock.is_far_ahead(version) => {
+                *vote = unavailable(format!("the clock of {group} is far ahead"));
+            }
+            Message::Vote { .. } => self.groups.heard = self.groups.heard.max(version),
+            Message::Decide { txn, decision: Decision::Commit, .. } => {
+                self.groups.heard = version.max(self.groups.heard);
+                self.groups.leading.commits.insert(*txn, version);
+            }
+            Message::Prepare { txn, work, .. } => {
+                let ops = Vec::<KeyOp>::from_bytes(work.clone().unwrap_or_default()).unwrap_or_default();
+                self.groups.leading.mover.survey.count(layout, space, &ops);
+                let why = self.obstacle(&ops, context);
+                answer = why.map(|why| Message::Vote { txn: *txn, vote: unavailable(why.into()) });
+            }
+            _ => {}
+        }
+        match answer {
+            Some(message) => {
+                _ = self.maybe_send_to_group(ProcessMessage { from: to, to: from, message }, context)
+            }
+            None => {
+                let sent = self.queue.admit(context.now, ProcessMessage { from, to, message });
+                self.inputs.extend(sent.map(processes::Input::Message));
+            }
+        }
+    }
+
+    /// Returns the reason why this leader refuses another group's work.
+    pub(super) fn obstacle(&self, ops: &[KeyOp], context: &Context<'_>) -> Option<&'static str> {
+        let adds_data = |op: &KeyOp| op.writes() && !matches!(op, KeyOp::Put { value: None, .. });
+        if self.groups.is_full && ops.iter().any(adds_data) {
+            return Some("the group is out of space");
+        }
+        (!self.groups.clock.is_trusted(context.now)).then_some("the leader's clock disagrees with the others")
+    }
+}
+
+/// Answers for a removed group or a dropped keyspace. Neither had a prepared transaction when its last range
+/// left, and a group is removed only after all of its commits are acknowledged.
+fn answer_for_absent(message: &Message) -> Option<Message> {
+    Some(match *message {
+        Message::Prepare { txn, .. } => {
+            Message::Vote { txn, vote: unavailable("the keys have moved".into()) }
+        }
+        Message::Decide { txn, decision: Decision::Commit, .. } => Message::Ack { txn },
+        Message::Ask { txn, .. } => {
+            Message::Decide { stamp: Stamp { epoch: u64::MAX, floor: txn }, txn, decision: Decision::Abort }
+        }
+        _ => return None,
+    })
+}
+
+fn unavailable(why: String) -> Vote {
+    Vote::No { why: Refusal::Unavailable { why } }
+}

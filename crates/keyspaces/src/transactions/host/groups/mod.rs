@@ -1,0 +1,275 @@
+//! The host's work in a cluster with several groups.
+//!
+//! This file exchanges envelopes and layouts, and does *commit wait*: an answer is held until its version is
+//! certainly in the past. Every request that begins afterwards gets a higher version, in any group. So the
+//! serial order respects real time, as long as all clocks keep their declared error.
+
+mod commits;
+mod moves;
+mod routing;
+mod snapshots;
+
+use super::super::groups::clock::Clock;
+use super::super::groups::{Envelope, Message, Report};
+use super::super::interface::{HostError, Proposer, Response};
+use super::{Context, RETRY, TransactionHost};
+use crate::{Command, GroupCommand, GroupId, GroupState, Keyspaces, Layout, Membership, Version, processes};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use synod_protocols::Time;
+use synod_protocols::commit::TxnId;
+use synod_protocols::log::Ticket;
+
+/// Maximum number of envelopes that wait for a layout. The oldest are dropped, and their senders repeat them.
+const INBOX_MAX: usize = 4_096;
+
+/// Maximum duration of a commit wait. Only a wrong clock reaches it. The outcome is then unknown.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The state that a member keeps about groups.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    /// See [`TransactionConfig::nonce`](super::TransactionConfig::nonce).
+    pub(super) nonce: u64,
+    pub(super) clock: Clock,
+    pub(super) endpoints: Vec<String>,
+    pub(super) is_full: bool,
+    /// Highest version in the votes, decisions and answers of other groups.
+    pub(super) heard: Version,
+    /// Kinds of the entries that are proposed. There is one of each at a time.
+    pub(super) proposed: Vec<Proposer>,
+    pub(super) leading: Leading,
+}
+
+/// The part that only a leader has.
+#[derive(Debug, Default)]
+pub(super) struct Leading {
+    inbox: VecDeque<Envelope>,
+    peers: BTreeMap<GroupId, Peer>,
+    /// A newer layout than the applied one.
+    layout: Option<Box<Layout>>,
+    /// Versions of other groups' commits that are prepared here.
+    commits: BTreeMap<TxnId, Version>,
+    /// Answers in commit wait, each with its deadline.
+    held: BTreeMap<(Version, Ticket), (Time, Held)>,
+    reads: snapshots::Reads,
+    mover: moves::Mover,
+    /// Time before which nothing is proposed, after a failure.
+    rests_until: Time,
+    pub(super) wake: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// Version of its layout, and time of its last envelope.
+    heard: (Version, Time),
+    /// Version and time of the last layout that it was sent.
+    told: (Version, Time),
+    report: Option<(Time, Report)>,
+}
+
+#[derive(Debug)]
+pub(super) enum Held {
+    /// A response, and the error if it cannot be given.
+    Reply(Ticket, Response, HostError),
+    /// The answer to a saga's step. The orchestrator repeats the step if it is dropped.
+    Step(processes::Input),
+}
+
+impl Groups {
+    /// True while an entry is proposed that changes which keys this group serves. Two-phase work waits
+    /// meanwhile, because an invalid vote would restart its participant.
+    fn is_changing(&self) -> bool {
+        self.proposed.contains(&Proposer::Layout)
+    }
+
+    fn wake_at(&mut self, time: Time) {
+        self.leading.wake = Some(self.leading.wake.map_or(time, |wake| wake.min(time)));
+    }
+
+    fn propose(&mut self, kind: Proposer, command: GroupCommand, context: &mut Context<'_>) {
+        if context.now < self.leading.rests_until {
+            self.wake_at(self.leading.rests_until);
+        } else if !self.proposed.contains(&kind) {
+            self.proposed.push(kind);
+            context.propose(kind, Command::Groups { command });
+        }
+    }
+
+    pub(super) fn on_proposed(&mut self, now: Time, kind: Proposer, has_failed: bool) {
+        self.proposed.retain(|other| *other != kind);
+        if has_failed {
+            self.leading.rests_until = now + RETRY;
+        }
+    }
+
+    /// Returns the last report of each group, with its age.
+    pub(super) fn reports(&self, now: Time) -> Vec<(GroupId, Duration, Report)> {
+        let reports = self.leading.peers.iter().filter_map(|(id, peer)| Some((*id, peer.report.clone()?)));
+        reports.map(|(id, (time, report))| (id, now.since(time), report)).collect()
+    }
+}
+
+/// Envelopes.
+impl TransactionHost {
+    /// Sets the wall clock, as time since 1970. With several groups, call this before each step.
+    pub fn set_wall_clock(&mut self, wall: Duration) {
+        self.groups.clock.wall = u64::try_from(wall.as_micros()).unwrap_or(u64::MAX);
+    }
+
+    /// True if this member refuses work, because its clock disagrees with those of most others.
+    pub fn has_wrong_clock(&self, now: Time) -> bool {
+        self.groups.clock.samples.is_some() && !self.groups.clock.is_trusted(now)
+    }
+
+    pub(super) fn on_envelope(&mut self, envelope: Envelope) {
+        if !self.leads() || envelope.to != self.coordinator_id() {
+            return;
+        }
+        let leading = &mut self.groups.leading;
+        if let Message::Layout { layout } = envelope.message {
+            leading.layout = leading.layout.take().filter(|it| it.version > layout.version).or(Some(layout));
+            return;
+        }
+        if leading.inbox.len() >= INBOX_MAX {
+            leading.inbox.pop_front();
+        }
+        leading.inbox.push_back(envelope);
+    }
+
+    /// Handles the envelopes whose layout this group has. Called before jobs start.
+    pub(super) fn open_envelopes(&mut self, context: &mut Context<'_>) {
+        self.groups.leading.wake = None;
+        let Some(membership) = context.state.membership() else { return };
+        self.groups.leading.layout.take_if(|layout| layout.version <= membership.layout.version);
+        if let Some(layout) = self.groups.leading.layout.clone().filter(|_| membership.own != GroupId::FIRST)
+        {
+            self.groups.propose(Proposer::Layout, GroupCommand::Install { layout }, context);
+        }
+        for envelope in std::mem::take(&mut self.groups.leading.inbox) {
+            if self.groups.is_changing() || envelope.layout > membership.layout.version {
+                self.groups.leading.inbox.push_back(envelope);
+            } else if let Some(sender) = membership.layout.group_of(envelope.from) {
+                self.groups.leading.peers.entry(sender.id).or_default().heard =
+                    (envelope.layout, context.now);
+                self.maybe_send_layout(sender.id, membership, context);
+                // A group may answer its last requests after it has reported that it is drained.
+                if sender.state != GroupState::Removed || matches!(envelope.message, Message::Answer { .. }) {
+                    self.on_message(sender.id, envelope.message, context);
+                }
+            }
+        }
+    }
+
+    /// Continues all that waits for the state or the time. Called after jobs have started.
+    pub(super) fn poll_groups(&mut self, context: &mut Context<'_>) {
+        let Some(membership) = context.state.membership() else { return };
+        self.groups.leading.commits.retain(|txn, _| context.state.is_prepared_anywhere(*txn));
+        self.poll_reads(context);
+        self.poll_moves(membership, context);
+        self.release_held(context);
+    }
+
+    fn on_message(&mut self, from: GroupId, message: Message, context: &mut Context<'_>) {
+        match message {
+            Message::Commit { space, is_for_coordinator, version, message } => {
+                self.on_commit_message((from, space), is_for_coordinator, version, message, context)
+            }
+            Message::Forward { id, branches, route, key, timeout_ms } => self.on_forward(
+                (from, id),
+                (branches, route),
+                key,
+                Duration::from_millis(timeout_ms),
+                context,
+            ),
+            Message::Read { id, part } => self.on_read((from, id), part, context),
+            Message::Answer { id, version, result } => self.on_answer((from, id), version, result, context),
+            Message::Fetch { id, from } => self.groups.leading.mover.asked = Some((id, from)),
+            Message::Chunk { chunk } if context.state.expects(&chunk) => {
+                self.groups.propose(Proposer::Transfer, GroupCommand::Stage { chunk }, context)
+            }
+            Message::Report { report } => {
+                self.groups.leading.peers.entry(from).or_default().report = Some((context.now, report))
+            }
+            Message::Chunk { .. } | Message::Layout { .. } => {}
+        }
+    }
+
+    /// Sends a message. One for this group is handled at once.
+    pub(super) fn send(&mut self, to: GroupId, message: Message, context: &mut Context<'_>) {
+        let Some(membership) = context.state.membership() else { return };
+        if to == membership.own {
+            return self.on_message(to, message, context);
+        }
+        self.maybe_send_layout(to, membership, context);
+        self.post(to, &membership.layout, message, context);
+    }
+
+    /// Any group passes its layout on, so that requests need no first group after a move.
+    fn maybe_send_layout(&mut self, to: GroupId, membership: &Membership, context: &mut Context<'_>) {
+        let (Membership { own, layout, .. }, now) = (membership, context.now);
+        let peer = self.groups.leading.peers.entry(to).or_default();
+        let is_told = peer.told.0 == layout.version && now < peer.told.1 + RETRY;
+        if peer.heard.0 < layout.version && !is_told && ![*own, GroupId::FIRST].contains(&to) {
+            peer.told = (layout.version, now);
+            self.post(to, layout, Message::Layout { layout: Box::new(layout.clone()) }, context);
+        }
+    }
+
+    fn post(&self, group: GroupId, layout: &Layout, message: Message, context: &mut Context<'_>) {
+        let Some(to) = layout.group(group).map(|group| group.coordinator) else { return };
+        let envelope = Envelope { from: self.coordinator_id(), to, layout: layout.version, message };
+        context.out.envelopes.push((group, envelope));
+    }
+
+    /// Returns a version that is at least that of all commits that this leader knows of.
+    pub(super) fn newest(&self, state: &Keyspaces) -> Version {
+        state.version().max(self.groups.heard)
+    }
+}
+
+/// Commit wait.
+impl TransactionHost {
+    /// Gives an answer once `version` is in the past. The only group of a cluster does not wait.
+    pub(super) fn after_commit_wait(&mut self, version: Version, held: Held, context: &mut Context<'_>) {
+        if context.state.division().is_none() {
+            self.release(held, true, context);
+        } else if self.leads() {
+            let place = (version, self.next_ticket());
+            self.groups.leading.held.insert(place, (context.now + WAIT_MAX, held));
+        } else {
+            self.release(held, false, context);
+        }
+    }
+
+    /// Forgets all that only a leader needs.
+    pub(super) fn leave_groups(&mut self, context: &mut Context<'_>) {
+        for (_, held) in std::mem::take(&mut self.groups.leading).held.into_values() {
+            self.release(held, false, context);
+        }
+    }
+
+    fn release_held(&mut self, context: &mut Context<'_>) {
+        let (now, is_alone) = (context.now, context.state.division().is_none());
+        let earliest = Some(self.groups.clock.earliest()).filter(|_| self.groups.clock.is_trusted(now));
+        while let Some(first) = self.groups.leading.held.first_entry() {
+            let (version, deadline) = (first.key().0, first.get().0);
+            let is_past = is_alone || earliest.is_some_and(|earliest| earliest > version);
+            if !is_past && now < deadline {
+                let left =
+                    earliest.map_or(RETRY, |earliest| Duration::from_micros(version.0 - earliest.0 + 1));
+                return self.groups.wake_at(deadline.min(now + left.min(WAIT_MAX)));
+            }
+            let (_, held) = first.remove();
+            self.release(held, is_past, context);
+        }
+    }
+
+    fn release(&mut self, held: Held, is_past: bool, context: &mut Context<'_>) {
+        match held {
+            Held::Reply(ticket, response, _) if is_past => context.reply(ticket, Ok(response)),
+            Held::Reply(ticket, _, error) => context.reply(ticket, Err(error)),
+            Held::Step(answer) => self.inputs.extend(is_past.then_some(answer)),
+        }
+    }
+}

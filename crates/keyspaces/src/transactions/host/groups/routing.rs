@@ -1,0 +1,184 @@
+//! The router: it finds the group that decides a job, and divides the job's work.
+//!
+//! A transaction's *home* is the owner of its first key. It coordinates, and stores the receipt, which moves
+//! with that key. So all repetitions meet in one log. The first group is the home of sagas' steps, and of
+//! transactions with a participant that is not a linearizable keyspace.
+
+use super::super::super::TIMEOUT_MAX;
+use super::super::super::groups::{Message, Rejection, RequestId};
+use super::super::super::interface::HostError;
+use super::super::super::plan::Planned;
+use super::super::super::queue::{Job, Owner, Recipient};
+use super::{Context, RETRY, TransactionHost};
+use crate::state::{Parts, participant_in};
+use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Membership, Outcome, Route, Version};
+use bytes::Bytes;
+use std::time::Duration;
+use synod_protocols::commit::{AbortReason, Refusal};
+use synod_protocols::log::Ticket;
+use synod_protocols::{NodeId, Wire};
+
+impl TransactionHost {
+    /// Routes a waiting job that is due. True if it may start in this group now.
+    pub(in super::super) fn route(&mut self, id: Ticket, context: &mut Context<'_>) -> bool {
+        let Some(membership) = context.state.membership() else { return true };
+        let mut job = self.queue.waiting.remove(&id).expect("the job waits");
+        let (is_late, is_divided) = (job.deadline() <= context.now, context.state.division().is_some());
+        let may_start = match home(&job, membership) {
+            _ if !membership.is_live() => Err(HostError::NotLeader),
+            _ if is_divided && !self.groups.clock.is_trusted(context.now) => {
+                // The first comparison may still be under way.
+                if is_late || self.has_wrong_clock(context.now) {
+                    Err(HostError::WrongClock)
+                } else {
+                    Ok(false)
+                }
+            }
+            _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
+                self.gather(id, &mut job, membership, context).map(|()| false)
+            }
+            home if home == membership.own => Ok(self.divide(&mut job, membership, context) || is_late),
+            home if is_late || matches!(job.owner, Owner::Client { recipient: Recipient::Group(..), .. }) => {
+                Err(HostError::GroupUnavailable(home))
+            }
+            home => {
+                self.forward(id, &mut job, home, context);
+                Ok(false)
+            }
+        };
+        // The receipt may have arrived with its range.
+        let has_receipt = |key| context.state.receipt(key).is_ok_and(|receipt| receipt.is_some());
+        match may_start {
+            Err(error) => self.fail(job, error, context),
+            Ok(true) if job.key().is_some_and(has_receipt) => self.on_skipped(job, context),
+            Ok(may_start) => {
+                self.queue.waiting.insert(id, job);
+                return may_start;
+            }
+        }
+        false
+    }
+
+    /// Divides the work of a job whose home is this group. False if it must wait for a move.
+    fn divide(&mut self, job: &mut Job, membership: &Membership, context: &Context<'_>) -> bool {
+        let Membership { own, layout, .. } = membership;
+        if job.routing.divided.as_ref().is_none_or(|(placement, _)| *placement != layout.placement) {
+            let parts = Parts::new(layout, *own, job.branches_in(context.state));
+            for (space, ops) in parts.work.get(own).into_iter().flatten() {
+                self.groups.leading.mover.survey.count(layout, *space, ops);
+            }
+            let is_spread = parts.work.keys().any(|group| group != own);
+            job.work.route = if is_spread { Route::TwoPhase } else { job.routing.planned };
+            job.routing.divided = Some((layout.placement, parts));
+        }
+        job.routing.is_away = false;
+        let mut local = job.routing.divided.iter().filter_map(|(_, parts)| parts.work.get(own)).flatten();
+        local.all(|(space, ops)| context.state.misplacement(*space, ops).is_none())
+            && !(self.groups.is_changing() && job.work.route == Route::TwoPhase)
+    }
+
+    /// Sends a job to its home, for the first time or again. It gets a key, so that this is safe.
+    fn forward(&mut self, id: Ticket, job: &mut Job, home: GroupId, context: &mut Context<'_>) {
+        let (request, branches) = (self.request_id(id, job), job.branches());
+        // The outcome of a timeout there must arrive before the timeout here.
+        let timeout_ms = (job.deadline().since(context.now) * 4 / 5).as_millis() as u64;
+        let Owner::Client { key, .. } = &mut job.owner else { unreachable!("steps stay in the first group") };
+        let own_key = || IdempotencyKey {
+            anchor: job.routing.anchor.clone(),
+            ..IdempotencyKey::new(
+                (self.coordinator_id(), request.nonce, request.job).to_bytes(),
+                Bytes::new(),
+            )
+        };
+        let (key, route) = (key.get_or_insert_with(own_key).clone(), job.routing.planned);
+        (job.routing.forwarded, job.routing.is_away) = (Some(home), true);
+        job.not_before = job.deadline().min(context.now + RETRY);
+        self.send(home, Message::Forward { id: request, branches, route, key, timeout_ms }, context);
+    }
+
+    pub(super) fn request_id(&self, id: Ticket, job: &Job) -> RequestId {
+        RequestId { nonce: self.groups.nonce, job: id.0, attempt: job.attempts.into() }
+    }
+
+    pub(super) fn on_forward(
+        &mut self,
+        (from, id): (GroupId, RequestId),
+        (branches, route): (Branches, Route),
+        key: IdempotencyKey,
+        timeout: Duration,
+        context: &mut Context<'_>,
+    ) {
+        if !self.keys.insert(key.id.clone()) {
+            return;
+        }
+        let refusal = branches.iter().filter(|_| self.groups.is_full).find_map(|(space, ops)| {
+            let (own, why) = (context.state.membership()?.own, self.obstacle(ops, context)?.into());
+            Some(AbortReason::No { participant: own.participant(*space), why: Refusal::Unavailable { why } })
+        });
+        let keys = branches.into_iter().map(|(space, ops)| (NodeId(space.0), ops)).collect();
+        let work = Planned { keys, others: Vec::new(), route, needs_two_phases: false };
+        let anchor = key.anchor.clone();
+        let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
+        let mut job = Job::new(context.now, owner, work, (None, timeout.min(TIMEOUT_MAX)));
+        job.routing.anchor = anchor;
+        let Some(why) = refusal else { return self.enqueue(job, context) };
+        let id = self.next_ticket();
+        self.abort(id, job, (None, why), context);
+    }
+
+    /// Answers a forwarded job, or a part of a snapshot.
+    pub(in super::super) fn answer(
+        &mut self,
+        (to, id): (GroupId, RequestId),
+        result: Result<Outcome, HostError>,
+        context: &mut Context<'_>,
+    ) {
+        let result = result.map_err(|error| match error {
+            HostError::KeyReused => Rejection::KeyReused,
+            HostError::TooLarge(why) => Rejection::TooLarge { why },
+            _ => Rejection::Retry,
+        });
+        self.send(to, Message::Answer { id, version: context.state.version(), result }, context);
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        (from, request): (GroupId, RequestId),
+        version: Version,
+        result: Result<Outcome, Rejection>,
+        context: &mut Context<'_>,
+    ) {
+        let id = Ticket(request.job);
+        let Some(job) = self.queue.waiting.get(&id).filter(|job| job.routing.is_away) else { return };
+        let is_outcome = result.as_ref().is_ok_and(|outcome| outcome.route != Route::Snapshot);
+        if request.nonce != self.groups.nonce || !is_outcome && request != self.request_id(id, job) {
+            return;
+        }
+        let job = self.queue.waiting.remove(&id).expect("it was just found");
+        match result {
+            Ok(outcome) if is_outcome => self.finish(job, outcome, context),
+            Ok(part) => self.on_part(id, job, (from, version), part, context),
+            Err(Rejection::KeyReused) => self.fail(job, HostError::KeyReused, context),
+            Err(Rejection::TooLarge { why }) => self.fail(job, HostError::TooLarge(why), context),
+            Err(Rejection::Retry) => {
+                let participant = from.participant(KeyspaceId(job.work.keys[0].0.0));
+                let why = Refusal::Unavailable { why: "its leader is busy, or has a wrong clock".into() };
+                self.retry(id, job, (None, AbortReason::No { participant, why }), context);
+            }
+        }
+    }
+
+    /// Returns the participant of a job in the group that has been silent the longest.
+    pub(in super::super) fn silent_participant(&self, job: &Job, context: &Context<'_>) -> Option<NodeId> {
+        let (own, (_, parts)) = (context.state.membership()?.own, job.routing.divided.as_ref()?);
+        let heard = |group: &GroupId| self.groups.leading.peers.get(group).map(|peer| peer.heard.1);
+        let others = parts.work.iter().filter(|(group, _)| **group != own);
+        let (group, branches) = others.min_by_key(|(group, _)| heard(group))?;
+        Some(participant_in(own, *group, branches.first()?.0))
+    }
+}
+
+fn home(job: &Job, membership: &Membership) -> GroupId {
+    let owner = |(space, key): &(KeyspaceId, String)| membership.layout.owner(*space, key.as_bytes());
+    job.routing.anchor.as_ref().map_or(GroupId::FIRST, owner)
+}
