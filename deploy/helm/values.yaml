@@ -7,6 +7,8 @@ founders: 3
 protocol: raft
 # Number of members that were added later. deploy/README.md has the steps.
 added: 0
+# Number of groups, each with `founders` members. Run `synod group remove` before you lower it.
+groups: 1
 
 tls:
   # Encrypts the connections of clients, and requires their certificates.

@@ -30,7 +30,9 @@ const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// Error codes of requests that had no effect, and that may succeed at another member or later.
-const NOTHING_DONE: [&str; 9] = [
+const NOTHING_DONE: [&str; 11] = [
+    "group-unavailable",
+    "wrong-clock",
     "no-leader",
     "no-leader-address",
     "not-leader",

@@ -115,7 +115,7 @@ const readSignal = () => AbortSignal.any([reads.signal, AbortSignal.timeout(READ
 
 /**
  * @param {string} method @param {string} path @param {object|undefined} body
- * @param {{member?:string, signal:AbortSignal}} options
+ * @param {{member?:string, signal:AbortSignal}} options @returns {Promise<Response>}
  */
 async function send(method, path, body, { member, signal }) {
   const headers = new Headers({ 'x-requested-with': 'console' });
@@ -132,6 +132,9 @@ async function send(method, path, body, { member, signal }) {
     throw new ApiError('The member does not respond.', 0);
   });
   if (response.ok) return response;
+  // With several groups, only leaders read linearizable keyspaces.
+  if (response.type === 'opaqueredirect' && method === 'GET' && !member)
+    return send(method, path, body, { member: 'leader', signal });
   if (response.type === 'opaqueredirect')
     throw new ApiError('The leader has changed, and nothing was done. Try again.', 307, 'not-leader');
   const { error } = await response.json().catch(() => ({}));

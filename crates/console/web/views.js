@@ -6,6 +6,7 @@ import { cluster } from './views/cluster.js';
 import { elections } from './views/elections.js';
 import { keys } from './views/keys.js';
 import { leases } from './views/leases.js';
+import { ranges } from './views/ranges.js';
 import { sagas } from './views/sagas.js';
 import { transactions } from './views/transactions.js';
 
@@ -30,6 +31,7 @@ export const VIEWS = [
   ['keys', 'Keys', 'M3 4h9M5 4v12h3M5 10h3M11 10h6M11 16h6', keys],
   ['leases', 'Leases and locks', 'M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3', leases],
   ['transactions', 'Transactions', 'M3 7h14l-4-4M17 13H3l4 4', transactions],
+  ['ranges', 'Ranges', 'M2 6h16v8H2zM7 6v8M12 6v8', ranges],
   ['sagas', 'Sagas', 'M2 5h7M6 10h8M11 15h7', sagas],
   ['admin', 'Administration', 'M3 6h14M3 14h14M7 3v6M13 11v6', administration],
 ];

@@ -6,6 +6,7 @@
 //! | `21` | revision in eight bytes, and the command or change that was checked against it |
 //! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
 //! | `23` | the three [`CommandLimits`] in eight bytes each, and the command. It may be inside `21` or `22` |
+//! | `24` | a copy of all users and roles, from the first group of the cluster |
 
 use std::collections::BTreeSet;
 
@@ -26,6 +27,7 @@ const CHANGE: u8 = 0x20;
 const CHECKED: u8 = 0x21;
 const CHECKED_WITH_USER: u8 = 0x22;
 const LIMITED: u8 = 0x23;
+const COPY: u8 = 0x24;
 const REVISION_BYTES: usize = 8;
 
 /// Encodes a change to users and roles for the log. Passwords must be hashes.
@@ -144,6 +146,11 @@ fn add_leases(txn: &TxnRequest, leases: &mut BTreeSet<i64>) {
 }
 
 impl Auth {
+    /// Returns a log entry that gives another group these users and roles, unless it has newer ones.
+    pub fn copy_entry(&self) -> Bytes {
+        [&[COPY][..], &self.encode()].concat().into()
+    }
+
     /// Checks that nothing has changed since a command was permitted.
     fn admit(&self, checked: Option<u64>, needs_user: bool) -> Result<(), Refusal> {
         match checked {
@@ -167,6 +174,12 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// As [`Store::apply`].
     pub fn apply_entry(&mut self, entry: Bytes) -> Result<Response, Error<M::Error>> {
+        if entry.first() == Some(&COPY) {
+            for (key, value) in self.auth.replace(entry.slice(1..))? {
+                self.map.write(key, value);
+            }
+            return Ok(Response::Auth(AuthEnableResponse { header: header(self.meta.revision) }));
+        }
         let (checked, user, entry) = match split(&entry) {
             Some((revision, user, rest)) => (Some(revision), user, rest),
             None => (None, None, entry),

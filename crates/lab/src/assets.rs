@@ -139,6 +139,7 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "course/schedule.js" SCRIPT;
     "course/steps.js" SCRIPT;
     "course/tables.js" SCRIPT;
+    "course/timestamps.js" SCRIPT;
     "course/transactions.js" SCRIPT;
 };
 

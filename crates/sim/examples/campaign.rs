@@ -5,7 +5,7 @@
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
-use synod_sim::{Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, keyspaces, swarm, weak};
+use synod_sim::{Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, groups, keyspaces, swarm, weak};
 
 /// Runs one seed of a campaign. Returns the violation, with a summary in its first line.
 type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;
@@ -22,6 +22,14 @@ fn campaign(name: &str) -> Option<Run> {
         "keyspaces" => {
             let faults = Faults::parse(fault.unwrap_or("all"), &keyspaces::FAULTS).ok()?;
             Some(Box::new(move |seed| transactions(seed, faults)))
+        }
+        "groups" => {
+            let faults = Faults::parse(fault.unwrap_or("all"), &groups::FAULTS).ok()?;
+            Some(Box::new(move |seed| {
+                let outcome =
+                    groups::run(&groups::Scenario { faults, ..groups::Scenario::new(seed) }, &mut NoTrace);
+                Some(format!("{}\n{outcome}", outcome.violations.first()?))
+            }))
         }
         "weak" => {
             let faults = Faults::parse(fault.unwrap_or("all"), &weak::FAULTS).ok()?;

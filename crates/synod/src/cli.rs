@@ -1,9 +1,9 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, cert, del, elect, etcd, flp, get, health, keyspace, lab, lease, lock, manual, member, move_leader,
-    participant, put, recover, replay, role, saga, serve, shrink, sim, snapshot, status, txn, user, verify,
-    watch,
+    auth, cert, del, elect, etcd, flp, get, group, health, keyspace, lab, lease, lock, manual, member,
+    move_leader, participant, put, range, recover, replay, role, saga, serve, shrink, sim, snapshot, status,
+    txn, user, verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -11,7 +11,7 @@ use std::fmt::Write;
 use synod_tools::{bench, check, demo, failover, test};
 
 /// Headings of `synod --help`, each with its commands.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Try and learn", &["demo", "lab", "flp", "replay"]),
     ("Keys and coordination", &["put", "get", "del", "watch", "lease", "lock", "elect", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
@@ -19,6 +19,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Run a cluster",
         &["serve", "etcd", "status", "health", "member", "move-leader", "snapshot", "verify", "recover"],
     ),
+    ("Grow a cluster", &["group", "range"]),
     ("Security", &["cert", "auth", "user", "role"]),
     ("Test and measure", &["sim", "shrink", "check", "test", "bench", "failover"]),
     ("Shell", &["completions", "man"]),
@@ -110,6 +111,12 @@ pub enum Command {
     /// List, add, replace, remove and promote members
     #[command(subcommand, after_help = member::EXAMPLE)]
     Member(member::MemberCommand),
+    /// Add, list and remove groups of members, which share the linearizable keyspaces
+    #[command(subcommand, after_help = group::EXAMPLE)]
+    Group(group::GroupCommand),
+    /// List, split, merge and move the ranges of linearizable keyspaces
+    #[command(subcommand, after_help = range::EXAMPLE)]
+    Range(range::RangeCommand),
     /// Add and delete users, and give them roles
     #[command(subcommand, after_help = user::EXAMPLE)]
     User(user::UserCommand),

@@ -18,6 +18,7 @@ mod elect;
 mod etcd;
 mod flp;
 mod get;
+mod group;
 mod health;
 mod holding;
 mod keys;
@@ -31,6 +32,7 @@ mod move_leader;
 mod ops;
 mod participant;
 mod put;
+mod range;
 mod recover;
 mod replay;
 mod role;
@@ -88,6 +90,8 @@ pub fn run() -> ExitCode {
         Command::Health(options) => health::run(&options),
         Command::Status(options) => status::run(&options),
         Command::Member(command) => member::run(&command),
+        Command::Group(command) => group::run(&command),
+        Command::Range(command) => range::run(&command),
         Command::User(command) => user::run(&command),
         Command::Role(command) => role::run(&command),
         Command::Auth(command) => auth::run(&command),

@@ -9,6 +9,11 @@
 {{ dict "app.kubernetes.io/name" "synod" "app.kubernetes.io/instance" .Release.Name | toJson }}
 {{- end }}
 
+{{/* Labels of the pods of all groups. */}}
+{{- define "synod.allPods" -}}
+{{ dict "synod/cluster" (include "synod.name" .) | toJson }}
+{{- end }}
+
 {{/* Domain of the pods. Clients are redirected to them, so it must be valid in other namespaces too. */}}
 {{- define "synod.domain" -}}
 {{ include "synod.name" . }}-peers.{{ .Release.Namespace }}.svc
@@ -17,7 +22,7 @@
 {{/* Names and addresses of the members with the numbers `from` to `to`, without the last. */}}
 {{- define "synod.members" -}}
 {{- range untilStep (int .from) (int .to) 1 }}
-{{- $pod := printf "%s-%d" (include "synod.name" $.root) . }}
+{{- $pod := printf "%s-%d" $.set . }}
 {{- $host := print $pod "." (include "synod.domain" $.root) }}
 {{- printf "%s=%s:2380,%s:2379 " $pod $host $host }}
 {{- end }}

@@ -9,7 +9,7 @@ metadata:
   labels: {{ $labels }}
 spec:
   selector:
-    matchLabels: {{ include "synod.labels" . }}
+    matchLabels: {{ include "synod.allPods" . }}
   podMetricsEndpoints:
     - { port: metrics, path: /metrics }
 ---

@@ -18,7 +18,7 @@ spec:
   clusterIP: None
   # Members must find each other before any of them can serve clients.
   publishNotReadyAddresses: true
-  selector: {{ $labels }}
+  selector: {{ include "synod.allPods" . }}
   ports:
     - { name: peers, port: 2380 }
     - { name: clients, port: 2379 }

@@ -1,16 +1,26 @@
 {{- $name := include "synod.name" . }}
-{{- $labels := include "synod.labels" . }}
-{{- $replicas := add .Values.founders .Values.added }}
+{{- range $group := untilStep 1 (int (add1 .Values.groups)) 1 }}
+{{- with $ }}
+{{- $suffix := ternary "" (print "-g" $group) (eq $group 1) }}
+{{- $set := print $name $suffix }}
+{{- if gt (len $set) 52 }}{{ fail "The release's name is too long: use at most 42 characters." }}{{ end }}
+{{- $labels := include "synod.labels" . | fromJson }}
+{{- $labels = set $labels "app.kubernetes.io/name" (print "synod" $suffix) | toJson }}
+{{- $replicas := add .Values.founders (ternary .Values.added 0 (eq $group 1)) }}
+{{- $hasBackups := and .Values.backups.enabled (eq $group 1) }}
+{{- $founders := dict "root" . "set" $set "from" 0 "to" .Values.founders }}
+{{- $added := dict "root" . "set" $set "from" .Values.founders "to" $replicas }}
 {{- $founding := printf "founders=%d,protocol=%s" (int .Values.founders) .Values.protocol }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $founded := dig "metadata" "annotations" "synod/founding" $founding $installed }}
 {{- if ne $founded $founding }}
 {{- fail (print "The cluster was founded with " $founded ". Keep both. To add members, see `added`.") }}
-{{- end -}}
+{{- end }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ $set }}
   labels: {{ $labels }}
   annotations: { synod/founding: {{ quote $founding }} }
 spec:
@@ -23,7 +33,7 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ merge (fromJson $labels) (include "synod.allPods" . | fromJson) | toJson }}
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
     spec:
       automountServiceAccountToken: false
@@ -62,13 +72,13 @@ spec:
             - name: SYNOD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: SYNOD_MEMBERS
-              value: {{ include "synod.members" (dict "root" . "from" 0 "to" .Values.founders) | quote }}
-            {{- with include "synod.members" (dict "root" . "from" .Values.founders "to" $replicas) }}
+              value: {{ include "synod.members" $founders | quote }}
+            {{- with include "synod.members" $added }}
             - { name: SYNOD_JOIN, value: {{ quote . }} }
             {{- end }}
             # Admits the next new member.
             - name: SYNOD_TOKEN
-              valueFrom: { secretKeyRef: { name: {{ $name }}-join, key: token, optional: true } }
+              valueFrom: { secretKeyRef: { name: {{ $set }}-join, key: token, optional: true } }
             - { name: SYNOD_PROTOCOL, value: {{ .Values.protocol }} }
             # A folder of its own, because some volumes are not empty at first.
             - { name: SYNOD_DATA_DIR, value: /data/synod }
@@ -88,7 +98,7 @@ spec:
             {{- else }}
             - { name: SYNOD_ENDPOINTS, value: "127.0.0.1:2379" }
             {{- end }}
-            {{- if .Values.backups.enabled }}
+            {{- if $hasBackups }}
             - { name: SYNOD_BACKUP_DIR, value: /backups }
             - { name: SYNOD_BACKUP_INTERVAL, value: {{ quote .Values.backups.interval }} }
             - { name: SYNOD_BACKUP_KEEP, value: {{ quote .Values.backups.keep }} }
@@ -127,7 +137,7 @@ spec:
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /tls, readOnly: true }
             {{- end }}
-            {{- if .Values.backups.enabled }}
+            {{- if $hasBackups }}
             - { name: backups, mountPath: /backups }
             {{- end }}
       volumes:
@@ -144,7 +154,9 @@ spec:
   volumeClaimTemplates:
     - metadata: { name: data }
       spec: {{- include "synod.claim" .Values.storage | nindent 8 }}
-    {{- if .Values.backups.enabled }}
+    {{- if $hasBackups }}
     - metadata: { name: backups }
       spec: {{- include "synod.claim" .Values.backups | nindent 8 }}
     {{- end }}
+{{- end }}
+{{- end }}

@@ -93,6 +93,35 @@ impl Auth {
         Ok(writes)
     }
 
+    /// Returns a number that rises with every change. Unlike the revision, it includes the enabling.
+    pub fn version(&self) -> u64 {
+        self.revision().saturating_mul(2).saturating_add(self.is_enabled().into())
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        synod_protocols::Wire::to_bytes(&self.pairs())
+    }
+
+    /// Takes over the output of [`Auth::encode`] if that is newer, and returns what to store.
+    pub(crate) fn replace(&mut self, encoded: Bytes) -> Result<Writes, Refusal> {
+        let mut new = Auth::default();
+        let pairs = <Writes as synod_protocols::Wire>::from_bytes(encoded).ok();
+        pairs
+            .and_then(|all| all.iter().try_for_each(|(key, value)| new.take_stored(key, value.as_ref()?)))
+            .ok_or_else(|| Refusal::new(Code::InvalidArgument, "the copy of the users cannot be decoded"))?;
+        if new.version() <= self.version() {
+            return Ok(Writes::new());
+        }
+        let removals = std::mem::replace(self, new).pairs().into_iter().map(|(key, _)| (key, None));
+        Ok(removals.chain(self.pairs()).collect())
+    }
+
+    fn pairs(&self) -> Writes {
+        let users = self.users.iter().map(|(name, user)| stored(USERS, name, user));
+        let roles = self.roles.iter().map(|(name, role)| stored(ROLES, name, role));
+        users.chain(roles).chain([self.stored_settings()]).collect()
+    }
+
     /// Takes over the users and roles of etcd, and returns what to store.
     pub(crate) fn import(
         &mut self,

@@ -113,6 +113,13 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("PUT /v1/keyspaces/{keyspace}/keys/{key}", Write(Keyspace)),
     ("DELETE /v1/keyspaces/{keyspace}/keys/{key}", Write(Keyspace)),
     ("POST /v1/keyspaces/{keyspace}/batch", Write(Keyspace)),
+    ("GET /v1/groups", Admin),
+    ("POST /v1/groups", Admin),
+    ("DELETE /v1/groups/{group}", Admin),
+    ("POST /v1/ranges", Admin),
+    ("PUT /v1/balancer", Admin),
+    // The body is sealed with the secret of the groups.
+    ("POST /v1/group/messages", Open),
     ("GET /v1/participants", Admin),
     ("GET /v1/participants/{participant}", Admin),
     ("PUT /v1/participants/{participant}", Admin),

@@ -9,7 +9,7 @@
 //! instead.
 
 use super::{HostConfig, Input, Notice, Outbox, ProcessHost, Proposal};
-use crate::state::{Entry, Keyspaces, ProcessId, Step, Verdict};
+use crate::state::{Entry, GroupId, Keyspaces, ProcessId, Step, Verdict};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -83,6 +83,7 @@ pub fn detach(
     let coordinator = commit::Config::new(coordinator_of(old));
     let mut host =
         ProcessHost::new(HostConfig { member, coordinator, orchestrator: saga::Limits::default() });
+    state.go_offline();
     settle(&mut host, state, &mut applied)?;
     let unfinished = Unfinished { sagas, ..remaining(&host, state)? };
     state.detach(member)?;
@@ -178,8 +179,13 @@ fn apply(state: &mut Keyspaces, applied: &mut Index, step: Step) -> Result<(Inde
 /// Returns the transactions that the processes could not finish.
 fn remaining(host: &ProcessHost, state: &Keyspaces) -> Result<Unfinished, OfflineError> {
     let (registry, mut unfinished) = (state.registry(), Unfinished::default());
+    // The backup's export has the outcomes in other groups.
+    let is_external = |id: &NodeId| {
+        GroupId::of_participant(*id).is_none()
+            && state.membership().is_none_or(|it| it.layout.group_of(*id).is_none())
+    };
     for txn in host.coordinator().into_iter().flat_map(|coordinator| coordinator.transactions()) {
-        for id in txn.waits_for.into_iter().filter(|_| txn.phase == Phase::Committing) {
+        for id in txn.waits_for.into_iter().filter(|id| txn.phase == Phase::Committing && is_external(id)) {
             let outside = registry.external_participants().find(|outside| outside.id.0 == id.0);
             let name = outside.map_or_else(|| id.to_string(), |outside| outside.name.clone());
             unfinished.unacknowledged.push((txn.txn, name));
@@ -192,7 +198,9 @@ fn remaining(host: &ProcessHost, state: &Keyspaces) -> Result<Unfinished, Offlin
             if in_doubt.txn.coordinator == host.coordinator_id() {
                 return Err(OfflineError::Undecided { txn: in_doubt.txn, keyspace: name });
             }
-            unfinished.aborted.push((in_doubt.txn, name.clone()));
+            unfinished
+                .aborted
+                .extend(is_external(&in_doubt.txn.coordinator).then(|| (in_doubt.txn, name.clone())));
         }
     }
     Ok(unfinished)

@@ -287,6 +287,7 @@ impl Keyspaces {
         }
         self.forget_journal(ProcessId::Coordinator)?;
         self.forget_journal(ProcessId::Orchestrator)?;
+        self.leave_groups()?;
         self.registry.found_by(member);
         self.table.put(REGISTRY_KEY, self.registry.to_bytes());
         self.generation += 1;

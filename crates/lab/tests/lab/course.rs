@@ -44,6 +44,7 @@ pub(crate) const PARTS: &[(&str, &[&str])] = &[
     ("learn/10/6", &["[data-verb=play]"]),
     ("learn/10/7", &["[data-verb=play]"]),
     ("learn/10/8", &[]),
+    ("learn/10/9", &["[data-switch='0']", "[data-switch='1']"]),
     ("learn/11", &[]),
     ("challenge/lost-write", &[]),
     (

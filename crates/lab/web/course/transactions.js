@@ -5,6 +5,7 @@ import { duration } from '../data/words.js';
 import { Stepper } from '../drawings/stepper.js';
 import { transfer } from './bank.js';
 import { Costs } from './tables.js';
+import { COMMIT_WAIT } from './timestamps.js';
 
 /** @typedef {import('./course.js').Scene} Scene */
 /** @typedef {import('./bank.js').Plan} Plan @typedef {import('./bank.js').Run} Run */
@@ -239,7 +240,7 @@ export const TRANSFER = {
   title: 'Moving $100 between two banks',
   words: `A **distributed transaction** changes independent systems. An **atomic commit** changes all of them,
     or none. Unlike consensus, it needs the yes of every participant, not only of a majority.`,
-  scenes: [NO_PROTOCOL, TWO_PHASES, BLOCKING, THREE_PHASES, PARTITION, SAGA, AVOID, COMPARISON],
+  scenes: [NO_PROTOCOL, TWO_PHASES, BLOCKING, THREE_PHASES, PARTITION, SAGA, AVOID, COMPARISON, COMMIT_WAIT],
   cost: `Two-phase commit blocks while its coordinator is down. A coordinator on a replicated log continues
     while a majority of its nodes run.`,
   uses: `Two-phase commit: databases with several partitions. Sagas: orders, payments and travel across

@@ -5,6 +5,7 @@
 //! | `synod` | `header` | the [`Header`] |
 //! | `synod` | `ff` and number:8 | a part of the state: pairs that ascend from part to part |
 //! | `synod_keyspaces` | id:8 and number:8 | a part of the [`Contents`] of a causal or eventual keyspace |
+//! | `synod_ranges` | number:8 | with several groups: pairs with the values of all linearizable keyspaces |
 //!
 //! They contain everything for which etcd's buckets have no place.
 
@@ -25,6 +26,9 @@ use synod_replica::metadata::Metadata;
 pub(super) const BUCKET: &str = "synod";
 /// Name of the bucket for causal and eventual keyspaces.
 pub(super) const KEYSPACES_BUCKET: &str = "synod_keyspaces";
+/// Name of the bucket for the values of all groups.
+pub(super) const EXPORT_BUCKET: &str = "synod_ranges";
+
 /// Key of the header.
 pub(super) const HEADER: &[u8] = b"header";
 /// First byte of the keys of all parts.
@@ -118,6 +122,14 @@ impl<F: Read + Seek> OwnParts<'_, F> {
                     .to_owned())
             }
         }
+    }
+
+    /// Opens the values of all groups. A cluster of one group has none.
+    pub(super) fn export(database: &mut Database<F>) -> Result<OwnParts<'_, F>, String> {
+        Ok(OwnParts {
+            parts: database.bucket(EXPORT_BUCKET.as_bytes()).map_err(|why| damaged(&why))?,
+            last: None,
+        })
     }
 
     /// Reads the pairs of the next part. Returns `None` after the last one.

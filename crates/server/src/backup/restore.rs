@@ -117,12 +117,17 @@ pub fn restore_snapshot(
     }
     let mut map = store.into_map();
     let mut database = Database::open(&input, bytes).map_err(|why| bad(damaged(&why)))?;
-    let (_, mut parts) = OwnParts::open(&mut database).map_err(bad)?;
-    while let Some(pairs) = parts.next_part().map_err(bad)? {
-        let mut writes = WriteBatch::default();
-        pairs.into_iter().for_each(|(key, value)| writes.put(key, value));
-        map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
-    }
+    let mut copy = |mut parts: OwnParts<'_, _>| {
+        while let Some(pairs) = parts.next_part().map_err(bad)? {
+            let mut writes = WriteBatch::default();
+            pairs.into_iter().for_each(|(key, value)| writes.put(key, value));
+            map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
+        }
+        Ok::<_, Error>(())
+    };
+    copy(OwnParts::open(&mut database).map_err(bad)?.1)?;
+    copy(OwnParts::export(&mut database).map_err(bad)?)?;
+
     let failed = |error: FoundingError| match error {
         FoundingError::State(ModelError::Corrupt { .. })
         | FoundingError::Processes(

@@ -6,7 +6,7 @@
 
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
-use super::format::{BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
+use super::format::{BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
 use super::scratch::ScratchFile;
 use super::sorter::Sorter;
 use bytes::Bytes;
@@ -40,6 +40,8 @@ pub(crate) struct Context {
     pub(crate) auth: Auth,
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
     pub(crate) keyspaces: Vec<(KeyspaceId, Contents)>,
+    /// Parts of the export, in a cluster with several groups.
+    pub(crate) export: std::cell::RefCell<Option<tokio::sync::mpsc::Receiver<Vec<u8>>>>,
 }
 
 /// Calls a function once for a number of bytes.
@@ -112,6 +114,14 @@ pub(crate) fn write(
     }
     bucket.end()?;
     write_keyspaces(writer.bucket(KEYSPACES_BUCKET), &context.keyspaces, &mut check)?;
+    if let Some(mut parts) = context.export.take() {
+        let mut bucket = writer.bucket(EXPORT_BUCKET);
+        for (number, part) in (0_u64..).zip(std::iter::from_fn(|| parts.blocking_recv())) {
+            check.count(part.len())?;
+            bucket.put(number.to_be_bytes().to_vec(), part)?;
+        }
+        bucket.end()?;
+    }
     writer.finish()
 }
 

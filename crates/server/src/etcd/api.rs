@@ -42,7 +42,7 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
         Accepted::Unary(call) => unary::begin(member, call, caller),
         Accepted::Streamed(call) => streams::open(member, call, caller),
     };
-    let methods = (Rpc::of, |rpc: &Rpc| rpc.kind != RpcKind::Unary);
+    let methods = (|path: &str| super::groups::method(member, path), |rpc: &Rpc| rpc.kind != RpcKind::Unary);
     let (connection, is_stopping) = (&caller.connection, || member.is_stopping());
     grpc::serve(stream, connection, &policy(config), bounds, is_stopping, methods, take).await;
 }

@@ -65,6 +65,7 @@ pub(crate) struct EtcdService {
     pub(crate) clients: Rc<Clients>,
     pub(super) disk_alarm: DiskAlarm,
     pub(crate) backups: BackupStats,
+    pub(crate) groups: super::groups::GroupStatus,
     pub(super) trust: Trust,
     /// Permits for the parts of long reads.
     pub(super) read_parts: Arc<Semaphore>,
@@ -149,6 +150,7 @@ impl EtcdService {
             read_parts: Arc::new(Semaphore::new(READ_PARTS_MAX)),
             stats: Stats::default(),
             backups: BackupStats::default(),
+            groups: Default::default(),
             subscriptions: Subscriptions::default(),
         }
     }

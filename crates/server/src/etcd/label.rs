@@ -25,6 +25,10 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
             }
             synod_keyspaces::Command::Process { step } => of_step(&step),
             synod_keyspaces::Command::Execute { branches, once } => of_work(&branches, &once),
+            synod_keyspaces::Command::Groups { .. } => "ranges and groups".to_owned(),
+            synod_keyspaces::Command::Timed { command, .. } => {
+                of_command([&[synod_keyspaces::TAG], &command[..]].concat().into())?
+            }
             synod_keyspaces::Command::Abort { .. } => "store an abort".to_owned(),
             synod_keyspaces::Command::Expire { .. } => "expire versions and outcomes".to_owned(),
         });

@@ -21,6 +21,7 @@ mod changes;
 mod client;
 mod defragment;
 mod driver;
+pub(crate) mod groups;
 mod health;
 pub(crate) mod integrity;
 mod label;

@@ -7,11 +7,12 @@ use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
 use crate::etcd::api::MINOR_VERSION;
 use crate::etcd::calls::{Machine, refusal_of};
+use crate::etcd::groups::Export;
 use crate::etcd::{Member, integrity};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -68,6 +69,7 @@ impl Drop for Place {
 struct Snapshot {
     view: <Machine as StateMachine>::View,
     context: Context,
+    export: Option<Export>,
     /// Empty files for the work.
     files: [File; 2],
     /// Estimated length in bytes, until the file is written.
@@ -148,14 +150,19 @@ pub(super) async fn send_to_thread(
 
 async fn send_while_trusted(
     member: &Member,
-    snapshot: Snapshot,
+    mut snapshot: Snapshot,
     mut sink: Sink<'_>,
 ) -> Result<(), Option<Refusal>> {
     if !member.is_state_trusted() {
         return Err(Some(integrity::refusal(member)));
     }
+    let (export, (parts, received)) = (snapshot.export.take(), mpsc::channel(1));
+    snapshot.context.export.replace(export.is_some().then_some(received));
+    let exporting = async move { Some(export?.send(member, &parts).await) };
     tokio::select! {
         biased;
+        // The writer takes the end of the channel for the end of the export, so this must come before it.
+        Some(Err(refusal)) = exporting => Err(Some(refusal)),
         () = member.distrusted() => Err(Some(integrity::refusal(member))),
         sent = send_all(member, snapshot, &mut sink) => sent,
     }
@@ -169,6 +176,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
     };
     let place = Place::take().ok_or_else(busy)?;
     member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
+    Export::catch_up(member).await?;
     weak::catch_up(member).await.map_err(incomplete)?;
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
@@ -197,9 +205,17 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         leases: store.leases().clone(),
         auth: store.auth().clone(),
         keyspaces,
+        export: RefCell::default(),
     };
     let (_, estimate) = state.files().disk_bytes();
-    Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
+    Ok(Snapshot {
+        view,
+        context,
+        export: Export::of(state.keyspaces()),
+        files,
+        estimate: estimate.max(1),
+        _place: place,
+    })
 }
 
 /// The client of `synod` tries another member then.
@@ -226,7 +242,7 @@ fn unwritable(error: &io::Error) -> Refusal {
 
 /// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
 async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> Result<(), Option<Refusal>> {
-    let Snapshot { view, context, files, estimate, _place } = snapshot;
+    let Snapshot { view, context, files, estimate, _place, .. } = snapshot;
     let wait = member.config.answer_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();
     let (send, mut blobs) = mpsc::channel(BLOBS_MAX);

@@ -19,6 +19,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("empty", "The request contains nothing to do."),
     ("force", "`force` is neither true nor false."),
     ("foreign-origin", "Requests from this web page, or for this host name, are refused."),
+    ("group-unavailable", "The group with some of the keys did not serve them in time. Nothing was done."),
     ("idempotency-key", "The header Idempotency-Key is invalid."),
     ("idempotency-key-reused", "The Idempotency-Key was used for another request. Nothing was done."),
     ("idempotency-not-here", "Only linearizable and sequential keyspaces support an Idempotency-Key."),
@@ -37,6 +38,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
         "The keyspace does not support this kind, or the kind does not support this operation.",
     ),
     ("kind-unknown", "The kind is unknown."),
+    ("layout", "The groups and ranges do not allow the change."),
     ("limit", "The limit is out of range."),
     ("locked", "The request timed out while a transaction had locked the key. Nothing was done."),
     ("malformed", "The request cannot be parsed."),
@@ -60,6 +62,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("not-started", "The member, the keyspace or the coordinator has not started yet."),
     ("operation", "The operation on a key is invalid."),
     ("other-cluster", "The messages are for another cluster, or for another process in this cluster."),
+    ("other-group", "The first group serves the request. The header Location contains its address."),
     ("parameter-unknown", "The query contains an unknown parameter."),
     ("participant-in-transaction", "The participant takes part in an open transaction or saga."),
     ("participant-unknown", "There is no participant with this name."),
@@ -89,6 +92,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
         "unknown-outcome",
         "The request timed out, or only a part of it was done. It may or may not take effect.",
     ),
+    ("wrong-clock", "This member's clock disagrees with those of most others. Nothing was done."),
     ("wrong-work", "The participant does not support this kind of work."),
 ];
 

@@ -21,7 +21,11 @@ impl From<HostError> for ApiError {
             HostError::Busy => (StatusCode::TOO_MANY_REQUESTS, "busy"),
             HostError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
             HostError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
-            HostError::UnknownOutcome => (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome"),
+            HostError::GroupUnavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "group-unavailable"),
+            HostError::WrongClock => (StatusCode::SERVICE_UNAVAILABLE, "wrong-clock"),
+            HostError::UnknownOutcome | HostError::UnknownInGroup(_) => {
+                (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome")
+            }
         };
         ApiError::new(status, code, error.to_string())
     }

@@ -42,6 +42,8 @@ struct FaultRequest {
     delay: HashMap<String, String>,
     /// Sets the wall clock ahead by this many milliseconds, or behind if negative.
     clock_ahead_ms: Option<i64>,
+    /// Cuts or heals the links to all other groups.
+    cut_groups: Option<bool>,
     flip_bit: bool,
 }
 
@@ -65,6 +67,8 @@ pub(super) async fn fault(member: &Rc<Member>, body: &[u8]) -> Response<Content>
                 member.inject_fault(peer, change);
             }
             request.clock_ahead_ms.into_iter().for_each(|millis| member.set_clock_ahead(millis));
+            request.clock_ahead_ms.into_iter().for_each(|ms| member.service_mut().groups.clock_ahead_ms = ms);
+            request.cut_groups.into_iter().for_each(|is_cut| member.service_mut().groups.is_cut_off = is_cut);
         }
         Err(why) => return text(StatusCode::BAD_REQUEST, &why),
     }
@@ -163,9 +167,10 @@ pub(super) fn paths() -> serde_json::Value {
                 "type": "object", "additionalProperties": {"type": "string"},
                 "description": "Delay of the messages to each peer, such as 50ms. The maximum is 60s."
             },
+            "cut-groups": {"type": "boolean", "description": "Cuts or heals the links to other groups."},
             "clock-ahead-ms": {
                 "type": "integer",
-                "description": "Sets the wall clock of causal and eventual keyspaces ahead by this many \
+                "description": "Sets the wall clock of weak keyspaces and of groups ahead by this many \
                     milliseconds, or behind if negative."
             },
             "flip-bit": {

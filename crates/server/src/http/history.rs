@@ -99,7 +99,7 @@ pub(super) async fn record(member: Rc<Member>) {
 /// Counts a request that this member has executed. The etcd API counts its own.
 pub(super) fn count(call: &Call, answer: &Answer) {
     let kind = match answer {
-        _ if !call.target.starts_with("/v1/") => return,
+        _ if !call.target.starts_with("/v1/") || call.target.starts_with("/v1/group") => return,
         Ok(_) => usize::from(call.method != Method::GET),
         Err(error) if error.outcome().0.is_server_error() => 2,
         Err(_) => return,

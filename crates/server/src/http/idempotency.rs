@@ -35,7 +35,7 @@ pub(super) fn key_of(call: &Call) -> Result<Option<IdempotencyKey>, ApiError> {
     let body = body.to_string();
     let parameters = call.parameters.iter().map(|(_, bytes, _)| &bytes[..]);
     let request = digest([call.route.name.as_bytes(), body.as_bytes()].into_iter().chain(parameters));
-    Ok(Some(IdempotencyKey { id: digest([user.as_bytes(), key]), request }))
+    Ok(Some(IdempotencyKey::new(digest([user.as_bytes(), key]), request)))
 }
 
 fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Bytes {

@@ -185,6 +185,7 @@ pub(super) fn refusal(refusal: Refusal) -> ApiError {
         Refusal::HoldsKeys(_) => (StatusCode::CONFLICT, "keyspace-holds-keys"),
         Refusal::InTransaction(_) => (StatusCode::CONFLICT, "keyspace-in-transaction"),
         Refusal::InCommit(_) => (StatusCode::CONFLICT, "participant-in-transaction"),
+        Refusal::Spread(_) | Refusal::OtherGroup => (StatusCode::CONFLICT, "layout"),
         Refusal::Endpoints => (StatusCode::BAD_REQUEST, "address"),
         Refusal::Coordinators => (StatusCode::CONFLICT, "too-many"),
         Refusal::Malformed => (StatusCode::BAD_REQUEST, "malformed"),

@@ -54,7 +54,14 @@ pub(super) fn shown(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 /// Returns the session of a request to a keyspace on the log.
 pub(super) fn session_on_log(member: &Member, call: &Call, space: &Keyspace) -> Result<Session, ApiError> {
     let seal = session::seal(member).expect("the first keyspace creates the secret");
-    Ok(Session::open(seal, space.id, shown(&call.headers)?)?)
+    let token = shown(&call.headers)?;
+    match Session::open(seal, space.id, token) {
+        // The token may be from another group, which only served linearizable reads.
+        Err(_) if space.model == Model::Linearizable && member.state().keyspaces().membership().is_some() => {
+            Ok(Session::open(seal, space.id, None)?)
+        }
+        opened => Ok(opened?),
+    }
 }
 
 /// Creates a response with the session's next token, both in the header and in the body.

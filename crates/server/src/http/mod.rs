@@ -13,6 +13,7 @@ mod elections;
 mod errors;
 mod fault;
 mod gateway;
+mod groups;
 mod health;
 mod history;
 mod idempotency;
@@ -38,6 +39,7 @@ use crate::config::Config;
 use crate::etcd::{Access, Audited, Client, Credentials, Identity, Member, Route, session as session_text};
 use crate::participants::check_numbers;
 use crate::transactions::Transactions;
+use crate::transactions::groups::link;
 use crate::transport::http1::{self, ApiError, Content, body};
 use crate::transport::{Caller, ClientConnection, policy};
 use axum::body::Body;
@@ -92,7 +94,7 @@ pub(crate) async fn serve(
     let config = &transactions.member.config;
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
     let reads_bodies = audience == Audience::Clients;
-    let bounds = (if reads_bodies { body_bytes_max(config) } else { 0 }, config.answer_timeout);
+    let bounds = (if reads_bodies { link_bytes_max(&transactions.member) } else { 0 }, config.answer_timeout);
     let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client, config))));
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
         let area = request.uri().path().split('/').nth(1);
@@ -132,6 +134,12 @@ fn body_bytes_max(config: &Config) -> usize {
         .unwrap_or(usize::MAX)
         .saturating_mul(JSON_FACTOR)
         .saturating_add(JSON_OVERHEAD_BYTES)
+}
+
+/// Returns the maximum size of a request of another group, in bytes.
+fn link_bytes_max(member: &Member) -> usize {
+    body_bytes_max(&member.config)
+        + member.state().keyspaces().membership().map_or(0, |_| link::BODY_BYTES_MAX)
 }
 
 /// Responds to a client before the member has started, with the reason `waits`. A gRPC client sees a closed
@@ -181,6 +189,7 @@ async fn handle(
 
 /// Executes a request if its user may make it.
 async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
+    groups::redirect(call)?;
     if let Some(answer) = relay::maybe_pass_on(call).await {
         return answer;
     }
@@ -295,6 +304,7 @@ async fn parse(
     let route = openapi::check(&parts.method, path, &query)?;
     let bytes_max = match path {
         "/fault" => FAULT_BYTES_MAX,
+        link::PATH => link_bytes_max(member),
         _ => body_bytes_max(&member.config),
     };
     let target = parts.uri.path_and_query().map_or_else(String::new, ToString::to_string);

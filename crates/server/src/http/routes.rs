@@ -4,8 +4,8 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
-    keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    Answer, Call, Connection, cluster, elections, fault, gateway, groups, handle, health, history, integrity,
+    keys, keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
 };
 use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};
@@ -57,6 +57,12 @@ fn router() -> Router {
         .add("PUT /v1/keyspaces/{keyspace}/keys/{key}", keys::put)
         .add("DELETE /v1/keyspaces/{keyspace}/keys/{key}", keys::delete)
         .add("POST /v1/keyspaces/{keyspace}/batch", keys::batch)
+        .add("GET /v1/groups", groups::show)
+        .add("POST /v1/groups", groups::add)
+        .add("DELETE /v1/groups/{group}", groups::remove)
+        .add("POST /v1/ranges", groups::change_range)
+        .add("PUT /v1/balancer", groups::set_balancer)
+        .add("POST /v1/group/messages", groups::exchange)
         .add("GET /v1/participants", participants::list)
         .add("GET /v1/participants/{participant}", participants::show)
         .add("PUT /v1/participants/{participant}", participants::put)

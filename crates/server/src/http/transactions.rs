@@ -350,7 +350,8 @@ pub(super) fn paths() -> Value {
             },
             "version": {
                 "type": "string",
-                "description": "Version that was read or written. Absent with two-phase commit."
+                "description": "Version that was read or written. Two-phase commit has one only \
+                    with several groups."
             },
             "route": {"type": "string", "enum": ["one-entry", "two-phase", "snapshot"]},
             "answers": {

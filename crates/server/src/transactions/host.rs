@@ -2,6 +2,7 @@
 
 use super::connections::Connections;
 use super::databases::Databases;
+use super::groups::{self, link::Links};
 use super::remote_cluster;
 use super::services::Services;
 use crate::etcd::{Member, ProcessEvent};
@@ -34,6 +35,12 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// Time that transactions get to end before a planned stop. Slower ones are repeated at the next leader.
 const GRACE: Duration = Duration::from_secs(1);
 
+/// Pause between the attempts of a leader with a wrong clock to hand the leadership over.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
+
+/// Time in which both clocks must be read. Otherwise they are read again: a pause would look like a jump.
+const READING_MAX: Duration = Duration::from_micros(100);
+
 /// Receiver of the response to a request.
 type Client = oneshot::Sender<Result<Response, HostError>>;
 
@@ -41,6 +48,8 @@ type Client = oneshot::Sender<Result<Response, HostError>>;
 pub(super) enum Event {
     Member(ProcessEvent),
     Request(Request, Client),
+    /// An envelope of another group, or readings of clocks.
+    Group(Input),
     /// The grace period of a planned stop is over.
     Interrupt,
     /// A database has ended a transaction differently than its coordinator decided.
@@ -84,6 +93,7 @@ pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> 
     let config = TransactionConfig {
         cluster: member.config.cluster_id(),
         member: member.id,
+        nonce: groups::link::nonce(),
         work_bytes_max: usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX),
         retention: Retention {
             versions: member.config.version_retention,
@@ -99,6 +109,8 @@ pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> 
         databases: Rc::clone(databases),
         services: Services::default(),
         connections: Connections::default(),
+        links: Links::default(),
+        hands_over_at: Time::ZERO,
     };
     spawn_supervised(member, task.run(events));
     mailbox
@@ -125,6 +137,8 @@ struct Task {
     databases: Rc<RefCell<Databases>>,
     services: Services,
     connections: Connections,
+    links: Links,
+    hands_over_at: Time,
 }
 
 impl Task {
@@ -177,6 +191,7 @@ impl Task {
                     mailbox.send(Event::Interrupt);
                 });
             }
+            Event::Group(input) => self.step(input),
             Event::Interrupt => self.step(Input::Interrupt),
             // The end of the batch reads the new state.
             Event::Member(ProcessEvent::Applied) => {}
@@ -204,7 +219,7 @@ impl Task {
         self.step(Input::Role { leads });
         if !leads {
             self.databases.take();
-            (self.services, self.connections) = Default::default();
+            (self.services, self.connections, self.links) = Default::default();
         }
     }
 
@@ -213,6 +228,7 @@ impl Task {
             return;
         }
         self.step(Input::Timeout);
+        self.maybe_hand_over();
         let (now, state, mut databases) = (clock::now(), self.member.state(), self.databases.borrow_mut());
         if databases.deadline(state.registry()).is_some_and(|due| due <= now) {
             databases.sweep(now, state.registry(), &self.mailbox, self.host.coordinator_id());
@@ -220,15 +236,48 @@ impl Task {
         }
     }
 
+    /// Lets another member lead if this one's clock is wrong. Only leaders use their clocks.
+    fn maybe_hand_over(&mut self) {
+        if self.member.state().keyspaces().division().is_none() {
+            return;
+        }
+        let (now, member) = (self.read_clocks(), Rc::clone(&self.member));
+        if now >= self.hands_over_at && self.host.has_wrong_clock(now) {
+            self.hands_over_at = now + HANDOVER_PAUSE;
+            tracing::warn!(
+                "this member refuses work, because its clock disagrees with the others: correct it"
+            );
+            let transfer = synod_replica::Request::Change(synod_replica::Change::TransferLeadership(None));
+            spawn_local(async move { member.request(transfer).await.is_ok() });
+        }
+    }
+
+    /// Gives the host the wall clock if it needs one, and returns the monotonic time of the same moment.
+    fn read_clocks(&mut self) -> Time {
+        let has_groups = self.member.state().keyspaces().membership().is_some();
+        loop {
+            let now = clock::now();
+            if !has_groups {
+                return now;
+            }
+            self.host.set_wall_clock(groups::wall_clock(&self.member));
+            if clock::now().since(now) <= READING_MAX {
+                return now;
+            }
+        }
+    }
+
     /// Passes an input to the host, and executes the effects.
     fn step(&mut self, input: Input) {
         let (mut out, applied) = (Outbox::default(), self.member.applied_index());
-        self.host.step(clock::now(), input, applied, self.member.state().keyspaces(), &mut out);
+        let now = self.read_clocks();
+        self.host.step(now, input, applied, self.member.state().keyspaces(), &mut out);
         for Proposal { id, command } in out.proposals {
             let ticket = self.member.submit(synod_replica::Request::Command(command.to_log()));
             self.member.service_mut().wait_for_process(ticket, id);
         }
         out.messages.into_iter().for_each(|message| self.send(message));
+        out.envelopes.iter().for_each(|(group, envelope)| self.links.send(&self.member, *group, envelope));
         out.calls.into_iter().for_each(|call| self.services.call(&self.member, &self.mailbox, call));
         out.notices.into_iter().for_each(|notice| self.report(notice));
         for Reply { ticket, result } in out.replies {

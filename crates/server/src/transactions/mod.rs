@@ -9,6 +9,7 @@
 
 mod connections;
 mod databases;
+pub(crate) mod groups;
 mod host;
 mod remote_cluster;
 mod services;
@@ -51,7 +52,11 @@ impl Transactions {
     /// Starts the task that hosts transactions and sagas on this member.
     pub(crate) fn start(member: &Rc<Member>) -> Transactions {
         let databases = Rc::default();
-        Transactions { member: Rc::clone(member), mailbox: host::spawn(member, &databases), databases }
+        let transactions =
+            Transactions { member: Rc::clone(member), mailbox: host::spawn(member, &databases), databases };
+        member.service_mut().groups.read_page = Some(groups::read_page);
+        spawn_local(groups::watch(transactions.clone()));
+        transactions
     }
 
     /// Runs a transaction: executes the work on all participants, or on none.

@@ -21,6 +21,7 @@ mod etcd_process;
 mod external;
 mod forged;
 mod full_disk;
+mod groups;
 mod hostile_clients;
 mod http_api;
 mod identity;

@@ -51,6 +51,12 @@ pub enum FoundingError {
     /// The member has no data to recover.
     #[error("neither the state nor the log contains data")]
     Blank,
+    /// The member belongs to one of several groups.
+    #[error(
+        "the member belongs to one of several groups, and its lost history may include commits and moves \
+         that the others have: restore the whole cluster from a backup"
+    )]
+    OneOfGroups,
     /// The member's identity lacks its own record.
     #[error("it does not contain the member's address")]
     NoAddress,
@@ -78,6 +84,11 @@ pub fn restore(
     machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
     let (unfinished, applied) = machine.detach(old.cluster, FIRST_MEMBER, metadata.applied)?;
     metadata.applied = applied;
+    let mut position = Default::default();
+    while let Some(next) = machine.keyspaces_mut().absorb_export(position)? {
+        machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
+        position = next;
+    }
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
     skip.revisions(machine)?;
     let [only] = &new.members[..] else {
@@ -121,10 +132,14 @@ pub fn recover(
     (key, secret): (Digits, Secret),
     skip: Skip,
 ) -> Result<(Identity, Salvaged<Machine>), FoundingError> {
+    let check = |machine: &Machine| {
+        machine.keyspaces().division().map_or(Ok(()), |_| Err(FoundingError::OneOfGroups))
+    };
     let record = old.record().ok_or(FoundingError::NoAddress)?;
     let member = MemberRecord { admission: Admission::Key(key), ..record.clone() };
     let salvaged =
         salvage(protocol, config_of(old), log, machine, member.to_context(), |machine, metadata| {
+            check(machine)?;
             let skipped = skip.numbers(machine, old.member, metadata)?;
             skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
             machine.keyspaces_mut().replace_secret(secret);

@@ -3,6 +3,7 @@
 pub mod bank;
 pub(crate) mod cluster;
 pub mod flp;
+pub mod groups;
 pub mod keyspaces;
 pub(crate) mod packet;
 pub(crate) mod processes;

@@ -5,6 +5,7 @@ mod coordination;
 mod figures;
 mod flp;
 mod golden_trace;
+mod groups;
 mod identity;
 mod keyspaces;
 mod leases;

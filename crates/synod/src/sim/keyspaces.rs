@@ -1,18 +1,47 @@
 //! `synod sim keyspaces`: reads beside transactions and sagas, on two clusters under faults.
+//! `synod sim groups`: the same options for one cluster of three groups.
 
 use super::{names, verdict};
 use clap::Args;
 use synod_client::failure::{Done, Failure};
 use synod_sim::bank::Log;
-use synod_sim::keyspaces::{CAMPAIGN_SEEDS_MIN, FAULTS, SITUATIONS, Scenario, run as play};
-use synod_sim::{Faults, Lines, NoTrace, Situations};
+use synod_sim::keyspaces::{self, FAULTS, Outcome, Scenario};
+use synod_sim::{Faults, Lines, NoTrace, Sink, Situation, Situations, groups};
 
 pub const EXAMPLE: &str = "\
 Examples:
   synod sim keyspaces --seeds 4
   synod sim keyspaces --log zab --faults partition --seed 7 --story";
 
-/// Options of `synod sim keyspaces`.
+pub const GROUPS_EXAMPLE: &str = "\
+Examples:
+  synod sim groups --seeds 4
+  synod sim groups --log zab --faults partition --seed 7";
+
+/// A simulated world with these options.
+pub struct World {
+    name: &'static str,
+    play: fn(&Scenario, &mut dyn Sink) -> Outcome,
+    /// A campaign of `seeds_min` seeds with all faults must reach these.
+    situations: &'static [Situation],
+    seeds_min: u64,
+}
+
+pub const CLUSTERS: World = World {
+    name: "keyspaces",
+    play: keyspaces::run,
+    situations: keyspaces::SITUATIONS,
+    seeds_min: keyspaces::CAMPAIGN_SEEDS_MIN,
+};
+
+pub const GROUPS: World = World {
+    name: "groups",
+    play: groups::run,
+    situations: groups::SITUATIONS,
+    seeds_min: groups::CAMPAIGN_SEEDS_MIN,
+};
+
+/// Options of `synod sim keyspaces` and `synod sim groups`.
 #[derive(Args, Debug)]
 pub struct Keyspaces {
     /// Replicated log: raft, multi-paxos, zab or viewstamped [default: another one for each seed]
@@ -32,9 +61,9 @@ pub struct Keyspaces {
     pub story: bool,
 }
 
-pub fn run(options: &Keyspaces) -> Done {
+pub fn run(world @ World { play, .. }: &World, options: &Keyspaces) -> Done {
     if let Some(count) = options.seeds {
-        return campaign(options, count);
+        return campaign(world, options, count);
     }
     let (scenario, mut lines) = (scenario(options, options.seed), Lines::default());
     let outcome = if options.story { play(&scenario, &mut lines) } else { play(&scenario, &mut NoTrace) };
@@ -48,10 +77,10 @@ fn scenario(options: &Keyspaces, seed: u64) -> Scenario {
 }
 
 /// Runs seeds up to the first violation.
-fn campaign(options: &Keyspaces, count: u64) -> Done {
+fn campaign(world: &World, options: &Keyspaces, count: u64) -> Done {
     let (mut reads, mut commits, mut situations) = (0, 0, Situations::default());
     for seed in options.seed..options.seed.saturating_add(count) {
-        let outcome = play(&scenario(options, seed), &mut NoTrace);
+        let outcome = (world.play)(&scenario(options, seed), &mut NoTrace);
         if !outcome.violations.is_empty() {
             println!("{outcome}");
             return verdict(false);
@@ -60,10 +89,10 @@ fn campaign(options: &Keyspaces, count: u64) -> Done {
         commits += outcome.commits;
         situations.add(&outcome.situations);
     }
-    println!("keyspaces, faults: {}, {count} seeds", options.faults);
+    println!("{}, faults: {}, {count} seeds", world.name, options.faults);
     print!("  requests   {reads} reads, {commits} commits\n{situations}");
-    let must_reach_all = options.faults == Faults::All && count >= CAMPAIGN_SEEDS_MIN;
-    let missing = situations.missing(if must_reach_all { SITUATIONS } else { &[] });
+    let must_reach_all = options.faults == Faults::All && count >= world.seeds_min;
+    let missing = situations.missing(if must_reach_all { world.situations } else { &[] });
     if let Some(situation) = missing.first() {
         let why = format!("No run has reached the situation `{situation}`. Use more seeds.");
         return Err(Failure::No(why));

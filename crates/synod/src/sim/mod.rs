@@ -115,6 +115,9 @@ pub enum SimCommand {
     /// Run reads beside transactions and sagas on two clusters, under faults
     #[command(after_help = keyspaces::EXAMPLE)]
     Keyspaces(keyspaces::Keyspaces),
+    /// Check transactions across three groups, with moving ranges and wrong clocks
+    #[command(after_help = keyspaces::GROUPS_EXAMPLE)]
+    Groups(keyspaces::Keyspaces),
     /// Measure what each consistency level costs in one partition (CAP)
     #[command(after_help = cap::EXAMPLE)]
     Cap(cap::CapOptions),
@@ -151,7 +154,8 @@ pub fn run(options: &Sim) -> Done {
         Some(SimCommand::Costs(costs)) => return costs::run(costs),
         Some(SimCommand::Failover(options)) => return failover::run(options),
         Some(SimCommand::Weak(weak)) => return weak::run(weak),
-        Some(SimCommand::Keyspaces(options)) => return keyspaces::run(options),
+        Some(SimCommand::Keyspaces(options)) => return keyspaces::run(&keyspaces::CLUSTERS, options),
+        Some(SimCommand::Groups(options)) => return keyspaces::run(&keyspaces::GROUPS, options),
         Some(SimCommand::Cap(cap)) => return cap::run(cap),
         None => {}
     }

@@ -45,6 +45,8 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod auth enable", Not("would lock the other commands out; users.rs runs it")),
     // The documents have it twice, and the second time the user exists.
     ("synod user add root", With("", &[0, 1])),
+    ("synod group add 10", Not("needs a second cluster; groups.rs runs it")),
+    ("synod test groups", Not("starts nine processes; `.ci/nightly` runs it")),
     ("synod watch", Not("runs until Ctrl-C; waiting.rs runs it")),
     ("synod txn resolve", Not("needs a transaction in doubt; txn.rs runs it")),
     ("synod txn run --at bank1 'add a -100 min 0' --at ledger", Not("needs PostgreSQL; txn.rs runs it")),

@@ -18,6 +18,7 @@ mod demos;
 mod deploy;
 mod documents;
 mod figures;
+mod groups;
 mod keyspaces;
 mod levels;
 mod live;

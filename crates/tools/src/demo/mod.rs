@@ -1,6 +1,7 @@
 //! `synod demo`: a cluster of processes, and the laboratory page.
 
 mod bank;
+mod groups;
 
 use crate::supervisor::{MEMBERS_MAX, Ports, Supervisor};
 use clap::{Args, Subcommand};
@@ -39,6 +40,10 @@ pub struct Demo {
     #[arg(long, value_name = "NUMBER", default_value_t = 3,
           value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
     pub nodes: u64,
+    /// Number of groups, from 1 to 4, each with that many members
+    #[arg(long, value_name = "NUMBER", default_value_t = 1,
+          value_parser = clap::value_parser!(u64).range(1..=groups::GROUPS_MAX))]
+    pub groups: u64,
     /// Consensus protocol: raft, multi-paxos, zab or viewstamped. Each needs a data folder of its own
     #[arg(long, value_name = "NAME", default_value = "raft", value_parser = protocol)]
     pub protocol: String,
@@ -57,6 +62,7 @@ impl Default for Demo {
             data_dir: "synod-data".into(),
             page: SocketAddr::from(([127, 0, 0, 1], 8411)),
             nodes: 3,
+            groups: 1,
             protocol: "raft".into(),
             any_ports: false,
             json: false,
@@ -92,6 +98,7 @@ async fn start(options: &Demo) -> Done {
         eprintln!("{why}\nThe others run without it.");
     }
     supervisor.resume_bank();
+    let groups = groups::start(options, &folder, &supervisor).await.map_err(Failure::Storage)?;
     let page = match bind(options.page, &supervisor).await {
         Ok(page) => page,
         Err(why) => {
@@ -118,7 +125,7 @@ async fn start(options: &Demo) -> Done {
         (Ok(_), None) => {}
     }
     let served = page.serve(async { drop(stop.await) }).await;
-    supervisor.stop().await;
+    futures_util::future::join_all(groups.iter().chain([&supervisor]).map(Supervisor::stop)).await;
     served.map_err(|e| Failure::No(e.to_string()))
 }
 

@@ -68,6 +68,22 @@ pub struct Node {
     process: Option<Process>,
 }
 
+impl Node {
+    /// Returns this node's settings in a cluster of only these nodes.
+    pub fn among(&self, nodes: std::ops::Range<usize>) -> Node {
+        let (name, data, log) = (self.name.clone(), self.data.clone(), self.log.clone());
+        Node {
+            name,
+            data,
+            log,
+            peers: self.peers[nodes].to_vec(),
+            joining: Vec::new(),
+            process: None,
+            ..*self
+        }
+    }
+}
+
 /// Dropping a cluster kills its processes.
 pub struct Cluster {
     pub target: Rc<dyn Target>,

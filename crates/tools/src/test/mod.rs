@@ -54,12 +54,15 @@ Workloads; the first is the default:
              append, bank
   synod:     the same, and txn-append, txn-bank, keyspace-linearizable,
              keyspace-sequential, keyspace-causal, keyspace-eventual
+  groups:    txn-bank, txn-append, keyspace-linearizable. This is Synod with
+             three groups, whose ranges move all the time
   postgres:  append, bank
 
 Faults:
   postgres:  kill, pause, partition, delay
   etcd:      also kill-all, compact, member
   synod:     also lost-disk, older-copy, log-cut, two-processes
+  groups:    those of postgres, kill-all, cut-group
 
 docs/checking.md describes them, and recipes.
 
@@ -75,7 +78,7 @@ Exit codes:
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
 pub struct Test {
-    /// System to test: synod, etcd, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
+    /// System to test: synod, groups, etcd, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
     /// Further arguments for each node's program

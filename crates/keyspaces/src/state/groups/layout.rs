@@ -183,7 +183,7 @@ wire_format!(struct Layout {
 /// A change of the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a group that has joined. A repetition changes nothing.
+    /// Adds a group that has joined. A repetition only updates its endpoints.
     Add {
         /// The layout with which it has joined, from [`Layout::new`].
         invitation: Box<Layout>,
@@ -392,8 +392,13 @@ impl Layout {
         endpoints: Vec<String>,
     ) -> Result<(), String> {
         if let Some(known) = self.group_of(coordinator) {
-            let why = format!("these members were {}: start new ones, with empty directories", known.id);
-            return if known.state == GroupState::Active { Ok(()) } else { Err(why) };
+            if known.state == GroupState::Removed {
+                return Err(format!(
+                    "these members were {}: start new ones, with empty directories",
+                    known.id
+                ));
+            }
+            return self.change(Change::Locate { group: known.id, endpoints });
         }
         self.check_room()?;
         if self.live_groups().count() == 1 {

@@ -20,6 +20,7 @@
 
 mod layout;
 mod parts;
+mod restore;
 mod transfer;
 
 pub(crate) use layout::GROUP_IDS_MAX;

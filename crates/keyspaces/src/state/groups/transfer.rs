@@ -40,7 +40,7 @@ pub struct Transfer {
     /// part of a prepared scan must not grow.
     pub is_frozen: bool,
     /// At the source: length of the list of changed keys.
-    changed: u64,
+    pub(super) changed: u64,
     /// At the target: position of the next chunk.
     pub cursor: Cursor,
     /// Intervals with keys that this group must remove. It stages nothing meanwhile.

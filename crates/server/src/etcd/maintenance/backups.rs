@@ -41,6 +41,10 @@ pub(crate) async fn run(member: Rc<Member>) {
             sleep(READY_POLL).await;
         }
         due = Instant::now() + interval;
+        // The backups of the first group cover all others.
+        if crate::etcd::groups::first_group(&member).is_some() {
+            return;
+        }
         let time = SystemTime::now();
         match save(&member, series.clone(), time).await {
             _ if member.is_stopping() => return,

@@ -19,7 +19,7 @@ use synod_keyspaces::transactions::{Abort, Branch, HostError, TIMEOUT_MAX, Trans
 use synod_keyspaces::writes::{Put, operations};
 use synod_keyspaces::{Keyspace, Model, Version, text};
 use synod_protocols::Wire;
-use synod_protocols::commit::Refusal;
+use synod_protocols::commit::{KeyOp, Refusal};
 use synod_replica::ClientError;
 use synod_runtime::os::clock;
 use synod_runtime::runtime::NotReached;
@@ -33,6 +33,9 @@ async fn read_keys(
     level: Model,
     (keys, at): (Keys, Option<Version>),
 ) -> Result<(Vec<(Bytes, Bytes)>, Version, String), ApiError> {
+    if member.state().keyspaces().is_divided(space.id) {
+        return read_ranges(call, space, keys, at).await;
+    }
     let (session, now) = (session_on_log(member, call, space)?, clock::now());
     let deadline = now + member.config.request_timeout;
     let request = ReadRequest { space: space.id, level, keys, at, seen: session.seen, deadline };
@@ -55,10 +58,39 @@ async fn read_keys(
     }
 }
 
+/// Reads a snapshot across the groups, at this group's leader. It is linearizable at every level.
+async fn read_ranges(
+    call: &Call,
+    space: &Keyspace,
+    keys: Keys,
+    at: Option<Version>,
+) -> Result<(Vec<(Bytes, Bytes)>, Version, String), ApiError> {
+    leader::redirect(call.member(), call)?;
+    let invalid = |_| bad_request("key", "the key or the prefix is not UTF-8: send text".into());
+    let text = |bytes: Bytes| String::from_utf8(bytes.into()).map_err(invalid);
+    let op = match keys {
+        Keys::One(key) => KeyOp::Get { key: text(key)? },
+        Keys::Page { prefix, after, max } => {
+            KeyOp::Scan { prefix: text(prefix)?, after: text(after)?, limit: max as u64 }
+        }
+    };
+    let (version, pairs) = call.transactions.page(&space.name, op, at).await?.map_err(|abort| {
+        let (status, code, advice) = match abort.refusal() {
+            Some(Refusal::TooOld) if at.is_some() => (StatusCode::GONE, "too-old", "read again without it"),
+            Some(Refusal::Locked { .. }) => (StatusCode::SERVICE_UNAVAILABLE, "in-doubt", "try again"),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "group-unavailable", "try again"),
+        };
+        ApiError::new(status, code, format!("{}: {advice}", abort.why))
+    })?;
+    let token = session_on_log(call.member(), call, space)?.token(call.member().applied_index());
+    Ok((pairs.into_iter().map(|(key, value)| (key.into(), value)).collect(), version, token))
+}
+
 fn read_failure(space: &Keyspace, error: ReadError) -> ApiError {
     let (status, code) = match error {
         ReadError::Session(error) => return error.into(),
         ReadError::Dropped => return keyspaces::unknown(&space.name),
+        ReadError::Divided => (StatusCode::SERVICE_UNAVAILABLE, "behind"),
         ReadError::InDoubt(_) => (StatusCode::SERVICE_UNAVAILABLE, "in-doubt"),
         ReadError::TooOld(_) => (StatusCode::GONE, "too-old"),
         ReadError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),

@@ -22,6 +22,7 @@ pub(super) fn document() -> Value {
         store::paths(),
         keyspaces::paths(),
         keys::paths(),
+        crate::http::groups::paths(),
         participants::paths(),
         messages::paths(),
         transactions::paths(),

@@ -2,6 +2,7 @@
 
 mod audit;
 mod clusters;
+mod groups;
 mod keyspaces;
 mod new_member;
 mod sagas;

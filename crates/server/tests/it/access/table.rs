@@ -44,6 +44,7 @@ fn http(route: &str, body: Value, least: Least) -> Case {
         ("{participant}", "none"),
         ("{id}", id),
         ("{step}", "x"),
+        ("{group}", "2"),
         ("{check}", "serializable_read"),
     ];
     let path = route.split_once(' ').expect("a method").1.to_owned();
@@ -186,6 +187,12 @@ fn routes() -> Vec<Case> {
             one(keys("bank", "a", Write)),
         ),
         http("DELETE /v1/keyspaces/{keyspace}", null(), Root),
+        http("GET /v1/groups", null(), Root),
+        http("POST /v1/groups", json!({}), Root),
+        http("DELETE /v1/groups/{group}", null(), Root),
+        http("POST /v1/ranges", json!({}), Root),
+        http("PUT /v1/balancer", json!({}), Root),
+        http("POST /v1/group/messages", null(), Nobody),
         http("GET /v1/participants", null(), Root),
         http("GET /v1/participants/{participant}", null(), Root),
         http("PUT /v1/participants/{participant}", json!({}), Root),

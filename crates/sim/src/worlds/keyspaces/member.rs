@@ -9,10 +9,13 @@ use crate::worlds::cluster::machine::SimMap;
 use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
 use bytes::Bytes;
 use litemap::LiteMap;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::processes::ProcessMessage;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::{Seal, Session, SessionError};
+use synod_keyspaces::transactions::groups::ClockSample;
 use synod_keyspaces::transactions::{
     self, Branch, HostError, Input, Notice, Proposal, ProposalId, Response, ServiceCall, Transaction,
     TransactionConfig, TransactionHost, Work, admitted, participant_name, participant_names,
@@ -52,6 +55,30 @@ pub(crate) struct Setup {
     pub(crate) remote_keyspaces: Vec<&'static str>,
     /// Members of that cluster.
     pub(crate) remote_members: Vec<NodeId>,
+    /// The wall clocks, in a world of groups. The endpoints of a group are the numbers of its members.
+    pub(crate) clocks: Option<Rc<WallClocks>>,
+}
+
+/// The wall clocks of all members. They follow virtual time, whatever the monotonic clocks do.
+#[derive(Default)]
+pub(crate) struct WallClocks {
+    pub(crate) now: Cell<Time>,
+    /// Error of each member's clock, in microseconds.
+    pub(crate) errors_us: RefCell<Vec<i64>>,
+}
+
+impl WallClocks {
+    /// Returns the time since 1970. It is that of the replica whose own clock is the most ahead.
+    pub(crate) fn true_time(&self, now: Time) -> Duration {
+        Duration::from_millis(crate::worlds::wall_clock(Time::ZERO, 3).0) + now.since(Time::ZERO)
+    }
+
+    pub(crate) fn read(&self, member: NodeId) -> Duration {
+        let error = self.errors_us.borrow().get(member.0 as usize - 1).copied().unwrap_or(0);
+        Duration::from_micros(
+            (self.true_time(self.now.get()).as_micros() as u64).saturating_add_signed(error),
+        )
+    }
 }
 
 /// A client's request.
@@ -77,6 +104,8 @@ pub(crate) enum ClientRequest {
     Command(Command),
     /// The answer of a service. It has no answer.
     Served(NodeId, saga::Message),
+    /// Current readings of wall clocks. It has no answer.
+    Clocks(Vec<Duration>),
 }
 
 /// The answer to a [`ClientRequest`].
@@ -174,6 +203,7 @@ pub(crate) fn keyspace_member(settings: MemberSettings, setup: Setup) -> Keyspac
         member: settings.id,
         work_bytes_max: WORK_BYTES_MAX,
         retention: RETENTION,
+        nonce: settings.id.0 << 32,
     };
     let service = KeyspaceService {
         config,
@@ -201,6 +231,7 @@ impl Service for KeyspaceService {
 
     fn crash(&mut self, rng: &mut Rng) {
         self.map.crash(rng);
+        self.config.nonce += 1;
         (self.host, self.is_preparing) = (TransactionHost::new(self.config), false);
         (self.submitted, self.reads, self.writes) = Default::default();
     }
@@ -224,6 +255,11 @@ impl Service for KeyspaceService {
                     context.out.events.push(MemberEvent::Answer(ticket, *answer));
                 }
             }
+            ServiceInput::Packet { packet, .. }
+                if context.replica.machine().keyspaces().membership().is_some() =>
+            {
+                packet.open().into_iter().for_each(|envelope| self.step(Input::Envelope(envelope), context));
+            }
             ServiceInput::Packet { packet, .. } => {
                 let message =
                     packet.open().and_then(|envelope| self.open(envelope, context.replica.machine()));
@@ -236,7 +272,10 @@ impl Service for KeyspaceService {
 
     /// Makes the next request of the setup, if this member leads.
     fn prepare(&mut self, context: &mut Context<'_, Self>) {
-        if !self.host.leads() || self.is_preparing {
+        if !self.host.leads()
+            || self.is_preparing
+            || context.replica.machine().keyspaces().membership().is_some()
+        {
             return;
         }
         if let Some(command) = self.missing_registration(context.replica.machine()) {
@@ -290,6 +329,11 @@ impl KeyspaceService {
                 self.submitted.insert(context.submit(Request::Command(command.to_log())), Submitted::Command);
             }
             ClientRequest::Served(from, message) => self.step(Input::Served { from, message }, context),
+            ClientRequest::Clocks(readings) => {
+                let sample = |wall| ClockSample { asked: context.now, answered: context.now, wall };
+                let clocks = readings.into_iter().map(sample).collect();
+                self.step(Input::Surroundings { clocks, endpoints: Vec::new(), is_full: false }, context);
+            }
             _ if !self.host.leads() => {
                 let leader = context.replica.log_status().leader.filter(|id| *id != self.config.member);
                 return Err(
@@ -403,6 +447,7 @@ impl KeyspaceService {
     /// Passes an input to the host of transactions, and executes the effects.
     fn step(&mut self, input: Input, context: &mut Context<'_, Self>) {
         let (mut out, applied) = (transactions::Outbox::default(), context.replica.applied());
+        self.setup.clocks.iter().for_each(|clocks| self.host.set_wall_clock(clocks.read(self.config.member)));
         self.host.step(context.now, input, applied, context.replica.machine().keyspaces(), &mut out);
         for Proposal { id, command } in out.proposals {
             let ticket = context.submit(Request::Command(command.to_log()));
@@ -411,6 +456,11 @@ impl KeyspaceService {
         for message in out.messages {
             let Some(envelope) = self.envelope(message, context.replica.machine()) else { continue };
             self.setup.remote_members.iter().for_each(|member| context.send(*member, &envelope));
+        }
+        for (group, envelope) in out.envelopes {
+            let Some(membership) = context.replica.machine().keyspaces().membership() else { break };
+            let members = membership.layout.group(group).expect("it is in the layout").endpoints.clone();
+            members.iter().flat_map(|id| id.parse()).for_each(|id| context.send(NodeId(id), &envelope));
         }
         for call in out.calls {
             let mut services = context.replica.machine().registry().external_participants();
@@ -432,7 +482,7 @@ impl KeyspaceService {
 
     fn answer(&mut self, ticket: Ticket, result: Result<Response, HostError>) -> Answer {
         match (result, self.writes.remove(&ticket)) {
-            (Err(HostError::UnknownOutcome), _) => Answer::Unknown,
+            (Err(HostError::UnknownOutcome | HostError::UnknownInGroup(_)), _) => Answer::Unknown,
             (Err(error), _) => *refused(error),
             (Ok(Response::Ended(ended)), Some(session)) => match ended.abort {
                 None => Answer::Written { token: session.token(ended.index) },

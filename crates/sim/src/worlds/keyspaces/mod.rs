@@ -84,7 +84,7 @@ pub const CAMPAIGN_SEEDS_MIN: u64 = 20;
 /// Number of members in each cluster.
 const MEMBERS: u64 = 3;
 /// Duration of the load and the faults.
-const SPAN: Span = Span::secs(5);
+pub(super) const SPAN: Span = Span::secs(5);
 
 /// The keyspaces. The first half belongs to the first cluster.
 const KEYSPACES: [(&str, Model); 4] = [
@@ -104,7 +104,7 @@ fn cluster_of(keyspace: usize) -> usize {
 pub struct Scenario {
     /// Seed of all random choices.
     pub seed: u64,
-    /// Replicated log of both clusters.
+    /// Replicated log of all clusters or groups.
     pub log: Log,
     /// Faults to inject.
     pub faults: Faults,
@@ -117,20 +117,14 @@ impl Scenario {
         Scenario { seed, log: logs[(seed % logs.len() as u64) as usize], faults: Faults::All }
     }
 
-    /// Returns the command that repeats this run.
-    pub fn command(&self) -> String {
-        let Scenario { seed, log, faults } = self;
-        format!("synod sim keyspaces --log {log} --faults {faults} --seed {seed}")
-    }
-
     /// Converts the scenario to a script with its faults.
-    fn script(&self) -> Script {
+    pub(super) fn script(&self, nodes: u8, latency: Delay) -> Script {
         let mut script = Script {
             protocol: self.log.to_string(),
-            nodes: 2 * MEMBERS as u8,
+            nodes,
             seed: self.seed,
             transport: Transport::Datagrams,
-            latency: Delay::Uniform(Span::millis(1), Span::millis(20)),
+            latency,
             disk: Delay::Fixed(Span::millis(2)),
             ..Script::default()
         };
@@ -150,6 +144,8 @@ impl Scenario {
 /// Outcome of a scenario.
 #[derive(Clone, Debug)]
 pub struct Outcome {
+    /// Name of the world in `synod sim`.
+    pub world: &'static str,
     /// Settings of the run.
     pub scenario: Scenario,
     /// Number of checked reads.
@@ -166,14 +162,17 @@ pub struct Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Outcome { scenario: Scenario { seed, log, faults: kinds }, reads, commits, faults, .. } = self;
-        writeln!(f, "keyspaces on {log}, faults: {kinds}, seed {seed}")?;
+        let Outcome {
+            world, scenario: Scenario { seed, log, faults: kinds }, reads, commits, faults, ..
+        } = self;
+        writeln!(f, "{world} on {log}, faults: {kinds}, seed {seed}")?;
         writeln!(f, "  requests   {reads} reads, {commits} commits; injected faults: {faults}")?;
         write!(f, "{}", self.situations)?;
         match self.violations.first() {
             None => write!(f, "  verdict    all guarantees held"),
             Some(first) => {
-                write!(f, "  verdict    VIOLATED: {first}\n  replay     {}", self.scenario.command())
+                writeln!(f, "  verdict    VIOLATED: {first}")?;
+                write!(f, "  replay     synod sim {world} --log {log} --faults {kinds} --seed {seed}")
             }
         }
     }

@@ -149,8 +149,7 @@ impl Client {
 
 /// Returns the idempotency key of an update or a saga. Three in four have one.
 fn key(kind: &str, number: usize) -> Option<IdempotencyKey> {
-    (!number.is_multiple_of(4))
-        .then(|| IdempotencyKey { id: format!("{kind}{number}").into(), request: Bytes::new() })
+    (!number.is_multiple_of(4)).then(|| IdempotencyKey::new(format!("{kind}{number}").into(), Bytes::new()))
 }
 
 /// Creates a transaction on one to three keyspaces. Its coordinator may be in the other cluster. With a

@@ -11,6 +11,8 @@ use super::{
 };
 use crate::engine::{Hosts, Machine as _, MachineInput, Machines as _, World};
 use crate::report::event::{Event, Sink};
+use crate::script::Delay;
+use crate::script::units::Span;
 use crate::worlds::replica_host::MemberSettings;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -45,7 +47,7 @@ const OPERATOR: Ticket = Ticket(u64::MAX);
 
 /// Runs a scenario and writes events to `sink`.
 pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
-    let script = scenario.script();
+    let script = scenario.script(2 * MEMBERS as u8, Delay::Uniform(Span::millis(1), Span::millis(20)));
     let mut world = Clusters {
         hosts: Hosts::new(&script, script.nodes, sink),
         rng: Rng::new(scenario.seed ^ 0xc11e),
@@ -74,7 +76,15 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
     }
     let commits = (0..world.updates.len()).filter(|number| world.updates.is_known(*number)).count() as u64;
     let Clusters { hosts, reads, violations, .. } = world;
-    Outcome { scenario: *scenario, reads, commits, faults, situations: hosts.run.situations, violations }
+    Outcome {
+        world: "keyspaces",
+        scenario: *scenario,
+        reads,
+        commits,
+        faults,
+        situations: hosts.run.situations,
+        violations,
+    }
 }
 
 /// A scheduled event of this world.
@@ -136,6 +146,7 @@ impl Clusters<'_> {
             counters: &COUNTERS,
             remote_keyspaces: keyspaces(1 - cluster).map(|(name, _)| name).collect(),
             remote_members: members_of(1 - cluster).collect(),
+            clocks: None,
         };
         for id in members_of(cluster) {
             let settings = MemberSettings {

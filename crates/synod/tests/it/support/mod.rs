@@ -44,19 +44,25 @@ pub struct Demo {
 impl Demo {
     /// Starts three members and the page.
     pub fn start(name: &str) -> Demo {
-        Demo::start_with(name, "1s")
+        Demo::with_options(name, &[])
     }
 
     /// Starts a demo that keeps its leader on a busy machine, too, for requests that cannot be repeated.
     pub fn steady(name: &str) -> Demo {
-        Demo::start_with(name, "2s")
+        Demo::start_with(name, "2s", &[])
     }
 
-    fn start_with(name: &str, election_timeout: &str) -> Demo {
+    /// Starts a demo with further options.
+    pub fn with_options(name: &str, options: &[&str]) -> Demo {
+        Demo::start_with(name, "1s", options)
+    }
+
+    fn start_with(name: &str, election_timeout: &str, options: &[&str]) -> Demo {
         let folder = std::env::temp_dir().join(format!("synod-{name}-{}", std::process::id()));
         let mut process = Command::new(env!("CARGO_BIN_EXE_synod"))
             .args(["demo", "--json", "--any-ports", "--page", "127.0.0.1:0", "--data-dir"])
             .arg(&folder)
+            .args(options)
             .env("XDG_STATE_HOME", folder.join("state"))
             // The members inherit it.
             .env("SYNOD_ELECTION_TIMEOUT", election_timeout)

@@ -4,6 +4,7 @@
 //! its workloads are a module of [`workload`](super::workload).
 
 mod etcd;
+mod groups;
 mod postgres;
 mod recipe;
 mod synod;
@@ -24,8 +25,12 @@ use synod_protocols::rng::Rng;
 type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
-const BUILT_IN: &[(&str, Constructor)] =
-    &[("synod", synod::target), ("etcd", etcd::target), ("postgres", postgres::target)];
+const BUILT_IN: &[(&str, Constructor)] = &[
+    ("synod", synod::target),
+    ("groups", groups::target),
+    ("etcd", etcd::target),
+    ("postgres", postgres::target),
+];
 
 /// Maximum number of nodes. More are refused.
 pub const NODES_MAX: usize = 9;
@@ -45,6 +50,7 @@ pub enum Fault {
     OlderCopy,
     LogCut,
     TwoProcesses,
+    CutGroup,
 }
 
 impl Fault {
@@ -134,7 +140,7 @@ pub trait Target {
 pub fn of(options: &Test) -> Result<Rc<dyn Target>, String> {
     let name = options.target();
     let own = [
-        ("--protocol", options.protocol.is_some(), "synod"),
+        ("--protocol", options.protocol.is_some() && name != "groups", "synod"),
         ("--isolation", options.isolation.is_some(), "postgres"),
     ];
     if let Some((option, _, owner)) = own.iter().find(|(_, is_set, owner)| *is_set && *owner != name) {

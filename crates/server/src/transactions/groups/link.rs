@@ -1,0 +1,241 @@
+//! Requests between the members of different groups, on their client ports.
+//!
+//! A body is an HMAC-SHA256 under the secret of the groups, a nonce, and the request. The response is sealed
+//! together with the request's tag, so an old one is refused. A repeated request is harmless.
+
+use crate::etcd::Member;
+use crate::etcd::groups::{Page, PageRequest};
+use crate::participants::{Base, Client, Credentials};
+use bytes::Bytes;
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::rc::Rc;
+use std::time::Duration;
+use synod_keyspaces::transactions::groups::{ANSWER_BYTES_MAX, Envelope};
+use synod_keyspaces::{GroupId, Layout, Secret};
+use synod_protocols::commit::one_line;
+use synod_protocols::{NodeId, Wire, wire_format};
+use synod_runtime::task::spawn_local;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+pub(crate) const PATH: &str = "/v1/group/messages";
+
+/// Maximum size of a request or a response, in bytes. A larger one is refused.
+pub(crate) const BODY_BYTES_MAX: usize = ANSWER_BYTES_MAX + 2 * BATCH_BYTES;
+
+/// Size from which on a request takes no further envelope, in bytes.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Size of the envelopes that wait for one group, in bytes. Further ones are dropped, and repeated later.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+
+/// Time in which a member must accept envelopes, and again for each batch size. Then the next one is tried.
+const DELIVERY_WAIT: Duration = Duration::from_secs(1);
+
+/// Pause after no member of a group has accepted its envelopes.
+const FAILURE_PAUSE: Duration = Duration::from_millis(50);
+
+const TAG_BYTES: usize = 32;
+
+pub(crate) enum Question {
+    /// Encoded envelopes, for the leader of the group with this coordinator.
+    Deliver {
+        to: NodeId,
+        envelopes: Vec<Bytes>,
+    },
+    Clock,
+    /// For the first group.
+    Users,
+    /// For a new group, with the entry that copies the users.
+    Join {
+        invitation: Box<Layout>,
+        users: Bytes,
+    },
+    /// For the leader of the first group.
+    Page {
+        request: PageRequest,
+    },
+}
+
+wire_format!(enum Question {
+    1 => Deliver { to, envelopes },
+    2 => Clock,
+    3 => Users,
+    4 => Join { invitation, users },
+    5 => Page { request },
+});
+
+pub(super) enum Reply {
+    Delivered,
+    NotLeader,
+    Refused {
+        why: String,
+    },
+    /// The wall clock, and the version of the users. Other groups than the first report 0.
+    Clock {
+        wall_us: u64,
+        users: u64,
+    },
+    Users {
+        entry: Bytes,
+    },
+    Joined {
+        coordinator: NodeId,
+        endpoints: Vec<String>,
+    },
+    Page {
+        page: Page,
+    },
+}
+
+wire_format!(enum Reply {
+    1 => Delivered,
+    2 => NotLeader,
+    3 => Refused { why },
+    4 => Clock { wall_us, users },
+    5 => Users { entry },
+    6 => Joined { coordinator, endpoints },
+    7 => Page { page },
+});
+
+/// A body whose tag is not verified yet.
+pub(super) struct Sealed {
+    pub(super) tag: Bytes,
+    pub(super) content: Bytes,
+}
+
+impl Sealed {
+    pub(super) fn of(body: &Bytes) -> Option<Sealed> {
+        (body.len() >= TAG_BYTES)
+            .then(|| Sealed { tag: body.slice(..TAG_BYTES), content: body.slice(TAG_BYTES..) })
+    }
+
+    /// `request` is the tag of the request to which this responds, or empty.
+    pub(super) fn is_authentic(&self, secret: Secret, request: &[u8]) -> bool {
+        mac(secret, request, &self.content).verify_slice(&self.tag).is_ok()
+    }
+}
+
+pub(super) fn seal(secret: Secret, request: &[u8], content: &[u8]) -> Bytes {
+    [&mac(secret, request, content).finalize().into_bytes()[..], content].concat().into()
+}
+
+fn mac(secret: Secret, request: &[u8], content: &[u8]) -> Hmac<Sha256> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(&secret.to_bytes()).expect("a secret may have any length");
+    for part in [&b"synod groups 1\0"[..], &[request.len() as u8], request, content] {
+        mac.update(part);
+    }
+    mac
+}
+
+/// Returns a random number.
+pub(crate) fn nonce() -> u64 {
+    RandomState::new().hash_one(std::time::SystemTime::now())
+}
+
+/// Connections to members of any groups.
+pub(super) struct Caller(Client);
+
+impl Caller {
+    pub(super) fn new() -> Caller {
+        Caller(Client::new(Credentials::certificate(true)))
+    }
+
+    pub(super) async fn ask(
+        &self,
+        (endpoint, secret): (&str, Secret),
+        question: &Question,
+        wait: Duration,
+    ) -> Result<Reply, String> {
+        let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
+        let mut content = nonce().to_bytes().to_vec();
+        question.encode(&mut content);
+        let body = seal(secret, &[], &content);
+        let answer = self.0.post(&base, PATH, &[], &body, (wait, BODY_BYTES_MAX)).await?;
+        if !answer.status.is_success() {
+            let said: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+            let why = said["error"]["message"].as_str().unwrap_or(answer.status.as_str());
+            return Err(one_line(&format!("{base}: {why}")));
+        }
+        let sealed = Sealed::of(&answer.body).filter(|it| it.is_authentic(secret, &body[..TAG_BYTES]));
+        match sealed.map(|sealed| Reply::from_bytes(sealed.content)) {
+            Some(Ok(Reply::Refused { why })) => Err(why),
+            Some(Ok(reply)) => Ok(reply),
+            _ => Err(format!("{base} is not a member of this cluster")),
+        }
+    }
+}
+
+/// A leader's queues to the other groups, each with its size. Dropping them ends their tasks.
+#[derive(Default)]
+pub(crate) struct Links(BTreeMap<GroupId, (UnboundedSender<Bytes>, Rc<Cell<usize>>)>);
+
+impl Links {
+    pub(crate) fn send(&mut self, member: &Rc<Member>, group: GroupId, envelope: &Envelope) {
+        let (queue, bytes) = self.0.entry(group).or_insert_with(|| {
+            let ((sender, receiver), bytes) = (unbounded_channel(), Rc::default());
+            spawn_local(deliver(Rc::clone(member), group, receiver, Rc::clone(&bytes)));
+            (sender, bytes)
+        });
+        if bytes.get() < QUEUE_BYTES_MAX && !member.service().groups.is_cut_off {
+            let envelope = envelope.to_bytes();
+            bytes.set(bytes.get() + envelope.len());
+            // Ignore send errors: the member is stopping.
+            let _ = queue.send(envelope);
+        }
+    }
+}
+
+/// Sends batches in order, each to the first member that leads. Without one, all that waits is dropped.
+async fn deliver(
+    member: Rc<Member>,
+    group: GroupId,
+    mut queue: UnboundedReceiver<Bytes>,
+    queued: Rc<Cell<usize>>,
+) {
+    let (caller, mut leader, mut was_reached) = (Caller::new(), 0, true);
+    while let Some(first) = queue.recv().await {
+        let (mut bytes, mut envelopes) = (first.len(), vec![first]);
+        while bytes < BATCH_BYTES
+            && let Ok(next) = queue.try_recv()
+        {
+            bytes += next.len();
+            envelopes.push(next);
+        }
+        queued.set(queued.get() - bytes);
+        let Some((target, secret)) =
+            super::with_layout(&member, |it| Some((it.group(group)?.clone(), it.secret)))
+        else {
+            continue;
+        };
+        let (question, mut failure) = (Question::Deliver { to: target.coordinator, envelopes }, None);
+        for (place, endpoint) in
+            target.endpoints.iter().enumerate().cycle().skip(leader).take(target.endpoints.len())
+        {
+            match caller
+                .ask((endpoint, secret), &question, DELIVERY_WAIT * (1 + bytes / BATCH_BYTES) as u32)
+                .await
+            {
+                Ok(Reply::Delivered) => {
+                    (leader, failure) = (place, None);
+                    break;
+                }
+                Ok(_) => failure = failure.or(Some("it has no leader".to_owned())),
+                Err(why) => failure = Some(why),
+            }
+        }
+        match (std::mem::replace(&mut was_reached, failure.is_none()), failure) {
+            (true, Some(why)) => tracing::warn!("{group} cannot be reached: {why}"),
+            (false, None) => tracing::info!("{group} can be reached again"),
+            _ => {}
+        }
+        if !was_reached {
+            while queue.try_recv().is_ok() {}
+            queued.set(0);
+            tokio::time::sleep(FAILURE_PAUSE).await;
+        }
+    }
+}

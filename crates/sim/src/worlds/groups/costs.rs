@@ -1,0 +1,137 @@
+//! The cost of a transaction, by the number of groups. Each group has one member, so all messages are between
+//! groups, and each sync stands for one round of replication.
+
+use super::Scenario;
+use super::cluster::{OPERATOR, Shape, tell};
+use super::workload::{KEYSPACES, transaction};
+use crate::engine::{Hosts, World};
+use crate::report::event::NoTrace;
+use crate::script::units::Span;
+use crate::script::{Delay, Script, Transport};
+use crate::worlds::keyspaces::member::{Answer, ClientRequest, KeyspaceMember, MemberEvent};
+use std::rc::Rc;
+use std::time::Duration;
+use synod_keyspaces::transactions::{Request, Response};
+use synod_keyspaces::{Change, GroupId};
+use synod_protocols::NodeId;
+use synod_protocols::commit::KeyOp;
+
+/// Number of measured transactions. They take less time than an expiry of versions or a checkpoint.
+const TRANSACTIONS: u64 = 5;
+
+/// Time for one request. All transactions together take one interval of the groups' reports.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The cost of one transaction, in all groups together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cost {
+    /// Messages between groups, beyond those of an idle cluster.
+    pub messages: u64,
+    /// Syncs.
+    pub syncs: u64,
+    /// Entries in the log of the first group.
+    pub first_group_entries: u64,
+}
+
+struct Quiet<'a> {
+    hosts: Hosts<'a, KeyspaceMember, ()>,
+    shape: Shape,
+    commits: u64,
+}
+
+/// Measures transactions that write to the last `involved` of `groups` groups. Their client asks their home.
+///
+/// # Panics
+/// Unless `involved` is from 1 to `groups`, and that is at most 16.
+pub fn cost(groups: u8, involved: u8) -> Cost {
+    let fixed = Delay::Fixed(Span::millis(1));
+    let script = Script {
+        nodes: groups,
+        transport: Transport::Datagrams,
+        latency: fixed,
+        disk: fixed,
+        ..Script::default()
+    };
+    let shape = Shape {
+        groups: groups.into(),
+        members: 1,
+        clock_error: Duration::from_millis(1),
+        clocks: Rc::default(),
+    };
+    let mut sink = NoTrace;
+    let mut world = Quiet { hosts: Hosts::new(&script, groups, &mut sink), shape: shape.clone(), commits: 0 };
+    shape.add_machines(&Scenario::new(0), &mut world.hosts);
+    world.begin();
+    world.hosts.ids().for_each(|id| tell(&mut world, id, OPERATOR, ClientRequest::Clocks(Vec::new())));
+    world.pass(20);
+    let registry = shape.state(&world.hosts, 1).expect("it is running").registry();
+    let (space, key) =
+        (registry.keyspace(KEYSPACES[0]).expect("it was created").id, |group| format!("{group:02}"));
+    for group in 2..=shape.groups {
+        for _ in ["join", "add"] {
+            shape.add(&mut world, group);
+            world.pass(1);
+        }
+        shape.change(&mut world, Change::Split { space, key: key(group) });
+        shape.change(&mut world, Change::Move { space, key: key(group), to: GroupId(group) });
+        world.pass(5);
+    }
+    world.pass(50);
+    let home = u64::from(groups - involved + 1);
+    let mut measure = |rounds: u64, writes: bool| {
+        let before = world.counts();
+        for round in 0..rounds {
+            let put = |group| KeyOp::Put { key: key(group), value: Some(round.to_string().into()) };
+            let asked = transaction(&[(KEYSPACES[0], (home..=shape.groups).map(put).collect())].into());
+            if writes {
+                tell(&mut world, NodeId(home), OPERATOR, ClientRequest::Host(Request::Run(asked)));
+            }
+            world.pass(1);
+        }
+        let after = world.counts();
+        [0, 1, 2].map(|at| after[at] - before[at])
+    };
+    // The first transaction starts the processes.
+    let (idle, _, busy) = (measure(TRANSACTIONS, false), measure(1, true), measure(TRANSACTIONS, true));
+    assert_eq!(world.commits, TRANSACTIONS + 1, "all transactions commit");
+    let [messages, syncs, first_group_entries] =
+        [0, 1, 2].map(|at| (busy[at] - idle[at]).div_ceil(TRANSACTIONS));
+    Cost { messages, syncs, first_group_entries }
+}
+
+impl Quiet<'_> {
+    fn pass(&mut self, pauses: u32) {
+        self.advance(self.hosts.now() + PAUSE * pauses);
+    }
+
+    fn counts(&self) -> [u64; 3] {
+        let (counts, first) = (&self.hosts.run.counts, self.hosts.machine(NodeId(1)).replica());
+        [counts.messages, counts.syncs, first.expect("it is running").applied().0]
+    }
+}
+
+impl<'a> World<'a> for Quiet<'a> {
+    type Machine = KeyspaceMember;
+    type Alarm = ();
+
+    fn hosts(&self) -> &Hosts<'a, KeyspaceMember, ()> {
+        &self.hosts
+    }
+
+    fn hosts_mut(&mut self) -> &mut Hosts<'a, KeyspaceMember, ()> {
+        self.shape.clocks.now.set(self.hosts.now());
+        &mut self.hosts
+    }
+
+    fn hear(&mut self, _: NodeId, event: MemberEvent) {
+        if let MemberEvent::Answer(_, Answer::Host(Response::Ended(ended))) = event {
+            self.commits += u64::from(ended.abort.is_none());
+        }
+    }
+
+    fn on_alarm(&mut self, (): ()) {}
+
+    fn report(&mut self, promise: &'static str, detail: String) {
+        panic!("{promise}: {detail}");
+    }
+}

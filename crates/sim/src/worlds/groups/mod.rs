@@ -1,0 +1,63 @@
+//! One cluster of three groups, whose ranges split, merge and move under load.
+//!
+//! [`run`] is a pure function of a [`Scenario`]. The members are those of the world [`keyspaces`](
+//! super::keyspaces), with wall clocks. Clients send transactions, snapshots and sagas to any group. An
+//! operator adds and removes groups, and changes ranges. Leaders crash at the steps of moves.
+//!
+//! | invariant | checked |
+//! |---|---|
+//! | ranges cover each key once, and at most one group serves it | after each applied entry |
+//! | a transaction commits everywhere with one version, or nowhere, and only once | by the replay |
+//! | a snapshot has one answer, or is too old | by the replay |
+//! | the commits in the order of their versions explain all reads, scans and conditions | by the replay |
+//! | a version lies between its request and its answer, unless clocks are wrong | against virtual time |
+//! | no lock, move or unowned key remains | after the faults |
+
+mod cluster;
+mod costs;
+mod history;
+mod workload;
+mod world;
+
+pub use super::keyspaces::{FAULTS, Outcome, Scenario};
+pub use costs::{Cost, cost};
+pub use world::run;
+
+use crate::report::situations::{Situation, situations};
+
+situations! {
+    /// The list behind [`SITUATIONS`].
+    ALL {
+        COMMIT_ACROSS_GROUPS = "transaction committed across groups",
+        CONDITION_ACROSS_GROUPS = "condition failed across groups",
+        OLD_SNAPSHOT = "earlier snapshot read",
+        TOO_OLD = "snapshot too old",
+        REPEAT_AFTER_MOVE = "request repeated after a move",
+        SAGA_DONE = "saga done among several groups",
+        MOVED = "range moved",
+        MOVE_CANCELLED = "move cancelled",
+        SPLIT = "range split",
+        MERGED = "ranges merged",
+        GROUP_REMOVED = "group removed",
+        ALONE_AGAIN = "cluster shrunk to one group",
+        WRONG_CLOCK_REFUSED = "member with a wrong clock refused work",
+        REAL_TIME_LOST = "wrong clocks reordered two requests",
+        CRASH_BEGUN = "first group's leader crashed after a move began",
+        CRASH_LISTING = "source's leader crashed before the freeze",
+        CRASH_STAGED = "target's leader crashed after a chunk",
+        CRASH_FROZEN = "source's leader crashed after the freeze",
+        CRASH_READY = "target's leader crashed after the last chunk",
+        CRASH_DECIDED = "first group's leader crashed after it changed the owner",
+        CRASH_ADOPTED = "target's leader crashed after it became the owner",
+        CRASH_SWEEPING = "leader crashed before it removed a copy",
+    }
+}
+
+/// Situations that a campaign of [`CAMPAIGN_SEEDS_MIN`] seeds with all faults must reach.
+pub const SITUATIONS: &[Situation] = ALL;
+
+/// Number of seeds from which on a campaign must reach all [`SITUATIONS`].
+pub const CAMPAIGN_SEEDS_MIN: u64 = 60;
+
+/// The name of an invariant, and the details of its violation.
+type Violation = (&'static str, String);

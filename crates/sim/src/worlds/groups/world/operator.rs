@@ -1,0 +1,223 @@
+//! The operator: it sets the clocks, changes the layout, watches the owners, and crashes leaders in moves.
+
+use super::super::cluster::{OPERATOR, tell};
+use super::super::workload::{COUNTERS, KEYSPACES, ORDERS, REGISTERS, any_key, pick};
+use super::super::{
+    ALONE_AGAIN, CRASH_ADOPTED, CRASH_BEGUN, CRASH_DECIDED, CRASH_FROZEN, CRASH_LISTING, CRASH_READY,
+    CRASH_STAGED, CRASH_SWEEPING, GROUP_REMOVED, MERGED, MOVE_CANCELLED, MOVED, SPLIT, Scenario,
+};
+use super::{Alarm, BEGIN, END, GROUPS, Groups, MEMBERS};
+use crate::engine::World;
+use crate::report::situations::Situation;
+use crate::script::swarm::Faults;
+use crate::worlds::keyspaces::member::ClientRequest;
+use std::time::Duration;
+use synod_keyspaces::{Change, GroupId, GroupState, Keyspaces, Layout, Membership, Transfer};
+use synod_protocols::log::Index;
+use synod_protocols::{NodeId, Rng};
+
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for which a leader stays down after a crash in a move.
+const DOWNTIME: Duration = Duration::from_millis(100);
+
+/// Maximum error of a wrong clock that the members do not notice, in microseconds.
+const WRONG_US: i64 = 150_000;
+
+/// Error of a clock that has jumped, in microseconds.
+const JUMP_US: i64 = 3_600_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Clocks {
+    /// All keep the declared error, often at its limit.
+    Right,
+    /// One at a time is far off. The members compare their clocks.
+    Jumping,
+    /// All exceed the declared error, and the comparisons fail.
+    Wrong,
+}
+
+pub(super) struct Operator {
+    pub(super) clocks: Clocks,
+    /// False if the cluster begins and ends with one group.
+    pub(super) is_always_divided: bool,
+    has_crashes: bool,
+    /// The latest state of each group.
+    seen: [Seen; GROUPS as usize],
+}
+
+#[derive(Default)]
+struct Seen {
+    applied: Index,
+    membership: Option<Membership>,
+    transfer: Transfer,
+    /// One bit for each key that the group serves.
+    served: u64,
+}
+
+impl Operator {
+    pub(super) fn new(scenario: &Scenario, rng: &mut Rng) -> Operator {
+        Operator {
+            clocks: pick(rng, &[Clocks::Right, Clocks::Right, Clocks::Jumping, Clocks::Wrong, Clocks::Wrong]),
+            is_always_divided: rng.chance(3, 4),
+            has_crashes: rng.chance(1, 2) && scenario.faults == Faults::All,
+            seen: Default::default(),
+        }
+    }
+}
+
+impl Groups<'_> {
+    pub(super) fn operate(&mut self) {
+        let now = self.hosts.now();
+        self.hosts.alarm(now + if now < END { INTERVAL } else { INTERVAL * 10 }, Alarm::Operate);
+        self.set_clocks();
+        let (shape, is_steady) = (self.shape.clone(), self.operator.is_always_divided);
+        let Some(first) = self.state(1).filter(|_| now < END) else { return };
+        let has_data =
+            first.registry().keyspace(ORDERS).is_some_and(|it| first.value(it.id, b"a0") != Ok(None));
+        let (groups, fifth) = (self.layout().map_or(1, |it| it.groups.len() as u64), (END.0 - BEGIN.0) / 5);
+        // The server also refuses a second group while the versions are ahead of the time.
+        let may_grow = groups > 1 || has_data && first.version() <= self.true_time();
+        if groups < GROUPS && may_grow && (is_steady || now.0 > BEGIN.0 + fifth / 2) {
+            shape.add(self, groups + 1);
+        } else if now.0 > END.0 - fifth * if is_steady { 1 } else { 2 } && self.rng.chance(1, 8) {
+            let group = GroupId(if is_steady { 3 } else { pick(&mut self.rng, &[2, 3]) });
+            shape.change(self, Change::Drain { group });
+        } else if let Some(change) = self.layout().cloned().and_then(|it| any_change(&it, &mut self.rng)) {
+            shape.change(self, change);
+        }
+    }
+
+    fn set_clocks(&mut self) {
+        let (now, clocks) = (self.hosts.now(), self.shape.clocks.clone());
+        let is_faulty = (BEGIN.0..END.0).contains(&now.0);
+        let kind = if is_faulty { self.operator.clocks } else { Clocks::Right };
+        if !is_faulty || self.rng.chance(1, 10) {
+            let max =
+                if kind == Clocks::Wrong { WRONG_US } else { self.shape.clock_error.as_micros() as i64 };
+            let mut errors: Vec<i64> =
+                self.hosts.ids().map(|_| pick(&mut self.rng, &[-max, 0, max])).collect();
+            if kind == Clocks::Jumping {
+                errors[self.rng.below(GROUPS * MEMBERS) as usize] = pick(&mut self.rng, &[-JUMP_US, JUMP_US]);
+            }
+            clocks.errors_us.replace(errors);
+            // A member must notice a jump before its next comparison.
+            if is_faulty {
+                return;
+            }
+        }
+        clocks.now.set(now);
+        let readings = self.hosts.ids().filter(|_| self.operator.clocks == Clocks::Jumping);
+        let readings: Vec<Duration> = readings.map(|id| clocks.read(id)).collect();
+        for id in self.hosts.ids() {
+            if self.hosts.is_awake(id) {
+                tell(self, id, OPERATOR, ClientRequest::Clocks(readings.clone()));
+            }
+        }
+    }
+
+    /// Follows a member's state, if that is the latest of its group.
+    pub(super) fn observe(&mut self, id: NodeId) {
+        let group = self.shape.group_of(id);
+        let old = &mut self.operator.seen[group as usize - 1];
+        let Some(replica) = self.hosts.machine(id).replica().filter(|it| it.applied() > old.applied) else {
+            return;
+        };
+        let (applied, state) = (replica.applied(), replica.machine().keyspaces());
+        let (membership, transfer) = (state.membership().cloned(), state.transfer().clone());
+        let new = Seen { applied, membership, transfer, served: served(state) };
+        let ((changes, steps), has_gap) =
+            (progress(old, &new), state.membership().is_some_and(|it| has_gap(&it.layout)));
+        *old = new;
+        let [a, b, c] = self.operator.seen.each_ref().map(|seen| seen.served);
+        if has_gap || a & b | a & c | b & c != 0 {
+            self.report("each key has one owner", format!("the groups serve {a:b}, {b:b} and {c:b}"));
+        }
+        changes.into_iter().for_each(|situation| self.hosts.run.reach(situation));
+        let now = self.hosts.now();
+        let may_crash = self.operator.has_crashes && (BEGIN.0..END.0).contains(&now.0) && !steps.is_empty();
+        if let Some(leader) =
+            self.shape.leader(&self.hosts, group).filter(|_| may_crash && self.rng.chance(1, 8))
+        {
+            steps.into_iter().for_each(|step| self.hosts.run.reach(step));
+            self.hosts.alarm(now, Alarm::Crash(leader));
+            self.hosts.alarm(now + DOWNTIME, Alarm::Restart(leader));
+        }
+    }
+
+    /// Describes something that must not remain after the faults.
+    pub(super) fn leftover(&self) -> Option<String> {
+        let layout = self.layout()?;
+        if layout.moving.is_some() || layout.groups.iter().any(|group| group.state == GroupState::Draining) {
+            return Some(format!("a move or a removal has not ended: {layout:?}"));
+        }
+        layout.groups.iter().find_map(|group| {
+            let Some(state) = self.state(group.id.0) else { return Some(format!("{} is down", group.id)) };
+            let wrong = layout.ranges.iter().find(|range| match range.group == group.id {
+                true => !state.serves(range.span.space, &range.span.start),
+                false => state.stored_in(&range.span, "") != Ok(Default::default()),
+            });
+            wrong.map(|range| format!("{} disagrees about {range:?}", group.id))
+        })
+    }
+}
+
+fn any_change(layout: &Layout, rng: &mut Rng) -> Option<Change> {
+    let span = pick(rng, &layout.ranges).span;
+    let (space, to) = (span.space, GroupId(1 + rng.below(GROUPS)));
+    Some(match rng.below(16) {
+        0..=3 if layout.ranges.len() < 8 => Change::Split { space, key: any_key(rng) },
+        4 => Change::Merge { space, key: span.start },
+        5 => Change::Cancel { id: layout.moving.as_ref()?.id },
+        6..=12 => Change::Move { space, key: span.start, to },
+        _ => return None,
+    })
+}
+
+fn served(state: &Keyspaces) -> u64 {
+    let spaces = KEYSPACES.iter().map(|name| state.registry().keyspace(name));
+    let keys = spaces.flat_map(|space| COUNTERS.iter().chain(&REGISTERS).map(move |key| (space, key)));
+    keys.fold(0, |bits, (space, key)| bits << 1 | u64::from(space.is_some_and(|it| state.serves(it.id, key))))
+}
+
+fn has_gap(layout: &Layout) -> bool {
+    layout.keyspaces.iter().any(|space| {
+        let mut spans = layout.ranges.iter().map(|range| &range.span).filter(|span| span.space == space.id);
+        spans.try_fold(Some(""), |next, span| (next == Some(&span.start)).then_some(span.end.as_deref()))
+            != Some(None)
+    })
+}
+
+/// Returns the changes of the layout between two states of a group, and the steps of a move.
+fn progress(old: &Seen, new: &Seen) -> (Vec<Situation>, Vec<Situation>) {
+    let (Some(Membership { layout: was, .. }), Some(Membership { own, layout, .. })) =
+        (&old.membership, &new.membership)
+    else {
+        return Default::default();
+    };
+    let (is_first, has_moved, live) =
+        (*own == GroupId::FIRST, layout.placement != was.placement, layout.live_groups().count());
+    let has_begun = layout.moving.is_some() && layout.moving != was.moving;
+    let is_source = layout.moving.as_ref().is_some_and(|moving| moving.from == *own);
+    let has_frozen = new.transfer.is_frozen && !old.transfer.is_frozen;
+    let changes = [
+        (MOVED, has_moved),
+        (MOVE_CANCELLED, was.moving.is_some() && layout.moving.is_none() && !has_moved),
+        (SPLIT, layout.ranges.len() > was.ranges.len()),
+        (MERGED, layout.ranges.len() < was.ranges.len()),
+        (GROUP_REMOVED, live < was.live_groups().count()),
+        (ALONE_AGAIN, live == 1 && was.live_groups().count() > 1),
+    ];
+    let steps = [
+        (CRASH_BEGUN, is_first && has_begun),
+        (CRASH_LISTING, is_source && has_begun),
+        (CRASH_STAGED, new.transfer.cursor.bytes > old.transfer.cursor.bytes && !has_frozen),
+        (CRASH_FROZEN, is_source && has_frozen),
+        (CRASH_READY, !is_source && has_frozen),
+        (CRASH_DECIDED, is_first && has_moved),
+        (CRASH_ADOPTED, has_moved && was.moving.as_ref().is_some_and(|moving| moving.to == *own)),
+        (CRASH_SWEEPING, new.transfer.unowned.len() > old.transfer.unowned.len()),
+    ];
+    let reached = |all: &[(Situation, bool)]| all.iter().filter(|(_, is)| *is).map(|(it, _)| *it).collect();
+    (reached(if is_first { &changes } else { &[] }), reached(&steps))
+}

@@ -1,0 +1,189 @@
+//! `synod group`: adds, lists and removes the groups of a cluster.
+
+use clap::{Args, Subcommand};
+use http::Method;
+use serde_json::{Value, json};
+use std::time::Duration;
+use synod_client::api::{self, Session};
+use synod_client::arguments::Cluster;
+use synod_client::failure::{Done, Failure};
+use synod_client::http::{endpoint, is_secure};
+use synod_client::progress::Progress;
+use synod_client::runtime::block_on;
+use synod_server::parse_duration;
+
+pub const EXAMPLE: &str = "\
+Examples:
+  synod group list
+
+`synod demo --groups 3` starts a cluster with three groups. Adding and removing
+groups, clocks, and the limits: docs/groups.md.";
+
+/// Interval at which a command asks for the progress of moves.
+const POLL: Duration = Duration::from_millis(100);
+
+/// Subcommands of `synod group`.
+#[derive(Subcommand, Debug)]
+pub enum GroupCommand {
+    /// Add a running, empty cluster as a group; can be repeated
+    Add(GroupAdd),
+    /// List the groups, with their sizes and loads
+    List(Cluster),
+    /// Move all ranges of a group to the others, and then remove it
+    Remove(GroupRemove),
+    /// Turn the automatic splits and moves on or off
+    Balance(GroupBalance),
+}
+
+/// Options of `synod group add`.
+#[derive(Args, Debug)]
+pub struct GroupAdd {
+    /// Client addresses of the new members, separated by commas
+    #[arg(value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+    pub members: Vec<String>,
+    /// Most that any member's clock differs from true time. Each request takes twice as long. Required for
+    /// the second group
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub clock_error_max: Option<Duration>,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// Options of `synod group remove`.
+#[derive(Args, Debug)]
+pub struct GroupRemove {
+    /// Number of the group
+    pub group: u64,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+/// Options of `synod group balance`.
+#[derive(Args, Debug)]
+pub struct GroupBalance {
+    /// New state of the balancer
+    #[arg(value_parser = ["on", "off"])]
+    pub state: String,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
+pub fn run(command: &GroupCommand) -> Done {
+    match command {
+        GroupCommand::Add(options) => add(options),
+        GroupCommand::List(cluster) => {
+            let layout = api::call(cluster, Method::GET, "/v1/groups", None)?;
+            report(cluster, &layout, &table(&layout))
+        }
+        GroupCommand::Remove(GroupRemove { group, cluster }) => {
+            let begun = api::call(cluster, Method::DELETE, &format!("/v1/groups/{group}"), None)?;
+            let layout = follow(cluster, begun, |layout| {
+                let left = &items(layout, "groups").iter().find(|it| it["id"] == *group)?["ranges"];
+                Some(format!("{left} ranges left. {}", moving(layout).unwrap_or_default()))
+            })?;
+            report(
+                cluster,
+                &layout,
+                &format!("removed group {group}: stop its members, and delete their data"),
+            )
+        }
+        GroupCommand::Balance(GroupBalance { state, cluster }) => {
+            let layout =
+                api::call(cluster, Method::PUT, "/v1/balancer", Some(&json!({"on": state == "on"})))?;
+            report(cluster, &layout, &format!("the balancer is {state}"))
+        }
+    }
+}
+
+/// Shows the progress until `pending` has no message for the layout. Returns that layout.
+pub fn follow(
+    cluster: &Cluster,
+    mut layout: Value,
+    pending: impl Fn(&Value) -> Option<String>,
+) -> Result<Value, Failure> {
+    let (progress, mut session) = (Progress::spinner(), Session::of(cluster)?);
+    block_on(async {
+        while let Some(message) = pending(&layout) {
+            let problem =
+                |group: &Value| Some(format!(" (group {}: {})", group["id"], group["problem"].as_str()?));
+            progress.set_message(
+                message + &items(&layout, "groups").iter().filter_map(problem).collect::<String>(),
+            );
+            tokio::time::sleep(POLL).await;
+            let lost =
+                |error| Failure::from(error).with("The cluster continues by itself: see `synod group list`.");
+            layout = session.read("/v1/groups").await.map_err(lost)?;
+        }
+        Ok(layout)
+    })
+}
+
+/// Describes the move in progress.
+pub fn moving(layout: &Value) -> Option<String> {
+    let it = layout.get("moving")?;
+    let (keyspace, copied) = (it["keyspace"].as_str()?, size(&it["copied-bytes"]));
+    Some(format!(
+        "moving {keyspace} {} from group {} to group {}: {copied} copied",
+        it["start"], it["from"], it["to"]
+    ))
+}
+
+pub fn report(cluster: &Cluster, answer: &Value, text: &str) -> Done {
+    match cluster.json {
+        true => println!("{answer}"),
+        false => println!("{text}"),
+    }
+    Ok(())
+}
+
+pub fn items<'a>(object: &'a Value, field: &str) -> &'a [Value] {
+    object[field].as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Returns the columns for the size and the load of a group or a range.
+pub fn usage(item: &Value) -> String {
+    let load = item["load"].as_u64().map_or("-".to_owned(), |load| format!("{load}/s"));
+    format!("{:>10} {load:>8}", size(&item["bytes"]))
+}
+
+fn size(bytes: &Value) -> String {
+    match bytes.as_u64() {
+        None => "-".to_owned(),
+        Some(bytes @ ..100_000) => format!("{bytes} B"),
+        Some(bytes) => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+    }
+}
+
+fn add(GroupAdd { members, clock_error_max, cluster }: &GroupAdd) -> Done {
+    let url = |address: String| if is_secure(&address) { address } else { format!("http://{address}") };
+    let members: Vec<String> = members.iter().map(|member| url(endpoint(member))).collect();
+    let error = clock_error_max.map(|error| u64::try_from(error.as_micros()).unwrap_or(u64::MAX));
+    let answer = api::post_once(
+        cluster,
+        "/v1/groups",
+        &json!({"members": members, "clock-error-max-us": error}),
+        None,
+    )?;
+    report(
+        cluster,
+        &answer,
+        &format!("added group {}: `synod group list` shows how it fills", answer["group"]),
+    )
+}
+
+fn table(layout: &Value) -> String {
+    let mut lines = vec!["group  state        ranges       size     load  endpoints".to_owned()];
+    for group in items(layout, "groups") {
+        let endpoints: Vec<&str> = items(group, "endpoints").iter().filter_map(Value::as_str).collect();
+        let state = group["problem"].as_str().or(group["state"].as_str()).unwrap_or("?");
+        let [id, ranges] = ["id", "ranges"].map(|field| group[field].to_string());
+        lines.push(format!("{id:<6} {state:<12} {ranges:>6} {}  {}", usage(group), endpoints.join(",")));
+    }
+    let (error, balancer) =
+        (layout["clock-error-max-us"].as_u64(), if layout["balancer"] == true { "on" } else { "off" });
+    lines.extend(
+        error.map(|us| format!("clock-error-max {:?}, balancer {balancer}", Duration::from_micros(us))),
+    );
+    lines.extend(moving(layout));
+    lines.join("\n")
+}

@@ -1,0 +1,43 @@
+//! The further groups of `synod demo --groups`. The laboratory page shows only the first group.
+
+use super::Demo;
+use crate::supervisor::{Ports, Supervisor};
+use futures_util::future::try_join_all;
+use http::Method;
+use serde_json::json;
+use std::path::Path;
+use std::time::Duration;
+use synod_client::api::{Session, new_key};
+
+/// Maximum number of groups of a demo.
+pub(super) const GROUPS_MAX: u64 = 4;
+
+/// Declared clock error in microseconds. All members read the same clock.
+const CLOCK_ERROR_US: u64 = 1_000;
+
+/// Time limit of adding a group.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Starts and adds the groups. Those of an earlier run start in any case, because they may have ranges.
+pub(super) async fn start(
+    options: &Demo,
+    folder: &Path,
+    first: &Supervisor,
+) -> Result<Vec<Supervisor>, String> {
+    let names = (2..=GROUPS_MAX).map(|number| (number, format!("group{number}")));
+    let wanted = names.filter(|(number, name)| *number <= options.groups || folder.join(name).exists());
+    let groups = try_join_all(wanted.map(|(_, name)| async move {
+        Supervisor::start_unwatched(&name, &folder.join(&name), &options.protocol, options.nodes, Ports::Any)
+            .await
+    }))
+    .await?;
+    let mut session = Session::new(&first.endpoints(), 0, TIMEOUT);
+    for group in &groups {
+        let members: Vec<String> = group.endpoints().iter().map(|it| format!("http://{it}")).collect();
+        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US});
+        if let Err(error) = session.call_once(Method::POST, "/v1/groups", Some(&form), &new_key()).await {
+            eprintln!("`synod group add {}` has failed: {error}", members.join(","));
+        }
+    }
+    Ok(groups)
+}

@@ -1,0 +1,172 @@
+//! Synod with three groups. The second and the third are added under load, and ranges move all the time.
+
+use super::{Fault, Target, synod};
+use crate::test::Test;
+use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
+use crate::test::wait::{Boxed, insist};
+use crate::test::workload::{self, Workload};
+use http::Method;
+use serde_json::{Value, json};
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::process::Command;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_client::api::{CallError, Session};
+use synod_protocols::rng::Rng;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+
+const GROUPS: usize = 3;
+
+/// Declared clock error in microseconds.
+const CLOCK_ERROR_US: u64 = 2_000;
+
+/// Pause between two changes of the layout.
+const CHANGE_EVERY: Duration = Duration::from_millis(200);
+
+/// Duration of [`Fault::CutGroup`].
+const CUT: Duration = Duration::from_secs(3);
+
+pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
+    if options.nodes.is_some_and(|nodes| usize::from(nodes) % GROUPS != 0) {
+        return Err("Three groups need 3, 6 or 9 nodes. Correct --nodes.".into());
+    }
+    Ok(Rc::new(Groups { synod: synod::target(options)?, operator: RefCell::default(), moves: Rc::default() }))
+}
+
+struct Groups {
+    synod: Rc<dyn Target>,
+    operator: RefCell<Option<JoinHandle<()>>>,
+    /// Number of moves that were seen to complete.
+    moves: Rc<Cell<u64>>,
+}
+
+/// Returns the nodes of a node's group.
+fn group_of(nodes: &[Node], node: usize) -> Range<usize> {
+    let size = nodes.len() / GROUPS;
+    node - node % size..node - node % size + size
+}
+
+impl Target for Groups {
+    fn workloads(&self) -> Vec<Workload> {
+        let is_divided = |it: &Workload| it.name.starts_with("txn-") || it.name == "keyspace-linearizable";
+        workload::keyspaces::workloads().into_iter().rev().filter(is_divided).collect()
+    }
+
+    fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
+        [&Fault::COMMON[..], &[Fault::CutGroup]].concat()
+    }
+
+    fn nodes(&self) -> usize {
+        3 * GROUPS
+    }
+
+    fn version(&self) -> Option<Command> {
+        self.synod.version()
+    }
+
+    fn command(&self, nodes: &[Node], node: usize) -> Command {
+        let group = group_of(nodes, node);
+        let members: Vec<Node> = nodes[group.clone()].iter().map(|it| it.among(group.clone())).collect();
+        let mut command = self.synod.command(&members, node - group.start);
+        command.arg("--fault-injection");
+        command
+    }
+
+    fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
+        self.synod.is_ready(nodes, node)
+    }
+
+    fn signature(&self, name: &str, proxy: SocketAddr) -> Option<Vec<u8>> {
+        self.synod.signature(name, proxy)
+    }
+
+    fn inject<'a>(
+        &'a self,
+        cluster: &'a mut Cluster,
+        _: Fault,
+        node: usize,
+        _: Rng,
+    ) -> Boxed<'a, Result<bool, Problem>> {
+        Box::pin(async move {
+            for (is_cut, time) in [(true, CUT), (false, Duration::ZERO)] {
+                for member in &cluster.nodes[group_of(&cluster.nodes, node)] {
+                    let (mut session, fault) = (
+                        Session::new(&[member.client.to_string()], 0, CALL_TIMEOUT),
+                        json!({"cut-groups": is_cut}),
+                    );
+                    let told = insist(SETTLE_TIMEOUT, async || {
+                        session.call(Method::POST, "/fault", Some(&fault)).await
+                    })
+                    .await;
+                    told.map_err(|error| Problem::Inconclusive(error.to_string()))?;
+                }
+                sleep(time).await;
+            }
+            Ok(false)
+        })
+    }
+
+    fn begin_audit(&self, cluster: &Cluster, workload: &Workload) {
+        let urls: Vec<String> = cluster.nodes.iter().map(|node| format!("http://{}", node.client)).collect();
+        let letter = match workload.object {
+            "bank" => 'a',
+            "list-append" => 'l',
+            _ => 'k',
+        };
+        self.operator.replace(Some(spawn_local(operate(urls, letter, Rc::clone(&self.moves)))));
+    }
+
+    fn end_audit<'a>(&'a self, _: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
+        self.operator.take().iter().for_each(JoinHandle::abort);
+        Box::pin(async move {
+            match self.moves.get() {
+                0 => Err(Problem::Inconclusive("no range has moved. Use a longer --for".into())),
+                moves => Ok(Some(format!("{moves} ranges moved between {GROUPS} groups"))),
+            }
+        })
+    }
+}
+
+/// Adds the groups, and then changes ranges without end. The workload's keys begin with `letter`.
+async fn operate(urls: Vec<String>, letter: char, moves: Rc<Cell<u64>>) {
+    let mut groups = urls.chunks(urls.len() / GROUPS);
+    let mut session = Session::new(groups.next().unwrap_or_default(), 0, CALL_TIMEOUT);
+    for members in groups {
+        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US});
+        while session.call(Method::POST, "/v1/groups", Some(&form)).await.is_err() {
+            sleep(CHANGE_EVERY).await;
+        }
+    }
+    let mut rng = Rng::new(1);
+    loop {
+        // Refusals and faults only cost a change.
+        let has_moved = change(&mut session, letter, &mut rng).await.unwrap_or(false);
+        moves.set(moves.get() + u64::from(has_moved));
+        sleep(CHANGE_EVERY).await;
+    }
+}
+
+/// Makes a random change. True if a range has moved.
+async fn change(session: &mut Session, letter: char, rng: &mut Rng) -> Result<bool, CallError> {
+    let ranges = |layout: &Value| layout["ranges"].as_array().cloned().unwrap_or_default();
+    let all = ranges(&session.read("/v1/groups").await?);
+    let Some(range) = all.get(rng.below(all.len().max(1) as u64) as usize) else { return Ok(false) };
+    let other = 1 + (range["group"].as_u64().unwrap_or(1) + rng.below(GROUPS as u64 - 1)) % GROUPS as u64;
+    let (action, key, to) = match rng.below(6) {
+        0 => ("split", json!(format!("{letter}{}", 1 + rng.below(5))), None),
+        1 => ("merge", range["start"].clone(), None),
+        _ => ("move", range["start"].clone(), Some(other)),
+    };
+    let form = json!({"action": action, "keyspace": range["keyspace"], "key": key, "to": to});
+    let mut layout = session.call(Method::POST, "/v1/ranges", Some(&form)).await?;
+    while layout["moving"].is_object() {
+        sleep(CHANGE_EVERY).await;
+        layout = session.read("/v1/groups").await?;
+    }
+    Ok(ranges(&layout)
+        .iter()
+        .any(|it| it["keyspace"] == range["keyspace"] && it["start"] == key && it["group"].as_u64() == to))
+}
