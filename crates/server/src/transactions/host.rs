@@ -248,7 +248,7 @@ impl Task {
                 "this member refuses work, because its clock disagrees with the others: correct it"
             );
             let transfer = synod_replica::Request::Change(synod_replica::Change::TransferLeadership(None));
-            spawn_local(async move { member.request(transfer).await.is_ok() });
+            spawn_local(async move { drop(member.request(transfer).await) });
         }
     }
 

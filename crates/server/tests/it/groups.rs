@@ -161,6 +161,7 @@ fn a_backup_has_all_groups_at_one_version() {
     assert!(a + z == 0 && (1..=transfers).contains(&z) && left.is_empty(), "{a}, {z}, {left:?}");
     assert_eq!((before.len(), keys(&new)), (11, [before, vec![json!("zz")]].concat()));
     assert_eq!(commit(&new, &transfer())["route"], "one-entry");
+    assert_eq!(invite(&new, &second).status, 409, "an old group must not bring its data");
 }
 
 #[test]

@@ -154,8 +154,9 @@ fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<
         return Err("the members' addresses for clients are unknown: add them to each `--member`".into());
     }
     // It is derived, so that a repetition has the same one, and so that it cannot seal this group's tokens.
-    let tag =
-        seal(state.registry().secret().ok_or("this member is being repaired: try again")?, b"secret", &[]);
+    // A restored cluster has another id, so the old groups cannot join it with their data.
+    let own = state.registry().secret().ok_or("this member is being repaired: try again")?;
+    let tag = seal(own, b"secret", &member.config.cluster_id().0.to_le_bytes());
     let secret =
         Secret([0, 8].map(|at| tag[at..at + 8].iter().fold(0, |word, byte| word << 8 | u64::from(*byte))));
     Ok(Layout::new(coordinator_of(member.config.cluster_id()), endpoints(member), clock_error, secret))
