@@ -67,7 +67,7 @@ wire_format!(enum Once {
 pub enum Executed {
     /// The work has committed or aborted.
     Ended(Outcome),
-    /// Nothing was done, because a prepared transaction has a lock, or this group does not serve a key.
+    /// The work had no effect: a prepared transaction has a lock, or this group does not serve a key.
     Locked(AbortReason),
     /// Nothing was done, because of the record that [`Once`] names.
     Skipped,

@@ -196,17 +196,14 @@ impl TransactionHost {
         why: AbortReason,
         context: &mut Context<'_>,
     ) {
-        use Refusal::{Busy, NoNumber, Over, Overdraft, Overflow, Unexpected, Unknown};
+        use Refusal::{Busy, Over};
         let is_keyspace = |id: NodeId| {
             GroupId::of_participant(id).is_some()
                 || context.state.registry().keyspace_on_log(KeyspaceId(id.0)).is_some()
         };
         match why {
             _ if context.state.division().is_none() => self.abort(id, job, (Some(txn), why), context),
-            AbortReason::No {
-                participant,
-                why: NoNumber { .. } | Overdraft { .. } | Overflow { .. } | Unexpected { .. } | Unknown { .. },
-            } if is_keyspace(participant) => {
+            AbortReason::No { participant, ref why } if is_keyspace(participant) && is_about_values(why) => {
                 (job.routing.is_checking, job.not_before) = (true, context.now + Duration::from_nanos(1));
                 job.attempts += 1;
                 self.queue.waiting.insert(id, job);
@@ -408,6 +405,12 @@ fn coordination(ticket: Ticket, job: &Job, timeout: Duration, state: &Keyspaces)
         true => processes::Input::RunInTwoPhases { ticket, branches, timeout, receipt },
         false => processes::Input::Run { ticket, branches, timeout },
     }
+}
+
+/// True if the refusal reveals something about the stored values.
+fn is_about_values(why: &Refusal) -> bool {
+    use Refusal::{NoNumber, Overdraft, Overflow, Unexpected, Unknown};
+    matches!(why, NoNumber { .. } | Overdraft { .. } | Overflow { .. } | Unexpected { .. } | Unknown { .. })
 }
 
 /// True if the same work may commit a moment later.

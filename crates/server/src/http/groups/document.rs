@@ -48,6 +48,7 @@ pub(in crate::http) fn paths() -> Value {
         json!({"on": {"type": "boolean"}}),
         BALANCER_FORM,
     );
+    let show = shows("Show groups, ranges and the current move", "", None);
     let exchange = operation(
         "Exchange messages between groups",
         "For members, not for applications. The body is binary, and sealed with the secret of the groups.",
@@ -55,7 +56,7 @@ pub(in crate::http) fn paths() -> Value {
         [page(200, "The sealed response.", "application/octet-stream")],
     );
     json!({
-        "/v1/groups": {"get": shows("Show groups, ranges and the current move", "", None), "post": refused(add)},
+        "/v1/groups": {"get": show, "post": refused(add)},
         "/v1/groups/{group}": {"delete": refused(remove)},
         "/v1/ranges": {"post": finds_nothing(range)},
         "/v1/balancer": {"put": refused(balancer)},

@@ -120,8 +120,8 @@ pub(super) async fn add(call: &Call) -> Answer {
         [Some(error), _] | [_, Some(error)] if !error.is_zero() && error <= CLOCK_ERROR_MAX => error,
         _ => {
             return Err(ApiError::malformed(format!(
-                "a second group needs clock-error-max, above 0 and up to {CLOCK_ERROR_MAX:?}: set the most that \
-                 any member's clock differs from true time"
+                "a second group needs clock-error-max, above 0 and up to {CLOCK_ERROR_MAX:?}: set the most \
+                 that any member's clock differs from true time"
             )));
         }
     };
@@ -177,7 +177,8 @@ fn layout(call: &Call, reports: &[(GroupId, Duration, Report)]) -> Value {
     let spaces = state.registry().keyspaces().filter(|space| space.model == Model::Linearizable);
     let ranges: Vec<Value> =
         spaces.map(|space| json!({"keyspace": space.name, "start": "", "group": 1})).collect();
-    json!({"groups": [{"id": 1, "state": "active", "endpoints": own, "ranges": ranges.len()}], "ranges": ranges})
+    let only = json!({"id": 1, "state": "active", "endpoints": own, "ranges": ranges.len()});
+    json!({"groups": [only], "ranges": ranges})
 }
 
 fn divided(layout: &Layout, registry: &Registry, reports: &[(GroupId, Duration, Report)]) -> Value {

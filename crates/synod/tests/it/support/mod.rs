@@ -75,7 +75,9 @@ impl Demo {
         let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
         let text = |field: &str| said[field].as_str().expect("a text").to_string();
         let demo = Demo { page: text("page"), endpoints: text("endpoints"), process, folder };
-        demo.eventually("one leader for all three", || demo.agreed_leader());
+        if demo.endpoints.contains(',') {
+            demo.eventually("one leader for all three", || demo.agreed_leader());
+        }
         demo
     }
 

@@ -52,7 +52,7 @@ fn group_of(nodes: &[Node], node: usize) -> Range<usize> {
 impl Target for Groups {
     fn workloads(&self) -> Vec<Workload> {
         let is_divided = |it: &Workload| it.name.starts_with("txn-") || it.name == "keyspace-linearizable";
-        workload::keyspaces::workloads().into_iter().rev().filter(is_divided).collect()
+        workload::keyspaces::workloads_with(true).into_iter().rev().filter(is_divided).collect()
     }
 
     fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {

@@ -8,12 +8,21 @@ use litemap::LiteMap;
 use serde_json::{Value, json};
 use synod_check::history::{Call, Header, Reply};
 use synod_check::judge::Consistency;
-use synod_client::api::{CallError, Session};
+use synod_client::api::{CallError, Session, new_key};
 
 /// Number of operations after which a client takes its session to the next member.
 const MOVE_EVERY: u64 = 25;
 
+/// Number of timeouts for which a transaction is repeated. They outlast a fault.
+const REPEAT_TIMEOUTS: u32 = 10;
+
 pub fn workloads() -> Vec<Workload> {
+    workloads_with(false)
+}
+
+/// If `repeats`, a transaction is repeated with an idempotency key until its outcome is known. The checker
+/// cannot order many transfers of unknown outcome.
+pub fn workloads_with(repeats: bool) -> Vec<Workload> {
     let all = [
         ("keyspace-linearizable", Mix::GetPut, "linearizable", Consistency::Linearizable),
         ("keyspace-sequential", Mix::GetPut, "sequential", Consistency::Sequential),
@@ -26,7 +35,15 @@ pub fn workloads() -> Vec<Workload> {
         let workload = mix.workload(move |route, shared| {
             let count = if mix == Mix::GetPut { 1 } else { 2 };
             let names = (0..count).map(|number| format!("{}_{number}", shared.identifier())).collect();
-            Box::new(Keyspaces { route, level, names, sessions: [None, None], token: None, operations: 0 })
+            Box::new(Keyspaces {
+                route,
+                level,
+                repeats,
+                names,
+                sessions: [None, None],
+                token: None,
+                operations: 0,
+            })
         });
         Workload { name, model, ..workload }
     };
@@ -36,6 +53,7 @@ pub fn workloads() -> Vec<Workload> {
 struct Keyspaces {
     route: Route,
     level: &'static str,
+    repeats: bool,
     /// The run's keyspaces. Transactions span two.
     names: Vec<String>,
     /// One connection for reads, and one for other requests, which follows redirects to the leader.
@@ -110,10 +128,15 @@ impl Driver for Keyspaces {
 impl Keyspaces {
     async fn call(&mut self, method: Method, path: &str, body: Option<Value>) -> Result<Value, Lost> {
         let session = self.sessions[usize::from(method != Method::GET)].get_or_insert_with(|| {
-            Session::new(std::slice::from_ref(&self.route.node().address), 0, self.route.timeout)
+            let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
+            Session::new(std::slice::from_ref(&self.route.node().address), 0, timeout)
         });
         session.show(self.token.clone());
-        let (certain, why) = match session.call(method.clone(), path, body.as_ref()).await {
+        let result = match self.repeats && method == Method::POST {
+            true => session.call_once(Method::POST, path, body.as_ref(), &new_key()).await,
+            false => session.call(method.clone(), path, body.as_ref()).await,
+        };
+        let (certain, why) = match result {
             Ok(answer) => return Ok(answer),
             // An earlier attempt has deleted it.
             Err(CallError::Refused { status: 404, .. }) if method == Method::DELETE => {
