@@ -1,13 +1,16 @@
 //! Configuration of a server, with the names of its file and its flags.
 
+mod consul;
 mod retention;
 mod units;
 mod url;
+mod zookeeper;
 
 pub use retention::CompactionMode;
 pub(crate) use retention::Retention;
 pub use units::{parse_duration, parse_size};
 pub use url::Url;
+pub use zookeeper::ZooKeeperConfig;
 
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -54,6 +57,8 @@ pub struct Config {
     pub listen_metrics_urls: Vec<Url>,
     /// Listen address for peers, `host:port`. Default: this member's `peers` address in `members`.
     pub listen_peers: Option<String>,
+    /// Ports for ZooKeeper's clients. Default none.
+    pub zookeeper: ZooKeeperConfig,
     /// TLS of the client port, and of connections to other clusters, services and databases. Default none.
     pub client_transport_security: Security,
     /// True if the common name of a client's certificate counts as a user. Default on.
@@ -176,6 +181,19 @@ pub struct Config {
     /// to 1 TiB. Default 128 MiB.
     #[serde(deserialize_with = "size")]
     pub state_index_quota: u64,
+    /// Listen address for Consul's HTTP API, `host:port`. It uses TLS if the client port has a certificate.
+    /// Default none.
+    pub consul_listen: Option<String>,
+    /// Listen address for DNS over UDP and TCP, `host:port`. Default none.
+    pub consul_dns_listen: Option<String>,
+    /// Name of this member in Consul's catalog. Default: `name`.
+    pub consul_node: Option<String>,
+    /// Name of Consul's datacenter. Default `dc1`.
+    pub consul_datacenter: String,
+    /// Networks to which health checks may connect, such as `10.0.0.0/8`. Default: loopback.
+    pub consul_check_networks: Vec<String>,
+    /// User whose permissions DNS queries have while authentication is enabled. Default none.
+    pub consul_dns_user: Option<String>,
     /// Directory for scheduled backups. Default none: no scheduled backups.
     pub backup_dir: Option<PathBuf>,
     /// Time between two scheduled backups, from 1 s to 30 days. Default 1 h.
@@ -220,6 +238,7 @@ impl Default for Config {
             listen_client_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
             listen_peers: shared.listen_peers,
+            zookeeper: ZooKeeperConfig::default(),
             client_transport_security: Security::default(),
             certificate_login: true,
             peer_transport_security: shared.peer_transport_security,
@@ -258,6 +277,12 @@ impl Default for Config {
             leases_max: 1_000_000,
             auth_quota: 64 << 20,
             state_index_quota: 128 << 20,
+            consul_listen: None,
+            consul_dns_listen: None,
+            consul_node: None,
+            consul_datacenter: "dc1".to_owned(),
+            consul_check_networks: vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()],
+            consul_dns_user: None,
             backup_dir: None,
             backup_interval: Duration::from_secs(3600),
             backup_keep: 24,
@@ -279,9 +304,11 @@ impl Config {
         if let Some(address) = &self.listen_clients {
             check_listen("listen-clients", address, &mut problems);
         }
+        self.check_consul(&mut problems);
         self.check_urls(&mut problems);
         self.check_limits(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);
+        self.zookeeper.check(self.client_transport_security.cert_file.is_some(), &mut problems);
         let origins = self
             .allow_origin
             .iter()

@@ -28,8 +28,9 @@ use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);
 
 /// All decoders.
-pub const ALL: [Decoder; 10] = [
+pub const ALL: [Decoder; 11] = [
     ("client requests", client_request),
+    ("frames of ZooKeeper", zookeeper_frame),
     ("peer frames", peer_frames),
     ("peer messages", peer_message),
     ("log commands", log_command),
@@ -67,6 +68,18 @@ fn client_request(input: &[u8]) -> bool {
         .is_ok_and(|range| validate_range(&range, &Limits::default()).is_ok())
 }
 
+/// Decodes a frame as each message of both directions, and as a command. It is valid if it is a request.
+fn zookeeper_frame(input: &[u8]) -> bool {
+    use synod_zookeeper::protocol::*;
+    let Ok(Some(frame)) = split_frame(&mut input.into(), FRAME_BYTES_MAX) else { return false };
+    let _ = (ConnectRequest::decode(frame.clone()), ConnectResponse::decode(frame.clone()));
+    let _ = is_valid::<synod_zookeeper::Command>(&frame);
+    if let Ok((header, body)) = ReplyHeader::decode(frame.clone()) {
+        let _ = (Event::decode(body.clone()), Response::decode(header.xid, body));
+    }
+    Request::decode(frame).is_ok()
+}
+
 fn peer_frames(input: &[u8]) -> bool {
     let mut buffer = FrameBuffer::default();
     buffer.trust();
@@ -102,7 +115,9 @@ fn is_valid_message(name: &str, input: &[u8]) -> bool {
 /// Decodes an entry of the log: an envelope with a command of a keyspace or a process.
 fn log_command(input: &[u8]) -> bool {
     let Ok((_, command)) = dedup::open(Bytes::copy_from_slice(input)) else { return false };
-    matches!(synod_keyspaces::Command::from_log(&command), Some(Ok(_)))
+    let command = synod_locks::Sequencer::from_log(&command).map_or(command, |(_, guarded)| guarded);
+    synod_locks::Command::from_log(&command).is_some()
+        || matches!(synod_keyspaces::Command::from_log(&command), Some(Ok(_)))
 }
 
 /// Decodes what a data directory contains. The first byte chooses the format.

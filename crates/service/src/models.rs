@@ -4,14 +4,17 @@ use crate::alarms::Alarms;
 use crate::machine::ModelMachine;
 use crate::registration::data_models;
 use std::collections::BTreeSet;
+use synod_consul::Consul;
 use synod_etcd::Store;
 use synod_etcd::auth::Auth;
 use synod_keyspaces::processes::{self, OfflineError, Unfinished};
 use synod_keyspaces::{Keyspaces, Registry};
+use synod_locks::Locks;
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::ClusterId;
 use synod_replica::model::SharedMap;
+use synod_zookeeper::Tree;
 
 data_models! {
     /// The data models of a server.
@@ -20,6 +23,12 @@ data_models! {
         store: Store(Store<SharedMap>),
         /// Keyspaces, transactions and sagas.
         keyspaces: Keyspaces(Keyspaces),
+        /// The locks of `synod lock`.
+        locks: Locks(Locks),
+        /// Consul's keys, sessions and catalog.
+        consul: Consul(Consul),
+        /// ZooKeeper's tree and sessions.
+        zookeeper: ZooKeeper(Tree),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }
@@ -54,9 +63,19 @@ impl Machine {
         &mut self.models_mut().keyspaces
     }
 
+    /// Consul's data with all applied commands.
+    pub fn consul(&self) -> &Consul {
+        &self.models().consul
+    }
+
     /// Same as [`Keyspaces::registry`].
     pub fn registry(&self) -> &Registry {
         self.keyspaces().registry()
+    }
+
+    /// The locks with all applied commands.
+    pub fn locks(&self) -> &Locks {
+        &self.models().locks
     }
 
     /// Members with too little free disk space, as they have reported in the log.

@@ -12,6 +12,7 @@ use super::watch::Subscriptions;
 use crate::config::Config;
 use crate::transport::Clients;
 use crate::transport::grpc::Responder;
+use crate::zookeeper::ZooKeeper;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -63,6 +64,8 @@ pub(crate) struct EtcdService {
     pub(super) auth: Logins,
     /// Client connections, and the limits on them.
     pub(crate) clients: Rc<Clients>,
+    pub(crate) consul: Rc<super::ConsulState>,
+    pub(crate) zookeeper: Rc<ZooKeeper>,
     pub(super) disk_alarm: DiskAlarm,
     pub(crate) backups: BackupStats,
     pub(crate) groups: super::groups::GroupStatus,
@@ -144,6 +147,8 @@ impl EtcdService {
             deadlines: BTreeSet::new(),
             auth: Logins::default(),
             clients: Clients::new(config),
+            consul: Rc::default(),
+            zookeeper: ZooKeeper::new(config),
             disk_alarm: DiskAlarm::default(),
             trust: Trust::default(),
             throttled: Arc::new(Semaphore::new(1)),
@@ -305,6 +310,9 @@ impl EtcdService {
                     Outcome::Applied { index, response: Response::Keyspaces(response) } => {
                         Ok((index, response))
                     }
+                    Outcome::Applied { index, response: Response::Locks(Err(_)) } => {
+                        Ok((index, synod_keyspaces::Response::Executed(synod_keyspaces::Executed::Fenced)))
+                    }
                     Outcome::Failed(error) => Err(error),
                     _ => unreachable!("what a process wants recorded is answered in kind"),
                 };
@@ -318,6 +326,7 @@ impl EtcdService {
     /// Tells all waiting clients that the member stops.
     pub(crate) fn stop(&mut self) {
         self.deadlines.clear();
+        self.consul.wake(synod_consul::Changes::everything());
         (self.tell_host)(ProcessEvent::Stop);
         self.subscriptions.stop();
         for (_, waiter) in self.waiting.drain() {

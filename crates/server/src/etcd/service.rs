@@ -50,12 +50,14 @@ impl Service for EtcdService {
         let status = core.status();
         let mut calls = member.service_mut();
         for reply in replies {
+            let Some(reply) = calls.zookeeper.maybe_take(reply) else { continue };
             calls.answer(reply, (core.state(), &status), |members| member.describe_members(core, members));
         }
     }
 
     fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
         integrity::follow(member, core);
+        member.service().consul.wake(core.state_mut().models_mut().consul.take_changes());
         // An empty or old registry would delete weak keyspaces.
         if core.is_state_trusted() {
             core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
@@ -63,6 +65,8 @@ impl Service for EtcdService {
         }
         member.service_mut().state.on_applied(core.state_mut().store_mut());
         watch::maybe_wake(member);
+        // Its task runs after this turn, and so after all replies.
+        member.service().zookeeper.wake.notify_one();
         Ok(())
     }
 
@@ -74,7 +78,8 @@ impl Service for EtcdService {
         EtcdService::expire(self, now);
     }
 
-    fn on_role(&mut self, role: Role, _epoch: Epoch, _leader: Option<NodeId>) {
+    fn on_role(&mut self, role: Role, _epoch: Epoch, leader: Option<NodeId>) {
+        self.consul.on_leader(leader.is_some());
         self.leads(role == Role::Leader);
     }
 

@@ -47,6 +47,7 @@ pub(super) async fn admit(call: &Call) -> Result<(), ApiError> {
         // Any member answers, and checks the seal.
         "/v1/group/messages" => return Ok(()),
         "/v1/keyspaces/{keyspace}" => {}
+        _ if path.starts_with("/v1/locks/") => {}
         // Keyspaces on the log catch up by themselves.
         _ if path.starts_with("/v1/keyspaces/") => return Ok(()),
         _ => leader::redirect(&call.client.member, call)?,

@@ -4,8 +4,8 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, cluster, elections, fault, gateway, groups, handle, health, history, integrity,
-    keys, keyspaces, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    groups, Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
+    keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
 };
 use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};
@@ -63,6 +63,13 @@ fn router() -> Router {
         .add("POST /v1/ranges", groups::change_range)
         .add("PUT /v1/balancer", groups::set_balancer)
         .add("POST /v1/group/messages", groups::exchange)
+        .add("GET /v1/locks", locks::list)
+        .add("GET /v1/locks/{lock}", locks::show)
+        .add("POST /v1/locks/{lock}/claims", locks::claim)
+        .add("GET /v1/locks/{lock}/claims/{claim}", locks::show_claim)
+        .add("DELETE /v1/locks/{lock}/claims/{claim}", locks::release)
+        .add("POST /v1/locks/{lock}/claims/{claim}/renew", locks::renew)
+        .add("GET /v1/sequencers/{sequencer}", locks::check)
         .add("GET /v1/participants", participants::list)
         .add("GET /v1/participants/{participant}", participants::show)
         .add("PUT /v1/participants/{participant}", participants::put)

@@ -6,6 +6,7 @@ pub mod flp;
 pub mod groups;
 pub mod keyspaces;
 pub(crate) mod packet;
+pub mod paused_holder;
 pub(crate) mod processes;
 pub(crate) mod replay;
 pub(crate) mod replica_host;

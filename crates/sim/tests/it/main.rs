@@ -9,6 +9,7 @@ mod groups;
 mod identity;
 mod keyspaces;
 mod leases;
+mod locks;
 mod members;
 mod services;
 mod swarm;

@@ -22,6 +22,7 @@ mod groups;
 mod keyspaces;
 mod levels;
 mod live;
+mod locks;
 mod logs;
 mod members;
 #[cfg(target_os = "linux")]

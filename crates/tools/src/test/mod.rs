@@ -57,12 +57,15 @@ Workloads; the first is the default:
   groups:    txn-bank, txn-append, keyspace-linearizable. This is Synod with
              three groups, whose ranges move all the time
   postgres:  append, bank
+  consul:    consul-append, consul-register, consul-kv, consul-bank,
+             consul-lock. synod has them too
 
 Faults:
   postgres:  kill, pause, partition, delay
   etcd:      also kill-all, compact, member
   synod:     also lost-disk, older-copy, log-cut, two-processes
   groups:    those of postgres, kill-all, cut-group
+  consul:    only kill, kill-all, pause
 
 docs/checking.md describes them, and recipes.
 
@@ -78,7 +81,8 @@ Exit codes:
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
 pub struct Test {
-    /// System to test: synod, groups, etcd, postgres, or a recipe FILE.toml [default with --endpoints: etcd]
+    /// System to test: synod, groups, etcd, consul, postgres, or a recipe FILE.toml [default with
+    /// --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
     /// Further arguments for each node's program

@@ -3,6 +3,7 @@
 mod audit;
 mod clusters;
 mod groups;
+mod consul;
 mod keyspaces;
 mod new_member;
 mod sagas;

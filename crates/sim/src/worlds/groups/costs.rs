@@ -94,9 +94,9 @@ pub fn cost(groups: u8, involved: u8) -> Cost {
     // The first transaction starts the processes.
     let (idle, _, busy) = (measure(TRANSACTIONS, false), measure(1, true), measure(TRANSACTIONS, true));
     assert_eq!(world.commits, TRANSACTIONS + 1, "all transactions commit");
-    let [messages, syncs, first_group_entries] =
-        [0, 1, 2].map(|at| (busy[at] - idle[at]).div_ceil(TRANSACTIONS));
-    Cost { messages, syncs, first_group_entries }
+    let [messages, syncs, first_group_entries] = [0, 1, 2].map(|at| busy[at] - idle[at]);
+// Syncs are rounded down, because a new segment of a log adds one.
+Cost { messages: messages.div_ceil(TRANSACTIONS), syncs: syncs / TRANSACTIONS, first_group_entries: first_group_entries.div_ceil(TRANSACTIONS) }
 }
 
 impl Quiet<'_> {

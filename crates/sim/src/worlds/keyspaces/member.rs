@@ -449,8 +449,8 @@ impl KeyspaceService {
         let (mut out, applied) = (transactions::Outbox::default(), context.replica.applied());
         self.setup.clocks.iter().for_each(|clocks| self.host.set_wall_clock(clocks.read(self.config.member)));
         self.host.step(context.now, input, applied, context.replica.machine().keyspaces(), &mut out);
-        for Proposal { id, command } in out.proposals {
-            let ticket = context.submit(Request::Command(command.to_log()));
+        for proposal @ Proposal { id, .. } in out.proposals {
+            let ticket = context.submit(Request::Command(proposal.to_log()));
             self.submitted.insert(ticket, Submitted::Proposal(id));
         }
         for message in out.messages {

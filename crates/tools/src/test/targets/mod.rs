@@ -3,6 +3,7 @@
 //! A new system needs a module that implements [`Target`], and a line in [`BUILT_IN`]. If it has a new API,
 //! its workloads are a module of [`workload`](super::workload).
 
+mod consul;
 mod etcd;
 mod groups;
 mod postgres;
@@ -26,9 +27,9 @@ type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
 const BUILT_IN: &[(&str, Constructor)] = &[
-    ("synod", synod::target),
-    ("groups", groups::target),
+    ("synod", synod::target),("groups", groups::target),
     ("etcd", etcd::target),
+    ("consul", consul::target),
     ("postgres", postgres::target),
 ];
 
@@ -90,6 +91,11 @@ pub trait Target {
 
     /// True if a node can serve clients now.
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool>;
+
+    /// Returns the address at which a node serves the workload.
+    fn workload_address(&self, node: &Node) -> SocketAddr {
+        node.client
+    }
 
     /// Returns an address in the form that the workloads' clients need.
     fn endpoint(&self, address: SocketAddr) -> String {

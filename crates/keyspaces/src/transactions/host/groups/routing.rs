@@ -34,7 +34,12 @@ impl TransactionHost {
                     Ok(false)
                 }
             }
-            _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
+            _ if !job.work.guard.is_empty() && !is_in_first_group(&job, membership) => {
+                let why = "a sequencer guards only keys of the first group: move their range there, or \
+                           compare the fencing token in the work";
+Err(HostError::refused("sequencer-not-here", why))
+}
+_ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
                 self.gather(id, &mut job, membership, context).map(|()| false)
             }
             home if home == membership.own => Ok(self.divide(&mut job, membership, context) || is_late),
@@ -50,7 +55,7 @@ impl TransactionHost {
         let has_receipt = |key| context.state.receipt(key).is_ok_and(|receipt| receipt.is_some());
         match may_start {
             Err(error) => self.fail(job, error, context),
-            Ok(true) if job.key().is_some_and(has_receipt) => self.on_skipped(job, context),
+            Ok(true) if job.key().is_some_and(has_receipt) => self.on_skipped(job, HostError::UnknownOutcome, context),
             Ok(may_start) => {
                 self.queue.waiting.insert(id, job);
                 return may_start;
@@ -116,7 +121,7 @@ impl TransactionHost {
             Some(AbortReason::No { participant: own.participant(*space), why: Refusal::Unavailable { why } })
         });
         let keys = branches.into_iter().map(|(space, ops)| (NodeId(space.0), ops)).collect();
-        let work = Planned { keys, others: Vec::new(), route, needs_two_phases: false };
+        let work = Planned { keys, others: Vec::new(), route, needs_two_phases: false, guard: Bytes::new() };
         let anchor = key.anchor.clone();
         let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
         let mut job = Job::new(context.now, owner, work, (None, timeout.min(TIMEOUT_MAX)));
@@ -176,6 +181,11 @@ impl TransactionHost {
         let (group, branches) = others.min_by_key(|(group, _)| heard(group))?;
         Some(participant_in(own, *group, branches.first()?.0))
     }
+}
+
+/// True if this is the first group, which has the locks, and if it owns all keys of the job.
+fn is_in_first_group(job: &Job, Membership { own, layout, .. }: &Membership) -> bool {
+*own == GroupId::FIRST && Parts::new(layout, *own, job.branches()).work.keys().all(|group| group == own)
 }
 
 fn home(job: &Job, membership: &Membership) -> GroupId {
