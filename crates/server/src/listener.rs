@@ -213,8 +213,9 @@ async fn serve_client(
             Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
         }
         _ if is_http2 => {}
-// Only the first group has the data of these APIs.
-Api::ZooKeeper | Api::Etcd(Audience::Consul) if crate::etcd::groups::first_group(member).is_some() => {}
+        // Only the first group has the data of these APIs.
+        Api::ZooKeeper | Api::Etcd(Audience::Consul)
+            if crate::etcd::groups::first_group(member).is_some() => {}
         Api::Dns => Box::pin(consul::dns::serve_tcp(member, stream)).await,
         Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, client)).await,
         Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, client, audience)).await,

@@ -5,7 +5,9 @@
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
-use synod_sim::{Api, Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, groups, keyspaces, swarm, weak};
+use synod_sim::{
+    Api, Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, groups, keyspaces, swarm, weak,
+};
 
 /// Runs one seed of a campaign. Returns the violation, with a summary in its first line.
 type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;

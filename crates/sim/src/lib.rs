@@ -37,7 +37,9 @@ pub use worlds::cluster::disk::{SECTOR_BYTES, SimDisk};
 pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulated, Simulation, Told};
 pub use worlds::replay::{ReplayError, Replayed, replay};
 pub use worlds::system::{Engine, System, SystemInput};
-pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, groups, keyspaces, paused_holder, run, run_with, weak};
+pub use worlds::{
+    PROTOCOLS, UnknownProtocol, bank, flp, groups, keyspaces, paused_holder, run, run_with, weak,
+};
 
 pub use synod_protocols::paxos::Paxos;
 pub use synod_protocols::{Describe, NodeId, wire_format};

@@ -111,8 +111,10 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
 }
 
 fn is_permitted(member: &Member) -> bool {
-// Only the first group has the catalog.
-if crate::etcd::groups::first_group(member).is_some() { return false; }
+    // Only the first group has the catalog.
+    if crate::etcd::groups::first_group(member).is_some() {
+        return false;
+    }
     let user = member.config.consul_dns_user.as_deref();
     Route::find("Consul DNS").is_some_and(|route| route.access.check(member.state().users(), user).is_ok())
 }

@@ -104,7 +104,8 @@ pub(crate) async fn serve(
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
     let reads_bodies = audience != Audience::Monitoring;
     let idle = if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
-    let bounds = (if reads_bodies { link_bytes_max(&transactions.member) } else { 0 }, config.answer_timeout, idle);
+    let bounds =
+        (if reads_bodies { link_bytes_max(&transactions.member) } else { 0 }, config.answer_timeout, idle);
     let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client, config))));
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
         let area = request.uri().path().split('/').nth(1);

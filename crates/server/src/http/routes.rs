@@ -4,8 +4,8 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    groups, Answer, Call, Connection, cluster, elections, fault, gateway, handle, health, history, integrity, keys,
-    keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    Answer, Call, Connection, cluster, elections, fault, gateway, groups, handle, health, history, integrity,
+    keys, keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
 };
 use crate::etcd::api::{MINOR_VERSION, VERSION};
 use crate::transport::http1::{Content, json_response, respond};

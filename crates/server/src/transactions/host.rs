@@ -270,7 +270,8 @@ impl Task {
     /// Passes an input to the host, and executes the effects.
     fn step(&mut self, input: Input) {
         let (mut out, applied) = (Outbox::default(), self.member.applied_index());
-        let now = self.read_clocks(); self.host.step(now, input, applied, self.member.state().keyspaces(), &mut out);
+        let now = self.read_clocks();
+        self.host.step(now, input, applied, self.member.state().keyspaces(), &mut out);
         for proposal @ Proposal { id, .. } in out.proposals {
             let ticket = self.member.submit(synod_replica::Request::Command(proposal.to_log()));
             self.member.service_mut().wait_for_process(ticket, id);

@@ -124,8 +124,9 @@ impl TransactionHost {
                 }
             }
             Route::OneEntry => {
-                let command = self.timed(Command::Execute { branches: job.branches(), once: job.once() }, context);
-let guard = job.work.guard.clone();
+                let command =
+                    self.timed(Command::Execute { branches: job.branches(), once: job.once() }, context);
+                let guard = job.work.guard.clone();
                 context.out.proposals.push(Proposal { id: ProposalId(Proposer::Job(id)), command, guard });
                 self.queue.running.insert(id, job);
             }

@@ -62,7 +62,7 @@ pub(super) fn redirect(call: &Call) -> Result<(), ApiError> {
     let is_served = match call.route.name {
         name if !name.contains("/v1/") || name.ends_with(link::PATH) => return Ok(()),
         _ if call.headers.contains_key("synod-sequencer") => false,
-"POST /v1/transactions" => {
+        "POST /v1/transactions" => {
             let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
             let mut branches = body["branches"].as_array().into_iter().flatten();
             branches.all(|branch| branch["participant"].as_str().is_none_or(is_known))

@@ -2,8 +2,8 @@
 
 mod audit;
 mod clusters;
-mod groups;
 mod consul;
+mod groups;
 mod keyspaces;
 mod new_member;
 mod sagas;

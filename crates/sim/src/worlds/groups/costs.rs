@@ -95,8 +95,12 @@ pub fn cost(groups: u8, involved: u8) -> Cost {
     let (idle, _, busy) = (measure(TRANSACTIONS, false), measure(1, true), measure(TRANSACTIONS, true));
     assert_eq!(world.commits, TRANSACTIONS + 1, "all transactions commit");
     let [messages, syncs, first_group_entries] = [0, 1, 2].map(|at| busy[at] - idle[at]);
-// Syncs are rounded down, because a new segment of a log adds one.
-Cost { messages: messages.div_ceil(TRANSACTIONS), syncs: syncs / TRANSACTIONS, first_group_entries: first_group_entries.div_ceil(TRANSACTIONS) }
+    // Syncs are rounded down, because a new segment of a log adds one.
+    Cost {
+        messages: messages.div_ceil(TRANSACTIONS),
+        syncs: syncs / TRANSACTIONS,
+        first_group_entries: first_group_entries.div_ceil(TRANSACTIONS),
+    }
 }
 
 impl Quiet<'_> {

@@ -78,7 +78,9 @@ impl Demo {
         let text = |field: &str| said[field].as_str().expect("a text").to_string();
         let consul = text("consul");
         let demo = Demo { page: text("page"), endpoints: text("endpoints"), consul, process, folder };
-        if demo.endpoints.contains(',') { demo.eventually("one leader for all three", || demo.agreed_leader()); }
+        if demo.endpoints.contains(',') {
+            demo.eventually("one leader for all three", || demo.agreed_leader());
+        }
         demo
     }
 

@@ -135,7 +135,7 @@ impl Ended {
 fn invalid_options_exit_with_3_and_leave_no_folder() {
     for (words, expected) in [
         ("", "<TARGET>"),
-        ("mysql", "Use synod, groups, etcd, postgres, or a recipe"),
+        ("mysql", "Use synod, groups, etcd, consul, postgres, or a recipe"),
         ("missing.toml", "Cannot read missing.toml"),
         ("etcd --program no-such-program", "Cannot find the program `no-such-program`"),
         ("synod --workload chess", "register, kv, revisions"),

@@ -27,7 +27,8 @@ type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 
 /// Targets by their names on the command line.
 const BUILT_IN: &[(&str, Constructor)] = &[
-    ("synod", synod::target),("groups", groups::target),
+    ("synod", synod::target),
+    ("groups", groups::target),
     ("etcd", etcd::target),
     ("consul", consul::target),
     ("postgres", postgres::target),

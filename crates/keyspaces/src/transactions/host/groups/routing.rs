@@ -37,9 +37,9 @@ impl TransactionHost {
             _ if !job.work.guard.is_empty() && !is_in_first_group(&job, membership) => {
                 let why = "a sequencer guards only keys of the first group: move their range there, or \
                            compare the fencing token in the work";
-Err(HostError::refused("sequencer-not-here", why))
-}
-_ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
+                Err(HostError::refused("sequencer-not-here", why))
+            }
+            _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
                 self.gather(id, &mut job, membership, context).map(|()| false)
             }
             home if home == membership.own => Ok(self.divide(&mut job, membership, context) || is_late),
@@ -55,7 +55,9 @@ _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_ch
         let has_receipt = |key| context.state.receipt(key).is_ok_and(|receipt| receipt.is_some());
         match may_start {
             Err(error) => self.fail(job, error, context),
-            Ok(true) if job.key().is_some_and(has_receipt) => self.on_skipped(job, HostError::UnknownOutcome, context),
+            Ok(true) if job.key().is_some_and(has_receipt) => {
+                self.on_skipped(job, HostError::UnknownOutcome, context)
+            }
             Ok(may_start) => {
                 self.queue.waiting.insert(id, job);
                 return may_start;
@@ -185,7 +187,7 @@ _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_ch
 
 /// True if this is the first group, which has the locks, and if it owns all keys of the job.
 fn is_in_first_group(job: &Job, Membership { own, layout, .. }: &Membership) -> bool {
-*own == GroupId::FIRST && Parts::new(layout, *own, job.branches()).work.keys().all(|group| group == own)
+    *own == GroupId::FIRST && Parts::new(layout, *own, job.branches()).work.keys().all(|group| group == own)
 }
 
 fn home(job: &Job, membership: &Membership) -> GroupId {
