@@ -11,6 +11,7 @@ import { ranges } from './views/ranges.js';
 import { sagas } from './views/sagas.js';
 import { services } from './views/services.js';
 import { transactions } from './views/transactions.js';
+import { zookeeper } from './views/zookeeper.js';
 
 /**
  * A view at one address. The page repeats `load` while it is visible, and shows its errors.
@@ -34,6 +35,7 @@ export const VIEWS = [
   ['leases', 'Leases', 'M5 3h10L5 17h10z', leases],
   ['locks', 'Locks', 'M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3', locks],
   ['services', 'Services', 'M2 10h4l2-6 4 12 2-6h4', services],
+  ['zookeeper', 'ZooKeeper', 'M10 2l5 7h-3l4 6H4l4-6H5zM10 15v3', zookeeper],
   ['transactions', 'Transactions', 'M3 7h14l-4-4M17 13H3l4 4', transactions],
   ['ranges', 'Ranges', 'M2 6h16v8H2zM7 6v8M12 6v8', ranges],
   ['sagas', 'Sagas', 'M2 5h7M6 10h8M11 15h7', sagas],

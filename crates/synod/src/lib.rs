@@ -21,6 +21,7 @@ mod get;
 mod group;
 mod health;
 mod holding;
+mod import;
 mod keys;
 mod keyspace;
 mod lab;
@@ -100,6 +101,7 @@ pub fn run() -> ExitCode {
         Command::Participant(command) => participant::run(&command),
         Command::Recover(options) => recover::run(&options),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Import(command) => import::run(&command),
         Command::Verify(options) => verify::run(&options),
         Command::MoveLeader(options) => move_leader::run(&options),
         Command::Bench(options) => bench::run(&options),

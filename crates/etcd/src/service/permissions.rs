@@ -122,6 +122,11 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("PUT /v1/balancer", Admin),
     // The body is sealed with the secret of the groups.
     ("POST /v1/group/messages", Open),
+    ("GET /v1/zookeeper/nodes", Admin),
+    ("GET /v1/zookeeper/sessions", Admin),
+    ("GET /v1/zookeeper/connections", Admin),
+    ("POST /v1/zookeeper/import", Admin),
+    ("POST /v1/zookeeper/export", Admin),
     ("GET /v1/locks", Keys),
     ("GET /v1/locks/{lock}", Keys),
     ("POST /v1/locks/{lock}/claims", Keys),

@@ -141,7 +141,7 @@ pub(super) fn page(mut content: Value, next: Option<String>) -> Answer {
     Ok(json_response(StatusCode::OK, &content))
 }
 
-fn invalid_after() -> ApiError {
+pub(super) fn invalid_after() -> ApiError {
     bad_request(
         "after",
         "`after` is invalid: send the field `next` of the previous response unchanged".into(),

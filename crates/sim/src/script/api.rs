@@ -10,11 +10,13 @@ pub enum Api {
     Locks,
     /// Consul's sessions, locks and blocking queries.
     Consul,
+    /// ZooKeeper's client protocol.
+    ZooKeeper,
 }
 
 impl Api {
     /// All APIs.
-    pub const ALL: &[Api] = &[Api::Locks, Api::Consul];
+    pub const ALL: &[Api] = &[Api::Locks, Api::Consul, Api::ZooKeeper];
 
     /// False on the static site, whose download would grow by the services and their clients.
     pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
@@ -24,6 +26,7 @@ impl Api {
         match self {
             Api::Locks => "locks",
             Api::Consul => "consul",
+            Api::ZooKeeper => "zookeeper",
         }
     }
 }

@@ -17,3 +17,4 @@ mod topologies;
 mod watches;
 mod weak;
 mod world;
+mod zookeeper;

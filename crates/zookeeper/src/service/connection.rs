@@ -286,12 +286,12 @@ impl Connection {
             (_, Some(head)) if self.admission.is_denied() && !precedes_login(&head.request) => {
                 self.conclude(Err(ErrorCode::NO_AUTH), turn);
             }
+            (_, Some(head)) if !self.renewal.covers(head.arrived) => return Ok(false),
             (_, Some(head)) if head.request.is_write() => self.propose_writes(turn),
             (State::Idle, Some(Queued { request: Request::Sync { .. }, .. })) => {
                 self.state = State::Waiting;
                 self.submit(Purpose::Request, ReplicaRequest::Barrier, turn);
             }
-            (_, Some(head)) if !self.renewal.covers(head.arrived) => return Ok(false),
             (_, Some(Queued { request: Request::Auth { scheme, credential }, .. })) => {
                 let result = self.admission.add(self.id, scheme, credential, turn);
                 self.conclude(result.map(|()| Response::Empty), turn);
@@ -319,9 +319,10 @@ impl Connection {
 
     fn propose_writes(&mut self, turn: &mut Turn<'_>) {
         let (mut frames, mut bytes) = (Vec::new(), 0);
-        for Queued { frame, .. } in self.queue.iter().take_while(|queued| queued.request.is_write()) {
+        for Queued { frame, arrived, .. } in self.queue.iter().take_while(|queued| queued.request.is_write())
+        {
             bytes += frame.len();
-            if bytes > BATCH_BYTES_MAX && !frames.is_empty() {
+            if bytes > BATCH_BYTES_MAX && !frames.is_empty() || !self.renewal.covers(*arrived) {
                 break;
             }
             frames.push(frame.clone());
@@ -400,7 +401,13 @@ impl Connection {
     /// Leaves the session with its full timeout after the last request, or ends that of an unknown client.
     fn finish(&self, why: &'static str, turn: &mut Turn<'_>) {
         if let Some(attachment) = self.attachment.filter(|_| why != DETACHED) {
-            if self.login_deadline().is_some_and(|deadline| attachment.number == 1 || deadline <= turn.now) {
+            // Some clients disconnect without waiting for the reply to `Close`.
+            let has_closed = self.queue.front().is_some_and(|head| head.request == Request::Close);
+            if has_closed
+                || self
+                    .login_deadline()
+                    .is_some_and(|deadline| attachment.number == 1 || deadline <= turn.now)
+            {
                 turn.out.push(rejection(self.id, attachment));
             } else if self.renewal.is_owed {
                 self.submit(Purpose::Renewal, ReplicaRequest::Renew(attachment.session), turn);

@@ -41,6 +41,8 @@ pub struct Demo {
     pub endpoints: String,
     /// Addresses of Consul's API, separated by commas.
     pub consul: String,
+    /// Addresses for ZooKeeper's clients, separated by commas.
+    pub zookeeper: String,
 }
 
 impl Demo {
@@ -76,8 +78,9 @@ impl Demo {
         BufReader::new(stdout).read_line(&mut line).expect("the demo says where it is");
         let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
         let text = |field: &str| said[field].as_str().expect("a text").to_string();
-        let consul = text("consul");
-        let demo = Demo { page: text("page"), endpoints: text("endpoints"), consul, process, folder };
+        let (consul, zookeeper) = (text("consul"), text("zookeeper"));
+        let demo =
+            Demo { page: text("page"), endpoints: text("endpoints"), consul, zookeeper, process, folder };
         if demo.endpoints.contains(',') {
             demo.eventually("one leader for all three", || demo.agreed_leader());
         }

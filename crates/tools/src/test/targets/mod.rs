@@ -9,6 +9,7 @@ mod groups;
 mod postgres;
 mod recipe;
 mod synod;
+mod zookeeper;
 
 use super::Test;
 use super::cluster::{Cluster, Node, Problem};
@@ -32,6 +33,7 @@ const BUILT_IN: &[(&str, Constructor)] = &[
     ("etcd", etcd::target),
     ("consul", consul::target),
     ("postgres", postgres::target),
+    ("zookeeper", zookeeper::target),
 ];
 
 /// Maximum number of nodes. More are refused.

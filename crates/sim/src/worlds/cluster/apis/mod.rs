@@ -6,6 +6,7 @@
 mod consul;
 mod holders;
 mod locks;
+mod zookeeper;
 
 use super::World;
 use super::clients::Machine;
@@ -58,6 +59,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
     match api {
         Api::Locks => Box::new(locks::LockWorkload::new(script)),
         Api::Consul => Box::new(consul::ConsulWorkload::new(script)),
+        Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)),
     }
 }
 
@@ -66,6 +68,7 @@ pub(crate) fn situations(api: Api) -> Vec<Situation> {
     match api {
         Api::Locks => [holders::ALL, locks::ALL].concat(),
         Api::Consul => [holders::ALL, consul::ALL].concat(),
+        Api::ZooKeeper => zookeeper::ALL.to_vec(),
     }
 }
 
