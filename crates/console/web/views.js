@@ -7,6 +7,7 @@ import { elections } from './views/elections.js';
 import { keys } from './views/keys.js';
 import { leases } from './views/leases.js';
 import { locks } from './views/locks.js';
+import { ranges } from './views/ranges.js';
 import { sagas } from './views/sagas.js';
 import { services } from './views/services.js';
 import { transactions } from './views/transactions.js';
@@ -36,6 +37,7 @@ export const VIEWS = [
   ['services', 'Services', 'M2 10h4l2-6 4 12 2-6h4', services],
   ['zookeeper', 'ZooKeeper', 'M10 2l5 7h-3l4 6H4l4-6H5zM10 15v3', zookeeper],
   ['transactions', 'Transactions', 'M3 7h14l-4-4M17 13H3l4 4', transactions],
+  ['ranges', 'Ranges', 'M2 6h16v8H2zM7 6v8M12 6v8', ranges],
   ['sagas', 'Sagas', 'M2 5h7M6 10h8M11 15h7', sagas],
   ['admin', 'Administration', 'M3 6h14M3 14h14M7 3v6M13 11v6', administration],
 ];

@@ -57,6 +57,8 @@ Workloads; the first is the default:
              zookeeper-sequential
   synod:     all above, and txn-append, txn-bank, keyspace-linearizable,
              keyspace-sequential, keyspace-causal, keyspace-eventual
+  groups:    txn-bank, txn-append, keyspace-linearizable. This is Synod with
+             three groups, whose ranges move all the time
   postgres:  append, bank
   consul:    consul-append, consul-register, consul-kv, consul-bank,
              consul-lock. synod has them too
@@ -66,6 +68,7 @@ Faults:
   zookeeper: also kill-all
   etcd:      also compact, member
   synod:     also lost-disk, older-copy, log-cut, two-processes
+  groups:    those of postgres, kill-all, cut-group
   consul:    only kill, kill-all, pause
 
 docs/checking.md describes them, and recipes.
@@ -82,7 +85,7 @@ Exit codes:
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
 pub struct Test {
-    /// System to test: synod, etcd, consul, postgres, zookeeper, or a recipe FILE.toml [default with
+    /// System to test: synod, groups, etcd, consul, postgres, zookeeper, or a recipe FILE.toml [default with
     /// --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,

@@ -5,6 +5,7 @@
 
 mod consul;
 mod etcd;
+mod groups;
 mod postgres;
 mod recipe;
 mod synod;
@@ -28,6 +29,7 @@ type Constructor = fn(&Test) -> Result<Rc<dyn Target>, String>;
 /// Targets by their names on the command line.
 const BUILT_IN: &[(&str, Constructor)] = &[
     ("synod", synod::target),
+    ("groups", groups::target),
     ("etcd", etcd::target),
     ("consul", consul::target),
     ("postgres", postgres::target),
@@ -52,6 +54,7 @@ pub enum Fault {
     OlderCopy,
     LogCut,
     TwoProcesses,
+    CutGroup,
 }
 
 impl Fault {
@@ -146,7 +149,7 @@ pub trait Target {
 pub fn of(options: &Test) -> Result<Rc<dyn Target>, String> {
     let name = options.target();
     let own = [
-        ("--protocol", options.protocol.is_some(), "synod"),
+        ("--protocol", options.protocol.is_some() && name != "groups", "synod"),
         ("--isolation", options.isolation.is_some(), "postgres"),
     ];
     if let Some((option, _, owner)) = own.iter().find(|(_, is_set, owner)| *is_set && *owner != name) {
