@@ -166,7 +166,8 @@ pub(super) fn paths() -> Value {
         let limit = query_parameter("limit", "Maximum length of the page.", limit, json!(10));
         let parameters =
             own.into_iter().chain([text("after", "Field `next` of the previous response."), limit]);
-        json!({"get": operation(summary, description, parameters, [answer(200, "A page.", object_with(fields))])})
+        let answers = [answer(200, "A page.", object_with(fields))];
+        json!({"get": operation(summary, description, parameters, answers)})
     };
     let internal = |summary, request, example, response| {
         let description =

@@ -101,7 +101,12 @@ impl Reader<'_, '_> {
     fn multi_read(&mut self, operations: &[Request]) -> Result<Response, Failure> {
         let (mut results, mut bytes) = (Vec::new(), 0);
         for operation in operations {
-            let result = separate(self.execute(operation))?;
+            // As in ZooKeeper, these reads set no watches.
+            let mut operation = operation.clone();
+            if let Request::GetData { watch, .. } | Request::GetChildren { watch, .. } = &mut operation {
+                *watch = false;
+            }
+            let result = separate(self.execute(&operation))?;
             bytes += result.as_ref().map_or(0, Response::bytes);
             if bytes > RESPONSE_BYTES_MAX || result == Err(ErrorCode::MARSHALLING) {
                 return Err(ErrorCode::MARSHALLING.into());

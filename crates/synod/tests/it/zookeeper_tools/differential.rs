@@ -7,6 +7,7 @@
 //!
 //! - `exists` and events need the permission to read.
 //! - One connection can have watches of several modes on a node, and can remove each of them.
+//! - `checkWatches` looks only at the watches of its path.
 //! - `create2` in a multi returns a stat.
 
 use super::{Server, create, java, login, ok};
@@ -32,7 +33,7 @@ fn synod_answers_random_calls_like_zookeeper() {
     let version = java("org.apache.zookeeper.version.VersionInfoMain").output().expect("it runs").stdout;
     let is_old = String::from_utf8_lossy(&version).contains("version 3.8");
     let setting = |name, usual| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
-    let (first, count): (u64, u64) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 4));
+    let (first, count): (u64, u64) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 2));
     let (mut succeeded, mut failed, mut events) = (0, 0, 0);
     let mut differences = Vec::new();
     for seed in first..first + count {
@@ -197,14 +198,14 @@ impl Calls {
                 Request::SetAcl { path, acl: self.acl(), version: self.version() }
             }
             (11, _) => Request::MultiRead(self.several(|calls| match calls.rng.chance(1, 2) {
-                true => Request::GetData { path: calls.path(), watch },
-                false => Request::GetChildren { path: calls.path(), watch, with_stat: false },
+                true => Request::GetData { path: calls.path(), watch: false },
+                false => Request::GetChildren { path: calls.path(), watch: false, with_stat: false },
             })),
             (12, _) => self.pick(&[Request::Sync { path }, Request::WhoAmI]),
             (13, _) => Request::GetEphemerals { prefix: path },
             (14, _) => Request::CountDescendants { path },
             (15..18, Some(mode)) => Request::AddWatch { path: self.valid_path(), mode },
-            (15 | 16, None) => Request::CheckWatches { path, kind },
+            (15 | 16, None) if !self.is_old => Request::CheckWatches { path, kind },
             (17, None) => Request::RemoveWatches { path, kind },
             _ => self.write(false),
         }

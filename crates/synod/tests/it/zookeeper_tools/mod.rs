@@ -48,8 +48,10 @@ impl Server {
         }
         Some(Server::start(|folder, [address, ..]| {
             let (host, port) = address.split_once(':').expect("an address");
+            // Sessions get no pings, and must outlast an import on a busy machine.
             let settings =
-                "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\npreAllocSize=1024";
+                "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\npreAllocSize=1024\n\
+                 minSessionTimeout=600000\nmaxSessionTimeout=600000";
             let own = format!("dataDir={}\nclientPortAddress={host}\nclientPort={port}", folder.display());
             std::fs::write(folder.join("zoo.cfg"), format!("{settings}\n{own}\n")).expect("written");
             let mut command = java("org.apache.zookeeper.server.ZooKeeperServerMain");
@@ -117,7 +119,7 @@ async fn ok(session: &mut Session, request: Request) -> Response {
     session
         .call(request.clone())
         .await
-        .expect("a reply")
+        .unwrap_or_else(|why| panic!("operation {}: {why}", request.opcode()))
         .unwrap_or_else(|error| panic!("{request:?}: {error}"))
 }
 

@@ -115,6 +115,11 @@ impl Client {
             requests.push(self.watches.request(self.handshake.last_zxid));
         }
         if connection.phase == Phase::Working && connection.pending.len() < PIPELINED_MAX {
+            // Behind a write, the member would have caught up anyway.
+            if self.rng.chance(1, 3) {
+                requests.push(Request::Sync { path: "/".into() });
+                requests.push(Request::Exists { path: "/".into(), watch: false });
+            }
             requests.extend((0..self.rng.between(1, 6)).map(|_| requests::any(&mut self.rng)));
             if self.rng.chance(1, 60) {
                 connection.phase = Phase::Closing;
@@ -318,8 +323,8 @@ fn has_changed(written: &Written) -> bool {
     }
 }
 
-/// Returns two thirds of a timeout, as ZooKeeper's clients assume. Fast clocks shorten the whole, and slow ones
-/// lengthen the third that is the members' margin.
+/// Returns two thirds of a timeout, as ZooKeeper's clients assume. Fast clocks shorten the whole, and slow
+/// ones lengthen the third that is the members' margin.
 fn trust(script: &Script, timeout: u64) -> u64 {
     const NORMAL: u64 = 1_000_000;
     let rates = script.actions.iter().filter_map(|timed| match timed.action {

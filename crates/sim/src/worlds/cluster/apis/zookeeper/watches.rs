@@ -126,7 +126,7 @@ impl Events {
             let mut watch = Watches([(mode, path.clone())].into());
             let mut changes = (set.zxid.0 + 1..=self.position.0).flat_map(|zxid| ledger.changes(Zxid(zxid)));
             let has_fired = changes.any(|change| watch.fire(change));
-            // As in ZooKeeper, a node that came and went is not reported, and lasting watches miss their events.
+            // As in ZooKeeper, a node that came and went is not reported. Lasting watches miss events.
             let kind = match (mode, ledger.state(self.position).contains_key(path.as_str())) {
                 (Mode::Data | Mode::Children, false) => Deleted,
                 (Mode::Missing, true) => Created,
