@@ -50,6 +50,8 @@ pub(super) struct Connection {
     attachment: Option<Attachment>,
     renewal: Renewal,
     pub(super) admission: Admission,
+    /// True if the client has tried to set its watches again without a login.
+    lacks_watches: bool,
     /// Requests without a reply, including those in flight.
     queue: VecDeque<Queued>,
     pub(super) queued_bytes: usize,
@@ -120,6 +122,7 @@ impl Connection {
         Connection {
             id,
             admission: Admission::new(&client),
+            lacks_watches: false,
             client,
             opened: now,
             state: State::New,
@@ -261,6 +264,8 @@ impl Connection {
             Some("the client has lost its access, because users or roles have changed")
         } else if self.login_deadline().is_some_and(|deadline| deadline <= turn.now) {
             Some("the client has not logged in as a user with the role `zookeeper`")
+        } else if self.lacks_watches && !self.admission.is_denied() {
+            Some("the client has set its watches before its login")
         } else {
             None
         }
@@ -369,9 +374,14 @@ impl Connection {
             _ => turn.tree.zxid(),
         };
         self.closing = match (request, &result) {
+            // After a close the client would reconnect, and so keep its session and its locks forever.
+            (Request::SetWatches(_), Err(ErrorCode::NO_AUTH)) => {
+                self.lacks_watches = true;
+                None
+            }
             // Clients ignore this error, and would wait for events forever.
             (Request::SetWatches(_), Err(_)) => {
-                return self.close("the client has no login, or too many watches");
+                return self.close("the client has too many watches");
             }
             (Request::Unsupported(opcode::SASL), _) => Some("the client wants SASL, which is not supported"),
             (_, Err(ErrorCode::AUTH_FAILED)) => Some("the client's scheme or credential is not supported"),

@@ -78,3 +78,30 @@ fn after_a_change_of_users_nothing_passes_before_a_new_check() {
         assert_eq!(member.has("/a"), access == Access::User);
     }
 }
+
+#[test]
+fn a_client_that_has_lost_its_access_loses_its_locks_although_it_has_watches() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &[create("/lock", Create::EPHEMERAL)]);
+    member.conditions.users_revision = Some(1);
+    member.settle();
+    let (id, _) = member.resume(member.session(), Zxid(0));
+    assert_eq!(member.run(id, &[Request::SetWatches(SetWatches::default())]), [DENIED]);
+    for _ in 0..10 {
+        member.wait_ms(3_000);
+        member.run(id, &[Request::Ping]);
+    }
+    assert!(!member.has("/lock"));
+}
+
+#[test]
+fn a_login_after_refused_watches_closes_the_connection() {
+    let mut member = Member::new();
+    member.conditions.users_revision = Some(1);
+    let id = member.connect();
+    member.run(id, &[Request::SetWatches(SetWatches::default()), login("u:p")]);
+    member.service.on_verified(id, Access::User, Some(1));
+    member.settle();
+    assert!(member.closed.contains_key(&id) && member.tree.sessions().len() == 1);
+}
