@@ -342,7 +342,7 @@ impl Connection {
     fn read(&mut self, turn: &mut Turn<'_>) -> Result<(), ModelError> {
         let (now, state) = (turn.now, mem::replace(&mut self.state, State::Idle));
         let (session, caller) = (self.session().unwrap_or_default(), &self.admission.caller);
-        let mut reader = Reader { id: self.id, session, caller, turn, missed: Vec::new() };
+        let mut reader = Reader { id: self.id, session, caller, turn, missed: Vec::new(), acl_bytes: 0 };
         let request = &self.queue[0].request;
         let is_scan = matches!(request, Request::CountDescendants { .. } | Request::GetEphemerals { .. });
         let result = if let Request::CountDescendants { path } = request {

@@ -6,6 +6,7 @@ use crate::acl::Caller;
 use crate::path;
 use crate::protocol::{Acl, ErrorCode, Event, EventKind, Request, Response, SessionId, SetWatches, opcode};
 use crate::tree::{Failure, RESPONSE_BYTES_MAX, Record, separate};
+use std::collections::BTreeSet;
 
 /// A connection during a read.
 pub(super) struct Reader<'a, 'b> {
@@ -15,6 +16,8 @@ pub(super) struct Reader<'a, 'b> {
     pub(super) turn: &'a mut Turn<'b>,
     /// Events that precede the reply.
     pub(super) missed: Vec<Event>,
+    /// Size of the ACLs that were checked, in bytes.
+    pub(super) acl_bytes: usize,
 }
 
 /// Progress of a [`Request::CountDescendants`].
@@ -82,7 +85,7 @@ impl Reader<'_, '_> {
 
     /// Counts a part of the nodes below `path`. Returns the response after the last part. Like ZooKeeper's, a
     /// long count may see a part of the changes during it.
-    pub(super) fn count(&self, path: &str, count: &mut Count) -> Result<Option<Response>, Failure> {
+    pub(super) fn count(&mut self, path: &str, count: &mut Count) -> Result<Option<Response>, Failure> {
         let (tree, node) = (self.turn.tree, self.permitted(Acl::READ, path)?);
         let total = if path == path::ROOT {
             tree.node_count().saturating_sub(1)
@@ -108,7 +111,7 @@ impl Reader<'_, '_> {
             }
             let result = separate(self.execute(&operation))?;
             bytes += result.as_ref().map_or(0, Response::bytes);
-            if bytes > RESPONSE_BYTES_MAX || result == Err(ErrorCode::MARSHALLING) {
+            if bytes + self.acl_bytes > RESPONSE_BYTES_MAX || result == Err(ErrorCode::MARSHALLING) {
                 return Err(ErrorCode::MARSHALLING.into());
             }
             results.push(result);
@@ -119,7 +122,9 @@ impl Reader<'_, '_> {
     fn set_watches(&mut self, set: &SetWatches) -> Result<(), Failure> {
         use EventKind::{Children, Created, Data, Deleted};
         for (paths, awaited) in [(&set.data, Data), (&set.exist, Created), (&set.children, Children)] {
-            for path in paths {
+            // One frame could otherwise have a large ACL checked 200,000 times.
+            let mut seen = BTreeSet::new();
+            for path in paths.iter().filter(|path| seen.insert(*path)) {
                 let missed = match (self.turn.tree.record(path)?, awaited) {
                     (None, Created) => None,
                     (None, _) => Some(Deleted),
@@ -136,8 +141,9 @@ impl Reader<'_, '_> {
         Ok(set.recursive.iter().try_for_each(|path| self.watch(path, RECURSIVE))?)
     }
 
-    fn permitted(&self, permissions: i32, path: &str) -> Result<Record, Failure> {
+    fn permitted(&mut self, permissions: i32, path: &str) -> Result<Record, Failure> {
         let node = self.turn.tree.record(path)?.ok_or(ErrorCode::NO_NODE)?;
+        self.acl_bytes += node.acl.bytes();
         self.caller.require(permissions, &node.acl)?;
         Ok(node)
     }
