@@ -36,6 +36,8 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const CONGESTED_BYTES: usize = 256 << 10;
 /// Size of the unsent output at which a further event closes the connection, in bytes.
 const UNSENT_BYTES_MAX: usize = 32 << 20;
+/// Size of a turn's reads at which further ones pause, in bytes. The host counts replies only after the turn.
+const TURN_READ_BYTES_MAX: usize = 16 << 20;
 /// Pause before a request is repeated that the replica had no room for.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a costly read with a small reply, so that other connections run.
@@ -301,6 +303,9 @@ impl Connection {
                 let result = self.admission.add(self.id, scheme, credential, turn);
                 self.conclude(result.map(|()| Response::Empty), turn);
             }
+            (_, Some(head)) if *turn.read_bytes >= TURN_READ_BYTES_MAX && head.request != Request::Ping => {
+                self.paused_until = Some(turn.now + SCAN_PAUSE);
+            }
             (_, Some(_)) => self.read(turn)?,
         }
         Ok(true)
@@ -357,7 +362,9 @@ impl Connection {
         };
         self.paused_until =
             (is_scan || matches!(result, Err(ErrorCode::MARSHALLING))).then(|| now + SCAN_PAUSE);
-        for event in reader.missed {
+        let Reader { missed, acl_bytes, .. } = reader;
+        *turn.read_bytes += acl_bytes + result.as_ref().map_or(0, Response::bytes);
+        for event in missed {
             self.output.push_event(&event, Zxid(-1), turn.stats);
         }
         self.conclude(result, turn);

@@ -63,6 +63,8 @@ pub struct Service {
     leaderless_since: Option<Time>,
     users_revision: Option<u64>,
     stats: Stats,
+    /// Size of the responses and ACLs that the current turn has read, in bytes.
+    read_bytes: usize,
 }
 
 /// The surroundings of a connection during a turn.
@@ -73,6 +75,7 @@ struct Turn<'a> {
     config: &'a Config,
     watches: &'a mut Watches,
     stats: &'a mut Stats,
+    read_bytes: &'a mut usize,
     out: &'a mut Vec<Output>,
 }
 
@@ -165,6 +168,7 @@ impl Service {
         out: &mut Vec<Output>,
     ) -> Result<(), ModelError> {
         out.append(&mut self.outputs);
+        self.read_bytes = 0;
         let changes = tree.take_changes(!self.connections.is_empty());
         self.leaderless_since = (!conditions.has_leader).then(|| self.leaderless_since.unwrap_or(now));
         if std::mem::replace(&mut self.users_revision, conditions.users_revision) != self.users_revision {
@@ -240,7 +244,8 @@ impl Service {
     ) -> Result<(), ModelError> {
         let connection = self.connections.get_mut(&id).expect("only open connections are ready");
         let (config, watches, stats) = (&self.config, &mut self.watches, &mut self.stats);
-        let mut turn = Turn { now, tree, users_revision: self.users_revision, config, watches, stats, out };
+        let (users_revision, read_bytes) = (self.users_revision, &mut self.read_bytes);
+        let mut turn = Turn { now, tree, users_revision, config, watches, stats, read_bytes, out };
         let deadline = connection.advance(&mut turn)?;
         if deadline != Some(connection.deadline) {
             self.deadlines.remove(&(connection.deadline, id));

@@ -143,3 +143,17 @@ fn a_restored_cluster_continues_no_session_and_accepts_no_client_that_is_ahead()
     assert_eq!(member.resume(member.session(), Zxid(500)).1, Some(SessionId(0)));
     assert!(member.resume(SessionId(0), Zxid(500)).1 > Some(member.session()) && member.has("/e"));
 }
+
+#[test]
+fn large_reads_of_many_connections_are_spread_over_several_turns() {
+    let mut member = Member::new();
+    let ids = [(); 20].map(|()| member.connect());
+    member.run(ids[0], &[set("/", &"x".repeat(1_000_000))]);
+    for id in ids {
+        member.service.on_frame(member.now, id, frame(|out| get("/").encode(1, out)));
+    }
+    member.turn();
+    assert_eq!(member.unread.len(), 17);
+    member.wait_ms(1);
+    assert_eq!(member.unread.len(), 20);
+}
