@@ -6,7 +6,7 @@ use crate::acl::Caller;
 use crate::path;
 use crate::protocol::{Acl, ErrorCode, Event, EventKind, Request, Response, SessionId, SetWatches, opcode};
 use crate::tree::{Failure, RESPONSE_BYTES_MAX, Record, separate};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// A connection during a read.
 pub(super) struct Reader<'a, 'b> {
@@ -123,8 +123,12 @@ impl Reader<'_, '_> {
         use EventKind::{Children, Created, Data, Deleted};
         for (paths, awaited) in [(&set.data, Data), (&set.exist, Created), (&set.children, Children)] {
             // One frame could otherwise have a large ACL checked 200,000 times.
-            let mut seen = BTreeSet::new();
-            for path in paths.iter().filter(|path| seen.insert(*path)) {
+            let mut known: BTreeMap<&str, Option<EventKind>> = BTreeMap::new();
+            for path in paths {
+                if let Some(missed) = known.get(path.as_str()).copied() {
+                    self.missed.extend(missed.map(|kind| Event { kind, path: path.clone() }));
+                    continue;
+                }
                 let missed = match (self.turn.tree.record(path)?, awaited) {
                     (None, Created) => None,
                     (None, _) => Some(Deleted),
@@ -133,6 +137,7 @@ impl Reader<'_, '_> {
                     (Some(node), Children) => (node.pzxid > set.zxid).then_some(Children),
                     (Some(_), _) => Some(Created),
                 };
+                known.insert(path.as_str(), missed);
                 self.missed.extend(missed.map(|kind| Event { kind, path: path.clone() }));
                 self.maybe_watch(missed.is_none(), path, if awaited == Children { CHILDREN } else { DATA })?;
             }
