@@ -16,7 +16,9 @@ pub(super) async fn answer(member: &Member, word: &str, proofs: &mut Proofs) -> 
     let is_admitted = member.config.zookeeper.allow_anonymous
         || member.state().users().checked().is_none()
         || proofs.verify(None).await > Some(Access::Denied);
-    let is_serving = member.log_status().leader.is_some() && matches!(member.readiness(), Readiness::Ready);
+    let is_serving = member.log_status().leader.is_some()
+        && matches!(member.readiness(), Readiness::Ready)
+        && !member.state().models().zookeeper.is_importing();
     match word {
         "ruok" => "imok".to_owned(),
         "isro" => if is_serving { "rw" } else { "null" }.to_owned(),
