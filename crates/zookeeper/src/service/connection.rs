@@ -36,6 +36,8 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const CONGESTED_BYTES: usize = 256 << 10;
 /// Size of the unsent output at which a further event closes the connection, in bytes.
 const UNSENT_BYTES_MAX: usize = 32 << 20;
+/// Size of a turn's reads at which further ones pause, in bytes. The host counts replies only after the turn.
+const TURN_READ_BYTES_MAX: usize = 16 << 20;
 /// Pause before a request is repeated that the replica had no room for.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a costly read with a small reply, so that other connections run.
@@ -50,6 +52,8 @@ pub(super) struct Connection {
     attachment: Option<Attachment>,
     renewal: Renewal,
     pub(super) admission: Admission,
+    /// True if the client has tried to set its watches again without a login.
+    lacks_watches: bool,
     /// Requests without a reply, including those in flight.
     queue: VecDeque<Queued>,
     pub(super) queued_bytes: usize,
@@ -120,6 +124,7 @@ impl Connection {
         Connection {
             id,
             admission: Admission::new(&client),
+            lacks_watches: false,
             client,
             opened: now,
             state: State::New,
@@ -261,6 +266,8 @@ impl Connection {
             Some("the client has lost its access, because users or roles have changed")
         } else if self.login_deadline().is_some_and(|deadline| deadline <= turn.now) {
             Some("the client has not logged in as a user with the role `zookeeper`")
+        } else if self.lacks_watches && !self.admission.is_denied() {
+            Some("the client has set its watches before its login")
         } else {
             None
         }
@@ -295,6 +302,9 @@ impl Connection {
             (_, Some(Queued { request: Request::Auth { scheme, credential }, .. })) => {
                 let result = self.admission.add(self.id, scheme, credential, turn);
                 self.conclude(result.map(|()| Response::Empty), turn);
+            }
+            (_, Some(head)) if *turn.read_bytes >= TURN_READ_BYTES_MAX && head.request != Request::Ping => {
+                self.paused_until = Some(turn.now + SCAN_PAUSE);
             }
             (_, Some(_)) => self.read(turn)?,
         }
@@ -337,7 +347,7 @@ impl Connection {
     fn read(&mut self, turn: &mut Turn<'_>) -> Result<(), ModelError> {
         let (now, state) = (turn.now, mem::replace(&mut self.state, State::Idle));
         let (session, caller) = (self.session().unwrap_or_default(), &self.admission.caller);
-        let mut reader = Reader { id: self.id, session, caller, turn, missed: Vec::new() };
+        let mut reader = Reader { id: self.id, session, caller, turn, missed: Vec::new(), acl_bytes: 0 };
         let request = &self.queue[0].request;
         let is_scan = matches!(request, Request::CountDescendants { .. } | Request::GetEphemerals { .. });
         let result = if let Request::CountDescendants { path } = request {
@@ -352,7 +362,9 @@ impl Connection {
         };
         self.paused_until =
             (is_scan || matches!(result, Err(ErrorCode::MARSHALLING))).then(|| now + SCAN_PAUSE);
-        for event in reader.missed {
+        let Reader { missed, acl_bytes, .. } = reader;
+        *turn.read_bytes += acl_bytes + result.as_ref().map_or(0, Response::bytes);
+        for event in missed {
             self.output.push_event(&event, Zxid(-1), turn.stats);
         }
         self.conclude(result, turn);
@@ -369,9 +381,14 @@ impl Connection {
             _ => turn.tree.zxid(),
         };
         self.closing = match (request, &result) {
+            // After a close the client would reconnect, and so keep its session and its locks forever.
+            (Request::SetWatches(_), Err(ErrorCode::NO_AUTH)) => {
+                self.lacks_watches = true;
+                None
+            }
             // Clients ignore this error, and would wait for events forever.
             (Request::SetWatches(_), Err(_)) => {
-                return self.close("the client has no login, or too many watches");
+                return self.close("the client has too many watches");
             }
             (Request::Unsupported(opcode::SASL), _) => Some("the client wants SASL, which is not supported"),
             (_, Err(ErrorCode::AUTH_FAILED)) => Some("the client's scheme or credential is not supported"),

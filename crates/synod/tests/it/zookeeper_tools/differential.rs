@@ -198,8 +198,8 @@ impl Calls {
                 Request::SetAcl { path, acl: self.acl(), version: self.version() }
             }
             (11, _) => Request::MultiRead(self.several(|calls| match calls.rng.chance(1, 2) {
-                true => Request::GetData { path: calls.path(), watch },
-                false => Request::GetChildren { path: calls.path(), watch, with_stat: false },
+                true => Request::GetData { path: calls.path(), watch: false },
+                false => Request::GetChildren { path: calls.path(), watch: false, with_stat: false },
             })),
             (12, _) => self.pick(&[Request::Sync { path }, Request::WhoAmI]),
             (13, _) => Request::GetEphemerals { prefix: path },
