@@ -1,5 +1,6 @@
 //! The data model.
 
+use crate::agent::MEMBER_SERVICE;
 use crate::blocking::Changes;
 use crate::catalog::shortened;
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
@@ -9,7 +10,7 @@ use crate::records::{Check, Index, Indexed, Probe, SESSION_LEASES, Status};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::mem;
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use synod_protocols::Wire;
 use synod_replica::DigestTask;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
@@ -84,6 +85,21 @@ impl Consul {
     /// Returns the numbers of records.
     pub fn counts(&self) -> Counts {
         self.header.counts
+    }
+
+    /// True if there is a key, a session, or a record in the catalog beside those of the members.
+    pub fn has_client_data(&self) -> Result<bool, ModelError> {
+        let (mut has_keys, mut members) = (false, 0_u64);
+        self.table.scan(&[layout::ENTRY], &mut |_, _| {
+            has_keys = true;
+            ControlFlow::Break(())
+        })?;
+        self.table.scan(&layout::named(layout::INSTANCE, MEMBER_SERVICE, &[]), &mut |_, _| {
+            members += 1;
+            ControlFlow::Continue(())
+        })?;
+        // Each member has a node, a service and a check.
+        Ok(has_keys || self.counts().sessions > 0 || self.counts().catalog > 3 * members)
     }
 
     /// Returns the table, for its [`locks`] and leases.

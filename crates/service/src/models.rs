@@ -14,6 +14,7 @@ use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::ClusterId;
 use synod_replica::model::SharedMap;
+use synod_replica::model::locks::last_generation;
 use synod_zookeeper::Tree;
 
 data_models! {
@@ -86,6 +87,17 @@ impl Machine {
     /// Members with an alarm that lasts until a client disarms it. Clients may also raise one for the id 0.
     pub fn lasting_alarms(&self) -> &BTreeSet<NodeId> {
         &self.models().alarms.lasting
+    }
+
+    /// True if there are users, or data that only the first group of a cluster serves. Such members must not
+    /// become another group. An unreadable state counts as data.
+    pub fn has_first_group_data(&self) -> bool {
+        self.users().is_enabled()
+            || self.users().revision() > 1
+            || self.store().revision().0 > 1
+            || self.models().zookeeper.has_client_data()
+            || self.consul().has_client_data().unwrap_or(true)
+            || !last_generation(self.locks().table()).is_ok_and(|last| last.0 == 0)
     }
 
     /// Turns the state of the cluster `old` into that of a new cluster, whose only member is `member`.

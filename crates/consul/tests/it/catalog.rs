@@ -112,3 +112,12 @@ fn dns_keeps_warnings_and_drops_critical_instances() {
         [Lookup::Address([10, 0, 0, 9].into()), Lookup::Unknown, Lookup::Parent, Lookup::Foreign]
     );
 }
+
+#[test]
+fn the_records_of_a_member_are_no_client_data() {
+    let has_data = |member: &Member| member.consul.has_client_data().expect("a consistent state");
+    let mut member = Member::new();
+    assert!(!has_data(&member));
+    member.put("kv/k", "v");
+    assert!(has_data(&member) && has_data(&Member::new().with_web()));
+}

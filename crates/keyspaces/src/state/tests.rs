@@ -334,3 +334,13 @@ fn a_list_reads_one_value_more_than_fits_into_its_page() {
         assert_eq!(machine.values(KeyspaceId(1), b"", b"", 99).expect("read").len(), count);
     }
 }
+
+#[test]
+fn the_first_group_does_not_join_even_with_its_own_secret() {
+    let from = |first| Box::new(Layout::new(NodeId(first), Vec::new(), Duration::ZERO, Secret([1, 2])));
+    let change = Change::Add { invitation: from(1), coordinator: NodeId(2), endpoints: Vec::new() };
+    let mut machine = empty();
+    assert!(matches!(machine.apply_to_groups(GroupCommand::Change { change }), Ok(Ok(()))));
+    let join = GroupCommand::Join { coordinator: NodeId(1), invitation: from(2) };
+    assert!(matches!(machine.apply_to_groups(join), Ok(Err(_))));
+}

@@ -22,6 +22,10 @@ use synod_replica::model::ModelError;
 /// that is known only afterwards.
 const LOADED_BYTES_MAX: usize = 32 << 20;
 
+/// Maximum size of the answers in a receipt, in bytes. Work that reads more aborts. A receipt moves with its
+/// range, so it must fit into a log entry.
+const RECEIPT_BYTES_MAX: usize = 3 << 20;
+
 /// Operations by keyspace. Each keyspace occurs once.
 pub type Branches = Vec<(KeyspaceId, Vec<KeyOp>)>;
 
@@ -102,6 +106,10 @@ fn digest(values: &Values) -> u64 {
         digest.write(value);
     }
     digest.finish()
+}
+
+fn exceeds_receipt(answers: &[(NodeId, Bytes)]) -> bool {
+    answers.iter().map(|(_, answer)| answer.len()).sum::<usize>() > RECEIPT_BYTES_MAX
 }
 
 /// Returns operations that read all that `ops` may read.
@@ -231,6 +239,9 @@ impl Keyspaces {
         }
         let (evaluated, version) = (self.evaluate(View::Stored, branches)?, self.tick());
         let result = match evaluated {
+            Ok((answers, _)) if matches!(once, Once::Key { .. }) && exceeds_receipt(&answers) => {
+                Err(AbortReason::No { participant: answers[0].0, why: Refusal::TooMuch })
+            }
             Ok((answers, changes)) => {
                 for ((space, _), changes) in branches.iter().zip(changes) {
                     self.write(*space, changes, version)?;

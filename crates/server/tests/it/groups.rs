@@ -228,3 +228,11 @@ fn requests_that_would_hide_or_lose_data_are_refused() {
     move_range(&first, "m", 1);
     succeed(&second, "DELETE", "/v1/keyspaces/bank?force=true", &Value::Null);
 }
+
+#[test]
+fn a_cluster_that_has_only_a_lock_does_not_join() {
+    let (_clusters, [first, second]) = start();
+    succeed(&second, "POST", "/v1/locks/backup/claims", &json!({}));
+    let answer = invite(&first, &second);
+    assert!(answer.status == 409 && answer.text.contains("empty directories"), "{answer:?}");
+}

@@ -28,6 +28,11 @@ impl Tree {
         self.meta.node_count
     }
 
+    /// True if there is a node beside the built-in ones.
+    pub fn has_client_data(&self) -> bool {
+        self.meta.node_count > path::BUILT_IN.len() as u64
+    }
+
     /// Returns a node.
     pub fn node(&self, path: &str) -> Result<Option<Node>, ModelError> {
         self.record(path)?.map(|record| self.to_node(path.to_owned(), &record)).transpose()

@@ -345,6 +345,8 @@ impl Keyspaces {
         let is_used = self.registry.keyspaces().count() + self.registry.external_participants().count() > 0;
         let why = match self.membership() {
             _ if invitation.group_of(coordinator).is_some() => "these members are the first group",
+            // A copy of the users follows. A removed group knows the secret, and must not replace them.
+            Some(it) if it.own == GroupId::FIRST => "these members are the first group of a cluster",
             Some(it) if it.layout.secret == invitation.secret => return Ok(Ok(())),
             Some(_) => "these members belong to another cluster with groups",
             // The ids of dropped keyspaces could be those of the first group's keyspaces.

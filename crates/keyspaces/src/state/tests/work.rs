@@ -167,3 +167,19 @@ fn conditions_on_prefixes_share_one_limit_on_their_cost() {
     assert!(commit(&mut machine, vec![unchanged.clone(); 100]).is_ok());
     assert_eq!(commit(&mut machine, vec![unchanged; 101]), Err(commit::Refusal::TooOld));
 }
+
+#[test]
+fn work_aborts_if_its_receipt_would_be_too_large_to_move() {
+    let (mut machine, mut branches) = (bank(), vec![(BANK, vec![put("a", Some("1"))])]);
+    for id in 2..6 {
+        apply(&mut machine, id, &create(&format!("s{id}"), Model::Linearizable)).expect("made");
+        put_value(&mut machine, KeyspaceId(id), b"k", vec![b'v'; 1_000_000].into());
+        branches.push((KeyspaceId(id), vec![KeyOp::Get { key: "k".into() }]));
+    }
+    let key = IdempotencyKey::new("id".into(), "request".into());
+    for (once, commits) in [(Once::Key { key }, false), (Once::Untracked, true)] {
+        let executed = machine.execute_work(&branches, once).expect("a map in memory does not fail");
+        assert!(matches!(executed, Executed::Ended(outcome) if outcome.result.is_ok() == commits));
+        assert_eq!(machine.value(BANK, b"a").expect("readable").is_some(), commits);
+    }
+}

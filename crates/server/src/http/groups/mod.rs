@@ -54,6 +54,18 @@ struct Balancer {
     on: bool,
 }
 
+/// The names in a transaction. They are read before the login is checked, so the rest is skipped: as a tree,
+/// it can take a hundred times its size.
+#[derive(Default, Deserialize)]
+struct Participants {
+    branches: Vec<NamedBranch>,
+}
+
+#[derive(Deserialize)]
+struct NamedBranch {
+    participant: String,
+}
+
 /// Succeeds if this member's group serves the request. Otherwise the error is a redirect to the first group.
 pub(super) fn redirect(call: &Call) -> Result<(), ApiError> {
     let member = call.member();
@@ -63,9 +75,8 @@ pub(super) fn redirect(call: &Call) -> Result<(), ApiError> {
         name if !name.contains("/v1/") || name.ends_with(link::PATH) => return Ok(()),
         _ if call.headers.contains_key("synod-sequencer") => false,
         "POST /v1/transactions" => {
-            let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
-            let mut branches = body["branches"].as_array().into_iter().flatten();
-            branches.all(|branch| branch["participant"].as_str().is_none_or(is_known))
+            let body: Participants = serde_json::from_slice(&call.body).unwrap_or_default();
+            body.branches.iter().all(|branch| is_known(&branch.participant))
         }
         name if name.contains("{keyspace}/") => is_known(call.parameter("keyspace")),
         name => name.contains(" /v1/transactions"),

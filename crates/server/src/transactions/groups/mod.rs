@@ -192,6 +192,10 @@ impl Transactions {
         if known.is_some_and(|secret| !sealed.is_authentic(secret, &[])) {
             return None;
         }
+        // Decoding takes far more memory than the body. Strangers may cause that only in an empty cluster.
+        if known.is_none() && self.member.state().has_first_group_data() {
+            return None;
+        }
         let (_, question) = <(u64, Question)>::from_bytes(sealed.content).ok()?;
         let secret = match &question {
             // An empty cluster has no users, so anybody may administer it.
@@ -242,8 +246,7 @@ impl Transactions {
         self.catch_up().await?;
         let is_used = {
             let state = self.member.state();
-            state.keyspaces().membership().is_none()
-                && (state.store().revision().0 > 1 || state.users().revision() > 1)
+            state.keyspaces().membership().is_none() && state.has_first_group_data()
         };
         if is_used {
             return Ok(
