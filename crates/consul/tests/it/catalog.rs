@@ -129,3 +129,12 @@ fn a_registration_with_the_check_of_another_node_is_refused() {
     let body = json!({"Node": "a", "Address": "10.0.0.1", "Check": {"Node": "b", "Name": "up"}});
     assert_eq!(Member::new().call("PUT catalog/register", body).0, 500);
 }
+
+#[test]
+fn the_records_of_a_member_are_no_client_data() {
+    let has_data = |member: &Member| member.consul.has_client_data().expect("a consistent state");
+    let mut member = Member::new();
+    assert!(!has_data(&member));
+    member.put("kv/k", "v");
+    assert!(has_data(&member) && has_data(&Member::new().with_web()));
+}
