@@ -135,7 +135,8 @@ fn a_vote_does_not_count_if_earlier_work_has_changed_what_it_read() {
         let values = machine.load(View::Stored, BANK, &ops).expect("readable").expect("it is small");
         commit(&mut machine, vec![put(key, Some("1"))]).expect("it commits");
         let vote = Step::new(process, records(2, sequence, false, &["vote"]));
-        let verdict = step(&mut machine, 3 + sequence, Step { check: ReadCheck::new(&ops, &values), ..vote });
+        let verdict =
+            step(&mut machine, 3 + sequence, Step { check: ReadCheck::new(&ops, &values, false), ..vote });
         assert_eq!(verdict == Verdict::Accepted, counts, "{key}");
     }
 }
