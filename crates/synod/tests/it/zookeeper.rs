@@ -199,7 +199,8 @@ fn a_restore_with_a_bump_keeps_the_nodes_and_raises_the_zxid() {
         server.stop().expect("it stops");
         let peers = &single.addresses[3];
         single.run(&format!(
-            "snapshot restore a.snapshot --data-dir new --member n1={peers} --bump-revision 1000 --mark-compacted"
+            "snapshot restore a.snapshot --data-dir new --member n1={peers} --bump-revision 1000 \
+         --mark-compacted"
         ));
         let _server = single.start("new");
         let mut new = single.session().await;

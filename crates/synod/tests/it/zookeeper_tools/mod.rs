@@ -49,9 +49,8 @@ impl Server {
         Some(Server::start(|folder, [address, ..]| {
             let (host, port) = address.split_once(':').expect("an address");
             // Sessions get no pings, and must outlast an import on a busy machine.
-            let settings =
-                "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\npreAllocSize=1024\n\
-                 minSessionTimeout=600000\nmaxSessionTimeout=600000";
+            let settings = "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\n\
+                            preAllocSize=1024\nminSessionTimeout=600000\nmaxSessionTimeout=600000";
             let own = format!("dataDir={}\nclientPortAddress={host}\nclientPort={port}", folder.display());
             std::fs::write(folder.join("zoo.cfg"), format!("{settings}\n{own}\n")).expect("written");
             let mut command = java("org.apache.zookeeper.server.ZooKeeperServerMain");
