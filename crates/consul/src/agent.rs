@@ -5,15 +5,10 @@
 
 use crate::command::{CatalogVerb, Command, Op};
 use crate::model::{Consul, required};
-use crate::records::{Check, Node, Probe, Service, Status};
+use crate::records::{Check, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Service, Status};
 use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_replica::model::ModelError;
-
-/// Id of a member's own check. Clients know it by Consul's name.
-pub const MEMBER_CHECK: &str = "serfHealth";
-/// The service that all members provide.
-pub const MEMBER_SERVICE: &str = "consul";
 
 /// A member that serves Consul's API.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,12 +25,12 @@ mod reads;
 mod records;
 mod sessions;
 
-pub use agent::{Agent, Heartbeat, MEMBER_CHECK, MEMBER_SERVICE};
+pub use agent::{Agent, Heartbeat};
 pub use blocking::{Changes, WaiterId, Waiters};
 pub use command::{Answer, CatalogVerb, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, Verb};
 pub use layout::Counts;
 pub use model::{Consul, PREFIX};
 pub use records::{
-    Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, Node, Pairs, Probe, Row, Service, Session,
-    SessionId, Status,
+    Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs,
+    Probe, Row, Service, Session, SessionId, Status,
 };

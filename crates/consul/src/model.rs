@@ -1,12 +1,11 @@
 //! The data model.
 
-use crate::agent::MEMBER_SERVICE;
 use crate::blocking::Changes;
 use crate::catalog::shortened;
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
 use crate::draft::{Draft, Effect, Staged, Step, Stop, corrupt, decode};
 use crate::layout::{self, COUNT_MAX, Counts, HEADER, Header};
-use crate::records::{Check, Index, Indexed, Probe, SESSION_LEASES, Status};
+use crate::records::{Check, Index, Indexed, MEMBER_SERVICE, Probe, SESSION_LEASES, Status};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::mem;

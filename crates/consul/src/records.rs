@@ -7,6 +7,11 @@ use synod_protocols::wire::{DecodeError, Reader};
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::model::locks::Owner;
 
+/// Id of a member's own check. Clients know it by Consul's name.
+pub const MEMBER_CHECK: &str = "serfHealth";
+/// The service that all members provide.
+pub const MEMBER_SERVICE: &str = "consul";
+
 /// Lowest lease id of a session. The timers of checks have the positive ids below it.
 pub(crate) const SESSION_LEASES: i64 = 1 << 62;
 

@@ -2,9 +2,8 @@
 
 use super::fields::{Fields, duration};
 use super::{Parsed, Reply, Request, VALUE_BYTES_MAX, bad, unsupported};
-use crate::agent::MEMBER_CHECK;
 use crate::command::{CatalogVerb, Op, Verb};
-use crate::records::{Behavior, Check, Content, HttpProbe, Index, Node, Probe, Service};
+use crate::records::{Behavior, Check, Content, HttpProbe, Index, MEMBER_CHECK, Node, Probe, Service};
 use crate::records::{Session, SessionId, Status};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

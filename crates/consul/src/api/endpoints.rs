@@ -4,9 +4,8 @@ use super::definitions::{self, check_op, content, service_op};
 use super::fields::Fields;
 use super::view::{Form, View};
 use super::{Action, Description, Parsed, Read, Reply, Request, bad, unsupported};
-use crate::agent::MEMBER_SERVICE;
 use crate::command::{CatalogVerb, Command, Op, Query, Verb};
-use crate::records::{Index, Node, SessionId, Status};
+use crate::records::{Index, MEMBER_SERVICE, Node, SessionId, Status};
 
 type Parser = fn(&Request<'_>) -> Parsed<Action>;
 

@@ -2,9 +2,8 @@
 
 use super::filter::{ANY_KEY, Filter};
 use super::{Parsed, Reply, Request, bad, documents};
-use crate::agent::{MEMBER_CHECK, MEMBER_SERVICE};
 use crate::command::{Item, Refusal, Response};
-use crate::records::{Check, Indexed, Node, Pairs, Row, Service, Status};
+use crate::records::{Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, Row, Service, Status};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

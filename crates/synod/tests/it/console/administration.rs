@@ -70,7 +70,7 @@ fn an_operator_manages_users_and_downloads_a_backup_that_can_be_restored() {
     let bytes = page.wait_for("the file", "saved.arrayBuffer().then((bytes) => [...new Uint8Array(bytes)])");
     let bytes: Vec<u8> = serde_json::from_value(bytes).expect("bytes");
     std::fs::write(cluster.folder.path().join("saved"), bytes).expect("written");
-    assert!(cluster.synod("snapshot status saved").contains("2 keys"));
+    assert!(cluster.synod("snapshot status saved").contains("2 etcd keys"));
     go(&mut page, "cluster");
     shows(&mut page, ".hero [href='#admin']", "ago");
     assert_unharmed(&mut page);
