@@ -134,9 +134,9 @@ fn next_function(source: &str) -> Option<(&str, &str, &str)> {
     let (mut end, mut closing) = (0, None);
     for line in source.split_inclusive('\n') {
         end += line.len();
-        let mut words =
-            line.split_whitespace().skip_while(|word| word.starts_with("pub") || *word == "const");
-        if words.next() == Some("fn") {
+        // `pub(in path)` is two words.
+        let is_qualifier = |word: &str| word.starts_with("pub") || word.ends_with(')') || word == "const";
+        if line.split_whitespace().find(|word| !is_qualifier(word)) == Some("fn") {
             let indentation = &line[..line.len() - line.trim_start().len()];
             closing = Some(format!("\n{indentation}}}\n"));
         }
