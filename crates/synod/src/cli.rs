@@ -83,7 +83,7 @@ pub enum Command {
     /// Check which consistency models a recorded history satisfies
     #[command(after_help = check::EXAMPLE)]
     Check(check::Check),
-    /// Test Synod, etcd, ZooKeeper, PostgreSQL or your own system under faults
+    /// Test Synod, etcd, ZooKeeper, Consul, PostgreSQL or your own system under faults
     #[command(after_help = test::EXAMPLE)]
     Test(Box<test::Test>),
     /// Show a member's flight recording on the laboratory page
@@ -161,7 +161,7 @@ pub enum Command {
     /// Register PostgreSQL databases, other clusters and HTTP services for transactions and sagas
     #[command(subcommand, after_help = participant::EXAMPLE)]
     Participant(participant::ParticipantCommand),
-    /// Measure throughput and latency of any etcd v3 endpoint
+    /// Measure throughput and latency of any server with the API of etcd or ZooKeeper
     #[command(after_help = bench::EXAMPLE)]
     Bench(bench::Bench),
     /// Reduce a failing simulation to a minimal one, and explain it

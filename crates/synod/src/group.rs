@@ -41,8 +41,8 @@ pub struct GroupAdd {
     /// Client addresses of the new members, separated by commas
     #[arg(value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub members: Vec<String>,
-    /// Most that any member's clock differs from true time. Each request takes twice as long. Required for
-    /// the second group
+    /// Most that any member's clock differs from true time. Each request takes at least twice this time.
+    /// Required for the second group
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub clock_error_max: Option<Duration>,
     #[command(flatten)]

@@ -140,7 +140,7 @@ pub struct Serve {
     /// Origin of web pages that may send requests to this member, such as `https://example.org`
     #[arg(long, env = "SYNOD_ALLOW_ORIGIN", value_delimiter = ' ', value_name = "ORIGIN")]
     pub allow_origin: Vec<String>,
-    /// Allow `POST /fault` to cut links. For tests and demos only
+    /// Allow `POST /fault` to cut links and damage files. For tests and demos only
     #[arg(long, env = "SYNOD_FAULT_INJECTION")]
     pub fault_injection: bool,
     #[command(flatten)]

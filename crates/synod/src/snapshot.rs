@@ -31,7 +31,7 @@ Examples:
   synod snapshot restore monday.snapshot --data-dir all --initial-cluster \\
     n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
 
-A snapshot contains everything on the cluster's log, including passwords of
+A snapshot contains all data of the cluster, including the passwords of
 registered databases. See docs/operations.md.";
 
 /// Subcommands of `synod snapshot`.
