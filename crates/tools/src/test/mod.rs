@@ -108,10 +108,10 @@ pub struct Test {
     /// random]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
-    /// Number of nodes, from 1 to 9 [default: 3 for synod, etcd and zookeeper]
+    /// Number of nodes, from 1 to 9 [default: 3 for synod, etcd, zookeeper and consul]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=targets::NODES_MAX as i64))]
     nodes: Option<u8>,
-    /// Program of the nodes [default: etcd, java or postgres from PATH, or this program]
+    /// Program of the nodes [default: etcd, java, consul or postgres from PATH, or this program]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Consensus protocol of synod: raft, multi-paxos, zab or viewstamped [default: raft]

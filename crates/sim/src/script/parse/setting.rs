@@ -117,8 +117,11 @@ impl Line<'_> {
             other => {
                 return Err(unknown(
                     other,
-                    "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, `duplicate`, \
-                     `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `api`, `auto-compaction`, `verify`, `expect` or `at`",
+                    "`protocol`, `nodes`, `seed`, `for`, `transport`, `latency`, `detect`, `loss`, \
+                     `duplicate`, `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, \
+                     `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, \
+                     `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `api`, \
+                     `auto-compaction`, `verify`, `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }
