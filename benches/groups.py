@@ -133,6 +133,8 @@ def main():
             first.ask('POST', '/v1/ranges', {'action': 'split', 'keyspace': 'bank', 'key': str(place)})
             first.move('bank', str(place), place + 1)
         print(f'groups: {busiest(clusters):.0f} µs at the busiest member', flush=True)
+        # The member has closed the idle connection.
+        first = Client(endpoint)
         for part in range(MIB * 4):
             pairs = [{'key': f'{part:04}/{key:02}', 'value': os.urandom(2048).hex()} for key in range(64)]
             first.commit('bulk', [{'put': pair} for pair in pairs])
