@@ -29,3 +29,4 @@ pub use state::{
     MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry, Resolution,
     Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
+pub use state::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};

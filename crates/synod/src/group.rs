@@ -31,6 +31,8 @@ pub enum GroupCommand {
     List(Cluster),
     /// Move all ranges of a group to the others, and then remove it
     Remove(GroupRemove),
+    /// Cancel the removal of a group
+    Keep(GroupRemove),
     /// Turn the automatic splits and moves on or off
     Balance(GroupBalance),
 }
@@ -49,7 +51,7 @@ pub struct GroupAdd {
     pub cluster: Cluster,
 }
 
-/// Options of `synod group remove`.
+/// Options of `synod group remove` and `keep`.
 #[derive(Args, Debug)]
 pub struct GroupRemove {
     /// Number of the group
@@ -75,17 +77,10 @@ pub fn run(command: &GroupCommand) -> Done {
             let layout = api::call(cluster, Method::GET, "/v1/groups", None)?;
             report(cluster, &layout, &table(&layout))
         }
-        GroupCommand::Remove(GroupRemove { group, cluster }) => {
-            let begun = api::call(cluster, Method::DELETE, &format!("/v1/groups/{group}"), None)?;
-            let layout = follow(cluster, begun, |layout| {
-                let left = &items(layout, "groups").iter().find(|it| it["id"] == *group)?["ranges"];
-                Some(format!("{left} ranges left. {}", moving(layout).unwrap_or_default()))
-            })?;
-            report(
-                cluster,
-                &layout,
-                &format!("removed group {group}: stop its members, and delete their data"),
-            )
+        GroupCommand::Remove(options) => remove(options),
+        GroupCommand::Keep(GroupRemove { group, cluster }) => {
+            let layout = api::call(cluster, Method::POST, &format!("/v1/groups/{group}/keep"), None)?;
+            report(cluster, &layout, &format!("group {group} stays, and accepts ranges"))
         }
         GroupCommand::Balance(GroupBalance { state, cluster }) => {
             let layout =
@@ -171,6 +166,27 @@ fn add(GroupAdd { members, clock_error_max, cluster }: &GroupAdd) -> Done {
     )
 }
 
+fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
+    let find = |layout: &Value| items(layout, "groups").iter().find(|it| it["id"] == *group).cloned();
+    let begun = api::call(cluster, Method::DELETE, &format!("/v1/groups/{group}"), None)?;
+    let layout = follow(cluster, begun, |layout| {
+        let it = find(layout).filter(|it| it["state"] == "draining")?;
+        Some(format!(
+            "{} ranges left. {}",
+            it["ranges"],
+            obstacle(&it).or(moving(layout)).unwrap_or_default()
+        ))
+    })?;
+    if find(&layout).is_some() {
+        return Err(Failure::No(format!("The removal was cancelled. Keep group {group} running.")));
+    }
+    report(cluster, &layout, &format!("removed group {group}: stop its members, and delete their data"))
+}
+
+fn obstacle(group: &Value) -> Option<String> {
+    Some(format!("the removal of group {} waits for {}", group["id"], group["waits-for"].as_str()?))
+}
+
 fn table(layout: &Value) -> String {
     let mut lines = vec!["group  state        ranges       size     load  endpoints".to_owned()];
     for group in items(layout, "groups") {
@@ -185,5 +201,6 @@ fn table(layout: &Value) -> String {
         error.map(|us| format!("clock-error-max {:?}, balancer {balancer}", Duration::from_micros(us))),
     );
     lines.extend(moving(layout));
+    lines.extend(items(layout, "groups").iter().filter_map(obstacle));
     lines.join("\n")
 }

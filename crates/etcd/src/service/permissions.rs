@@ -118,6 +118,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("GET /v1/groups", Admin),
     ("POST /v1/groups", Admin),
     ("DELETE /v1/groups/{group}", Admin),
+    ("POST /v1/groups/{group}/keep", Admin),
     ("POST /v1/ranges", Admin),
     ("PUT /v1/balancer", Admin),
     // The body is sealed with the secret of the groups.

@@ -83,6 +83,7 @@ pub fn detach(
     let coordinator = commit::Config::new(coordinator_of(old));
     let mut host =
         ProcessHost::new(HostConfig { member, coordinator, orchestrator: saga::Limits::default() });
+    state.exclude_other_clusters()?;
     state.go_offline();
     settle(&mut host, state, &mut applied)?;
     let unfinished = Unfinished { sagas, ..remaining(&host, state)? };

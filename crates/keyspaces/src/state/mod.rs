@@ -22,7 +22,7 @@
 //! | `m` | the [`Membership`] in a cluster with several groups |
 //! | `t`, id of a commit that some participant has not acknowledged | its version |
 //! | `w` | the [`Transfer`] |
-//! | `d`, id of a move, a number | a key that has changed during the move |
+//! | `d`, id of a move, a number | a value, a replaced value or a receipt that was written during the move |
 
 mod contacts;
 mod groups;
@@ -42,6 +42,7 @@ pub use groups::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
     GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
 };
+pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
@@ -348,6 +349,9 @@ impl Keyspaces {
             && let Some(space) = self.registry.keyspace(name)
         {
             let id = space.id;
+            if let Some(refusal) = self.prepare_drop(space.clone(), *force)? {
+                return Ok(Err(refusal));
+            }
             if self.resolution(id)? == Resolution::InDoubt || self.is_in_open_commit(id)? {
                 return Ok(Err(Refusal::InTransaction(name.clone())));
             }

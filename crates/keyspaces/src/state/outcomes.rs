@@ -4,11 +4,11 @@
 //! coordinator's commit, or with the beginning of the saga. An entry that finds a receipt under its key has
 //! no effect. So of all requests with one key, only the first in the log takes effect, under any leaders.
 
-use super::groups::{Budget, Span};
+use super::groups::{Budget, Changed, Span};
 use super::{KeyspaceId, Keyspaces, Version, decode};
 use bytes::Bytes;
 use std::fmt;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, TxnId};
 use synod_protocols::saga::SagaId;
@@ -133,6 +133,9 @@ pub(super) enum Expiring {
 
 wire_format!(enum Expiring { 1 => Receipt { id, anchor }, 2 => Saga { saga } });
 
+/// A receipt with its key.
+pub(super) type KeptReceipt = (IdempotencyKey, Receipt);
+
 fn receipt_key(id: &[u8]) -> Vec<u8> {
     [b"i", id].concat()
 }
@@ -157,40 +160,61 @@ impl Keyspaces {
     pub(super) fn keep_outcome(&mut self, key: &IdempotencyKey, receipt: Receipt) {
         self.put_receipt(key, receipt);
         self.begin_retention(&Expiring::Receipt { id: key.id.clone(), anchor: key.anchor.clone() });
+        if let Some((space, anchor)) = &key.anchor {
+            self.note_change(*space, anchor, |anchor| Changed::Receipt { id: key.id.clone(), anchor });
+        }
     }
 
-    /// Copies the receipts of an interval, from the place `next` of the queue on. True at its end.
-    pub(super) fn copy_receipts(
-        &self,
-        span: &Span,
-        next: &mut Version,
-        budget: &mut Budget,
-        copies: &mut Vec<(IdempotencyKey, Receipt)>,
-    ) -> Result<bool, ModelError> {
-        let (mut entries, mut has_all, mut examined) = (Vec::new(), true, Budget::default());
-        self.table.scan_from(
-            QUEUE,
-            &self.clock.outcomes_swept.max(*next).key(QUEUE),
-            &mut |place, entry| {
-                has_all = examined.take(entry.len());
-                entries.push((Version::in_key(&place, QUEUE.len()), entry.clone()));
-                if has_all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            },
-        )?;
-        for (place, entry) in entries {
-            if let Expiring::Receipt { id, anchor: Some((space, key)) } = decode(entry)?
-                && span.contains(space, key.as_bytes())
-                && let Some(stored) = self.table.get(&receipt_key(&id))?
-            {
-                if !budget.take(key.len() + stored.len()) {
-                    return Ok(false);
-                }
-                let (request, receipt) = decode(stored)?;
-                copies.push((IdempotencyKey { id, request, anchor: Some((space, key)) }, receipt));
-            }
-            *next = Version(place.0 + 1);
+    /// Stores a receipt of another group. It stays true for ever, so the copies of both groups simply expire.
+    pub(super) fn adopt_receipt(&mut self, (key, receipt): KeptReceipt) -> Result<(), ModelError> {
+        if self.receipt(&key)?.is_none() {
+            self.keep_outcome(&key, receipt);
         }
-        Ok(has_all)
+        Ok(())
+    }
+
+    /// Returns a receipt that has not expired, with its size.
+    pub(super) fn kept_receipt(
+        &self,
+        id: Bytes,
+        anchor: (KeyspaceId, String),
+    ) -> Result<Option<(KeptReceipt, usize)>, ModelError> {
+        let Some(stored) = self.table.get(&receipt_key(&id))? else { return Ok(None) };
+        let (bytes, (request, receipt)) = (anchor.1.len() + stored.len(), decode(stored)?);
+        Ok(Some(((IdempotencyKey { id, request, anchor: Some(anchor) }, receipt), bytes)))
+    }
+
+    /// Returns the first receipts at some places of the queue, and the place of the next ones. Without an
+    /// interval, those of all ranges count.
+    pub(super) fn receipts_in(
+        &self,
+        span: Option<&Span>,
+        places: RangeInclusive<Version>,
+    ) -> Result<(Vec<KeptReceipt>, Option<Version>), ModelError> {
+        let (mut entries, mut next, mut examined) = (Vec::new(), None, Budget::default());
+        let first = self.clock.outcomes_swept.max(*places.start()).key(QUEUE);
+        self.table.scan_from(QUEUE, &first, &mut |place, entry| {
+            let place = Version::in_key(&place, QUEUE.len());
+            if !places.contains(&place) || !examined.take(entry.len()) {
+                next = places.contains(&place).then_some(place);
+                return ControlFlow::Break(());
+            }
+            entries.push((place, entry.clone()));
+            ControlFlow::Continue(())
+        })?;
+        let (mut found, mut budget) = (Vec::new(), Budget::default());
+        for (place, entry) in entries {
+            if let Expiring::Receipt { id, anchor: Some(anchor) } = decode(entry)?
+                && span.is_none_or(|span| span.contains(anchor.0, anchor.1.as_bytes()))
+                && let Some((kept, bytes)) = self.kept_receipt(id, anchor)?
+            {
+                if !budget.take(bytes) {
+                    return Ok((found, Some(place)));
+                }
+                found.push(kept);
+            }
+        }
+        Ok((found, next))
     }
 
     pub(super) fn begin_retention(&mut self, expiring: &Expiring) {

@@ -181,6 +181,20 @@ impl Prepared {
         })
     }
 
+    /// Returns the keys that transactions of some coordinators want to write.
+    pub(super) fn written_by(
+        &self,
+        is_selected: impl Fn(NodeId) -> bool,
+    ) -> impl Iterator<Item = (KeyspaceId, &str)> {
+        let promises = self.0.iter().filter(move |(txn, _)| is_selected(txn.coordinator));
+        let branches = promises.flat_map(|(_, promise)| &promise.branches);
+        branches.flat_map(|(space, branch)| branch.writes.iter().map(|op| (*space, op.key())))
+    }
+
+    pub(super) fn awaits(&self, coordinator: NodeId, at: Version) -> bool {
+        self.0.iter().any(|(txn, it)| txn.coordinator == coordinator && !it.is_committed && it.version <= at)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,5 +1,6 @@
 //! Registry of the keyspaces and external participants.
 
+use super::GroupId;
 use super::contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX};
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -163,6 +164,10 @@ pub enum Refusal {
     Coordinators,
     /// Some ranges of the keyspace are not in the first group.
     Spread(String),
+    /// These groups must close the keyspace first. Repeat the command when they have.
+    Closing(String, Vec<GroupId>),
+    /// A backup of several groups is reading the keyspace.
+    InBackup(String),
     /// This is not the first group.
     OtherGroup,
     /// The command cannot be decoded.
@@ -222,6 +227,15 @@ impl fmt::Display for Refusal {
                 "the keyspace `{name}` has ranges in other groups: run `synod group balance off`, and move \
                  them to group 1 first"
             ),
+            Refusal::Closing(name, groups) => write!(
+                f,
+                "the keyspace `{name}` was not dropped, because one of its groups ({}) is unreachable or has \
+                 an open transaction: see `synod group list`, and try again",
+                groups.iter().map(GroupId::to_string).collect::<Vec<_>>().join(", ")
+            ),
+            Refusal::InBackup(name) => {
+                write!(f, "a backup is reading the keyspace `{name}`: try again when it has ended")
+            }
             Refusal::OtherGroup => {
                 f.write_str("only the first group does this: send the request to its members")
             }

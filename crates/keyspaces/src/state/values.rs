@@ -1,5 +1,6 @@
 //! Reads of the values of keyspaces on the log: the stored ones, or those of a snapshot.
 
+use super::versions::Undone;
 use super::{KeyspaceId, Keyspaces, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -198,26 +199,37 @@ impl Keyspaces {
     ) -> Result<Page, ModelError> {
         let (mut page, mut after) = (Page::new(max), Bytes::copy_from_slice(after));
         while !page.is_full() {
-            let room = max - page.pairs.len();
-            let stored = self.stored_page(space, (prefix, &after), room)?;
-            let at = if let View::At(at) = view { at } else { self.version() };
-            let undone = self.replaced_values(space, (prefix, &after), (stored.last(), room), at)?;
-            let range = Range { prefix, after: &after, last: undone.last.as_deref() };
-            let committed = match view {
-                View::At(at) => self.committed_changes(space, range, at)?,
-                View::Stored | View::Pending(_) => Changes::new(),
-            };
-            let newer =
-                view.pending().flatten().chain(&committed).filter(|(key, _)| range.contains(key.as_bytes()));
-            let stored = stored.pairs.into_iter().filter(|(key, _)| range.contains(key));
-            let mut part: BTreeMap<_, _> = stored.map(|(key, value)| (key, Some(value))).collect();
-            part.extend(undone.values.into_iter().filter(|(key, _)| self.owns(space, key)));
-            part.extend(newer.map(|(key, value)| (Bytes::from(key.clone()), value.clone())));
-            let _ = part.into_iter().try_for_each(|pair| page.push(pair));
-            let Some(last) = undone.last else { break };
+            let part = self.part_in(view, space, (prefix, &after), max - page.pairs.len())?;
+            let _ = part.values.into_iter().try_for_each(|pair| page.push(pair));
+            let Some(last) = part.last else { break };
             after = last;
         }
         Ok(page)
+    }
+
+    /// Reads up to `room` stored keys, and as many replaced ones.
+    pub(super) fn part_in(
+        &self,
+        view: View<'_>,
+        space: KeyspaceId,
+        (prefix, after): (&[u8], &[u8]),
+        room: usize,
+    ) -> Result<Undone, ModelError> {
+        let stored = self.stored_page(space, (prefix, after), room)?;
+        let at = if let View::At(at) = view { at } else { self.version() };
+        let undone = self.replaced_values(space, (prefix, after), (stored.last(), room), at)?;
+        let range = Range { prefix, after, last: undone.last.as_deref() };
+        let committed = match view {
+            View::At(at) => self.committed_changes(space, range, at)?,
+            View::Stored | View::Pending(_) => Changes::new(),
+        };
+        let newer =
+            view.pending().flatten().chain(&committed).filter(|(key, _)| range.contains(key.as_bytes()));
+        let stored = stored.pairs.into_iter().filter(|(key, _)| range.contains(key));
+        let mut part: BTreeMap<_, _> = stored.map(|(key, value)| (key, Some(value))).collect();
+        part.extend(undone.values.into_iter().filter(|(key, _)| self.owns(space, key)));
+        part.extend(newer.map(|(key, value)| (Bytes::from(key.clone()), value.clone())));
+        Ok(Undone { values: part, last: undone.last })
     }
 
     fn stored_page(

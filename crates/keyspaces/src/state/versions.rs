@@ -10,6 +10,7 @@
 //!
 //! Expiry raises the *horizon*: the oldest version that can still be read.
 
+use super::groups::{Budget, Changed, Span};
 use super::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, decode, value_key};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -30,6 +31,9 @@ const KEY_END: [u8; 2] = [0, 1];
 const EXAMINED_MAX: usize = 100_000;
 /// Size from which on one expiry takes no further entries of a queue, in bytes.
 const DUE_BYTES_MAX: usize = 1 << 20;
+
+/// Time after which an expiry is repeated that a backup has delayed.
+const HELD_PAUSE: Duration = Duration::from_secs(1);
 
 /// A state of all keyspaces on the log. It is close to the leader's time in microseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,7 +75,7 @@ impl Version {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
     now: Version,
-    horizon: Version,
+    pub(super) horizon: Version,
     /// Version of the last entry that has left the queue of versions. Scans begin there, because the map
     /// would have to pass all removed entries.
     swept: Version,
@@ -83,7 +87,10 @@ pub(super) struct Clock {
 
 wire_format!(struct Clock { now, horizon, swept, outcomes_swept, expired_saga });
 
-/// Replaced values by key, up to a last key.
+/// An entry of the undo log: the key, the version that changed it, and the encoded old value.
+pub(super) type Replaced = (String, Version, Bytes);
+
+/// Values at an earlier version by key, up to a last key.
 pub(super) struct Undone {
     pub(super) values: BTreeMap<Bytes, Option<Bytes>>,
     /// Last key that is covered. `None` for all keys with the prefix.
@@ -185,12 +192,22 @@ impl Keyspaces {
                 Some(value) => self.table.put(&stored, value),
                 None => self.table.remove(&stored),
             }
-            self.note_change(space, &key);
+            self.note_change(space, &key, |key| Changed::Value { key });
             if version > self.clock.swept {
                 self.table.put(&version.key(&undo_entries(space, key.as_bytes())), old.to_bytes());
+                self.note_change(space, &key, |key| Changed::Replaced { key, version });
                 changed.push(key);
             }
         }
+        self.queue_changes(space, version, changed)
+    }
+
+    fn queue_changes(
+        &mut self,
+        space: KeyspaceId,
+        version: Version,
+        mut changed: Vec<String>,
+    ) -> Result<(), ModelError> {
         if !changed.is_empty() {
             let place = [&version.key(QUEUE)[..], &space.0.to_be_bytes()].concat();
             // Two groups may give the same version to transactions that do not conflict.
@@ -293,6 +310,7 @@ impl Keyspaces {
         keys_max: usize,
     ) -> Result<Option<Duration>, ModelError> {
         let (due, left) = self.due(QUEUE, self.clock.swept, retention, keys_max)?;
+        let held = self.membership().and_then(|it| it.layout.holds.iter().map(|hold| hold.from).min());
         let mut removed = 0;
         for (place, entry) in due {
             if removed >= keys_max {
@@ -300,6 +318,9 @@ impl Keyspaces {
             }
             let (version, (space, keys)): (_, (KeyspaceId, Vec<String>)) =
                 (Version::in_key(&place, QUEUE.len()), decode(entry)?);
+            if held.is_some_and(|from| version > from) {
+                return Ok(Some(HELD_PAUSE));
+            }
             keys.iter().for_each(|key| self.table.remove(&version.key(&undo_entries(space, key.as_bytes()))));
             self.table.remove(&place);
             (self.clock.swept, self.clock.horizon) = (version, self.clock.horizon.max(version));
@@ -330,5 +351,62 @@ impl Keyspaces {
             ControlFlow::Continue(())
         })?;
         Ok((due, next))
+    }
+}
+
+/// The undo log in a move.
+impl Keyspaces {
+    /// Returns some entries of an interval up to the version `last`, and the position of the next ones. The
+    /// first position is empty.
+    pub(super) fn replaced_in(
+        &self,
+        span: &Span,
+        position: &[u8],
+        last: Version,
+    ) -> Result<(Vec<Replaced>, Option<Bytes>), ModelError> {
+        let (mut found, mut next, mut budget) = (Vec::new(), None, Budget::default());
+        let (all, first) = (undo_prefix(span.space, b""), undo_prefix(span.space, span.start.as_bytes()));
+        self.table.scan_from(&all, position.max(&first[..]), &mut |entry, old| {
+            let (key, version) = (key_of(&entry), Version::in_key(&entry, entry.len() - size_of::<u64>()));
+            if !span.contains(span.space, &key) {
+                return ControlFlow::Break(());
+            }
+            if !budget.take(key.len() + old.len()) {
+                // The new entries of a busy key must not keep the scan from its end.
+                let version = if version > last { Version(u64::MAX) } else { version };
+                next = Some(version.key(&undo_entries(span.space, &key)).into());
+                return ControlFlow::Break(());
+            }
+            if self.clock.horizon < version && version <= last {
+                found.push((String::from_utf8_lossy(&key).into_owned(), version, old.clone()));
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok((found, next))
+    }
+
+    pub(super) fn replaced_at(
+        &self,
+        space: KeyspaceId,
+        key: &str,
+        version: Version,
+    ) -> Result<Option<Bytes>, ModelError> {
+        self.table.get(&version.key(&undo_entries(space, key.as_bytes())))
+    }
+
+    /// Adds entries of another group. They stay true after further moves, so they simply expire.
+    pub(super) fn adopt_replaced(
+        &mut self,
+        space: KeyspaceId,
+        entries: Vec<Replaced>,
+    ) -> Result<(), ModelError> {
+        let mut changed = BTreeMap::<Version, Vec<String>>::new();
+        for (key, version, old) in entries {
+            if self.clock.swept < version && self.replaced_at(space, &key, version)?.is_none() {
+                self.table.put(&version.key(&undo_entries(space, key.as_bytes())), old);
+                changed.entry(version).or_default().push(key);
+            }
+        }
+        changed.into_iter().try_for_each(|(version, keys)| self.queue_changes(space, version, keys))
     }
 }

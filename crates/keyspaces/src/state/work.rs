@@ -197,8 +197,11 @@ impl Keyspaces {
     /// Same as [`Keyspaces::read_snapshot`] for one get or scan, with the limits of a plain read.
     pub(crate) fn read_page(&self, branches: &Branches, at: Version) -> Result<Outcome, ModelError> {
         let view = View::At(at);
-        let is_stored =
-            |(space, ops): &&(_, Vec<_>)| self.has_version(at) && !self.predates_move(view, *space, ops);
+        let is_stored = |(space, ops): &&(_, Vec<_>)| {
+            self.registry.keyspace_on_log(*space).is_some()
+                && self.has_version(at)
+                && !self.predates_move(view, *space, ops)
+        };
         let (space, found) = match branches.first().filter(is_stored).map(|(space, ops)| (*space, &ops[..])) {
             Some((space, [KeyOp::Get { key }])) => {
                 let value = self.value_in(view, space, key.as_bytes())?;

@@ -5,7 +5,7 @@
 //! | `synod` | `header` | the [`Header`] |
 //! | `synod` | `ff` and number:8 | a part of the state: pairs that ascend from part to part |
 //! | `synod_keyspaces` | id:8 and number:8 | a part of the [`Contents`] of a causal or eventual keyspace |
-//! | `synod_ranges` | number:8 | with several groups: pairs with the values of all linearizable keyspaces |
+//! | `synod_ranges` | number:8 | with several groups: pairs with the receipts and values of all ranges |
 //!
 //! They contain everything for which etcd's buckets have no place.
 

@@ -1,23 +1,15 @@
 //! The etcd API in a cluster with several groups. Only the first group serves its data and its backups.
 
-use super::{Member, refusal_of};
-use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
+use super::Member;
+use super::export::ReadPart;
 use synod_etcd::service::Rpc;
 use synod_etcd::{Code, Refusal};
-use synod_keyspaces::{Command, GroupCommand, GroupId, KeyspaceId, Keyspaces, Version};
-use synod_protocols::wire::put_bytes;
-use synod_protocols::wire_format;
-use synod_replica::Request;
-use tokio::sync::mpsc;
-
-/// Maximum number of keys in one part of an export.
-const PAGE_KEYS_MAX: u64 = 4_096;
+use synod_keyspaces::GroupId;
 
 /// The knowledge about other groups that the layer above keeps current.
 #[derive(Default)]
 pub(crate) struct GroupStatus {
-    pub(crate) read_page: Option<ReadPage>,
+    pub(crate) read_parts: Option<fn(&Member) -> ReadPart<'_>>,
     /// Highest [version](synod_etcd::auth::Auth::version) of the users that the first group has reported.
     pub(crate) users: u64,
     /// A member of the first group that has answered lately.
@@ -27,22 +19,6 @@ pub(crate) struct GroupStatus {
     /// Fault injection: true if no message reaches or leaves other groups.
     pub(crate) is_cut_off: bool,
 }
-
-/// Reads keys of all groups. The page is empty only at the end of the keyspace.
-pub(crate) type ReadPage = for<'a> fn(&'a Member, PageRequest) -> LocalBoxFuture<'a, Result<Page, String>>;
-
-/// A version, and pairs in order.
-pub(crate) type Page = (Version, Vec<(String, Bytes)>);
-
-#[derive(Clone)]
-pub(crate) struct PageRequest {
-    pub(crate) space: KeyspaceId,
-    pub(crate) after: String,
-    pub(crate) limit: u64,
-    pub(crate) at: Option<Version>,
-}
-
-wire_format!(struct PageRequest { space, after, limit, at });
 
 /// Returns the endpoints of the first group, if this member belongs to another one.
 pub(crate) fn first_group(member: &Member) -> Option<Vec<String>> {
@@ -73,60 +49,4 @@ pub(super) fn method(member: &Member, path: &str) -> Result<Rpc, Refusal> {
         true => Err(Refusal::new(Code::Unavailable, "this member lacks the newest users: try again")),
         false => Rpc::of(path),
     }
-}
-
-/// The snapshot of all linearizable keyspaces that a backup needs beside the first group's state.
-pub(super) struct Export {
-    at: Version,
-    spaces: Vec<KeyspaceId>,
-}
-
-impl Export {
-    /// Returns the export for the current state, if there are several groups.
-    pub(super) fn of(state: &Keyspaces) -> Option<Export> {
-        let mut spaces: Vec<_> = state.division()?.layout.keyspaces.iter().map(|space| space.id).collect();
-        spaces.sort_unstable();
-        Some(Export { at: state.version(), spaces })
-    }
-
-    /// Raises this group's clock above the versions that any group has acknowledged.
-    pub(super) async fn catch_up(member: &Member) -> Result<(), Refusal> {
-        let space = Export::of(member.state().keyspaces()).and_then(|export| export.spaces.first().copied());
-        let Some(space) = space else { return Ok(()) };
-        let (to, _) = read(member, PageRequest { space, after: String::new(), limit: 1, at: None }).await?;
-        let raise = Command::Groups { command: GroupCommand::Raise { to } };
-        member.request(Request::Command(raise.to_log())).await.map(drop).map_err(refusal_of)
-    }
-
-    /// Sends pairs of the map, in ascending parts.
-    pub(super) async fn send(self, member: &Member, parts: &mpsc::Sender<Vec<u8>>) -> Result<(), Refusal> {
-        for space in self.spaces {
-            let mut next = Some(String::new());
-            while let Some(after) = next {
-                let request = PageRequest { space, after, limit: PAGE_KEYS_MAX, at: Some(self.at) };
-                let ((_, mut pairs), mut part) = (read(member, request).await?, Vec::new());
-                for (key, value) in &pairs {
-                    put_bytes(&mut part, &Keyspaces::export_key(space, key));
-                    put_bytes(&mut part, value);
-                }
-                next = pairs.pop().map(|(key, _)| key);
-                // The writer reports why it has ended.
-                if next.is_some() && parts.send(part).await.is_err() {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-async fn read(member: &Member, request: PageRequest) -> Result<Page, Refusal> {
-    let read_page = member.service().groups.read_page.ok_or(Refusal::NO_LEADER)?;
-    read_page(member, request).await.map_err(|why| {
-        let text = format!(
-            "the keys of all groups cannot be read ({why}): try again. A backup needs every group, must end \
-             within `version-retention`, and fails if a range moves meanwhile"
-        );
-        Refusal::new(Code::Unavailable, text)
-    })
 }

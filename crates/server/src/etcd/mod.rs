@@ -22,6 +22,7 @@ mod client;
 mod consul;
 mod defragment;
 mod driver;
+pub(crate) mod export;
 pub(crate) mod groups;
 mod health;
 pub(crate) mod integrity;

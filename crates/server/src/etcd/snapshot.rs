@@ -6,8 +6,8 @@
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
 use crate::etcd::api::MINOR_VERSION;
-use crate::etcd::calls::{Machine, refusal_of};
-use crate::etcd::groups::Export;
+use crate::etcd::calls::Machine;
+use crate::etcd::export::Exporter;
 use crate::etcd::{Member, integrity};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
@@ -23,10 +23,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
 use synod_etcd::{Code, Refusal};
 use synod_replica::disk_space::Reserve;
-use synod_replica::{Part, Request, StateMachine};
+use synod_replica::{Part, StateMachine};
 use synod_runtime::runtime::weak;
 use synod_runtime::task::spawn_local;
-use synod_service::Query;
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant, interval_at, timeout};
@@ -69,7 +68,6 @@ impl Drop for Place {
 struct Snapshot {
     view: <Machine as StateMachine>::View,
     context: Context,
-    export: Option<Export>,
     /// Empty files for the work.
     files: [File; 2],
     /// Estimated length in bytes, until the file is written.
@@ -117,27 +115,31 @@ impl Sink<'_> {
 pub(super) fn send(member: &Rc<Member>, responder: Responder) {
     let member = Rc::clone(member);
     spawn_local(async move {
-        let snapshot = match open(&member).await {
-            Ok(opened) => opened,
-            Err(refusal) => {
-                tracing::warn!("a backup has failed: {}", refusal.message);
-                member.service_mut().stats.refused += 1;
-                return responder.refuse(&refusal);
-            }
-        };
-        let Ok(mut messages) = responder.stream() else { return };
-        match send_while_trusted(&member, snapshot, Sink::Client(&mut messages)).await {
-            Ok(()) => {
-                member.service_mut().backups.last_sent = Some(SystemTime::now());
-                messages.end();
-            }
-            Err(Some(refusal)) => {
-                tracing::warn!("a backup has failed: {}", refusal.message);
-                messages.fail(&refusal);
-            }
-            Err(None) => tracing::info!("a backup was cancelled: the client has disconnected"),
-        }
+        Exporter::during(&member, async |exporter| respond(&member, exporter, responder).await).await;
     });
+}
+
+async fn respond(member: &Member, exporter: &Exporter<'_>, responder: Responder) {
+    let snapshot = match open(member, exporter).await {
+        Ok(opened) => opened,
+        Err(refusal) => {
+            tracing::warn!("a backup has failed: {}", refusal.message);
+            member.service_mut().stats.refused += 1;
+            return responder.refuse(&refusal);
+        }
+    };
+    let Ok(mut messages) = responder.stream() else { return };
+    match send_while_trusted(member, exporter, snapshot, Sink::Client(&mut messages)).await {
+        Ok(()) => {
+            member.service_mut().backups.last_sent = Some(SystemTime::now());
+            messages.end();
+        }
+        Err(Some(refusal)) => {
+            tracing::warn!("a backup has failed: {}", refusal.message);
+            messages.fail(&refusal);
+        }
+        Err(None) => tracing::info!("a backup was cancelled: the client has disconnected"),
+    }
 }
 
 /// Sends a snapshot to a thread. Returns `Err(None)` if that has ended.
@@ -145,38 +147,40 @@ pub(super) async fn send_to_thread(
     member: &Member,
     thread: mpsc::Sender<Blob>,
 ) -> Result<(), Option<Refusal>> {
-    send_while_trusted(member, open(member).await?, Sink::Thread(thread)).await
+    Exporter::during(member, async |exporter| {
+        send_while_trusted(member, exporter, open(member, exporter).await?, Sink::Thread(thread)).await
+    })
+    .await
 }
 
 async fn send_while_trusted(
     member: &Member,
-    mut snapshot: Snapshot,
+    exporter: &Exporter<'_>,
+    snapshot: Snapshot,
     mut sink: Sink<'_>,
 ) -> Result<(), Option<Refusal>> {
     if !member.is_state_trusted() {
         return Err(Some(integrity::refusal(member)));
     }
-    let (export, (parts, received)) = (snapshot.export.take(), mpsc::channel(1));
-    snapshot.context.export.replace(export.is_some().then_some(received));
-    let exporting = async move { Some(export?.send(member, &parts).await) };
+    let (parts, received) = mpsc::channel(1);
+    snapshot.context.export.replace(exporter.is_active().then_some(received));
     tokio::select! {
         biased;
         // The writer takes the end of the channel for the end of the export, so this must come before it.
-        Some(Err(refusal)) = exporting => Err(Some(refusal)),
+        Err(refusal) = exporter.send(parts) => Err(Some(refusal)),
         () = member.distrusted() => Err(Some(integrity::refusal(member))),
         sent = send_all(member, snapshot, &mut sink) => sent,
     }
 }
 
 /// Returns a snapshot with everything that was acknowledged before.
-async fn open(member: &Member) -> Result<Snapshot, Refusal> {
+async fn open(member: &Member, exporter: &Exporter<'_>) -> Result<Snapshot, Refusal> {
     let busy = || {
         let text = format!("this member already sends {SNAPSHOTS_MAX} snapshots: try again later");
         Refusal::new(Code::ResourceExhausted, text)
     };
     let place = Place::take().ok_or_else(busy)?;
-    member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
-    Export::catch_up(member).await?;
+    exporter.catch_up().await?;
     weak::catch_up(member).await.map_err(incomplete)?;
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
@@ -189,6 +193,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
     let keyspaces = member.weak().contents().map_err(incomplete)?;
     let (metadata, view) = member.view().map_err(|error| unreadable(&error))?;
     let state = member.state();
+    exporter.cut(state.keyspaces())?;
     let store = state.store();
     let taken = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let header = Header {
@@ -208,14 +213,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
         export: RefCell::default(),
     };
     let (_, estimate) = state.files().disk_bytes();
-    Ok(Snapshot {
-        view,
-        context,
-        export: Export::of(state.keyspaces()),
-        files,
-        estimate: estimate.max(1),
-        _place: place,
-    })
+    Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
 }
 
 /// The client of `synod` tries another member then.
@@ -242,7 +240,7 @@ fn unwritable(error: &io::Error) -> Refusal {
 
 /// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
 async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> Result<(), Option<Refusal>> {
-    let Snapshot { view, context, files, estimate, _place, .. } = snapshot;
+    let Snapshot { view, context, files, estimate, _place } = snapshot;
     let wait = member.config.answer_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();
     let (send, mut blobs) = mpsc::channel(BLOBS_MAX);

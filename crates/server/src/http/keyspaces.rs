@@ -11,10 +11,18 @@ use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::rc::Rc;
+use std::time::Duration;
 use synod_keyspaces::{Command, Done, Keyspace, Model, NAME_BYTES_MAX, Refusal};
 use synod_protocols::NodeId;
 use synod_replica::{Outcome, Request};
 use synod_service::Query;
+use tokio::time::{Instant, sleep};
+
+/// Time in which all groups must close a keyspace. Otherwise it is not dropped.
+const CLOSE_WAIT: Duration = Duration::from_secs(3);
+
+/// Interval at which a drop checks if they have.
+const CLOSE_POLL: Duration = Duration::from_millis(10);
 
 /// Body of a request to create a keyspace.
 #[derive(Debug, Deserialize)]
@@ -71,9 +79,20 @@ async fn drop_keyspace(member: &Rc<Member>, call: &Call, name: &str) -> Result<R
     if !force && !space.model.is_on_log() && super::keys::weak_holds_keys(member, &space)? {
         return Err(refusal(Refusal::HoldsKeys(space.name)));
     }
-    match change(member, Command::Drop { name: name.to_owned(), force }).await? {
-        Done::Keyspace(space) => Ok(json_response(StatusCode::OK, &shown(&space))),
-        _ => unreachable!("a drop is answered by what was dropped"),
+    let deadline = Instant::now() + CLOSE_WAIT;
+    let is_closing = || {
+        member.state().keyspaces().closing().is_some_and(|it| it.space != space.id || it.has_keys.is_none())
+    };
+    loop {
+        match apply(member, Command::Drop { name: name.to_owned(), force }).await? {
+            Ok(Done::Keyspace(space)) => return Ok(json_response(StatusCode::OK, &shown(&space))),
+            Ok(_) => unreachable!("a drop is answered by what was dropped"),
+            Err(Refusal::Closing(..)) if Instant::now() < deadline => {}
+            Err(why) => return Err(refusal(why)),
+        }
+        while is_closing() && Instant::now() < deadline {
+            sleep(CLOSE_POLL).await;
+        }
     }
 }
 
@@ -165,11 +184,15 @@ pub(super) fn no_randomness(error: std::io::Error) -> ApiError {
 
 /// Applies a change of the registry on all members.
 pub(super) async fn change(member: &Member, command: Command) -> Result<Done, ApiError> {
+    apply(member, command).await?.map_err(refusal)
+}
+
+async fn apply(member: &Member, command: Command) -> Result<Result<Done, Refusal>, ApiError> {
     match member.request(Request::Command(command.to_log())).await? {
         Outcome::Applied {
             response: synod_service::Response::Keyspaces(synod_keyspaces::Response::Registry(done)),
             ..
-        } => done.map_err(refusal),
+        } => Ok(done),
         _ => unreachable!("a command about keyspaces is answered in kind"),
     }
 }
@@ -186,6 +209,8 @@ pub(super) fn refusal(refusal: Refusal) -> ApiError {
         Refusal::InTransaction(_) => (StatusCode::CONFLICT, "keyspace-in-transaction"),
         Refusal::InCommit(_) => (StatusCode::CONFLICT, "participant-in-transaction"),
         Refusal::Spread(_) | Refusal::OtherGroup => (StatusCode::CONFLICT, "layout"),
+        Refusal::Closing(..) => (StatusCode::SERVICE_UNAVAILABLE, "group-unavailable"),
+        Refusal::InBackup(_) => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
         Refusal::Endpoints => (StatusCode::BAD_REQUEST, "address"),
         Refusal::Coordinators => (StatusCode::CONFLICT, "too-many"),
         Refusal::Malformed => (StatusCode::BAD_REQUEST, "malformed"),

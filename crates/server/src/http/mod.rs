@@ -158,7 +158,11 @@ fn body_bytes_max(config: &Config) -> usize {
 /// Returns the maximum size of a request of another group, in bytes.
 fn link_bytes_max(member: &Member) -> usize {
     body_bytes_max(&member.config)
-        + member.state().keyspaces().membership().map_or(0, |_| link::BODY_BYTES_MAX)
+        + member
+            .state()
+            .keyspaces()
+            .membership()
+            .map_or(0, |it| link::reads_bytes_max(it.layout.keyspaces.len()))
 }
 
 /// Responds to a client before the member has started, with the reason `waits`. A gRPC client sees a closed

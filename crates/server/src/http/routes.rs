@@ -61,6 +61,7 @@ fn router() -> Router {
         .add("GET /v1/groups", groups::show)
         .add("POST /v1/groups", groups::add)
         .add("DELETE /v1/groups/{group}", groups::remove)
+        .add("POST /v1/groups/{group}/keep", groups::keep)
         .add("POST /v1/ranges", groups::change_range)
         .add("PUT /v1/balancer", groups::set_balancer)
         .add("POST /v1/group/messages", groups::exchange)

@@ -54,7 +54,7 @@ impl Transactions {
         let databases = Rc::default();
         let transactions =
             Transactions { member: Rc::clone(member), mailbox: host::spawn(member, &databases), databases };
-        member.service_mut().groups.read_page = Some(groups::read_page);
+        member.service_mut().groups.read_parts = Some(groups::read_parts);
         spawn_local(groups::watch(transactions.clone()));
         transactions
     }

@@ -1,5 +1,7 @@
 //! Clusters with several groups. Each group has one member here: `synod test groups` has nine processes.
 
+mod data;
+
 use crate::backup::{restored, save};
 use crate::client::{Answer, ask};
 use crate::common::*;
@@ -75,8 +77,16 @@ fn layout(first: &str) -> Value {
 
 /// Starts separate clusters. The first has the accounts `a` and `z`.
 fn start<const N: usize>() -> ([Cluster; N], [String; N]) {
-    let clusters =
-        [(); N].map(|()| Cluster::with(1, |config| config.request_timeout = Duration::from_secs(3)));
+    start_with(|_| ())
+}
+
+fn start_with<const N: usize>(change: fn(&mut synod_server::Config)) -> ([Cluster; N], [String; N]) {
+    let clusters = [(); N].map(|()| {
+        Cluster::with(1, |config| {
+            config.request_timeout = Duration::from_secs(3);
+            change(config);
+        })
+    });
     let endpoints = clusters.each_ref().map(|cluster| cluster.endpoint(cluster.leader()));
     succeed(&endpoints[0], "PUT", "/v1/keyspaces/bank", &json!({"model": "linearizable"}));
     commit(&endpoints[0], &["a", "z"].map(|key| json!({"put": {"key": key, "value": "0"}})).into());
@@ -85,7 +95,11 @@ fn start<const N: usize>() -> ([Cluster; N], [String; N]) {
 
 /// Starts groups without a balancer. The second has the keys from `m` on.
 fn divided<const N: usize>() -> ([Cluster; N], [String; N]) {
-    let (clusters, endpoints) = start();
+    divided_with(|_| ())
+}
+
+fn divided_with<const N: usize>(change: fn(&mut synod_server::Config)) -> ([Cluster; N], [String; N]) {
+    let (clusters, endpoints) = start_with(change);
     let first = &endpoints[0];
     endpoints[1..]
         .iter()
@@ -213,7 +227,7 @@ fn requests_that_would_hide_or_lose_data_are_refused() {
         (invite(&first, &first), "first group"),
         (invite(&used, &second), "not from this member's cluster"),
         (send(&used, "POST", "/v1/groups", &json!({"members": ["http://127.0.0.1:1"]})), "clock-error-max"),
-        (send(&second, "DELETE", "/v1/keyspaces/bank?force=true", &Value::Null), "other groups"),
+        (send(&second, "DELETE", "/v1/keyspaces/bank", &Value::Null), "contains keys"),
         (send(&second, "DELETE", "/v1/groups/1", &Value::Null), "cannot be removed"),
         (
             send(&first, "POST", "/v1/ranges", &json!({"action": "merge", "keyspace": "bank", "key": "m"})),

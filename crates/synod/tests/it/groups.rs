@@ -25,4 +25,5 @@ fn the_example_of_the_guide_works() {
     let other = Demo::with_options("new-group", &["--nodes", "1"]);
     assert!(demo.surely(&["group", "add", &other.endpoints]).starts_with("added group 4"));
     other.surely(&["status"]);
+    assert!(demo.surely(&["group", "keep", "4"]).starts_with("group 4 stays"));
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use synod_check::judge::Consistency;
 
 /// Minimum duration of the load without `--for` and `--rounds`.
-const TIME_DEFAULT: Duration = Duration::from_secs(30);
+pub const TIME_DEFAULT: Duration = Duration::from_secs(30);
 /// Minimum number of clients without `--clients`.
 const CLIENTS_DEFAULT: usize = 6;
 

@@ -23,6 +23,9 @@ pub const BOUNDARY_BYTES_MAX: usize = 256;
 /// Maximum declared error of the clocks. Each request takes twice as long.
 pub const CLOCK_ERROR_MAX: Duration = Duration::from_millis(500);
 
+/// Maximum number of backups in progress. A further one is refused.
+const HOLDS_MAX: usize = 32;
+
 /// Marks the id of a keyspace in another group. The ids of coordinators are lower.
 const REMOTE: u64 = 1 << 63;
 
@@ -80,14 +83,14 @@ pub struct Group {
 
 wire_format!(struct Group { id, coordinator, endpoints, state });
 
-/// Progress of a group's removal. It never goes back.
+/// Progress of a group's removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {
     /// The group accepts ranges.
     Active,
     /// Its ranges are moving to other groups.
     Draining,
-    /// It has no range and no unfinished commit. Its members may stop.
+    /// It has no range, and no group waits for one of its commits. Its members may stop.
     Removed,
 }
 
@@ -132,7 +135,7 @@ pub struct Range {
     pub span: Span,
     /// The owner.
     pub group: GroupId,
-    /// Version of its last move. Earlier versions are too old, because replaced values do not move.
+    /// Oldest version that its earlier owners have passed on.
     pub since: Version,
 }
 
@@ -152,6 +155,31 @@ pub struct Move {
 }
 
 wire_format!(struct Move { id, span, from, to });
+
+/// A backup in progress. It delays the expiry of versions, the removal of groups and the drop of keyspaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hold {
+    id: u64,
+    /// Oldest version that the backup may read.
+    pub(crate) from: Version,
+    /// Version of the layout with its last renewal.
+    pub(crate) renewed: Version,
+}
+
+wire_format!(struct Hold { id, from, renewed });
+
+/// A keyspace that accepts no work, because it is about to be dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Closing {
+    /// Version of the layout in which it was closed.
+    pub id: Version,
+    /// The keyspace.
+    pub space: KeyspaceId,
+    /// True if any group has one of its keys. `None` until all owners have reported.
+    pub has_keys: Option<bool>,
+}
+
+wire_format!(struct Closing { id, space, has_keys });
 
 /// The groups of a cluster, and their ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,10 +202,15 @@ pub struct Layout {
     pub ranges: Vec<Range>,
     /// The move in progress.
     pub moving: Option<Move>,
+    /// The drop in progress.
+    pub closing: Option<Closing>,
+    /// The backups in progress. Each group removes lapsed ones from its own copy.
+    pub holds: Vec<Hold>,
 }
 
 wire_format!(struct Layout {
-    version, placement, clock_error_us, secret, is_balancing, groups, keyspaces, ranges, moving
+    version, placement, clock_error_us, secret, is_balancing, groups, keyspaces, ranges, moving,
+    closing, holds
 });
 
 /// A change of the layout.
@@ -197,10 +230,12 @@ pub enum Change {
         /// The group.
         group: GroupId,
     },
-    /// Completes the removal of a group that has reported that it is drained.
+    /// Completes the removal of a group, after reports that none of its commits is unfinished.
     Remove {
         /// The group.
         group: GroupId,
+        /// The placement for which these reports hold.
+        placement: Version,
     },
     /// Updates the endpoints of a group.
     Locate {
@@ -236,12 +271,12 @@ pub enum Change {
     Finish {
         /// The move.
         id: Version,
-        /// Clock of the source after its last use of the range.
+        /// Oldest version that the source still had at the end.
         since: Version,
     },
-    /// Aborts a move.
+    /// Aborts a move, or opens a closed keyspace.
     Cancel {
-        /// The move.
+        /// The move or the drop.
         id: Version,
     },
     /// Turns the balancer on or off.
@@ -249,12 +284,43 @@ pub enum Change {
         /// True to turn it on.
         is_on: bool,
     },
+    /// Cancels the removal of a group.
+    Keep {
+        /// The group.
+        group: GroupId,
+    },
+    /// Adds or renews a [`Hold`].
+    Hold {
+        /// Random number of the backup.
+        id: u64,
+        /// Oldest version that it may read.
+        from: Version,
+        /// All clocks are raised to this version.
+        floor: Version,
+    },
+    /// Removes a [`Hold`].
+    Release {
+        /// Random number of the backup.
+        id: u64,
+    },
+    /// Closes a keyspace, and aborts a move of its keys.
+    Close {
+        /// The keyspace.
+        space: KeyspaceId,
+    },
+    /// Records that all owners have closed a keyspace.
+    Closed {
+        /// The drop.
+        id: Version,
+        /// True if one of them has keys.
+        has_keys: bool,
+    },
 }
 
 wire_format!(enum Change {
     1 => Add { invitation, coordinator, endpoints },
     2 => Drain { group },
-    3 => Remove { group },
+    3 => Remove { group, placement },
     4 => Locate { group, endpoints },
     5 => Split { space, key },
     6 => Merge { space, key },
@@ -262,6 +328,11 @@ wire_format!(enum Change {
     8 => Finish { id, since },
     9 => Cancel { id },
     10 => Balance { is_on },
+    11 => Keep { group },
+    12 => Hold { id, from, floor },
+    13 => Release { id },
+    14 => Close { space },
+    15 => Closed { id, has_keys },
 });
 
 impl Wire for Box<Layout> {
@@ -287,6 +358,8 @@ impl Layout {
             keyspaces: Vec::new(),
             ranges: Vec::new(),
             moving: None,
+            closing: None,
+            holds: Vec::new(),
         }
     }
 
@@ -310,6 +383,28 @@ impl Layout {
         self.place(space, key).map_or(GroupId::FIRST, |place| self.ranges[place].group)
     }
 
+    /// Returns the groups that have a range, in order.
+    pub fn owners(&self) -> impl Iterator<Item = GroupId> {
+        self.live_groups().map(|group| group.id).filter(|id| self.ranges.iter().any(|it| it.group == *id))
+    }
+
+    pub(crate) fn owners_of(&self, space: KeyspaceId) -> impl Iterator<Item = GroupId> {
+        self.owners().filter(move |id| self.ranges.iter().any(|it| (it.group, it.span.space) == (*id, space)))
+    }
+
+    pub(super) fn range(&self, space: KeyspaceId, key: &str) -> Option<&Range> {
+        self.place(space, key.as_bytes()).map(|place| &self.ranges[place])
+    }
+
+    pub(super) fn hold(&self, id: u64) -> Option<&Hold> {
+        self.holds.iter().find(|hold| hold.id == id)
+    }
+
+    /// True if a backup may still need the receipts of a group that has no range any more.
+    pub fn holds_groups(&self) -> bool {
+        self.holds.iter().any(|hold| hold.from < self.placement)
+    }
+
     /// Returns the ranges that an operation uses.
     pub(crate) fn ranges_of(&self, space: KeyspaceId, op: &KeyOp) -> &[Range] {
         let rest = &self.ranges[self.place(space, op.key().as_bytes()).unwrap_or(self.ranges.len())..];
@@ -331,6 +426,7 @@ impl Layout {
                 self.ranges.insert(place, range);
             }
         }
+        self.closing.take_if(|closing| keyspaces.iter().all(|space| space.id != closing.space));
         self.keyspaces = keyspaces;
     }
 
@@ -347,10 +443,11 @@ impl Layout {
                 self.live_mut(group)?.state = GroupState::Draining;
                 self.moving.take_if(|moving| moving.to == group);
             }
-            Change::Remove { group } if self.is_drained(group) => {
+            Change::Keep { group } => self.live_mut(group)?.state = GroupState::Active,
+            Change::Remove { group, placement } if placement == self.placement && self.is_drained(group) => {
                 self.live_mut(group)?.state = GroupState::Removed
             }
-            Change::Remove { group } => return Err(format!("{group} is not drained")),
+            Change::Remove { group, .. } => return Err(format!("{group} is not drained")),
             Change::Locate { group, endpoints } => self.live_mut(group)?.endpoints = endpoints,
             Change::Split { space, key } => self.split(space, key)?,
             Change::Merge { space, key } => self.merge(space, &key)?,
@@ -358,18 +455,37 @@ impl Layout {
             Change::Finish { id, since } => {
                 let Move { span, to, .. } = self.end_move(id)?;
                 let place = self.resting_place(span.space, &span.start)?;
+                let since = since.max(self.ranges[place].since);
                 (self.ranges[place], self.placement) = (Range { span, group: to, since }, self.version);
             }
+            Change::Cancel { id } if self.closing.is_some_and(|it| it.id == id) => self.closing = None,
             Change::Cancel { id } => _ = self.end_move(id)?,
             Change::Balance { is_on } => self.is_balancing = is_on,
+            Change::Hold { id, from, .. } => {
+                self.holds.retain(|hold| hold.id != id);
+                if self.holds.len() >= HOLDS_MAX {
+                    return Err(format!("{HOLDS_MAX} backups are in progress, which is the maximum"));
+                }
+                self.holds.push(Hold { id, from, renewed: self.version });
+            }
+            Change::Release { id } => self.holds.retain(|hold| hold.id != id),
+            Change::Close { space } => {
+                self.moving.take_if(|moving| moving.span.space == space);
+                self.closing = Some(Closing { id: self.version, space, has_keys: None });
+            }
+            Change::Closed { id, has_keys } => {
+                let closing = self.closing.as_mut().filter(|it| it.id == id);
+                closing.ok_or("the keyspace is open again")?.has_keys = Some(has_keys);
+            }
         }
         Ok(())
     }
 
-    /// True if a group has no range, and cannot get one any more.
+    /// True if a group is being removed, has no range, and is not needed by a backup.
     pub(crate) fn is_drained(&self, id: GroupId) -> bool {
         self.group(id).is_some_and(|group| group.state == GroupState::Draining)
             && self.ranges.iter().all(|range| range.group != id)
+            && !self.holds_groups()
     }
 
     /// Checks that there is room for a further group.
@@ -444,6 +560,9 @@ impl Layout {
         match &self.moving {
             Some(same) if same.to == to && same.span.contains(space, key.as_bytes()) => return Ok(()),
             Some(_) => return Err("another range is moving: try again when it has arrived".into()),
+            None if self.closing.is_some_and(|closing| closing.space == space) => {
+                return Err("the keyspace is being dropped: see `synod keyspace list`".into());
+            }
             None => {}
         }
         if self.live_mut(to)?.state != GroupState::Active {

@@ -14,22 +14,28 @@
 //! 2. A decision gets a version above all votes. Every participant writes at that version, and raises its
 //!    clock to it, also if it has only read.
 //! 3. A read at a version waits until the applied clock has reached it, and for earlier prepared writes.
-//! 4. The target of a move raises its clock to that of the source.
+//! 4. The target of a move raises its clock to that of the source, with each chunk.
 //!
 //! These rules make histories serializable, whatever the wall clocks show. The host adds commit wait.
 
+mod closing;
+mod export;
 mod layout;
 mod parts;
 mod restore;
+#[cfg(test)]
+mod tests;
 mod transfer;
 
+pub use export::{Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME};
 pub(crate) use layout::GROUP_IDS_MAX;
 pub use layout::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, GROUPS_MAX, Group, GroupId, GroupState, Layout, Move,
     RANGES_MAX, Range, Span,
 };
+pub use layout::{Closing, Hold};
 pub(crate) use parts::{Assembly, Parts, participant_in};
-pub(super) use transfer::Budget;
+pub(super) use transfer::{Budget, Changed};
 pub use transfer::{Chunk, Cursor, Transfer};
 
 use super::{Command, KeyspaceId, Keyspaces, Model, ProcessId, Refusal, Version, View, decode};
@@ -75,7 +81,7 @@ pub enum GroupCommand {
     /// Stores a part of the moving range, at its target.
     Stage {
         /// The part.
-        chunk: Chunk,
+        chunk: Box<Chunk>,
     },
     /// Removes some keys that the group does not own.
     Sweep,
@@ -83,6 +89,11 @@ pub enum GroupCommand {
     Raise {
         /// Lowest new value.
         to: Version,
+    },
+    /// Forgets the holds that were not renewed in time. This needs no first group.
+    Lapse {
+        /// The newest renewal that is too old.
+        renewed: Version,
     },
 }
 
@@ -94,6 +105,7 @@ wire_format!(enum GroupCommand {
     5 => Stage { chunk },
     6 => Sweep,
     7 => Raise { to },
+    8 => Lapse { renewed },
 });
 
 /// The timestamps that the leader of a group adds to an entry.
@@ -173,6 +185,9 @@ impl Keyspaces {
     /// Returns the reason why this group cannot do the work now. It may succeed later, or in another group.
     pub(crate) fn misplacement(&self, space: KeyspaceId, ops: &[KeyOp]) -> Option<commit::Refusal> {
         let Membership { own, layout, .. } = self.membership()?;
+        if layout.closing.is_some_and(|closing| closing.space == space) {
+            return Some(commit::Refusal::Unavailable { why: "the keyspace is being dropped".into() });
+        }
         let is_part = ops.last().is_some_and(is_placement);
         let refusal = |op: &KeyOp| {
             if let KeyOp::Unchanged { since, .. } = op
@@ -195,7 +210,7 @@ impl Keyspaces {
         ranges.filter(|range| range.span.space == space).map(|range| range.since).max().unwrap_or_default()
     }
 
-    /// True if the work needs values that were replaced before their range moved.
+    /// True if the work needs versions that had expired before their range moved.
     pub(super) fn predates_move(&self, view: View<'_>, space: KeyspaceId, ops: &[KeyOp]) -> bool {
         let Some(Membership { layout, .. }) = self.membership() else { return false };
         ops.iter().filter(|op| !is_placement(op)).any(|op| {
@@ -219,6 +234,12 @@ impl Keyspaces {
     /// True if a commit of this group's coordinator is not acknowledged by all.
     pub(crate) fn has_decisions(&self) -> Result<bool, ModelError> {
         Ok(self.first(DECISIONS, DECISIONS)?.is_some())
+    }
+
+    /// Returns the groups whose decisions are missing for transactions that were prepared up to a version.
+    pub(crate) fn awaited_groups(&self, at: Version) -> Vec<GroupId> {
+        let groups = self.membership().into_iter().flat_map(|it| it.layout.live_groups());
+        groups.filter(|group| self.prepared.awaits(group.coordinator, at)).map(|group| group.id).collect()
     }
 
     /// Gives each new commit among the coordinator's records its version.
@@ -284,9 +305,15 @@ impl Keyspaces {
                 }
             }
             GroupCommand::Freeze { id } => self.freeze(id),
-            GroupCommand::Stage { chunk } => self.stage(chunk)?,
+            GroupCommand::Stage { chunk } => self.stage(*chunk)?,
             GroupCommand::Sweep => self.sweep_unowned()?,
             GroupCommand::Raise { to } => self.raise(to),
+            GroupCommand::Lapse { renewed } => {
+                if let Some(Membership { coordinator, mut layout, .. }) = self.membership().cloned() {
+                    layout.holds.retain(|hold| hold.renewed > renewed);
+                    self.install(coordinator, layout)?;
+                }
+            }
         }
         Ok(Ok(()))
     }
@@ -297,7 +324,6 @@ impl Keyspaces {
         let space = match command {
             Command::Seal { .. } => return None,
             _ if *own != GroupId::FIRST => return Some(Refusal::OtherGroup),
-            Command::Drop { name, .. } => self.registry.keyspace(name)?,
             Command::Contact { space, .. } => self.registry.keyspace_on_log(*space)?,
             _ => return None,
         };
@@ -330,8 +356,7 @@ impl Keyspaces {
             Change::Move { space, .. } if self.has_contacts(*space)? => {
                 return Ok(Err("another cluster uses this keyspace, so it stays in the first group".into()));
             }
-            // The target's clock then follows the version of the layout.
-            Change::Finish { since, .. } => self.raise(*since),
+            Change::Hold { floor, .. } => self.raise(*floor),
             _ => {}
         }
         let mut layout = self.next_layout(old);

@@ -1,22 +1,37 @@
 //! The restore of a cluster with several groups, as a cluster of one.
 //!
-//! A backup has the state of the first group, and an *export*: a snapshot of all linearizable keyspaces at
-//! that state's version. The export replaces the stored values of these keyspaces.
+//! A backup has the state of the first group, and an [export](super::export) at that state's version. The
+//! export replaces the stored values of all linearizable keyspaces, and adds the other groups' receipts.
 
 use super::{Budget, DECISIONS, MEMBERSHIP_KEY, Span, Timing, Transfer};
-use crate::state::{KeyspaceId, Keyspaces, PREFIX, Version, value_key};
+use crate::state::{Keyspaces, PREFIX, Version, decode, value_key};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use synod_replica::model::ModelError;
 
-/// Prefix of the export in the table. The key of a value follows it.
+/// Prefix of the export in the table. The key of a value follows it, or `i` and a receipt's number.
 const EXPORT: &[u8] = b"z";
 
+/// Returns the map key under which a restore expects an exported item.
+pub(super) fn export_key(key: &[u8]) -> Bytes {
+    // A table keeps its pairs under `k`.
+    [&[PREFIX, b'k'], EXPORT, key].concat().into()
+}
+
 impl Keyspaces {
-    /// Returns the map key under which a restore expects an exported value.
-    pub fn export_key(space: KeyspaceId, key: &str) -> Vec<u8> {
-        // A table keeps its pairs under `k`.
-        [&[PREFIX, b'k'], EXPORT, &value_key(space, key.as_bytes())].concat()
+    /// Takes the writes that other clusters have prepared out of the export. A restore aborts them, but
+    /// they may have committed below the cut while the export was read.
+    pub(crate) fn exclude_other_clusters(&mut self) -> Result<(), ModelError> {
+        let Some(it) = self.division() else { return Ok(()) };
+        let written = self.prepared.written_by(|id| it.layout.group_of(id).is_none());
+        let keys: Vec<_> = written.map(|(space, key)| value_key(space, key.as_bytes())).collect();
+        for key in keys {
+            match self.table.get(&key)? {
+                Some(locked) => self.table.put(&[EXPORT, &key].concat(), locked),
+                None => self.table.remove(&[EXPORT, &key].concat()),
+            }
+        }
+        Ok(())
     }
 
     /// Lets processes run without a log, and so without a leader's timestamps.
@@ -53,7 +68,10 @@ impl Keyspaces {
         })?;
         for (key, value) in &pairs {
             self.table.remove(key);
-            self.table.put(&key[EXPORT.len()..], value.clone());
+            match &key[EXPORT.len()..] {
+                [b'i', ..] => self.adopt_receipt(decode(value.clone())?)?,
+                key => self.table.put(key, value.clone()),
+            }
         }
         Ok(pairs.pop().map(|(key, _)| key))
     }

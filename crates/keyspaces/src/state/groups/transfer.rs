@@ -1,7 +1,7 @@
 //! The move of a range, at its source and at its target.
 //!
-//! 1. The first group puts the move into the layout. The source then lists the keys that change.
-//! 2. The target fetches the values, the receipts and the changed keys in chunks. Writes continue.
+//! 1. The first group puts the move into the layout. The source then lists all that it writes to the range.
+//! 2. The target fetches the values, the replaced values, the receipts and then that list. Writes continue.
 //! 3. When the target has caught up, the source *freezes* the range: it refuses new work on it. Once its
 //!    prepared transactions have ended, it sends the last chunk.
 //! 4. The first group changes the owner in the layout. Until then it may cancel the move.
@@ -12,11 +12,14 @@
 //! because the list of changed keys is in the log, and only a frozen state ends it.
 
 use super::{Move, Span};
+use crate::state::outcomes::KeptReceipt;
 use crate::state::values::VALUE_PREFIX_BYTES;
-use crate::state::{IdempotencyKey, KeyspaceId, Keyspaces, Receipt, Version, decode, value_key};
+use crate::state::versions::Replaced;
+use crate::state::{KeyspaceId, Keyspaces, Version, decode, value_key};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use synod_protocols::{Wire, wire_format};
+use synod_protocols::{DecodeError, Reader, Wire, wire_format};
 use synod_replica::model::ModelError;
 
 const TRANSFER_KEY: &[u8] = b"w";
@@ -30,8 +33,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes that each pair counts in addition to its size, so that their number is limited too.
 const PAIR_BYTES: usize = 128;
 
-/// Number of chunks with changed keys after which the source freezes, although the target is still behind.
-const ROUNDS_MAX: u64 = 256;
+/// Number of chunks in a row without a gain on the writes, after which the source freezes nevertheless.
+const ROUNDS_MAX: u64 = 64;
 
 /// A group's progress in moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,35 +57,88 @@ wire_format!(struct Transfer { is_frozen, changed, cursor, unowned, steps });
 /// Position in the data of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
-    /// Next key to copy.
-    key: String,
-    has_values: bool,
-    /// Next place in the source's queue of outcomes.
-    receipts: Version,
-    /// Next place in the list of changed keys.
-    changed: u64,
-    rounds: u64,
+    phase: Phase,
+    /// The source's clock at the first chunk. All that is newer is in the list of changes.
+    began: Option<Version>,
     /// True if the source should freeze.
     pub is_caught_up: bool,
-    /// After the last chunk: the source's clock.
+    /// After the last chunk: the oldest version that the source has.
     pub end: Option<Version>,
     /// Size of the keys and values so far.
     pub bytes: u64,
 }
 
-wire_format!(struct Cursor { key, has_values, receipts, changed, rounds, is_caught_up, end, bytes });
+wire_format!(struct Cursor { phase, began, is_caught_up, end, bytes });
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Phase {
+    Values {
+        key: String,
+    },
+    Replaced {
+        position: Bytes,
+    },
+    Receipts {
+        place: Version,
+    },
+    /// `left_min` is the shortest rest of the list so far, and `rounds` the number of chunks since then.
+    Changes {
+        place: u64,
+        left_min: u64,
+        rounds: u64,
+    },
+}
+
+wire_format!(enum Phase {
+    1 => Values { key },
+    2 => Replaced { position },
+    3 => Receipts { place },
+    4 => Changes { place, left_min, rounds },
+});
+
+impl Default for Phase {
+    fn default() -> Phase {
+        Phase::Values { key: String::new() }
+    }
+}
+
+/// An entry of the list of changes. Each names one item, because two large ones do not fit into a log entry.
+pub(in crate::state) enum Changed {
+    Value { key: String },
+    Replaced { key: String, version: Version },
+    Receipt { id: Bytes, anchor: String },
+}
+
+wire_format!(enum Changed {
+    1 => Value { key },
+    2 => Replaced { key, version },
+    3 => Receipt { id, anchor },
+});
 
 /// A part of the data of a move.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
     pub(crate) id: Version,
     pub(crate) from: Cursor,
     next: Cursor,
+    /// The source's clock.
+    clock: Version,
     values: Vec<(String, Option<Bytes>)>,
-    receipts: Vec<(IdempotencyKey, Receipt)>,
+    replaced: Vec<Replaced>,
+    receipts: Vec<KeptReceipt>,
 }
 
-wire_format!(struct Chunk { id, from, next, values, receipts });
+wire_format!(struct Chunk { id, from, next, clock, values, replaced, receipts });
+
+impl Wire for Box<Chunk> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        Chunk::encode(self, out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Box<Chunk>, DecodeError> {
+        Chunk::decode(input).map(Box::new)
+    }
+}
 
 /// The size of a chunk so far.
 #[derive(Default)]
@@ -144,39 +200,84 @@ impl Keyspaces {
 
     /// Reads the next chunk, at the source.
     pub(crate) fn chunk(&self, Move { id, span, .. }: &Move, from: &Cursor) -> Result<Chunk, ModelError> {
-        let (values, receipts) = Default::default();
-        let mut chunk = Chunk { id: *id, from: from.clone(), next: from.clone(), values, receipts };
-        let (next, mut budget) = (&mut chunk.next, Budget::default());
-        if !from.has_values {
-            let (pairs, key) = self.stored_in(span, &from.key)?;
-            chunk.values = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
-            (next.has_values, next.key) = (key.is_none(), key.unwrap_or_default());
-        } else if self.copy_receipts(span, &mut next.receipts, &mut budget, &mut chunk.receipts)? {
-            while next.changed < self.transfer.changed {
-                let key: String =
-                    decode(self.table.get(&changed_key(*id, next.changed))?.unwrap_or_default())?;
-                let value = self.value(span.space, key.as_bytes())?;
-                if !budget.take(key.len() + value.as_ref().map_or(0, Bytes::len)) {
-                    break;
-                }
-                chunk.values.push((key, value));
-                next.changed += 1;
+        let (id, clock) = (*id, self.version());
+        let mut chunk = Chunk { id, from: from.clone(), next: from.clone(), clock, ..Chunk::default() };
+        let began = *chunk.next.began.get_or_insert(clock);
+        chunk.next.phase = match from.phase {
+            Phase::Values { ref key } => {
+                let (pairs, next) = self.stored_in(span, key)?;
+                chunk.values = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+                next.map_or(Phase::Replaced { position: Bytes::new() }, |key| Phase::Values { key })
             }
-            let has_all = next.changed >= self.transfer.changed;
-            next.rounds += 1;
-            next.is_caught_up |= has_all || next.rounds >= ROUNDS_MAX;
-            next.end = (has_all && self.is_quiet()).then(|| self.version());
-        }
+            Phase::Replaced { ref position } => {
+                let (replaced, next) = self.replaced_in(span, position, began)?;
+                chunk.replaced = replaced;
+                next.map_or(Phase::Receipts { place: Version(0) }, |position| Phase::Replaced { position })
+            }
+            Phase::Receipts { place } => {
+                let (receipts, next) = self.receipts_in(Some(span), place..=began)?;
+                chunk.receipts = receipts;
+                let changes = Phase::Changes { place: 0, left_min: u64::MAX, rounds: 0 };
+                next.map_or(changes, |place| Phase::Receipts { place })
+            }
+            Phase::Changes { place, left_min, rounds } => {
+                let place = self.copy_changes(span.space, place, &mut chunk)?;
+                let left = self.transfer.changed.saturating_sub(place);
+                let rounds = if left < left_min { 0 } else { rounds + 1 };
+                chunk.next.is_caught_up |= left == 0 || rounds >= ROUNDS_MAX;
+                chunk.next.end = (left == 0 && self.is_quiet()).then_some(self.clock.horizon);
+                Phase::Changes { place, left_min: left.min(left_min), rounds }
+            }
+        };
         let sizes = chunk.values.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        next.bytes += sizes.sum::<usize>() as u64;
+        chunk.next.bytes += sizes.sum::<usize>() as u64;
         Ok(chunk)
     }
 
-    /// Lists a changed key if it is moving.
-    pub(in crate::state) fn note_change(&mut self, space: KeyspaceId, key: &str) {
-        if let Some(moving) = self.own_move().filter(|it| it.span.contains(space, key.as_bytes())) {
+    /// Fills a chunk from the list of changes. Returns the next place in that list.
+    fn copy_changes(&self, space: KeyspaceId, first: u64, chunk: &mut Chunk) -> Result<u64, ModelError> {
+        let (mut budget, mut copied) = (Budget::default(), BTreeSet::new());
+        for place in first..self.transfer.changed {
+            match decode(self.table.get(&changed_key(chunk.id, place))?.unwrap_or_default())? {
+                Changed::Value { key } if !copied.insert(key.clone()) => {}
+                Changed::Value { key } => {
+                    let value = self.value(space, key.as_bytes())?;
+                    if !budget.take(key.len() + value.as_ref().map_or(0, Bytes::len)) {
+                        return Ok(place);
+                    }
+                    chunk.values.push((key, value));
+                }
+                Changed::Replaced { key, version } => {
+                    let old = self.replaced_at(space, &key, version)?;
+                    if !budget.take(key.len() + old.as_ref().map_or(0, Bytes::len)) {
+                        return Ok(place);
+                    }
+                    chunk.replaced.extend(old.map(|old| (key, version, old)));
+                }
+                Changed::Receipt { id, anchor } => {
+                    let (kept, bytes) = self.kept_receipt(id, (space, anchor))?.unzip();
+                    if !budget.take(bytes.unwrap_or(0)) {
+                        return Ok(place);
+                    }
+                    chunk.receipts.extend(kept);
+                }
+            }
+        }
+        Ok(first.max(self.transfer.changed))
+    }
+
+    /// Lists a change if its key is moving away.
+    pub(in crate::state) fn note_change(
+        &mut self,
+        space: KeyspaceId,
+        key: &str,
+        change: impl FnOnce(String) -> Changed,
+    ) {
+        if let Some(moving) = self.own_move().filter(|it| it.span.contains(space, key.as_bytes()))
+            && self.owns(space, key.as_bytes())
+        {
             let place = changed_key(moving.id, self.transfer.changed);
-            self.table.put(&place, key.to_owned().to_bytes());
+            self.table.put(&place, change(key.to_owned()).to_bytes());
             self.transfer.changed += 1;
             self.store_transfer();
         }
@@ -208,12 +309,10 @@ impl Keyspaces {
                 None => self.table.remove(&key),
             }
         }
-        // A receipt stays true for ever, so the copies of both groups simply expire.
-        for (key, receipt) in chunk.receipts {
-            if self.receipt(&key)?.is_none() {
-                self.keep_outcome(&key, receipt);
-            }
-        }
+        // No state has a receipt from after its own version. The cut of a backup relies on that.
+        self.raise(chunk.clock);
+        self.adopt_replaced(space, chunk.replaced)?;
+        chunk.receipts.into_iter().try_for_each(|kept| self.adopt_receipt(kept))?;
         (self.transfer.is_frozen, self.transfer.cursor) = (chunk.next.end.is_some(), chunk.next);
         self.transfer.steps += 1;
         self.store_transfer();

@@ -6,6 +6,7 @@
 
 use super::Usage;
 use crate::{Change, GroupId, GroupState, Layout, RANGES_MAX, Range};
+use std::collections::BTreeSet;
 
 /// Total size below which sizes do not matter, in bytes.
 const BYTES_MIN: u64 = 1 << 20;
@@ -53,10 +54,12 @@ pub(crate) fn next_change(
             targets.iter().min_by(|(_, one), (_, other)| dot(*one, *one).total_cmp(&dot(*other, *other)))?;
         return Some(move_to(range, *to));
     }
-    if !layout.is_balancing || usage.iter().any(Option::is_none) {
+    // A silent group is left out, with its ranges.
+    if !layout.is_balancing || ranges().any(|(place, _)| usage[place].is_none()) {
         return None;
     }
-    let (share, mut best) = (1.0 / layout.live_groups().count() as f64, None);
+    let groups: BTreeSet<_> = ranges().map(|(_, it)| it.group).chain(targets.iter().map(|it| it.0)).collect();
+    let (share, mut best) = (1.0 / groups.len().max(1) as f64, None);
     for (place, range) in ranges() {
         let (weight, from) = (weights[place], of_group(range.group));
         let square = dot(weight, weight);
@@ -72,14 +75,17 @@ pub(crate) fn next_change(
             best = best.filter(|(highest, _)| *highest >= rank).or(Some((rank, change)));
         }
     }
-    best.map(|(_, change)| change).or_else(|| merge(layout, &weights, share))
+    best.map(|(_, change)| change).or_else(|| merge(layout, &weights, share, &groups))
 }
 
 /// Makes room for splits, by merging two light neighbours. Few ranges are left as the operator has made them.
-fn merge(layout: &Layout, weights: &[Weight], share: f64) -> Option<Change> {
+fn merge(layout: &Layout, weights: &[Weight], share: f64, groups: &BTreeSet<GroupId>) -> Option<Change> {
     let is_light = |weight: &Weight| dot(*weight, *weight).sqrt() < TOLERANCE * share / 4.0;
     let (pair, _) = layout.ranges.windows(2).zip(weights.windows(2)).find(|(pair, weights)| {
-        pair[0].span.end.is_some() && pair[0].group == pair[1].group && weights.iter().all(is_light)
+        pair[0].span.end.is_some()
+            && pair[0].group == pair[1].group
+            && groups.contains(&pair[0].group)
+            && weights.iter().all(is_light)
     })?;
     (weights.len() > RANGES_MAX / 2)
         .then(|| Change::Merge { space: pair[1].span.space, key: pair[1].span.start.clone() })
@@ -180,6 +186,17 @@ mod tests {
         layout.change(Change::Balance { is_on: false }).unwrap();
         layout.change(Change::Drain { group: GroupId(2) }).unwrap();
         assert_eq!(settle(&mut layout, 4_096, |_| 1)[1], (0, 0));
+    }
+
+    #[test]
+    fn a_silent_group_does_not_stop_the_others() {
+        let (mut layout, space) = (layout(3), KeyspaceId(1));
+        layout.change(Change::Split { space, key: "m".into() }).unwrap();
+        layout.ranges[1].group = GroupId(3);
+        let span = layout.ranges[0].span.clone();
+        let usage = Usage { span, bytes: BYTES_MIN, load: 0, middle: Some("f".into()) };
+        let change = next_change(&layout, &[&usage], &[GroupId(1), GroupId(2)], |it| it.group != GroupId(3));
+        assert_eq!(change, Some(Change::Split { space, key: "f".into() }));
     }
 
     #[test]

@@ -12,11 +12,9 @@ pub use clock::ClockSample;
 pub use survey::Usage;
 
 use crate::state::{Chunk, Cursor};
-use crate::{Branches, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version};
-use synod_protocols::{Describe, NodeId, commit, wire_format};
-
-/// Maximum size of the data that one group returns to another for a snapshot, in bytes. A larger one aborts.
-pub const ANSWER_BYTES_MAX: usize = 8 << 20;
+use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version};
+use bytes::Bytes;
+use synod_protocols::{Describe, NodeId, Wire, commit, wire_format};
 
 /// A message from the leader of one group to that of another.
 #[derive(Clone, Debug)]
@@ -30,6 +28,22 @@ pub struct Envelope {
 }
 
 wire_format!(struct Envelope { from, to, layout, message });
+
+impl Envelope {
+    /// Returns an id that a message shares with its repetitions, if it can be large. A link should drop those
+    /// while the first one is on its way.
+    pub fn subject(&self) -> Option<(&'static str, Bytes)> {
+        let id = match &self.message {
+            Message::Commit { space, message: commit::Message::Prepare { txn, .. }, .. } => {
+                (*space, *txn).to_bytes()
+            }
+            Message::Forward { id, .. } | Message::Answer { id, .. } => id.to_bytes(),
+            Message::Chunk { chunk } => (chunk.id, chunk.from.clone()).to_bytes(),
+            _ => return None,
+        };
+        Some((self.name(), id))
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum Message {
@@ -67,7 +81,7 @@ pub(super) enum Message {
         from: Cursor,
     },
     Chunk {
-        chunk: Chunk,
+        chunk: Box<Chunk>,
     },
     Report {
         report: Report,
@@ -136,14 +150,18 @@ pub struct Report {
     pub has_wrong_clock: bool,
     /// See [`Transfer::steps`](crate::Transfer::steps).
     pub(super) steps: u64,
-    /// The move for which it has all data, with the source's clock.
+    /// The move for which it has all data, with the source's oldest version.
     pub(super) ready: Option<(Version, Version)>,
     /// True if it can be removed.
     pub(super) is_drained: bool,
+    /// The groups whose decisions its prepared transactions wait for.
+    pub awaited: Vec<GroupId>,
+    /// The drop for which it is ready, with true if it has keys of that keyspace.
+    pub(super) closed: Option<(Version, bool)>,
 }
 
 wire_format!(struct Report {
-    layout, endpoints, usage, moved_bytes, is_full, has_wrong_clock, steps, ready, is_drained
+    layout, endpoints, usage, moved_bytes, is_full, has_wrong_clock, steps, ready, is_drained, awaited, closed
 });
 
 impl Describe for Envelope {

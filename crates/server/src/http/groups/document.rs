@@ -35,6 +35,11 @@ pub(in crate::http) fn paths() -> Value {
         "Its ranges move to other groups. Its members may stop when it is no longer listed.",
         Some(path_parameter("group", "Number of the group.", "2")),
     );
+    let keep = shows(
+        "Cancel the removal of a group",
+        "Ranges that have already moved stay where they are.",
+        Some(path_parameter("group", "Its number.", "2")),
+    );
     let range = shows(
         "Split, merge or move a range",
         "A split or a merge is at `key`. A move takes the range with `key`, and continues in the background.",
@@ -58,6 +63,7 @@ pub(in crate::http) fn paths() -> Value {
     json!({
         "/v1/groups": {"get": show, "post": refused(add)},
         "/v1/groups/{group}": {"delete": refused(remove)},
+        "/v1/groups/{group}/keep": {"post": refused(keep)},
         "/v1/ranges": {"post": finds_nothing(range)},
         "/v1/balancer": {"put": refused(balancer)},
         "/v1/group/messages": {"post": refused(exchange)},
@@ -76,6 +82,7 @@ fn layout() -> Value {
             "id": number, "ranges": number, "bytes": bytes, "load": load,
             "endpoints": {"type": "array", "items": text},
             "state": {"type": "string", "enum": ["active", "draining"]},
+            "waits-for": {"type": "string", "description": "The obstacle to its removal, with advice."},
             "problem": {"type": "string", "enum": ["unreachable", "wrong-clock", "full"]},
         })),
         "ranges": list_of(json!({

@@ -145,14 +145,17 @@ pub(super) async fn add(call: &Call) -> Answer {
 
 /// Begins to drain a group. It is removed when it is empty.
 pub(super) async fn remove(call: &Call) -> Answer {
+    change(call, Change::Drain { group: group_in_path(call)? }).await
+}
+
+/// Cancels the removal of a group.
+pub(super) async fn keep(call: &Call) -> Answer {
+    change(call, Change::Keep { group: group_in_path(call)? }).await
+}
+
+fn group_in_path(call: &Call) -> Result<GroupId, ApiError> {
     let group = call.parameter("group").parse().map(GroupId);
-    change(
-        call,
-        Change::Drain {
-            group: group.map_err(|_| ApiError::malformed("the group is invalid: use its number"))?,
-        },
-    )
-    .await
+    group.map_err(|_| ApiError::malformed("the group is invalid: use its number"))
 }
 
 /// Splits or merges ranges, or begins a move.
@@ -212,6 +215,7 @@ fn divided(layout: &Layout, registry: &Registry, reports: &[(GroupId, Duration, 
         without_nulls(json!({
             "id": id.0, "endpoints": endpoints, "problem": problem, "ranges": own().count(),
             "state": if *state == GroupState::Active { "active" } else { "draining" },
+            "waits-for": obstacle(layout, *id, report).filter(|_| *state == GroupState::Draining),
             "bytes": own().map(|it| Some(it?.bytes)).sum::<Option<u64>>(),
             "load": own().map(|it| Some(it?.load)).sum::<Option<u64>>(),
         }))
@@ -230,6 +234,28 @@ fn divided(layout: &Layout, registry: &Registry, reports: &[(GroupId, Duration, 
         "groups": layout.live_groups().map(group).collect::<Value>(),
         "ranges": layout.ranges.iter().map(range).collect::<Value>(),
     }))
+}
+
+/// Describes what the removal of a group waits for, apart from moves.
+fn obstacle<'a>(
+    layout: &Layout,
+    id: GroupId,
+    report: impl Fn(GroupId) -> Option<&'a Report>,
+) -> Option<String> {
+    if layout.owners().any(|owner| owner == id) {
+        let why = "its members, which have the only copy of its ranges: start them. If they are lost for \
+                   good, restore a backup";
+        return report(id).is_none().then(|| why.to_owned());
+    }
+    let waiting = layout.owners().find_map(|owner| match report(owner) {
+        None => Some(format!("{owner}, which is unreachable: start its members")),
+        Some(it) if it.awaited.contains(&id) => Some(format!(
+            "its transactions in doubt at {owner}: start its members. If they are lost for good, see `synod \
+             txn list` at {owner}"
+        )),
+        Some(_) => None,
+    });
+    waiting.or_else(|| layout.holds_groups().then(|| "the end of a backup".to_owned()))
 }
 
 fn without_nulls(mut object: Value) -> Value {

@@ -4,33 +4,33 @@
 //! together with the request's tag, so an old one is refused. A repeated request is harmless.
 
 use crate::etcd::Member;
-use crate::etcd::groups::{Page, PageRequest};
 use crate::participants::{Base, Client, Credentials};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::transactions::groups::{ANSWER_BYTES_MAX, Envelope};
-use synod_keyspaces::{GroupId, Layout, Secret};
-use synod_protocols::commit::one_line;
+use synod_keyspaces::transactions::groups::Envelope;
+use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, LIST_BYTES_MAX, Layout, Secret};
+use synod_protocols::commit::{READ_BYTES_MAX, one_line};
 use synod_protocols::{NodeId, Wire, wire_format};
+use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub(crate) const PATH: &str = "/v1/group/messages";
 
-/// Maximum size of a request or a response, in bytes. A larger one is refused.
-pub(crate) const BODY_BYTES_MAX: usize = ANSWER_BYTES_MAX + 2 * BATCH_BYTES;
+/// Maximum size of a response, in bytes. The largest value fits. A larger response is refused.
+const BODY_BYTES_MAX: usize = REQUEST_BYTES_MAX_MAX + BATCH_BYTES;
 
 /// Size from which on a request takes no further envelope, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Size of the envelopes that wait for one group, in bytes. Further ones are dropped, and repeated later.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
+const QUEUE_BYTES_MAX: usize = 4 * REQUEST_BYTES_MAX_MAX;
 
 /// Time in which a member must accept envelopes, and again for each batch size. Then the next one is tried.
 const DELIVERY_WAIT: Duration = Duration::from_secs(1);
@@ -54,9 +54,9 @@ pub(crate) enum Question {
         invitation: Box<Layout>,
         users: Bytes,
     },
-    /// For the leader of the first group.
-    Page {
-        request: PageRequest,
+    /// For any member of a group with ranges.
+    Export {
+        request: ExportRequest,
     },
 }
 
@@ -65,7 +65,7 @@ wire_format!(enum Question {
     2 => Clock,
     3 => Users,
     4 => Join { invitation, users },
-    5 => Page { request },
+    5 => Export { request },
 });
 
 pub(super) enum Reply {
@@ -86,8 +86,8 @@ pub(super) enum Reply {
         coordinator: NodeId,
         endpoints: Vec<String>,
     },
-    Page {
-        page: Page,
+    Export {
+        part: Result<ExportPart, ExportError>,
     },
 }
 
@@ -98,7 +98,7 @@ wire_format!(enum Reply {
     4 => Clock { wall_us, users },
     5 => Users { entry },
     6 => Joined { coordinator, endpoints },
-    7 => Page { page },
+    7 => Export { part },
 });
 
 /// A body whose tag is not verified yet.
@@ -169,22 +169,47 @@ impl Caller {
     }
 }
 
-/// A leader's queues to the other groups, each with its size. Dropping them ends their tasks.
+/// Returns the size that a request may have beside two values, in bytes. It has room for a batch, and for a
+/// page or the most that a transaction reads. Small pairs are up to twice as large when they are encoded.
+pub(crate) fn reads_bytes_max(keyspaces: usize) -> usize {
+    2 * (BATCH_BYTES + LIST_BYTES_MAX.max(keyspaces * READ_BYTES_MAX))
+}
+
+/// See [`Envelope::subject`].
+type Subject = (&'static str, Bytes);
+
+/// An encoded envelope, with its subject if it is large.
+type Queued = (Bytes, Option<Subject>);
+
 #[derive(Default)]
-pub(crate) struct Links(BTreeMap<GroupId, (UnboundedSender<Bytes>, Rc<Cell<usize>>)>);
+struct Backlog {
+    /// Size of the envelopes in the queue.
+    bytes: usize,
+    /// The large envelopes that are not delivered yet. Their repetitions would fill the queue.
+    subjects: BTreeSet<Subject>,
+}
+
+/// A leader's queues to the other groups. Dropping them ends their tasks.
+#[derive(Default)]
+pub(crate) struct Links(BTreeMap<GroupId, (UnboundedSender<Queued>, Rc<RefCell<Backlog>>)>);
 
 impl Links {
     pub(crate) fn send(&mut self, member: &Rc<Member>, group: GroupId, envelope: &Envelope) {
-        let (queue, bytes) = self.0.entry(group).or_insert_with(|| {
-            let ((sender, receiver), bytes) = (unbounded_channel(), Rc::default());
-            spawn_local(deliver(Rc::clone(member), group, receiver, Rc::clone(&bytes)));
-            (sender, bytes)
+        let (queue, backlog) = self.0.entry(group).or_insert_with(|| {
+            let ((sender, receiver), backlog) = (unbounded_channel(), Rc::default());
+            spawn_local(deliver(Rc::clone(member), group, receiver, Rc::clone(&backlog)));
+            (sender, backlog)
         });
-        if bytes.get() < QUEUE_BYTES_MAX && !member.service().groups.is_cut_off {
-            let envelope = envelope.to_bytes();
-            bytes.set(bytes.get() + envelope.len());
+        let backlog = &mut *backlog.borrow_mut();
+        let is_repeated = !backlog.subjects.is_empty()
+            && envelope.subject().is_some_and(|it| backlog.subjects.contains(&it));
+        if backlog.bytes < QUEUE_BYTES_MAX && !is_repeated && !member.service().groups.is_cut_off {
+            let encoded = envelope.to_bytes();
+            let subject = if encoded.len() < BATCH_BYTES { None } else { envelope.subject() };
+            backlog.bytes += encoded.len();
+            backlog.subjects.extend(subject.clone());
             // Ignore send errors: the member is stopping.
-            let _ = queue.send(envelope);
+            let _ = queue.send((encoded, subject));
         }
     }
 }
@@ -193,22 +218,24 @@ impl Links {
 async fn deliver(
     member: Rc<Member>,
     group: GroupId,
-    mut queue: UnboundedReceiver<Bytes>,
-    queued: Rc<Cell<usize>>,
+    mut queue: UnboundedReceiver<Queued>,
+    queued: Rc<RefCell<Backlog>>,
 ) {
     let (caller, mut leader, mut was_reached) = (Caller::new(), 0, true);
-    while let Some(first) = queue.recv().await {
+    while let Some((first, mut large)) = queue.recv().await {
         let (mut bytes, mut envelopes) = (first.len(), vec![first]);
         while bytes < BATCH_BYTES
-            && let Ok(next) = queue.try_recv()
+            && let Ok((next, subject)) = queue.try_recv()
         {
             bytes += next.len();
             envelopes.push(next);
+            large = subject;
         }
-        queued.set(queued.get() - bytes);
+        queued.borrow_mut().bytes -= bytes;
         let Some((target, secret)) =
             super::with_layout(&member, |it| Some((it.group(group)?.clone(), it.secret)))
         else {
+            queued.borrow_mut().subjects.clear();
             continue;
         };
         let (question, mut failure) = (Question::Deliver { to: target.coordinator, envelopes }, None);
@@ -227,6 +254,7 @@ async fn deliver(
                 Err(why) => failure = Some(why),
             }
         }
+        queued.borrow_mut().subjects.retain(|subject| Some(subject) != large.as_ref());
         match (std::mem::replace(&mut was_reached, failure.is_none()), failure) {
             (true, Some(why)) => tracing::warn!("{group} cannot be reached: {why}"),
             (false, None) => tracing::info!("{group} can be reached again"),
@@ -234,7 +262,7 @@ async fn deliver(
         }
         if !was_reached {
             while queue.try_recv().is_ok() {}
-            queued.set(0);
+            queued.take();
             tokio::time::sleep(FAILURE_PAUSE).await;
         }
     }

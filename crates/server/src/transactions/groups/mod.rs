@@ -1,23 +1,24 @@
 //! Connects a member to the other groups of its cluster: it answers their requests, adds new ones, compares
 //! clocks, and copies the users.
 
+mod export;
 pub(crate) mod link;
 mod watch;
 
+pub(super) use export::read_parts;
 pub(super) use watch::watch;
 
 use super::host::Event;
 use super::{Transactions, endpoints};
-use crate::etcd::groups::{Page, PageRequest, first_group};
+use crate::etcd::groups::first_group;
 use crate::etcd::{Member, session};
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
 use link::{Caller, Question, Reply, Sealed, seal};
 use std::time::{Duration, SystemTime};
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::transactions::groups::{Envelope, Report};
 use synod_keyspaces::transactions::{
-    Abort, Branch, HostError, Input, Request, Response, TIMEOUT_MAX, Transaction, Work, participant_name,
+    Abort, Branch, HostError, Input, Request, Response, TIMEOUT_MAX, Transaction, Work,
 };
 use synod_keyspaces::{Change, Command, GroupCommand, GroupId, LIST_BYTES_MAX, Layout, Secret, Version};
 use synod_protocols::commit::{Found, KeyOp};
@@ -28,11 +29,8 @@ use synod_replica::Outcome;
 /// Time in which another member must answer a request that needs its log.
 const CALL_WAIT: Duration = Duration::from_secs(15);
 
-/// Number of rounds over the first group's members in which a page of a backup must be read.
-const PAGE_ROUNDS_MAX: usize = 3;
-
-/// Pause between these rounds.
-const PAGE_PAUSE: Duration = Duration::from_secs(1);
+/// A version, and pairs in order.
+type Page = (Version, Vec<(String, Bytes)>);
 
 /// Returns the time since 1970.
 pub(super) fn wall_clock(member: &Member) -> Duration {
@@ -162,28 +160,6 @@ fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<
     Ok(Layout::new(coordinator_of(member.config.cluster_id()), endpoints(member), clock_error, secret))
 }
 
-/// Reads a page of a backup at the leader of this group, which is the first.
-pub(super) fn read_page(member: &Member, request: PageRequest) -> LocalBoxFuture<'_, Result<Page, String>> {
-    Box::pin(async move {
-        let secret =
-            with_layout(member, |layout| Some(layout.secret)).ok_or("this member is being repaired")?;
-        let (question, mut failure) = (Question::Page { request }, "no leader is known".to_owned());
-        for _ in 0..PAGE_ROUNDS_MAX {
-            let leader =
-                member.member_infos().into_iter().find(|it| Some(it.id) == member.log_status().leader);
-            if let Some(address) = leader.and_then(|leader| leader.clients) {
-                let endpoint = format!("{}://{address}", member.config.client_scheme());
-                match Caller::new().ask((&endpoint, secret), &question, CALL_WAIT).await {
-                    Ok(Reply::Page { page }) => return Ok(page),
-                    other => failure = other.err().unwrap_or(failure),
-                }
-            }
-            tokio::time::sleep(PAGE_PAUSE).await;
-        }
-        Err(failure)
-    })
-}
-
 /// Requests of other members.
 impl Transactions {
     /// Returns the sealed response to a request, or `None` if that is not authentic.
@@ -229,11 +205,7 @@ impl Transactions {
                 self.join(own, invitation, users).await.map_err(|error| error.to_string())??;
                 Reply::Joined { coordinator: own, endpoints: endpoints(member) }
             }
-            Question::Page { request: PageRequest { space, after, limit, at } } => {
-                let name = participant_name(member.state().registry(), NodeId(space.0));
-                let page = self.page(&name, KeyOp::Scan { prefix: String::new(), after, limit }, at).await;
-                Reply::Page { page: page.map_err(|error| error.to_string())?.map_err(|abort| abort.why)? }
-            }
+            Question::Export { request } => Reply::Export { part: self.export(request).await? },
         })
     }
 

@@ -198,6 +198,7 @@ fn routes() -> Vec<Case> {
         http("GET /v1/groups", null(), Root),
         http("POST /v1/groups", json!({}), Root),
         http("DELETE /v1/groups/{group}", null(), Root),
+        http("POST /v1/groups/{group}/keep", null(), Root),
         http("POST /v1/ranges", json!({}), Root),
         http("PUT /v1/balancer", json!({}), Root),
         http("POST /v1/group/messages", null(), Nobody),

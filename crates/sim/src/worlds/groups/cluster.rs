@@ -110,6 +110,6 @@ pub(super) fn tell<'a>(
     }
 }
 
-fn cluster_id(group: u64) -> ClusterId {
+pub(super) fn cluster_id(group: u64) -> ClusterId {
     ClusterId(group << 40)
 }

@@ -11,6 +11,8 @@
 //! | a snapshot has one answer, or is too old | by the replay |
 //! | the commits in the order of their versions explain all reads, scans and conditions | by the replay |
 //! | a version lies between its request and its answer, unless clocks are wrong | against virtual time |
+//! | a restored backup has the values, receipts and sagas of one version | by the replay |
+//! | a drop without force loses no key | after each applied entry |
 //! | no lock, move or unowned key remains | after the faults |
 
 mod cluster;
@@ -31,11 +33,19 @@ situations! {
         COMMIT_ACROSS_GROUPS = "transaction committed across groups",
         CONDITION_ACROSS_GROUPS = "condition failed across groups",
         OLD_SNAPSHOT = "earlier snapshot read",
-        TOO_OLD = "snapshot too old",
         REPEAT_AFTER_MOVE = "request repeated after a move",
         SAGA_DONE = "saga done among several groups",
         MOVED = "range moved",
+        BACKUP_ACROSS_MOVE = "range moved during a backup",
+        BACKUP_OUTLIVED_RETENTION = "backup took longer than the retention of versions",
+        BACKUP_WAITED = "backup waited for a transaction in doubt",
+        BACKUP_ABANDONED = "backup left its hold behind",
+        DROPPED = "keyspace dropped in another group",
+        DROP_REFUSED = "drop refused for a key in another group",
+        DEAD_GROUP_REMOVED = "group removed while all of its members were down",
+        REMOVAL_CANCELLED = "removal of a group cancelled",
         MOVE_CANCELLED = "move cancelled",
+        TOO_OLD = "snapshot too old",
         SPLIT = "range split",
         MERGED = "ranges merged",
         GROUP_REMOVED = "group removed",

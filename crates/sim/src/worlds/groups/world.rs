@@ -1,5 +1,7 @@
 //! The world: it sends the clients' requests, records the answers, and checks the end.
 
+mod backup;
+mod dropping;
 mod operator;
 
 use super::cluster::{OPERATOR, Shape, tell};
@@ -63,12 +65,16 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
         open: BTreeMap::new(),
         last_ticket: Ticket(0),
         history: Vec::new(),
+        backups: Default::default(),
         idle_leaders: 0,
         violations: Vec::new(),
     };
     world.shape.add_machines(scenario, &mut world.hosts);
     world.begin();
     world.operate();
+    if !world.operator.has_drops {
+        world.schedule_backups();
+    }
     (0..CLIENTS).for_each(|_| world.hosts.alarm(Time(BEGIN.0), Alarm::Ask));
     world.advance(END);
     let faults = world.hosts.run.counts.faults;
@@ -86,6 +92,7 @@ enum Alarm {
     /// A client makes its next request.
     Ask,
     GiveUp(Ticket),
+    Backup(usize),
     Operate,
     Crash(NodeId),
     Restart(NodeId),
@@ -101,6 +108,7 @@ struct Groups<'a> {
     open: BTreeMap<Ticket, usize>,
     last_ticket: Ticket,
     history: Vec<Observed>,
+    backups: backup::Backups,
     /// Number of leaders that had nothing open when the operator last asked.
     idle_leaders: u64,
     violations: Vec<String>,
@@ -154,7 +162,8 @@ impl Groups<'_> {
     fn ask(&mut self) {
         let orders = self.state(1).and_then(|state| state.registry().keyspace(ORDERS)).map(|space| space.id);
         let (number, rng) = (self.requests.len(), &mut self.rng);
-        let seen = self.history.iter().rev().nth(rng.below(12) as usize).map(|it| it.version);
+        let age_max = pick(rng, &[12, 12, 300]);
+        let seen = self.history.iter().rev().nth(rng.below(age_max) as usize).map(|it| it.version);
         let earlier =
             number.checked_sub(1 + rng.below(40) as usize).filter(|it| self.requests[*it].kind.is_repeated());
         let (kind, ops) = match (rng.below(24), earlier) {
@@ -278,6 +287,7 @@ impl Groups<'_> {
             why = match self.leftover() {
                 _ if !open.is_empty() => format!("the requests {open:?} have no outcome"),
                 _ if self.idle_leaders < GROUPS => "transactions or sagas are open".into(),
+                _ if self.backups.is_running() => "a backup has not ended".into(),
                 Some(leftover) => leftover,
                 None => return Ok(()),
             };
@@ -287,9 +297,11 @@ impl Groups<'_> {
     }
 
     fn check_end(&mut self) -> Result<(), Violation> {
+        self.back_up_when_idle()?;
         let ops = workload::everything();
         self.begin_request(Kind::LastRead, Request::Run(workload::transaction(&ops)), ops);
         self.settle()?;
+        self.check_backups()?;
         history::check_serial_order(&mut self.history)?;
         match history::check_real_time(&self.history) {
             Err(_) if self.operator.clocks == Clocks::Wrong => self.hosts.run.reach(REAL_TIME_LOST),
@@ -364,6 +376,7 @@ impl<'a> World<'a> for Groups<'a> {
         match alarm {
             Alarm::Ask if self.hosts.now() < END => self.ask(),
             Alarm::GiveUp(ticket) => self.on_answer(ticket, Answer::Unknown),
+            Alarm::Backup(slot) => self.back_up(slot),
             Alarm::Operate => self.operate(),
             Alarm::Crash(member) => _ = self.as_machines().crash_if_up(index(member)),
             Alarm::Restart(member) if !self.is_up(index(member)) => self.start(index(member)),

@@ -130,3 +130,15 @@ fn postgres_keeps_the_money_under_kills_and_partitions() {
     assert_cut_off(&ended, "partition", "read");
     assert!(ended.text("n1.log").contains("automatic recovery"));
 }
+
+#[test]
+fn a_cluster_grows_to_three_groups_and_shrinks_again_with_a_strictly_serializable_history() {
+    let seconds = std::cell::Cell::new(8);
+    let has_shrunk_under_load = |ended: &Ended| {
+        let (load, audit) = (seconds.replace(2 * seconds.get()), ended.json["durability"].as_str());
+        let shrunk = audit.and_then(|it| it.split_once("left after ")?.1.strip_suffix(" s")?.parse().ok());
+        ended.code == 0 && shrunk.is_some_and(|shrunk: u64| shrunk < load)
+    };
+    let words = "groups --nodes 3 --workload txn-append --faults none --rate 60";
+    run_until(seconds.get(), words, &[], has_shrunk_under_load);
+}

@@ -1,8 +1,9 @@
-//! Synod with three groups. The second and the third are added under load, and ranges move all the time.
+//! Synod with three groups. Under load, two are added, ranges move, and the two are removed again.
 
 use super::{Fault, Target, synod};
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
+use crate::test::plan::TIME_DEFAULT;
 use crate::test::wait::{Boxed, insist};
 use crate::test::workload::{self, Workload};
 use http::Method;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use synod_client::api::{CallError, Session};
 use synod_protocols::rng::Rng;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const GROUPS: usize = 3;
 
@@ -26,6 +27,9 @@ const CLOCK_ERROR_US: u64 = 2_000;
 /// Pause between two changes of the layout.
 const CHANGE_EVERY: Duration = Duration::from_millis(200);
 
+/// Part of the load's minimum duration after which the groups are removed.
+const GROWN_PART: f64 = 0.7;
+
 /// Duration of [`Fault::CutGroup`].
 const CUT: Duration = Duration::from_secs(3);
 
@@ -33,7 +37,15 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     if options.nodes.is_some_and(|nodes| usize::from(nodes) % GROUPS != 0) {
         return Err("Three groups need 3, 6 or 9 nodes. Correct --nodes.".into());
     }
-    Ok(Rc::new(Groups { synod: synod::target(options)?, operator: RefCell::default(), moves: Rc::default() }))
+    // The duration of rounds is not known in advance.
+    let grown = options.rounds.is_none().then(|| options.span.unwrap_or(TIME_DEFAULT).mul_f64(GROWN_PART));
+    Ok(Rc::new(Groups {
+        synod: synod::target(options)?,
+        grown,
+        shrunk: Rc::default(),
+        operator: RefCell::default(),
+        moves: Rc::default(),
+    }))
 }
 
 struct Groups {
@@ -41,6 +53,10 @@ struct Groups {
     operator: RefCell<Option<JoinHandle<()>>>,
     /// Number of moves that were seen to complete.
     moves: Rc<Cell<u64>>,
+    /// Time after which the cluster shrinks.
+    grown: Option<Duration>,
+    /// Time from the beginning of the load until only one group was left.
+    shrunk: Rc<Cell<Option<Duration>>>,
 }
 
 /// Returns the nodes of a node's group.
@@ -116,22 +132,30 @@ impl Target for Groups {
             "list-append" => 'l',
             _ => 'k',
         };
-        self.operator.replace(Some(spawn_local(operate(urls, letter, Rc::clone(&self.moves)))));
+        let (moves, shrunk, begun) = (Rc::clone(&self.moves), Rc::clone(&self.shrunk), Instant::now());
+        let until = self.grown.map(|grown| begun + grown);
+        self.operator.replace(Some(spawn_local(async move {
+            operate(urls, letter, moves, until).await;
+            shrunk.set(Some(begun.elapsed()));
+        })));
     }
 
     fn end_audit<'a>(&'a self, _: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
         self.operator.take().iter().for_each(JoinHandle::abort);
         Box::pin(async move {
+            let end = self.shrunk.get().map_or("the cluster did not shrink again".to_owned(), |time| {
+                format!("one group was left after {} s", time.as_secs())
+            });
             match self.moves.get() {
                 0 => Err(Problem::Inconclusive("no range has moved. Use a longer --for".into())),
-                moves => Ok(Some(format!("{moves} ranges moved between {GROUPS} groups"))),
+                moves => Ok(Some(format!("{moves} ranges moved between {GROUPS} groups, and {end}"))),
             }
         })
     }
 }
 
-/// Adds the groups, and then changes ranges without end. The workload's keys begin with `letter`.
-async fn operate(urls: Vec<String>, letter: char, moves: Rc<Cell<u64>>) {
+/// Adds the groups, changes ranges, and removes the groups. The workload's keys begin with `letter`.
+async fn operate(urls: Vec<String>, letter: char, moves: Rc<Cell<u64>>, until: Option<Instant>) {
     let mut groups = urls.chunks(urls.len() / GROUPS);
     let mut session = Session::new(groups.next().unwrap_or_default(), 0, CALL_TIMEOUT);
     for members in groups {
@@ -141,12 +165,24 @@ async fn operate(urls: Vec<String>, letter: char, moves: Rc<Cell<u64>>) {
         }
     }
     let mut rng = Rng::new(1);
-    loop {
+    while moves.get() == 0 || until.is_none_or(|until| Instant::now() < until) {
         // Refusals and faults only cost a change.
         let has_moved = change(&mut session, letter, &mut rng).await.unwrap_or(false);
         moves.set(moves.get() + u64::from(has_moved));
         sleep(CHANGE_EVERY).await;
     }
+    while !shrink(&mut session).await.unwrap_or(false) {
+        sleep(CHANGE_EVERY).await;
+    }
+}
+
+/// Begins the removal of all groups but the first. True if they are gone.
+async fn shrink(session: &mut Session) -> Result<bool, CallError> {
+    let groups = session.read("/v1/groups").await?["groups"].as_array().cloned().unwrap_or_default();
+    for group in groups.iter().skip(1).filter(|group| group["state"] == "active") {
+        session.call(Method::DELETE, &format!("/v1/groups/{}", group["id"]), None).await?;
+    }
+    Ok(groups.len() == 1)
 }
 
 /// Makes a random change. True if a range has moved.

@@ -48,9 +48,13 @@ impl TransactionHost {
             (None, group) => (group, KeyspaceId(sent.from.0)),
         };
         let ProcessMessage { from, to, message } = sent;
-        let Some(group) = group.filter(|group| group.state != GroupState::Removed) else {
+        let Some(group) = group.filter(|group| group.state != GroupState::Removed && membership.is_live())
+        else {
             let is_peer = is_for_coordinator && group.is_none();
-            let message = answer_for_absent(&message).filter(|_| !is_peer)?;
+            // The decision behind a manual resolution stays unknown.
+            let is_resolved =
+                matches!(message, Message::Ask { txn, .. } if !context.state.is_prepared(space, txn));
+            let message = answer_for_absent(&message).filter(|_| !is_peer && !is_resolved)?;
             self.inputs.push_back(processes::Input::Message(ProcessMessage { from: to, to: from, message }));
             return None;
         };
@@ -124,7 +128,7 @@ impl TransactionHost {
 }
 
 /// Answers for a removed group or a dropped keyspace. Neither had a prepared transaction when its last range
-/// left, and a group is removed only after all of its commits are acknowledged.
+/// left, and a group is removed only after all participants have its commits.
 fn answer_for_absent(message: &Message) -> Option<Message> {
     Some(match *message {
         Message::Prepare { txn, .. } => {

@@ -6,7 +6,10 @@ use super::super::super::groups::{Message, Report, balancer};
 use super::super::super::interface::Proposer;
 use super::{Context, RETRY, TransactionHost};
 use crate::state::Cursor;
-use crate::{Change, GroupCommand, GroupId, GroupState, Layout, Membership, Move, Range, Version};
+use crate::{
+    Change, Closing, GroupCommand, GroupId, GroupState, HOLD_TIME, Layout, Membership, Move, Range, Version,
+};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_protocols::Time;
 
@@ -16,8 +19,11 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Age of its last report from which on the balancer leaves a group alone.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Time without progress after which a move is cancelled. Its range may be frozen for that long.
+/// Time without progress after which a move or a drop is cancelled. Its keys may be frozen for that long.
 const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// Bytes per second that a move must reach. With very large values, that gives it more time.
+const RATE_MIN: usize = 1 << 20;
 
 /// Pause of the balancer after such a move, so that the range is not frozen most of the time.
 const STALL_PAUSE: Duration = Duration::from_secs(15);
@@ -30,10 +36,12 @@ pub(super) struct Mover {
     /// At the target: the move and the steps at its last request, and the time of the next one.
     fetched: ((Version, u64), Time),
     /// The layout and the readiness in the last report, and the time of the next one.
-    reported: ((Version, bool), Time),
+    reported: ((Version, [bool; 2]), Time),
     /// In the first group: the move and its target's steps, and the time of their last change.
     progress: ((Version, u64), Time),
     balances_at: Time,
+    /// The renewals of holds and the drop in the layout, each with the time when this leader first saw it.
+    seen: BTreeMap<Version, Time>,
 }
 
 impl TransactionHost {
@@ -42,6 +50,7 @@ impl TransactionHost {
         if !is_clean {
             self.groups.propose(Proposer::Transfer, GroupCommand::Sweep, context);
         }
+        self.end_abandoned(membership, context);
         if state.division().is_none() || !membership.is_live() {
             return;
         }
@@ -65,6 +74,22 @@ impl TransactionHost {
         }
     }
 
+    /// Ends the holds and the drop whose clients have not continued.
+    fn end_abandoned(&mut self, Membership { own, layout, .. }: &Membership, context: &mut Context<'_>) {
+        let old = std::mem::take(&mut self.groups.leading.mover.seen);
+        let lapse = |renewed| (renewed, HOLD_TIME, GroupCommand::Lapse { renewed });
+        let open = |id| (id, STALL_MAX, GroupCommand::Change { change: Change::Cancel { id } });
+        let closing = layout.closing.filter(|_| *own == GroupId::FIRST).map(|closing| open(closing.id));
+        for (id, time, command) in layout.holds.iter().map(|hold| lapse(hold.renewed)).chain(closing) {
+            let seen = old.get(&id).copied().unwrap_or(context.now);
+            self.groups.leading.mover.seen.insert(id, seen);
+            match context.now < seen + time {
+                true => self.groups.wake_at(seen + time),
+                false => self.groups.propose(Proposer::Layout, command, context),
+            }
+        }
+    }
+
     fn serve_move(&mut self, moving: &Move, context: &mut Context<'_>) {
         let (state, asked) = (context.state, &mut self.groups.leading.mover.asked);
         let Some((id, from)) = asked.take().filter(|(id, _)| *id == moving.id) else { return };
@@ -73,7 +98,7 @@ impl TransactionHost {
             if !state.transfer().is_frozen {
                 self.groups.propose(Proposer::Layout, GroupCommand::Freeze { id }, context);
             }
-        } else if let Ok(chunk) = state.chunk(moving, &from) {
+        } else if let Ok(chunk) = state.chunk(moving, &from).map(Box::new) {
             self.send(moving.to, Message::Chunk { chunk }, context);
         }
     }
@@ -94,8 +119,10 @@ impl TransactionHost {
         let (now, state, layout) = (context.now, context.state, &membership.layout);
         let (transfer, mover) = (state.transfer(), &mut self.groups.leading.mover);
         let ready = state.own_move().map(|it| it.id).zip(transfer.cursor.end).filter(|_| state.is_quiet());
-        if mover.reported.0 != (layout.version, ready.is_some()) || mover.reported.1 <= now {
-            mover.reported = ((layout.version, ready.is_some()), now + REPORT_INTERVAL);
+        let closed = state.closed();
+        let news = (layout.version, [ready.is_some(), closed.is_some()]);
+        if mover.reported.0 != news || mover.reported.1 <= now {
+            mover.reported = (news, now + REPORT_INTERVAL);
             let report = Report {
                 layout: layout.version,
                 endpoints: self.groups.endpoints.clone(),
@@ -109,6 +136,8 @@ impl TransactionHost {
                 is_drained: layout.is_drained(membership.own)
                     && transfer.unowned.is_empty()
                     && state.has_decisions() == Ok(false),
+                awaited: state.awaited_groups(state.version()),
+                closed,
             };
             self.send(GroupId::FIRST, Message::Report { report }, context);
         }
@@ -126,23 +155,25 @@ impl TransactionHost {
             if let Some((_, since)) = report(to).and_then(|it| it.ready).filter(|(ready, _)| *ready == id) {
                 return Some(Change::Finish { id, since });
             }
+            let largest_chunk = Duration::from_secs((self.work_bytes_max / RATE_MIN) as u64);
             let progress = (id, report(to).map_or(0, |report| report.steps));
             if progress > mover.progress.0 {
                 mover.progress = (progress, now);
-            } else if now.since(mover.progress.1) >= STALL_MAX {
+            } else if now.since(mover.progress.1) >= STALL_MAX.max(largest_chunk) {
                 mover.balances_at = now + STALL_PAUSE;
                 return Some(Change::Cancel { id });
             }
         }
+        if let Some(change) = closure(layout, report).or_else(|| removal(layout, report)) {
+            return Some(change);
+        }
         let reports = || layout.live_groups().filter_map(|group| Some((group, report(group.id)?)));
-        for (group, Report { endpoints, is_drained, .. }) in reports() {
-            if *is_drained && layout.is_drained(group.id) {
-                return Some(Change::Remove { group: group.id });
-            } else if !endpoints.is_empty() && *endpoints != group.endpoints {
+        for (group, Report { endpoints, .. }) in reports() {
+            if !endpoints.is_empty() && *endpoints != group.endpoints {
                 return Some(Change::Locate { group: group.id, endpoints: endpoints.clone() });
             }
         }
-        if layout.moving.is_some() || now < mover.balances_at {
+        if layout.moving.is_some() || layout.closing.is_some() || now < mover.balances_at {
             return None;
         }
         mover.balances_at = now + REPORT_INTERVAL / 2;
@@ -155,5 +186,55 @@ impl TransactionHost {
             report(range.group).is_some() && context.state.has_contacts(range.span.space) == Ok(false)
         };
         balancer::next_change(layout, &usage, &targets, is_movable)
+    }
+}
+
+/// Returns the result of closing a keyspace, once all of its owners have reported.
+fn closure<'a>(layout: &Layout, report: impl Fn(GroupId) -> Option<&'a Report>) -> Option<Change> {
+    let Closing { id, space, .. } = layout.closing.filter(|closing| closing.has_keys.is_none())?;
+    let closed = |owner| report(owner)?.closed.filter(|(closed, _)| *closed == id);
+    let has_keys = layout.owners_of(space).try_fold(false, |any, owner| Some(any | closed(owner)?.1))?;
+    Some(Change::Closed { id, has_keys })
+}
+
+/// Returns the removal of a drained group. Its transactions count as aborted afterwards.
+///
+/// A silent group need not agree. It has decided all of its commits before its last range left, so their
+/// participants had prepared them by then. If no owner waits for it after that move, all have these commits.
+fn removal<'a>(layout: &Layout, report: impl Fn(GroupId) -> Option<&'a Report>) -> Option<Change> {
+    let current = |id| report(id).filter(|report| report.layout >= layout.placement);
+    let is_finished = |group: &GroupId| match report(*group) {
+        Some(_) => current(*group).is_some_and(|own| own.is_drained),
+        None => layout.owners().all(|owner| current(owner).is_some_and(|it| !it.awaited.contains(group))),
+    };
+    let group = layout.live_groups().map(|it| it.id).filter(|id| layout.is_drained(*id)).find(is_finished)?;
+    Some(Change::Remove { group, placement: layout.placement })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Group, KeyspaceId, Secret, Span};
+    use synod_protocols::NodeId;
+
+    #[test]
+    fn a_silent_group_is_removed_only_if_no_owner_can_wait_for_its_decisions() {
+        let (group, placement) = (GroupId(2), Version(5));
+        let mut layout =
+            Layout { placement, ..Layout::new(NodeId(1), Vec::new(), Duration::ZERO, Secret([0, 0])) };
+        layout.groups.push(Group { id: group, state: GroupState::Draining, ..layout.groups[0].clone() });
+        layout.ranges.push(Range {
+            span: Span::whole(KeyspaceId(1)),
+            group: GroupId::FIRST,
+            since: Version(0),
+        });
+        let after = |seen, awaited| {
+            let report = Report { layout: seen, awaited, ..Report::default() };
+            removal(&layout, |id| (id == GroupId::FIRST).then_some(&report))
+        };
+        assert_eq!(after(placement, Vec::new()), Some(Change::Remove { group, placement }));
+        assert_eq!(after(placement, vec![group]), None);
+        assert_eq!(after(Version(4), Vec::new()), None);
+        assert_eq!(removal(&layout, |_| None), None);
     }
 }

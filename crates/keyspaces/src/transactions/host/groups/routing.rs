@@ -26,6 +26,9 @@ impl TransactionHost {
         let (is_late, is_divided) = (job.deadline() <= context.now, context.state.division().is_some());
         let may_start = match home(&job, membership) {
             _ if !membership.is_live() => Err(HostError::NotLeader),
+            _ if uses_dropped_keyspace(&job, context) => {
+                Err(HostError::refused("keyspace-unknown", "a keyspace was dropped, so nothing was done"))
+            }
             _ if is_divided && !self.groups.clock.is_trusted(context.now) => {
                 // The first comparison may still be under way.
                 if is_late || self.has_wrong_clock(context.now) {
@@ -193,4 +196,11 @@ fn is_in_first_group(job: &Job, Membership { own, layout, .. }: &Membership) -> 
 fn home(job: &Job, membership: &Membership) -> GroupId {
     let owner = |(space, key): &(KeyspaceId, String)| membership.layout.owner(*space, key.as_bytes());
     job.routing.anchor.as_ref().map_or(GroupId::FIRST, owner)
+}
+
+/// True if a keyspace of the job is gone. No group is then known to have the job's receipt.
+fn uses_dropped_keyspace(job: &Job, context: &Context<'_>) -> bool {
+    let is_gone = |id: &NodeId| context.state.registry().keyspace_on_log(KeyspaceId(id.0)).is_none();
+    (job.routing.anchor.is_some() || job.routing.planned == Route::Snapshot)
+        && job.work.keys.iter().any(|(id, _)| is_gone(id))
 }

@@ -6,7 +6,7 @@
 //! A condition that fails in two-phase commit is checked again in this way, because a no vote is not in the
 //! log, and may come from a replaced leader.
 
-use super::super::super::groups::{ANSWER_BYTES_MAX, Message, ReadPart, RequestId};
+use super::super::super::groups::{Message, ReadPart, RequestId};
 use super::super::super::interface::{HostError, Proposer};
 use super::super::super::queue::{Gathering, Job};
 use super::{Context, RETRY, TransactionHost};
@@ -160,15 +160,9 @@ impl TransactionHost {
 }
 
 fn read(part: &ReadPart, context: &Context<'_>) -> Result<Outcome, HostError> {
-    let outcome = match part.is_page {
+    Ok(match part.is_page {
         true => context.state.read_page(&part.branches, part.at)?,
         false => context.state.read_snapshot(&part.branches, part.at)?,
-    };
-    Ok(match &outcome.result {
-        Ok(answers) if answers.iter().map(|(_, answer)| answer.len()).sum::<usize>() > ANSWER_BYTES_MAX => {
-            refused(part, AbortReason::No { participant: answers[0].0, why: Refusal::TooMuch })
-        }
-        _ => outcome,
     })
 }
 

@@ -4,8 +4,10 @@ use super::super::cluster::{OPERATOR, tell};
 use super::super::workload::{COUNTERS, KEYSPACES, ORDERS, REGISTERS, any_key, pick};
 use super::super::{
     ALONE_AGAIN, CRASH_ADOPTED, CRASH_BEGUN, CRASH_DECIDED, CRASH_FROZEN, CRASH_LISTING, CRASH_READY,
-    CRASH_STAGED, CRASH_SWEEPING, GROUP_REMOVED, MERGED, MOVE_CANCELLED, MOVED, SPLIT, Scenario,
+    CRASH_STAGED, CRASH_SWEEPING, DEAD_GROUP_REMOVED, GROUP_REMOVED, MERGED, MOVE_CANCELLED, MOVED,
+    REMOVAL_CANCELLED, SPLIT, Scenario,
 };
+use super::dropping::{Scratch, scratch};
 use super::{Alarm, BEGIN, END, GROUPS, Groups, MEMBERS};
 use crate::engine::World;
 use crate::report::situations::Situation;
@@ -20,6 +22,9 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time for which a leader stays down after a crash in a move.
 const DOWNTIME: Duration = Duration::from_millis(100);
+
+/// Time for which a whole group stays down. The first group takes it for dead meanwhile.
+const OUTAGE: Duration = Duration::from_secs(4);
 
 /// Maximum error of a wrong clock that the members do not notice, in microseconds.
 const WRONG_US: i64 = 150_000;
@@ -42,6 +47,8 @@ pub(super) struct Operator {
     /// False if the cluster begins and ends with one group.
     pub(super) is_always_divided: bool,
     has_crashes: bool,
+    /// True to drop keyspaces, false to take backups. The two exclude each other.
+    pub(super) has_drops: bool,
     /// The latest state of each group.
     seen: [Seen; GROUPS as usize],
 }
@@ -53,6 +60,7 @@ struct Seen {
     transfer: Transfer,
     /// One bit for each key that the group serves.
     served: u64,
+    scratch: Option<Scratch>,
 }
 
 impl Operator {
@@ -61,6 +69,7 @@ impl Operator {
             clocks: pick(rng, &[Clocks::Right, Clocks::Right, Clocks::Jumping, Clocks::Wrong, Clocks::Wrong]),
             is_always_divided: rng.chance(3, 4),
             has_crashes: rng.chance(1, 2) && scenario.faults == Faults::All,
+            has_drops: rng.chance(1, 3),
             seen: Default::default(),
         }
     }
@@ -86,6 +95,18 @@ impl Groups<'_> {
         } else if let Some(change) = self.layout().cloned().and_then(|it| any_change(&it, &mut self.rng)) {
             shape.change(self, change);
         }
+        if self.operator.has_drops && now.0 > BEGIN.0 {
+            self.use_scratch();
+        }
+    }
+
+    /// Returns a running member that has applied all that any member of its group ever has.
+    pub(super) fn latest(&self, group: u64) -> Option<(NodeId, &Keyspaces)> {
+        self.shape.members_of(group).find_map(|id| {
+            let replica = self.hosts.machine(id).replica()?;
+            let is_latest = replica.applied() >= self.operator.seen[group as usize - 1].applied;
+            is_latest.then(|| (id, replica.machine().keyspaces()))
+        })
     }
 
     fn set_clocks(&mut self) {
@@ -125,14 +146,17 @@ impl Groups<'_> {
         };
         let (applied, state) = (replica.applied(), replica.machine().keyspaces());
         let (membership, transfer) = (state.membership().cloned(), state.transfer().clone());
-        let new = Seen { applied, membership, transfer, served: served(state) };
+        let new = Seen { applied, membership, transfer, served: served(state), scratch: scratch(state) };
+        let scratches = [old.scratch, new.scratch];
         let ((changes, steps), has_gap) =
             (progress(old, &new), state.membership().is_some_and(|it| has_gap(&it.layout)));
         *old = new;
+        self.check_drop(group, scratches);
         let [a, b, c] = self.operator.seen.each_ref().map(|seen| seen.served);
         if has_gap || a & b | a & c | b & c != 0 {
             self.report("each key has one owner", format!("the groups serve {a:b}, {b:b} and {c:b}"));
         }
+        self.maybe_stop_drained(&changes);
         changes.into_iter().for_each(|situation| self.hosts.run.reach(situation));
         let now = self.hosts.now();
         let may_crash = self.operator.has_crashes && (BEGIN.0..END.0).contains(&now.0) && !steps.is_empty();
@@ -145,11 +169,39 @@ impl Groups<'_> {
         }
     }
 
+    /// Crashes a whole group when its last range has left, so that it cannot agree to its removal.
+    fn maybe_stop_drained(&mut self, changes: &[Situation]) {
+        let Some(layout) =
+            self.layout().filter(|_| self.operator.has_crashes && !changes.is_empty()).cloned()
+        else {
+            return;
+        };
+        for group in layout.groups.iter().filter(|group| layout.owners().all(|id| id != group.id)) {
+            match group.state {
+                GroupState::Draining if changes.contains(&MOVED) => {
+                    for member in self.shape.members_of(group.id.0) {
+                        self.hosts.alarm(self.hosts.now(), Alarm::Crash(member));
+                        self.hosts.alarm(self.hosts.now() + OUTAGE, Alarm::Restart(member));
+                    }
+                }
+                GroupState::Removed
+                    if changes.contains(&GROUP_REMOVED) && self.state(group.id.0).is_none() =>
+                {
+                    self.hosts.run.reach(DEAD_GROUP_REMOVED)
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Describes something that must not remain after the faults.
     pub(super) fn leftover(&self) -> Option<String> {
         let layout = self.layout()?;
         if layout.moving.is_some() || layout.groups.iter().any(|group| group.state == GroupState::Draining) {
             return Some(format!("a move or a removal has not ended: {layout:?}"));
+        }
+        if layout.closing.is_some() || !layout.holds.is_empty() {
+            return Some(format!("a drop or a hold has not ended: {layout:?}"));
         }
         layout.groups.iter().find_map(|group| {
             let Some(state) = self.state(group.id.0) else { return Some(format!("{} is down", group.id)) };
@@ -170,6 +222,7 @@ fn any_change(layout: &Layout, rng: &mut Rng) -> Option<Change> {
         4 => Change::Merge { space, key: span.start },
         5 => Change::Cancel { id: layout.moving.as_ref()?.id },
         6..=12 => Change::Move { space, key: span.start, to },
+        13 => Change::Keep { group: to },
         _ => return None,
     })
 }
@@ -200,7 +253,9 @@ fn progress(old: &Seen, new: &Seen) -> (Vec<Situation>, Vec<Situation>) {
     let has_begun = layout.moving.is_some() && layout.moving != was.moving;
     let is_source = layout.moving.as_ref().is_some_and(|moving| moving.from == *own);
     let has_frozen = new.transfer.is_frozen && !old.transfer.is_frozen;
+    let mut states = was.groups.iter().zip(&layout.groups).map(|(old, new)| (old.state, new.state));
     let changes = [
+        (REMOVAL_CANCELLED, states.any(|it| it == (GroupState::Draining, GroupState::Active))),
         (MOVED, has_moved),
         (MOVE_CANCELLED, was.moving.is_some() && layout.moving.is_none() && !has_moved),
         (SPLIT, layout.ranges.len() > was.ranges.len()),

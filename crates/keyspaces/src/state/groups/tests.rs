@@ -1,0 +1,145 @@
+//! Moves and exports with more data than the simulator has.
+
+use super::*;
+use crate::state::{Entry, IdempotencyKey, Once, Resolution, Secret, Step};
+use std::time::Duration;
+use synod_protocols::log::Index;
+use synod_replica::map::{AnyMap, MemoryState, OrderedMap, WriteBatch};
+use synod_replica::model::{DataModel, SharedMap};
+
+const BANK: KeyspaceId = KeyspaceId(1);
+
+/// Returns two groups. The first has the ranges before and after `m`.
+fn two_groups() -> [Keyspaces; 2] {
+    let empty = |()| Keyspaces::open(SharedMap::new(AnyMap::new(MemoryState::default()))).unwrap();
+    let (mut groups, secret) = ([(); 2].map(empty), Secret([1, 2]));
+    let create =
+        Command::Create { name: "bank".into(), model: Model::Linearizable, founders: Vec::new(), secret };
+    groups[0].execute(Index(BANK.0), create).unwrap();
+    let invitation = Layout::new(NodeId(11), Vec::new(), Duration::ZERO, secret);
+    groups[1].install(NodeId(12), invitation.clone()).unwrap();
+    change(
+        &mut groups,
+        Change::Add { invitation: invitation.into(), coordinator: NodeId(12), endpoints: Vec::new() },
+    );
+    change(&mut groups, Change::Split { space: BANK, key: "m".into() });
+    groups.iter_mut().for_each(Keyspaces::go_offline);
+    groups
+}
+
+fn change([first, second]: &mut [Keyspaces; 2], change: Change) {
+    first.change_layout(change).unwrap().unwrap();
+    let layout = Box::new(first.membership().unwrap().layout.clone());
+    second.apply_to_groups(GroupCommand::Install { layout }).unwrap().unwrap();
+}
+
+/// Writes a key, with a receipt.
+fn write(state: &mut Keyspaces, key: &str) -> IdempotencyKey {
+    let id = state.version().to_bytes();
+    let work = vec![(BANK, vec![KeyOp::Put { key: key.into(), value: Some(id.clone()) }])];
+    let key = IdempotencyKey { id, request: Bytes::new(), anchor: Some((BANK, key.into())) };
+    state.execute_work(&work, Once::Key { key: key.clone() }).unwrap();
+    key
+}
+
+/// Moves the second range, with some load before each chunk. Returns the number of chunks in the freeze.
+fn move_range(groups: &mut [Keyspaces; 2], load: impl Fn(&mut Keyspaces)) -> usize {
+    change(groups, Change::Move { space: BANK, key: "m".into(), to: GroupId(2) });
+    let (moving, mut frozen) = (groups[0].own_move().unwrap().clone(), 0);
+    for _ in 0..30 {
+        let [source, target] = groups;
+        if let Some(since) = target.transfer.cursor.end {
+            change(groups, Change::Finish { id: moving.id, since });
+            return frozen;
+        }
+        load(source);
+        if target.transfer.cursor.is_caught_up {
+            source.freeze(moving.id);
+            frozen += 1;
+        }
+        target.stage(source.chunk(&moving, &target.transfer.cursor).unwrap()).unwrap();
+    }
+    panic!("the move does not end");
+}
+
+/// Takes a backup, and restores it. `meanwhile` runs after the cut.
+fn restored(groups: &mut [Keyspaces; 2], meanwhile: impl Fn(&mut [Keyspaces; 2])) -> Keyspaces {
+    let (mut export, mut writes) = (Export::new(7, &groups[0]).unwrap(), WriteBatch::default());
+    let mut last = Bytes::new();
+    loop {
+        match export.poll(&groups[0]) {
+            ExportStep::Change(step) => change(groups, step),
+            ExportStep::Read(group, request) => {
+                for (key, value) in
+                    export.on_part(groups[group.0 as usize - 1].export(&request).unwrap().unwrap())
+                {
+                    assert!(std::mem::replace(&mut last, key.clone()) < key);
+                    writes.put(key, value);
+                }
+            }
+            ExportStep::Cut => {
+                assert!(export.cut(&groups[0]));
+                groups[0].commit().unwrap();
+                meanwhile(groups);
+            }
+            ExportStep::Done => break,
+        }
+    }
+    let mut map = groups[0].table.map().clone();
+    map.commit(writes).unwrap();
+    let (mut state, mut position) = (Keyspaces::open(map).unwrap(), Bytes::new());
+    crate::processes::detach(&mut state, synod_replica::ClusterId(1), NodeId(1), Index(100)).unwrap();
+    while let Some(next) = state.absorb_export(position).unwrap() {
+        position = next;
+    }
+    state
+}
+
+#[test]
+fn the_receipts_of_other_ranges_do_not_lengthen_a_freeze() {
+    let load =
+        |source: &mut Keyspaces| ["a"; 2_500].iter().chain(&["z"]).for_each(|key| _ = write(source, key));
+    assert_eq!(move_range(&mut two_groups(), load), 1);
+}
+
+#[test]
+fn versions_and_receipts_of_many_parts_are_moved_and_exported() {
+    let (mut groups, names) = (two_groups(), || (0..2_500).map(|number| format!("m{number}")));
+    let all =
+        |state: &Keyspaces, at| state.page_in(View::At(at), BANK, (b"", b""), usize::MAX).unwrap().pairs;
+    let keys: Vec<_> = names().chain(["m".into()]).map(|name| write(&mut groups[0], &name)).collect();
+    let at = groups[0].version();
+    names().for_each(|name| _ = write(&mut groups[0], &name));
+    let old = all(&groups[0], at);
+    move_range(&mut groups, |_| ());
+    assert!(all(&groups[1], at) == old && keys.iter().all(|key| groups[1].receipt(key) != Ok(None)));
+
+    let keys: Vec<_> = names().map(|name| write(&mut groups[1], &name)).collect();
+    let current = all(&groups[1], groups[1].version());
+    let state =
+        restored(&mut groups, |[_, second]| names().for_each(|name| _ = write(second, &(name + "0"))));
+    assert!(all(&state, state.version()) == current && keys.iter().all(|key| state.receipt(key) != Ok(None)));
+}
+
+#[test]
+fn a_transaction_that_a_restore_reports_as_aborted_has_no_effect() {
+    let (mut groups, process) = (two_groups(), ProcessId::Keyspace(BANK));
+    let txn = TxnId { coordinator: NodeId(99 << 40), epoch: 1, number: 1 };
+    let step = |sequence, record: ParticipantRecord| {
+        Step::new(
+            process,
+            Entry::Records { incarnation: 2, sequence, replaces: false, records: vec![record.to_bytes()] },
+        )
+    };
+    let work = vec![vec![KeyOp::Put { key: "a".into(), value: Some("1".into()) }].to_bytes()];
+    let prepared =
+        ParticipantRecord::Prepared { txn, floor: txn, addresses: Vec::new(), peers: Vec::new(), work };
+    groups[0].take_step(Index(2), Step::new(process, Entry::Begin { member: NodeId(1), nonce: 0 })).unwrap();
+    groups[0].take_step(Index(3), Step { resolution: Resolution::InDoubt, ..step(0, prepared) }).unwrap();
+    let state = restored(&mut groups, |[first, _]| {
+        let committed = step(1, ParticipantRecord::Committed { txn });
+        first.take_step(Index(4), committed.with_writes([("a".into(), Some("1".into()))].into())).unwrap();
+        assert_ne!(first.value(BANK, b"a"), Ok(None));
+    });
+    assert_eq!(state.value(BANK, b"a"), Ok(None));
+}

@@ -1,0 +1,160 @@
+//! Drives the [`Export`] of a backup, in a cluster with several groups.
+
+use super::{Member, refusal_of, session};
+use futures_util::future::LocalBoxFuture;
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::time::Duration;
+use synod_etcd::{Code, Refusal};
+use synod_keyspaces::{
+    Change, Command, Export, ExportError, ExportPart, ExportRequest, ExportStep, GroupCommand, GroupId,
+    HOLD_TIME, Keyspaces,
+};
+use synod_protocols::wire::put_bytes;
+use synod_replica::{Outcome, Request};
+use synod_service::Query;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+/// Time without progress after which a backup is refused. Its client gets no message meanwhile.
+const BEGIN_WAIT: Duration = Duration::from_secs(3);
+
+/// Time without progress after which a backup fails. It exceeds the longest timeout of a transaction.
+const PART_WAIT: Duration = Duration::from_secs(90);
+
+/// Pause before a step is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Number of renewals within [`HOLD_TIME`].
+const RENEWALS: u32 = 6;
+
+/// Asks one member of a group for a part, and another one after each failure.
+pub(crate) type ReadPart<'a> = Box<dyn Fn(GroupId, ExportRequest) -> LocalBoxFuture<'a, PartResult> + 'a>;
+
+/// The outer error is the reason why the member has not answered.
+pub(crate) type PartResult = Result<Result<ExportPart, ExportError>, String>;
+
+/// The export of one backup. It does nothing in a cluster of one group.
+pub(super) struct Exporter<'a> {
+    member: &'a Member,
+    export: RefCell<Option<Export>>,
+}
+
+impl<'a> Exporter<'a> {
+    /// Runs a backup. Renews its hold meanwhile, and releases it afterwards.
+    pub(super) async fn during<T>(member: &'a Member, backup: impl AsyncFnOnce(&Exporter<'a>) -> T) -> T {
+        let exporter = Exporter { member, export: RefCell::default() };
+        let result = tokio::select! {
+            result = backup(&exporter) => result,
+            never = exporter.renew() => match never {},
+        };
+        exporter.release().await;
+        result
+    }
+
+    /// Waits until this member's state has a version that covers all that any group has acknowledged.
+    pub(super) async fn catch_up(&self) -> Result<(), Refusal> {
+        self.member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
+        let id = session::draw_secret().map_err(|error| failed(&error.to_string()))?.0[0];
+        self.export.replace(Export::new(id, self.member.state().keyspaces()));
+        self.advance(BEGIN_WAIT, None).await
+    }
+
+    /// Sets the state that the backup contains.
+    pub(super) fn cut(&self, state: &Keyspaces) -> Result<(), Refusal> {
+        match self.export.borrow_mut().as_mut().map_or(state.division().is_none(), |it| it.cut(state)) {
+            true => Ok(()),
+            false => Err(failed("the groups have just changed")),
+        }
+    }
+
+    /// True from the beginning of an export to its end.
+    pub(super) fn is_active(&self) -> bool {
+        self.export.borrow().is_some()
+    }
+
+    /// Sends pairs of the map, in ascending parts.
+    pub(super) async fn send(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<(), Refusal> {
+        self.advance(PART_WAIT, Some(&parts)).await?;
+        // A slow client must not hold the groups.
+        self.release().await;
+        Ok(())
+    }
+
+    /// Executes the steps up to the cut, or those after it.
+    async fn advance(&self, wait: Duration, parts: Option<&mpsc::Sender<Vec<u8>>>) -> Result<(), Refusal> {
+        if !self.is_active() {
+            return Ok(());
+        }
+        let connect = self.member.service().groups.read_parts.ok_or(Refusal::NO_LEADER)?;
+        let (read, mut deadline) = (connect(self.member), Instant::now() + wait);
+        loop {
+            let step = self.export.borrow_mut().as_mut().map(|it| it.poll(self.member.state().keyspaces()));
+            let result = match step {
+                None | Some(ExportStep::Cut | ExportStep::Done) => return Ok(()),
+                Some(ExportStep::Change(change)) => self.apply(change).await.map(|()| Vec::new()),
+                Some(ExportStep::Read(group, request)) => match read(group, request).await {
+                    Ok(Ok(part)) => Ok(self.encode(part)),
+                    Ok(Err(why @ ExportError::Lapsed)) => return Err(failed(&format!("{group}: {why}"))),
+                    Ok(Err(why)) => Err(format!("{group}: {why}")),
+                    Err(why) => Err(format!("{group}: {why}")),
+                },
+            };
+            match result {
+                Ok(part) => {
+                    // The writer reports why it has ended.
+                    if let Some(parts) = parts.filter(|_| !part.is_empty())
+                        && parts.send(part).await.is_err()
+                    {
+                        return Ok(());
+                    }
+                    deadline = Instant::now() + wait;
+                }
+                Err(why) if Instant::now() >= deadline => return Err(failed(&why)),
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    fn encode(&self, part: ExportPart) -> Vec<u8> {
+        let (pairs, mut encoded) = (self.export.borrow_mut().as_mut().map(|it| it.on_part(part)), Vec::new());
+        for (key, value) in pairs.unwrap_or_default() {
+            put_bytes(&mut encoded, &key);
+            put_bytes(&mut encoded, &value);
+        }
+        encoded
+    }
+
+    async fn renew(&self) -> Infallible {
+        loop {
+            sleep(HOLD_TIME / RENEWALS).await;
+            let Some(renewal) = self.export.borrow().as_ref().map(Export::renewal) else { continue };
+            // Ignore errors: the next renewal is early enough.
+            let _ = self.apply(renewal).await;
+        }
+    }
+
+    async fn release(&self) {
+        let Some(export) = self.export.take() else { return };
+        // Ignore errors: the hold lapses.
+        let _ = self.apply(export.release()).await;
+    }
+
+    async fn apply(&self, change: Change) -> Result<(), String> {
+        use synod_keyspaces::Response::Groups;
+        let command = Command::Groups { command: GroupCommand::Change { change } };
+        match self.member.request(Request::Command(command.to_log())).await {
+            Ok(Outcome::Applied { response: synod_service::Response::Keyspaces(Groups(result)), .. }) => {
+                result
+            }
+            Ok(_) => unreachable!("a change of the layout is answered in kind"),
+            Err(error) => Err(refusal_of(error).message.to_string()),
+        }
+    }
+}
+
+fn failed(why: &str) -> Refusal {
+    let text =
+        format!("a backup needs every group that has a range ({why}): see `synod group list`, and try again");
+    Refusal::new(Code::Unavailable, text)
+}
