@@ -132,8 +132,8 @@ async function send(method, path, body, { member, signal }) {
     throw new ApiError('The member does not respond.', 0);
   });
   if (response.ok) return response;
-  // With several groups, only leaders read linearizable keyspaces.
-  if (response.type === 'opaqueredirect' && method === 'GET' && !member)
+  // With several groups, a leader or the first group may have to answer. Nothing was done yet.
+  if (response.type === 'opaqueredirect' && !member)
     return send(method, path, body, { member: 'leader', signal });
   if (response.type === 'opaqueredirect')
     throw new ApiError('The leader has changed, and nothing was done. Try again.', 307, 'not-leader');

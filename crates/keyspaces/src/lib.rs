@@ -20,7 +20,7 @@ pub mod writes;
 
 pub use state::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
-    GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
+    GroupKey, GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
 };
 pub use state::{
     Branches, CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact,

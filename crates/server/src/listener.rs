@@ -1,5 +1,6 @@
 //! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
+mod relayed;
 mod secure;
 mod zookeeper;
 
@@ -166,9 +167,14 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                 spawn_local(async move {
                     let port = (tls.as_deref(), api);
                     // A connection without a request is idle, also before and during its handshake.
-                    tokio::select! {
-                        () = admitted.must_close() => {}
-                        () = serve_client(&member, &transactions, port, stream, admitted.client()) => {}
+                    let tunnel = tokio::select! {
+                        () = admitted.must_close() => None,
+                        it = serve_client(&member, &transactions, port, stream, admitted.client()) => it,
+                    };
+                    // A tunnel counts for the address of its client.
+                    drop(admitted);
+                    if let Some(tunnel) = tunnel {
+                        Box::pin(tunnel.serve(&transactions)).await;
                     }
                 });
             }
@@ -179,23 +185,23 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
 }
 
 /// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.
+/// Returns the connection instead if it is the tunnel of another group.
 async fn serve_client(
     member: &Rc<Member>,
     transactions: &Transactions,
     (tls, api): (Option<&PortTls>, Api),
     stream: TcpStream,
     client: &Rc<ClientConnection>,
-) {
+) -> Option<relayed::Tunnel> {
     // Otherwise connections to crashed clients would count forever.
     let tuned = stream
         .set_nodelay(true)
         .and_then(|()| close_when_silent(&stream, CLIENT_IDLE, CLIENT_PROBE_INTERVAL));
-    if tuned.is_err() {
-        return;
-    }
+    tuned.ok()?;
     if !await_admission(member).await {
         let why = format!("this member is new, and has not caught up yet ({})", member.readiness());
-        return Box::pin(reject_client((tls, api), stream, why)).await;
+        Box::pin(reject_client((tls, api), stream, why)).await;
+        return None;
     }
     let begun = match tls {
         Some(tls) => Box::pin(secure::begin(member, tls, stream, client)).await,
@@ -204,21 +210,35 @@ async fn serve_client(
             Ok(None) | Err(_) => None,
         },
     };
-    let Some((stream, is_http2)) = begun else { return };
+    let (mut stream, is_http2) = begun?;
+    if api == Api::Etcd(Audience::Clients) && !is_http2 && relayed::is_tunnel(&mut stream).await? {
+        return Box::pin(relayed::Tunnel::accept(member, stream)).await;
+    }
+    let caller = Caller::new(&stream, client, &member.config);
+    let subject = (api == Api::ZooKeeper).then(|| stream.subject()).flatten();
+    serve_api(transactions, (api, is_http2), stream, caller, subject).await;
+    None
+}
+
+/// Serves a client that is identified. `subject` is that of its certificate.
+async fn serve_api(
+    transactions: &Transactions,
+    (api, is_http2): (Api, bool),
+    stream: Stream,
+    caller: Caller,
+    subject: Option<String>,
+) {
+    let member = &transactions.member;
     match api {
         Api::Etcd(Audience::Clients) if is_http2 => {
-            let caller = Caller::new(&stream, client, &member.config);
             let clients = Rc::clone(&member.service().clients);
             // Without the boxes, each connection would need the memory of the largest protocol.
             Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
         }
         _ if is_http2 => {}
-        // Only the first group has the data of these APIs.
-        Api::ZooKeeper | Api::Etcd(Audience::Consul)
-            if crate::etcd::groups::first_group(member).is_some() => {}
         Api::Dns => Box::pin(consul::dns::serve_tcp(member, stream)).await,
-        Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, client)).await,
-        Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, client, audience)).await,
+        Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, caller, subject)).await,
+        Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, caller, audience)).await,
     }
 }
 

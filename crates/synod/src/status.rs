@@ -77,7 +77,8 @@ pub fn run(options: &Status) -> Done {
     }
     if clusters.len() > 1 {
         return Err(Failure::Usage(format!(
-            "The endpoints belong to {} clusters. Name the members of one cluster with --endpoints.",
+            "The endpoints belong to {} clusters. Name the members of one cluster or group with \
+             --endpoints.",
             clusters.len()
         )));
     }

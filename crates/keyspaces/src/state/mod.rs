@@ -40,7 +40,7 @@ pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_M
 pub(crate) use groups::{Assembly, GROUP_IDS_MAX, Parts, is_placement, participant_in};
 pub use groups::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
-    GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
+    GroupKey, GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
 };
 pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
 pub use incarnations::{Entry, Journal, Verdict};

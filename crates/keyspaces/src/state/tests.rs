@@ -336,11 +336,16 @@ fn a_list_reads_one_value_more_than_fits_into_its_page() {
 }
 
 #[test]
-fn the_first_group_does_not_join_even_with_its_own_secret() {
-    let from = |first| Box::new(Layout::new(NodeId(first), Vec::new(), Duration::ZERO, Secret([1, 2])));
-    let change = Change::Add { invitation: from(1), coordinator: NodeId(2), endpoints: Vec::new() };
+fn the_first_group_does_not_join_even_with_its_own_key() {
+    let from = |first| Box::new(Layout::new(NodeId(first), Vec::new(), Duration::ZERO, GroupKey([1; 32])));
+    let change = Change::Add {
+        invitation: from(1),
+        coordinator: NodeId(2),
+        key: GroupKey([2; 32]),
+        endpoints: Vec::new(),
+    };
     let mut machine = empty();
     assert!(matches!(machine.apply_to_groups(GroupCommand::Change { change }), Ok(Ok(()))));
-    let join = GroupCommand::Join { coordinator: NodeId(1), invitation: from(2) };
+    let join = GroupCommand::Join { coordinator: NodeId(1), invitation: from(2), secret: Secret([1, 2]) };
     assert!(matches!(machine.apply_to_groups(join), Ok(Err(_))));
 }

@@ -1,6 +1,7 @@
 //! The heartbeats that keep a member healthy in the catalog.
 
 use super::Host;
+use super::groups::{self, GroupRequest, Guest};
 use crate::etcd::Member;
 use std::time::Duration;
 use synod_consul::api::Reply;
@@ -28,11 +29,19 @@ pub(super) fn of(member: &Member) -> Agent {
 pub(super) async fn run(host: Host) {
     while !host.member.is_stopping() {
         // The next heartbeat repeats a failed one.
-        if let Ok(Heartbeat::Renew(lease)) = maybe_join(&host).await {
-            let _ = host.renew(lease).await;
+        match Guest::of(&host.member) {
+            Some(guest) => _ = groups::ask::<()>(&host.member, GroupRequest::Heartbeat { guest }).await,
+            None => _ = heartbeat(&host).await,
         }
         sleep(INTERVAL).await;
     }
+}
+
+pub(super) async fn heartbeat(host: &Host) -> Result<(), Reply> {
+    if let Heartbeat::Renew(lease) = maybe_join(host).await? {
+        host.renew(lease).await?;
+    }
+    Ok(())
 }
 
 /// Registers the member if its state does not show it as healthy. Returns the heartbeat that was due.
@@ -43,7 +52,7 @@ pub(super) async fn maybe_join(host: &Host) -> Result<Heartbeat, Reply> {
         && let Err(why) = host.propose(agent.join()).await?
         && why != Refusal::UsersChanged
     {
-        let why = format!("cannot register this member in Consul's catalog: {why}");
+        let why = format!("cannot register the member {} in Consul's catalog: {why}", agent.node);
         host.member.log_once(host.member.id, why.clone());
         return Err(Reply::text(500, why));
     }

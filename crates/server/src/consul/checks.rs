@@ -5,7 +5,9 @@
 //! shows its own certificate.
 
 use super::Host;
+use super::groups::{self, GroupRequest, Guest};
 use crate::config::Config;
+use crate::etcd::groups::is_outside_first;
 use http::{StatusCode, Uri};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -13,6 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_consul::{Command, HttpProbe, Probe, Query, Status};
 use synod_http::client::{Answer, Connection, Request};
+use synod_protocols::wire_format;
 use synod_runtime::runtime::add;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::{Client, ClientFiles, Protocol, Stream, outgoing};
@@ -33,6 +36,20 @@ const OUTPUT_INTERVAL: Duration = Duration::from_secs(300);
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 /// Ratio of that pause to the time of the read, so that many checks do not occupy the event loop.
 const RELOAD_FACTOR: u32 = 10;
+/// Interval at which a member of another group reads its checks from the first one.
+const GUEST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of a check, after its thresholds.
+pub(crate) struct CheckResult {
+    id: String,
+    probe: Probe,
+    status: Status,
+    output: String,
+    /// True if a change of only the output is stored too.
+    is_output_due: bool,
+}
+
+wire_format!(struct CheckResult { id, probe, status, output, is_output_due });
 
 type Attempt<T> = Result<T, Box<dyn Error>>;
 
@@ -50,8 +67,17 @@ pub(super) async fn run(host: Host) {
     let (node, permits) = (&host.site().agent.node, Rc::new(Semaphore::new(PROBES_MAX)));
     let (query, mut runners) = (Query::NodeChecks(node.clone()), BTreeMap::<String, Runner>::new());
     while !host.member.is_stopping() {
-        let began = Instant::now();
-        let Ok(checks) = host.with_state(|consul| consul.probes(node)) else {
+        let mut began = Instant::now();
+        let checks = match Guest::of(&host.member) {
+            Some(guest) => {
+                let probes =
+                    groups::ask::<Vec<(String, Probe)>>(&host.member, GroupRequest::Probes { guest }).await;
+                began = Instant::now();
+                probes.map(BTreeMap::from_iter)
+            }
+            None => host.with_state(|consul| consul.probes(node)).ok(),
+        };
+        let Some(checks) = checks else {
             sleep(RELOAD_PAUSE).await;
             continue;
         };
@@ -61,13 +87,17 @@ pub(super) async fn run(host: Host) {
                 Runner(probe.clone(), spawn_local(repeat(host.clone(), id, probe, Rc::clone(&permits))))
             });
         }
-        tokio::join!(host.changed(&query), sleep(RELOAD_PAUSE.max(began.elapsed() * RELOAD_FACTOR)));
+        let mut changed = std::pin::pin!(host.changed(&query));
+        let due = async {
+            while timeout(GUEST_INTERVAL, &mut changed).await.is_err() && !is_outside_first(&host.member) {}
+        };
+        tokio::join!(due, sleep(RELOAD_PAUSE.max(began.elapsed() * RELOAD_FACTOR)));
     }
 }
 
 async fn repeat(host: Host, id: String, probe: Probe, permits: Rc<Semaphore>) {
     let Probe::Connect { target, http, interval_ms, timeout_ms, thresholds } = &probe else { return };
-    let (node, limit) = (&host.site().agent.node, Duration::from_millis(*timeout_ms));
+    let limit = Duration::from_millis(*timeout_ms);
     let (mut successes, mut failures, mut next_output) = (0, 0, Instant::now());
     loop {
         let permit = permits.acquire().await;
@@ -78,20 +108,32 @@ async fn repeat(host: Host, id: String, probe: Probe, permits: Rc<Semaphore>) {
         let (status, output) = result.unwrap_or_else(|why| (Status::Critical, why.to_string()));
         (successes, failures) =
             if status == Status::Critical { (0, failures + 1) } else { (successes + 1, 0) };
-        if (successes >= thresholds.0.max(1) || failures >= thresholds.1.max(1))
-            && let Ok(Some(old)) = host.with_state(|consul| consul.check(node, &id))
-            && (old.status != status
-                || old.output.is_empty()
-                || (old.output != output && Instant::now() >= next_output))
-        {
-            let (node, id, probe) = (node.clone(), id.clone(), Some(probe.clone()));
+        if successes >= thresholds.0.max(1) || failures >= thresholds.1.max(1) {
+            let is_output_due = Instant::now() >= next_output;
+            let result = CheckResult { id: id.clone(), probe: probe.clone(), status, output, is_output_due };
             // After a failure, the next run finds the same difference.
-            if let Ok(Ok(_)) = host.propose(Command::UpdateCheck { node, id, status, output, probe }).await {
+            let is_stored = match Guest::of(&host.member) {
+                Some(guest) => {
+                    groups::ask(&host.member, GroupRequest::Record { guest, result }).await == Some(true)
+                }
+                None => record(&host, result).await,
+            };
+            if is_stored {
                 next_output = Instant::now() + OUTPUT_INTERVAL;
             }
         }
         sleep(Duration::from_millis(*interval_ms)).await;
     }
+}
+
+/// Stores a result if it differs from the stored one. Returns true if it has done so.
+pub(super) async fn record(host: &Host, result: CheckResult) -> bool {
+    let (CheckResult { id, probe, status, output, is_output_due }, node) =
+        (result, host.site().agent.node.clone());
+    let Ok(Some(old)) = host.with_state(|consul| consul.check(&node, &id)) else { return false };
+    let differs = old.status != status || old.output.is_empty() || old.output != output && is_output_due;
+    let update = Command::UpdateCheck { node, id, status, output, probe: Some(probe) };
+    differs && matches!(host.propose(update).await, Ok(Ok(_)))
 }
 
 /// Runs a check once. The output omits the URL, which may contain a secret.

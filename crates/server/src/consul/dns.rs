@@ -1,7 +1,11 @@
 //! DNS over UDP and TCP. Answers come from this member's state, so they need no quorum. It never recurses.
+//! A member of another group asks one of the first.
 
 use super::Host;
+use super::groups::{self, GroupRequest};
+use crate::etcd::groups::{is_first_unreachable, is_outside_first};
 use crate::etcd::{Member, Route};
+use bytes::Bytes;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
@@ -14,6 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_consul::dns::{DOMAIN, Lookup, Target, lookup, targets};
 use synod_runtime::runtime::add;
+use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
@@ -25,16 +30,25 @@ const PACKET_BYTES_MAX: u16 = 1_232;
 const TARGETS_MAX: usize = 4_096;
 /// Time for one query and its answer over TCP. The connection is closed then.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of queries over UDP that wait for the first group. Further ones stay in the socket.
+const WAITING_MAX: usize = 64;
 
-/// Answers packets, one at a time, for ever.
+/// Answers packets, for ever.
 pub(crate) async fn serve_udp(member: Rc<Member>, socket: UdpSocket) {
-    let (host, mut packet) = (Host::of(&member), [0; PACKET_BYTES_MAX as usize]);
+    let (host, socket, mut packet) = (Host::of(&member), Rc::new(socket), [0; PACKET_BYTES_MAX as usize]);
     loop {
-        if let Ok((length, client)) = socket.recv_from(&mut packet).await
-            && let Some(response) = respond(&host, &packet[..length], true).await
-        {
-            // The client repeats its query.
-            let _ = socket.send_to(&response, client).await;
+        let Ok((length, client)) = socket.recv_from(&mut packet).await else { continue };
+        let (host, sender) = (host.clone(), Rc::clone(&socket));
+        let answer = async move {
+            if let Some(response) = respond(&host, &packet[..length], true).await {
+                // The client repeats its query.
+                let _ = sender.send_to(&response, client).await;
+            }
+        };
+        if is_outside_first(&member) && Rc::strong_count(&socket) <= WAITING_MAX {
+            spawn_local(answer);
+        } else {
+            answer.await;
         }
     }
 }
@@ -54,10 +68,16 @@ async fn exchange(host: &Host, stream: &mut Stream) -> io::Result<()> {
 }
 
 /// Returns the response to a query. Other packets get none.
-async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<Vec<u8>> {
     let request =
         Message::from_vec(packet).ok().filter(|one| one.metadata.message_type == MessageType::Query)?;
     add(&host.shared.dns_queries, 1);
+    if is_outside_first(&host.member) && is_permitted(&host.member) && !is_first_unreachable(&host.member) {
+        let query = GroupRequest::Dns { packet: Bytes::copy_from_slice(packet), is_udp };
+        if let Some(response) = groups::ask::<Bytes>(&host.member, query).await {
+            return Some(response.into());
+        }
+    }
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.queries.extend(request.queries.first().cloned());
@@ -92,7 +112,9 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
         Lookup::Catalog(..) if !host.member.has_applied_admission() => return ResponseCode::ServFail,
         Lookup::Catalog(read, tag) => match host.read_locally(read).await {
             Ok(_) if !is_permitted(&host.member) => return ResponseCode::Refused,
-            Ok(Ok(answer)) => targets(&answer.items, tag.as_deref(), datacenter),
+            Ok(Ok(answer)) if !is_outside_first(&host.member) => {
+                targets(&answer.items, tag.as_deref(), datacenter)
+            }
             _ => return ResponseCode::ServFail,
         },
     };
@@ -111,10 +133,6 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
 }
 
 fn is_permitted(member: &Member) -> bool {
-    // Only the first group has the catalog.
-    if crate::etcd::groups::first_group(member).is_some() {
-        return false;
-    }
     let user = member.config.consul_dns_user.as_deref();
     Route::find("Consul DNS").is_some_and(|route| route.access.check(member.state().users(), user).is_ok())
 }

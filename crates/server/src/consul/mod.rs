@@ -4,8 +4,10 @@ mod agent;
 mod checks;
 pub(crate) mod dns;
 mod driver;
+mod groups;
 mod requests;
 
+pub(crate) use groups::{GroupRequest, answer_group};
 pub(crate) use requests::answer;
 
 use crate::etcd::{ConsulState, Member};
@@ -19,14 +21,19 @@ use synod_runtime::task::spawn_local;
 struct Host {
     member: Rc<Member>,
     shared: Rc<ConsulState>,
+    /// The member of another group for whose node this one acts.
+    guest: Option<Rc<Site>>,
 }
 
 impl Host {
     fn of(member: &Rc<Member>) -> Host {
-        Host { member: Rc::clone(member), shared: Rc::clone(&member.service().consul) }
+        Host { member: Rc::clone(member), shared: Rc::clone(&member.service().consul), guest: None }
     }
 
     fn site(&self) -> &Site {
+        if let Some(guest) = &self.guest {
+            return guest;
+        }
         self.shared.site.get_or_init(|| Site {
             agent: agent::of(&self.member),
             datacenter: self.member.config.consul_datacenter.clone(),

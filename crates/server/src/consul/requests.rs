@@ -1,7 +1,8 @@
 //! HTTP requests: bodies, tokens, permissions and headers.
 
 use super::driver::damaged;
-use super::{Host, agent};
+use super::{Host, agent, groups};
+use crate::etcd::groups::{is_outside_first, lacks_users};
 use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, basic_authorization};
 use crate::transport::Caller;
 use crate::transport::grpc::SEQUENCER;
@@ -39,7 +40,10 @@ pub(crate) async fn answer(
     if let Some(response) = redirect(&request) {
         return response;
     }
-    let host = Host::of(member);
+    if is_outside_first(member) && request.uri().path() != "/v1/agent/leave" {
+        return Box::pin(groups::pass_on(member, caller, mount, request)).await;
+    }
+    let host = Host::for_client(member, caller, request.headers());
     // The box is freed before a query blocks.
     let (reply, index) = match Box::pin(Call::parse(&host, caller, mount, request)).await {
         Ok((call, action)) => call.run(action).await,
@@ -121,6 +125,9 @@ impl<'a> Call<'a> {
         self.permit(&action).await?;
         let (result, index) = match &*action {
             Action::Describe(what) => return Ok((what.reply(host.site(), &cluster(&host.member)), None)),
+            Action::Leave if host.guest.is_some() || lacks_users(&host.member) => {
+                return Err(Reply::text(500, "This member cannot leave now: stop its process"));
+            }
             Action::Leave => {
                 self.permit_afresh(&action).await?;
                 host.shared.stop.wait().stop_after_transfer();

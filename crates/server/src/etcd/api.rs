@@ -3,9 +3,9 @@
 use super::calls::ResponseKind;
 use super::changes::{addition, is_learner, relocation};
 use super::unary::{self, Recipient};
-use super::{Member, alarms, auth, defragment, integrity, removal, snapshot, streams};
+use super::{Member, alarms, auth, defragment, groups, integrity, removal, snapshot, streams, tunnel};
 use crate::engine::InFiles;
-use crate::transport::grpc::{self, Accepted, Bounds, Responder};
+use crate::transport::grpc::{self, Accepted, Bounds, Handling, Responder};
 use crate::transport::{Caller, policy};
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::{DowngradeInfo, MoveLeaderRequest, ResponseHeader, StatusResponse};
@@ -41,8 +41,13 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
     let take = |call: Accepted<Rpc>| match call {
         Accepted::Unary(call) => unary::begin(member, call, caller),
         Accepted::Streamed(call) => streams::open(member, call, caller),
+        Accepted::Foreign(call) => tunnel::pass_grpc(member, caller, call),
     };
-    let methods = (|path: &str| super::groups::method(member, path), |rpc: &Rpc| rpc.kind != RpcKind::Unary);
+    let handling = |rpc: &Rpc| Handling {
+        is_streamed: rpc.kind != RpcKind::Unary,
+        is_foreign: groups::is_foreign(member, rpc.route.name),
+    };
+    let methods = (|path: &str| groups::method(member, path), handling);
     let (connection, is_stopping) = (&caller.connection, || member.is_stopping());
     grpc::serve(stream, connection, &policy(config), bounds, is_stopping, methods, take).await;
 }

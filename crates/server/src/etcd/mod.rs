@@ -7,6 +7,7 @@
 //! | `driver.rs`, `watch.rs` | carry out the steps of calls and watch streams, with back-pressure |
 //! | `calls.rs`, `service.rs` | [`EtcdService`]: waiting calls, and the hooks of the runtime |
 //! | `integrity.rs` | refuses calls while the state is not trusted |
+//! | `keyring.rs`, `tunnel.rs` | the keys of groups; clients' connections to the first group |
 //! | `maintenance/` | background tasks |
 //!
 //! Processes on the log run in the layer above, which receives [`ProcessEvent`]s.
@@ -26,6 +27,7 @@ pub(crate) mod export;
 pub(crate) mod groups;
 mod health;
 pub(crate) mod integrity;
+pub(crate) mod keyring;
 mod label;
 pub(crate) mod maintenance;
 mod removal;
@@ -33,6 +35,7 @@ mod service;
 pub(crate) mod session;
 mod snapshot;
 mod streams;
+pub(crate) mod tunnel;
 mod unary;
 mod watch;
 

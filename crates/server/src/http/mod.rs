@@ -43,7 +43,7 @@ use crate::participants::check_numbers;
 use crate::transactions::Transactions;
 use crate::transactions::groups::link;
 use crate::transport::http1::{self, ApiError, Content, body};
-use crate::transport::{Caller, ClientConnection, policy};
+use crate::transport::{Caller, policy};
 use axum::body::Body;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
@@ -95,19 +95,15 @@ pub(crate) fn start(transactions: &Transactions) {
 }
 
 /// Serves a client connection until it closes.
-pub(crate) async fn serve(
-    transactions: &Transactions,
-    stream: Stream,
-    client: &Rc<ClientConnection>,
-    audience: Audience,
-) {
+pub(crate) async fn serve(transactions: &Transactions, stream: Stream, caller: Caller, audience: Audience) {
     let config = &transactions.member.config;
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
     let reads_bodies = audience != Audience::Monitoring;
     let idle = if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
     let bounds =
         (if reads_bodies { link_bytes_max(&transactions.member) } else { 0 }, config.answer_timeout, idle);
-    let connection = Connection::new(Rc::new((transactions.clone(), Caller::new(&stream, client, config))));
+    let connection = Connection::new(Rc::new((transactions.clone(), caller)));
+    let client = &connection.1.connection;
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {
         let area = request.uri().path().split('/').nth(1);
         if audience == Audience::Monitoring
@@ -212,7 +208,9 @@ async fn handle(
 
 /// Executes a request if its user may make it.
 async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
-    groups::redirect(call)?;
+    if groups::is_foreign(call) {
+        return Box::pin(groups::pass_on(call)).await;
+    }
     if let Some(answer) = relay::maybe_pass_on(call).await {
         return answer;
     }
@@ -229,6 +227,7 @@ async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answ
 /// A parsed API request.
 struct Call {
     transactions: Transactions,
+    caller: Caller,
     client: Client,
     route: Route,
     method: Method,
@@ -340,6 +339,7 @@ async fn parse(
     let client = Client { member: Rc::clone(member), credentials };
     Ok(Call {
         transactions: transactions.clone(),
+        caller: caller.clone(),
         client,
         route,
         method: parts.method,

@@ -131,7 +131,7 @@ async fn respond(transactions: &Transactions, question: Question, body: Bytes) -
     let admitted = clients.admit(address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()));
     let Some(admitted) = admitted else { return encode_response(&busy().response()) };
     let Ok(_in_progress) = admitted.client().begin() else { return encode_response(&busy().response()) };
-    let caller = Caller { connection: Rc::clone(admitted.client()), address, common_name: None };
+    let caller = Caller::at(address, admitted.client());
     let request = Request::builder().method(method.as_str()).uri(target).extension(identity);
     let request = request.extension(Connection::new(Rc::new((transactions.clone(), caller))));
     let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));

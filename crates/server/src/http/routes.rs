@@ -148,7 +148,8 @@ async fn version(_: &Call) -> Answer {
 async fn metrics(call: &Call) -> Answer {
     // Only the leader has any.
     let work = call.transactions.stats(false).await.unwrap_or_default();
-    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member(), &work)))
+    let reports = call.transactions.known_reports().await;
+    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member(), &work, &reports)))
 }
 
 async fn document(_: &Call) -> Answer {

@@ -85,7 +85,7 @@ async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnectio
             let bounds = Bounds { streams_max: 1, message_bytes_max: 0, answer_timeout: EXPLAIN_TIMEOUT };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
             let (policy, ignore) = (policy(&member.config), |_: Accepted<()>| ());
-            let methods = (refuse, |(): &()| false);
+            let methods = (refuse, |(): &()| grpc::Handling::default());
             grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;
         }
         Some(false) => refuse_http1(socket).await,

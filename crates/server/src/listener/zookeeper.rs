@@ -4,6 +4,8 @@ mod users;
 mod words;
 
 use crate::etcd::Member;
+use crate::etcd::groups::is_outside_first;
+use crate::etcd::tunnel::{self, Carried};
 use crate::transport::{Caller, ClientConnection};
 use crate::zookeeper::{Mailbox, ZooKeeper};
 use bytes::BytesMut;
@@ -61,16 +63,18 @@ pub(super) fn start(member: &Rc<Member>) {
 }
 
 /// Serves a connection until one side closes it.
-pub(super) async fn serve(member: &Rc<Member>, stream: Stream, client: &Rc<ClientConnection>) {
-    let (caller, certificate) = (Caller::new(&stream, client, &member.config), stream.subject());
+pub(super) async fn serve(member: &Rc<Member>, stream: Stream, caller: Caller, certificate: Option<String>) {
+    let client = &caller.connection;
     let (Some(address), Ok(password)) = (caller.address, random()) else { return };
     let ((mut reader, mut writer), mut first) = (tokio::io::split(stream), [0; 4]);
     let Ok(Ok(_)) = timeout(super::SNIFF_TIMEOUT, reader.read_exact(&mut first)).await else { return };
-    let mut proofs = Proofs::new(member, caller);
+    let mut proofs = Proofs::new(member, caller.clone());
     // Ignore errors of the socket: the client has left.
     if first.iter().all(u8::is_ascii_lowercase) {
         let text = words::answer(member, &String::from_utf8_lossy(&first), &mut proofs).await;
         let _ = send(member, &mut writer, text.as_bytes()).await;
+    } else if is_outside_first(member) {
+        Box::pin(pass_on(member, &caller, certificate, &first, (&mut reader, &mut writer))).await;
     } else {
         let (connection, outputs) =
             Connection::open(member, client, Client { address, certificate, password });
@@ -83,6 +87,38 @@ pub(super) async fn serve(member: &Rc<Member>, stream: Stream, client: &Rc<Clien
     let linger =
         async { writer.shutdown().await.and(tokio::io::copy(&mut reader, &mut tokio::io::sink()).await) };
     let _ = timeout(LINGER, linger).await;
+}
+
+/// Lets the first group serve a connection that has begun with `first`.
+async fn pass_on(
+    member: &Member,
+    caller: &Caller,
+    certificate: Option<String>,
+    first: &[u8],
+    (reader, writer): (&mut ReadHalf<Stream>, &mut WriteHalf<Stream>),
+) {
+    let ((mut replies, mut requests), endpoint) =
+        match tunnel::open(member, caller, Carried::ZooKeeper, certificate).await {
+            Ok((stream, endpoint)) => (tokio::io::split(stream), endpoint),
+            // The protocol has no message for it.
+            Err(why) => return member.log_once(NodeId(0), format!("closed a ZooKeeper connection: {why}")),
+        };
+    let download = async {
+        let (mut buffer, mut stream) = ([0; BUFFER_BYTES], None);
+        while let Ok(count @ 1..) = replies.read(&mut buffer).await
+            && send(member, writer, &buffer[..count]).await.is_ok()
+        {
+            // With an open stream, the connection is not closed to make room for a newer one.
+            stream = stream.or_else(|| caller.connection.begin_stream().ok());
+        }
+    };
+    let mut input = first.chain(reader);
+    tokio::select! {
+        biased;
+        () = download => {}
+        _ = tokio::io::copy(&mut input, &mut requests) => {}
+        () = tunnel::silent(member, &endpoint) => {}
+    }
 }
 
 /// Runs a turn of the service, and carries out its outputs.

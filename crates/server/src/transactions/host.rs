@@ -12,12 +12,12 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::Retention;
 use synod_keyspaces::processes::ProcessMessage;
 use synod_keyspaces::transactions::{
     HostError, Input, Notice, Outbox, Proposal, Reply, Request, Response, TransactionConfig, TransactionHost,
     participant_name,
 };
+use synod_keyspaces::{GroupId, Retention, Version};
 use synod_protocols::commit::Message;
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time, saga};
@@ -111,6 +111,7 @@ pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> 
         connections: Connections::default(),
         links: Links::default(),
         hands_over_at: Time::ZERO,
+        moving: None,
     };
     spawn_supervised(member, task.run(events));
     mailbox
@@ -139,6 +140,8 @@ struct Task {
     connections: Connections,
     links: Links,
     hands_over_at: Time,
+    /// The move that the first group's leader has seen last.
+    moving: Option<Version>,
 }
 
 impl Task {
@@ -191,6 +194,11 @@ impl Task {
                     mailbox.send(Event::Interrupt);
                 });
             }
+            Event::Group(input @ Input::Surroundings { .. }) => {
+                self.step(input);
+                let now = self.read_clocks();
+                self.member.service_mut().groups.stats.has_wrong_clock = self.host.has_wrong_clock(now);
+            }
             Event::Group(input) => self.step(input),
             Event::Interrupt => self.step(Input::Interrupt),
             // The end of the batch reads the new state.
@@ -219,7 +227,7 @@ impl Task {
         self.step(Input::Role { leads });
         if !leads {
             self.databases.take();
-            (self.services, self.connections, self.links) = Default::default();
+            (self.services, self.connections, self.links, self.moving) = Default::default();
         }
     }
 
@@ -229,10 +237,25 @@ impl Task {
         }
         self.step(Input::Timeout);
         self.maybe_hand_over();
+        self.count_moves();
         let (now, state, mut databases) = (clock::now(), self.member.state(), self.databases.borrow_mut());
         if databases.deadline(state.registry()).is_some_and(|due| due <= now) {
             databases.sweep(now, state.registry(), &self.mailbox, self.host.coordinator_id());
             self.services.sweep(&self.member, &self.mailbox);
+        }
+    }
+
+    fn count_moves(&mut self) {
+        let state = self.member.state();
+        let Some(first) = state.keyspaces().membership().filter(|it| it.own == GroupId::FIRST) else {
+            return;
+        };
+        let (moving, stats) =
+            (first.layout.moving.as_ref().map(|it| it.id), &mut self.member.service_mut().groups.stats);
+        match std::mem::replace(&mut self.moving, moving).filter(|old| Some(*old) != moving) {
+            Some(ended) if first.layout.placement > ended => stats.moves_completed += 1,
+            Some(_) => stats.moves_undone += 1,
+            None => {}
         }
     }
 

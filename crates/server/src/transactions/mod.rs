@@ -55,6 +55,7 @@ impl Transactions {
         let transactions =
             Transactions { member: Rc::clone(member), mailbox: host::spawn(member, &databases), databases };
         member.service_mut().groups.read_parts = Some(groups::read_parts);
+        member.service_mut().groups.refresh_users = Some(groups::refresh_users);
         spawn_local(groups::watch(transactions.clone()));
         transactions
     }

@@ -5,9 +5,11 @@
 //! headers have arrived.
 
 mod compression;
+mod foreign;
 mod messages;
 mod requests;
 
+pub(crate) use foreign::ForeignCall;
 pub(crate) use messages::{Disconnected, Messages};
 pub(crate) use requests::{Requests, StreamedCall};
 
@@ -98,18 +100,27 @@ pub(crate) enum Accepted<M> {
     /// A call with one request and one response.
     Unary(Call<M>),
     Streamed(StreamedCall<M>),
+    Foreign(Box<ForeignCall>),
 }
 
-/// Serves a client connection until it closes. `method` maps a path to a method, `is_streamed` is true for
-/// methods with several messages, and `take` receives the calls. Once `is_stopping` returns true, shuts the
-/// connection down gracefully.
+/// Properties of a method.
+#[derive(Default)]
+pub(crate) struct Handling {
+    /// True if it has several messages.
+    pub(crate) is_streamed: bool,
+    /// True if another server executes it.
+    pub(crate) is_foreign: bool,
+}
+
+/// Serves a client connection until it closes. `method` maps a path to a method, `handling` describes it,
+/// and `take` receives the calls. Once `is_stopping` returns true, shuts the connection down gracefully.
 pub(crate) async fn serve<M>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     client: &Rc<ClientConnection>,
     policy: &Policy,
     Bounds { streams_max, message_bytes_max, answer_timeout }: Bounds,
     is_stopping: impl Fn() -> bool,
-    (method, is_streamed): (impl Fn(&str) -> Result<M, Refusal>, impl Fn(&M) -> bool),
+    (method, handling): (impl Fn(&str) -> Result<M, Refusal>, impl Fn(&M) -> Handling),
     mut take: impl FnMut(Accepted<M>),
 ) {
     let mut builder = h2::server::Builder::new();
@@ -153,7 +164,10 @@ pub(crate) async fn serve<M>(
                     if let Err(refused) = policy.check_origin(&request) {
                         refuse_page(respond, &refused);
                     } else if let Some(call) = Incoming::new(client, &request, respond, &method) {
-                        if is_streamed(&call.method) {
+                        let Handling { is_streamed, is_foreign } = handling(&call.method);
+                        if is_foreign {
+                            take(Accepted::Foreign(ForeignCall::new(call, request, is_streamed)));
+                        } else if is_streamed {
                             if let Some(call) = StreamedCall::accept(client, call, request, body_max) {
                                 take(Accepted::Streamed(call));
                             }

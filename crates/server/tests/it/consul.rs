@@ -42,13 +42,13 @@ pub(crate) fn dig(config: &Config, name: &str, kind: RecordType) -> (ResponseCod
 }
 
 /// Repeats a request until it succeeds.
-fn surely(config: &Config, method: &str, target: &str, body: &Value) -> client::Answer {
+pub(crate) fn surely(config: &Config, method: &str, target: &str, body: &Value) -> client::Answer {
     let (target, body) =
         (format!("/v1/{target}"), if body.is_null() { String::new() } else { body.to_string() });
     until(&target, || exchange(address(config), method, &target, &[], &body).filter(|got| got.status == 200))
 }
 
-fn await_blocked(config: &Config, count: usize) {
+pub(crate) fn await_blocked(config: &Config, count: usize) {
     let line = format!("\nsynod_consul_blocking_queries {}\n", count + 1);
     until(&line, || {
         client::page(config.client_address(), "/metrics").filter(|(_, text)| text.contains(&line))

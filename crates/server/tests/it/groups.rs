@@ -215,6 +215,18 @@ fn a_member_with_a_wrong_clock_refuses_work() {
     assert_eq!(post_fault(&second, r#"{"clock-ahead-ms": 3600000}"#).0, 200);
     until("it refuses", || (read().code() == "wrong-clock").then_some(()));
     until("it is listed", || (layout(&first)["groups"][1]["problem"] == "wrong-clock").then_some(()));
+    for (endpoint, line) in [
+        (&second, "synod_clock_wrong 1"),
+        (&second, "synod_clock_offset_seconds 3"),
+        (&second, r#"synod_group_info{group="2"} 1"#),
+        (&first, "synod_clock_wrong 0"),
+        (&first, "synod_moves_completed_total 1"),
+        (&first, r#"synod_group_up{group="3"} 1"#),
+        (&first, r#"synod_group_ranges{group="2"} 1"#),
+    ] {
+        let is_shown = || ask(endpoint, "GET", "/metrics", &[], "").text.contains(&format!("\n{line}"));
+        until(line, || is_shown().then_some(()));
+    }
     post_fault(&second, r#"{"clock-ahead-ms": 0}"#);
     assert!(version(&second) - before < 1_800_000_000, "the versions have followed the wrong clock");
 }
@@ -237,7 +249,6 @@ fn requests_that_would_hide_or_lose_data_are_refused() {
     ] {
         assert!(answer.status >= 400 && answer.text.contains(words), "{words}: {answer:?}");
     }
-    assert!(put(&second, "k", "v").expect_err("it is refused").message.contains(&first));
 
     move_range(&first, "m", 1);
     succeed(&second, "DELETE", "/v1/keyspaces/bank?force=true", &Value::Null);

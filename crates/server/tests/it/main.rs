@@ -44,6 +44,7 @@ mod services;
 mod stored;
 mod tls;
 mod transactions;
+mod tunnels;
 mod watch;
 mod weak;
 mod weak_processes;

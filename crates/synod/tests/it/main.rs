@@ -34,6 +34,7 @@ mod snapshot;
 mod switching;
 mod test_command;
 mod tls;
+mod tunnels;
 mod txn;
 mod users;
 mod verify;

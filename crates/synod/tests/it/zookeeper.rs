@@ -20,7 +20,7 @@ fn raw(address: &str, bytes: &[u8]) -> String {
     text
 }
 
-fn get(path: &str) -> Request {
+pub(crate) fn get(path: &str) -> Request {
     Request::GetData { path: path.into(), watch: false }
 }
 
@@ -139,7 +139,7 @@ impl Single {
     }
 }
 
-async fn secure_session(folder: &Path, address: &str) -> Session {
+pub(crate) async fn secure_session(folder: &Path, address: &str) -> Session {
     let [ca, certificate, key] =
         ["ca.pem", "client.pem", "client.key"].map(|name| folder.join("certs").join(name));
     let files =

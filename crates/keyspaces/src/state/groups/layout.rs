@@ -2,7 +2,7 @@
 //!
 //! Only the first group changes the layout. All others have copies, which may be old.
 
-use crate::state::{Keyspace, KeyspaceId, Secret, Version};
+use crate::state::{Keyspace, KeyspaceId, Version};
 use std::fmt;
 use std::time::Duration;
 use synod_protocols::commit::KeyOp;
@@ -68,6 +68,20 @@ impl Wire for GroupId {
     }
 }
 
+/// A group's public key, by which the others verify its messages and the tokens of its users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupKey(pub [u8; 32]);
+
+impl Wire for GroupKey {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.0);
+    }
+
+    fn decode(input: &mut Reader) -> Result<GroupKey, DecodeError> {
+        input.array("key").map(GroupKey)
+    }
+}
+
 /// Members with one replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
@@ -75,13 +89,15 @@ pub struct Group {
     pub id: GroupId,
     /// Id of its transaction coordinator, which is random.
     pub coordinator: NodeId,
+    /// Its public key.
+    pub key: GroupKey,
     /// Client URLs of its members.
     pub endpoints: Vec<String>,
     /// Progress of its removal.
     pub state: GroupState,
 }
 
-wire_format!(struct Group { id, coordinator, endpoints, state });
+wire_format!(struct Group { id, coordinator, key, endpoints, state });
 
 /// Progress of a group's removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,8 +206,6 @@ pub struct Layout {
     pub placement: Version,
     /// Declared error of all wall clocks, in microseconds.
     pub clock_error_us: u64,
-    /// Key that authenticates the messages between groups.
-    pub secret: Secret,
     /// True if the balancer evens out size and load. It drains groups in any case.
     pub is_balancing: bool,
     /// All groups that ever were added, by id.
@@ -209,7 +223,7 @@ pub struct Layout {
 }
 
 wire_format!(struct Layout {
-    version, placement, clock_error_us, secret, is_balancing, groups, keyspaces, ranges, moving,
+    version, placement, clock_error_us, is_balancing, groups, keyspaces, ranges, moving,
     closing, holds
 });
 
@@ -222,6 +236,8 @@ pub enum Change {
         invitation: Box<Layout>,
         /// Id of its coordinator.
         coordinator: NodeId,
+        /// Its public key.
+        key: GroupKey,
         /// Client URLs of its members.
         endpoints: Vec<String>,
     },
@@ -318,7 +334,7 @@ pub enum Change {
 }
 
 wire_format!(enum Change {
-    1 => Add { invitation, coordinator, endpoints },
+    1 => Add { invitation, coordinator, key, endpoints },
     2 => Drain { group },
     3 => Remove { group, placement },
     4 => Locate { group, endpoints },
@@ -346,15 +362,20 @@ impl Wire for Box<Layout> {
 }
 
 impl Layout {
-    /// Creates a layout that has only the first group, with this coordinator and these endpoints.
-    pub fn new(coordinator: NodeId, endpoints: Vec<String>, clock_error: Duration, secret: Secret) -> Layout {
+    /// Creates a layout that has only the first group, with this coordinator, endpoints and key.
+    pub fn new(coordinator: NodeId, endpoints: Vec<String>, clock_error: Duration, key: GroupKey) -> Layout {
         Layout {
             version: Version(0),
             placement: Version(0),
             clock_error_us: clock_error.min(CLOCK_ERROR_MAX).as_micros() as u64,
-            secret,
             is_balancing: true,
-            groups: vec![Group { id: GroupId::FIRST, coordinator, endpoints, state: GroupState::Active }],
+            groups: vec![Group {
+                id: GroupId::FIRST,
+                coordinator,
+                key,
+                endpoints,
+                state: GroupState::Active,
+            }],
             keyspaces: Vec::new(),
             ranges: Vec::new(),
             moving: None,
@@ -371,6 +392,11 @@ impl Layout {
     /// Returns the group with this coordinator, also a removed one.
     pub fn group_of(&self, coordinator: NodeId) -> Option<&Group> {
         self.groups.iter().find(|group| group.coordinator == coordinator)
+    }
+
+    /// Returns the group with this key, also a removed one.
+    pub fn group_with(&self, key: GroupKey) -> Option<&Group> {
+        self.groups.iter().find(|group| group.key == key)
     }
 
     /// Returns the groups that are not removed.
@@ -433,8 +459,8 @@ impl Layout {
     /// Makes a change, after `version` was raised. The error is a message for the operator.
     pub(crate) fn change(&mut self, change: Change) -> Result<(), String> {
         match change {
-            Change::Add { invitation, coordinator, endpoints } => {
-                self.add(&invitation, coordinator, endpoints)?
+            Change::Add { invitation, coordinator, key, endpoints } => {
+                self.add(&invitation, coordinator, key, endpoints)?
             }
             Change::Drain { group: GroupId::FIRST } => {
                 return Err("the first group cannot be removed: choose another one".into());
@@ -505,10 +531,11 @@ impl Layout {
         &mut self,
         invitation: &Layout,
         coordinator: NodeId,
+        key: GroupKey,
         endpoints: Vec<String>,
     ) -> Result<(), String> {
-        if let Some(known) = self.group_of(coordinator) {
-            if known.state == GroupState::Removed {
+        if let Some(known) = self.group_of(coordinator).or(self.group_with(key)) {
+            if known.state == GroupState::Removed || (known.coordinator, known.key) != (coordinator, key) {
                 return Err(format!(
                     "these members were {}: start new ones, with empty directories",
                     known.id
@@ -518,10 +545,10 @@ impl Layout {
         }
         self.check_room()?;
         if self.live_groups().count() == 1 {
-            (self.clock_error_us, self.secret) = (invitation.clock_error_us, invitation.secret);
+            self.clock_error_us = invitation.clock_error_us;
         }
         let id = GroupId(self.groups.len() as u64 + 1);
-        self.groups.push(Group { id, coordinator, endpoints, state: GroupState::Active });
+        self.groups.push(Group { id, coordinator, key, endpoints, state: GroupState::Active });
         Ok(())
     }
 

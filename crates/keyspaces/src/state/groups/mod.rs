@@ -30,15 +30,15 @@ mod transfer;
 pub use export::{Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME};
 pub(crate) use layout::GROUP_IDS_MAX;
 pub use layout::{
-    BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, GROUPS_MAX, Group, GroupId, GroupState, Layout, Move,
-    RANGES_MAX, Range, Span,
+    BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, GROUPS_MAX, Group, GroupId, GroupKey, GroupState, Layout,
+    Move, RANGES_MAX, Range, Span,
 };
 pub use layout::{Closing, Hold};
 pub(crate) use parts::{Assembly, Parts, participant_in};
 pub(super) use transfer::{Budget, Changed};
 pub use transfer::{Chunk, Cursor, Transfer};
 
-use super::{Command, KeyspaceId, Keyspaces, Model, ProcessId, Refusal, Version, View, decode};
+use super::{Command, KeyspaceId, Keyspaces, Model, ProcessId, Refusal, Secret, Version, View, decode};
 use bytes::Bytes;
 use parts::PLACEMENT_KEY;
 use synod_protocols::commit::{self, CoordinatorRecord, KeyOp, ParticipantRecord, TxnId};
@@ -67,6 +67,8 @@ pub enum GroupCommand {
         coordinator: NodeId,
         /// The other cluster, from [`Layout::new`].
         invitation: Box<Layout>,
+        /// This group's secret, unless it has one. The keyspaces that it gets need it for sessions.
+        secret: Secret,
     },
     /// Replaces the copy of the layout, if this one is newer.
     Install {
@@ -99,7 +101,7 @@ pub enum GroupCommand {
 
 wire_format!(enum GroupCommand {
     1 => Change { change },
-    2 => Join { coordinator, invitation },
+    2 => Join { coordinator, invitation, secret },
     3 => Install { layout },
     4 => Freeze { id },
     5 => Stage { chunk },
@@ -295,7 +297,11 @@ impl Keyspaces {
         match command {
             _ if !IS_LINKED => {}
             GroupCommand::Change { change } => return self.change_layout(change),
-            GroupCommand::Join { coordinator, invitation } => return self.join(coordinator, *invitation),
+            GroupCommand::Join { coordinator, invitation, secret } => {
+                self.registry.seal(secret);
+                self.table.put(super::REGISTRY_KEY, self.registry.to_bytes());
+                return self.join(coordinator, *invitation);
+            }
             GroupCommand::Install { layout } => {
                 let is_older =
                     |it: &&Membership| it.own != GroupId::FIRST && it.layout.version < layout.version;
@@ -368,11 +374,11 @@ impl Keyspaces {
 
     fn join(&mut self, coordinator: NodeId, invitation: Layout) -> Result<Result<(), String>, ModelError> {
         let is_used = self.registry.keyspaces().count() + self.registry.external_participants().count() > 0;
+        let first = |layout: &Layout| layout.group(GroupId::FIRST).map(|first| first.key);
         let why = match self.membership() {
             _ if invitation.group_of(coordinator).is_some() => "these members are the first group",
-            // A copy of the users follows. A removed group knows the secret, and must not replace them.
             Some(it) if it.own == GroupId::FIRST => "these members are the first group of a cluster",
-            Some(it) if it.layout.secret == invitation.secret => return Ok(Ok(())),
+            Some(it) if first(&it.layout) == first(&invitation) => return Ok(Ok(())),
             Some(_) => "these members belong to another cluster with groups",
             // The ids of dropped keyspaces could be those of the first group's keyspaces.
             None if is_used || self.version() > Version(0) => "these members have used keyspaces",
@@ -387,7 +393,6 @@ impl Keyspaces {
             self.forget_space(dropped)?;
         }
         self.registry.replace_keyspaces(&layout.keyspaces);
-        self.registry.seal(layout.secret);
         self.table.put(super::REGISTRY_KEY, self.registry.to_bytes());
         Ok(())
     }

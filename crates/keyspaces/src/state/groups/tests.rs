@@ -16,11 +16,16 @@ fn two_groups() -> [Keyspaces; 2] {
     let create =
         Command::Create { name: "bank".into(), model: Model::Linearizable, founders: Vec::new(), secret };
     groups[0].execute(Index(BANK.0), create).unwrap();
-    let invitation = Layout::new(NodeId(11), Vec::new(), Duration::ZERO, secret);
+    let invitation = Layout::new(NodeId(11), Vec::new(), Duration::ZERO, GroupKey([1; 32]));
     groups[1].install(NodeId(12), invitation.clone()).unwrap();
     change(
         &mut groups,
-        Change::Add { invitation: invitation.into(), coordinator: NodeId(12), endpoints: Vec::new() },
+        Change::Add {
+            invitation: invitation.into(),
+            coordinator: NodeId(12),
+            key: GroupKey([2; 32]),
+            endpoints: Vec::new(),
+        },
     );
     change(&mut groups, Change::Split { space: BANK, key: "m".into() });
     groups.iter_mut().for_each(Keyspaces::go_offline);

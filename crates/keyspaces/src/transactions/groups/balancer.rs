@@ -106,17 +106,18 @@ fn dot(one: Weight, other: Weight) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{KeyspaceId, Secret, Span, Version};
+    use crate::{GroupKey, KeyspaceId, Span, Version};
     use std::time::Duration;
     use synod_protocols::NodeId;
 
     const KEYS: u64 = 1_000;
 
     fn layout(groups: u64) -> Layout {
-        let mut layout = Layout::new(NodeId(1), Vec::new(), Duration::ZERO, Secret([0, 0]));
+        let mut layout = Layout::new(NodeId(1), Vec::new(), Duration::ZERO, GroupKey([1; 32]));
         for coordinator in (2..=groups).map(NodeId) {
             let invitation = Box::new(layout.clone());
-            layout.change(Change::Add { invitation, coordinator, endpoints: Vec::new() }).unwrap();
+            let key = GroupKey([coordinator.0 as u8; 32]);
+            layout.change(Change::Add { invitation, coordinator, key, endpoints: Vec::new() }).unwrap();
         }
         layout.ranges.push(Range {
             span: Span::whole(KeyspaceId(1)),

@@ -12,7 +12,9 @@ pub use clock::ClockSample;
 pub use survey::Usage;
 
 use crate::state::{Chunk, Cursor};
-use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version};
+use crate::{
+    Branches, Group, GroupId, GroupState, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version,
+};
 use bytes::Bytes;
 use synod_protocols::{Describe, NodeId, Wire, commit, wire_format};
 
@@ -30,6 +32,13 @@ pub struct Envelope {
 wire_format!(struct Envelope { from, to, layout, message });
 
 impl Envelope {
+    /// True if the link may accept this from `sender`. No group speaks for another. A removed one may only
+    /// report with an older layout: the report is ignored, and the response tells it of its removal.
+    pub fn may_come_from(&self, sender: &Group, layout: &Layout) -> bool {
+        let is_old_report = matches!(self.message, Message::Report { .. }) && self.layout < layout.version;
+        self.from == sender.coordinator && (sender.state != GroupState::Removed || is_old_report)
+    }
+
     /// Returns an id that a message shares with its repetitions, if it can be large. A link should drop those
     /// while the first one is on its way.
     pub fn subject(&self) -> Option<(&'static str, Bytes)> {
@@ -185,5 +194,27 @@ impl Describe for Envelope {
             Message::Forward { id, .. } | Message::Answer { id, .. } => format!("request {}", id.job),
             _ => format!("layout {}", self.layout),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::GroupKey;
+
+    #[test]
+    fn no_group_speaks_for_another_and_a_removed_one_only_reports() {
+        let layout = Layout::new(NodeId(1), Vec::new(), Default::default(), GroupKey([1; 32]));
+        let layout = Layout { version: Version(5), ..layout };
+        let accepts = |state, from, version, message: &Message| {
+            let (from, message) = (NodeId(from), message.clone());
+            Envelope { from, to: NodeId(3), layout: Version(version), message }
+                .may_come_from(&Group { state, ..layout.groups[0].clone() }, &layout)
+        };
+        let report = &Message::Report { report: Report::default() };
+        let forged = &Message::Layout { layout: Box::new(layout.clone()) };
+        assert!(accepts(GroupState::Active, 1, 4, forged) && !accepts(GroupState::Active, 2, 4, forged));
+        assert!(accepts(GroupState::Removed, 1, 4, report) && !accepts(GroupState::Removed, 1, 4, forged));
+        assert!(!accepts(GroupState::Removed, 1, 9, report));
     }
 }

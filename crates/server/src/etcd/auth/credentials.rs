@@ -1,8 +1,9 @@
 //! Identification of a request's user: by a token, a password, or a client certificate.
 
-use super::tokens::{self, Token};
+use super::tokens::{Token, Unverified};
 use super::{Waiting, hashing_permit, is_password, stored_hash, try_to_catch_up};
 use crate::etcd::Member;
+use crate::etcd::groups::{key_of, own_coordinator};
 use crate::etcd::session::WAIT;
 use crate::transport::Caller;
 use base64::Engine;
@@ -109,8 +110,9 @@ impl Credentials {
         let accepted = self.0.accepted.borrow().clone();
         let token = accepted.or_else(|| {
             let Proof::Token(text) = proof else { return None };
-            let seal = crate::etcd::session::seal(member)?;
-            let token = member.service_mut().auth.used.open(&seal, text, clock::now())?;
+            let shown = Unverified::parse(text)?;
+            let key = key_of(member, shown.issuer)?;
+            let token = member.service_mut().auth.used.open(key, shown, clock::now())?;
             let is_accepted = member.state().store().auth().accepts_token(&token.user, token.revision);
             is_accepted.then(|| self.0.accepted.borrow_mut().insert(token).clone())
         });
@@ -128,12 +130,14 @@ impl Credentials {
     pub(in crate::etcd) async fn verify(&self, member: &Member) -> Result<(), Refusal> {
         match &self.0.proof {
             Some(_) if self.login(member).user(member.state().store().auth()).is_ok() => {}
-            Some(Proof::Token(text)) => {
-                if let Some(index) = tokens::index(text) {
-                    // If this member remains behind, it refuses the token, and the client gets a new one.
+            // If this member remains behind, it refuses the token, and the client gets a new one.
+            Some(Proof::Token(text)) => match Unverified::parse(text) {
+                Some(shown) if shown.issuer != own_coordinator(member) => try_to_catch_up(member).await,
+                Some(Unverified { index: Some(index), .. }) => {
                     let _ = crate::etcd::session::catch_up(member, index, WAIT).await;
                 }
-            }
+                _ => {}
+            },
             Some(Proof::Password { user, password }) => {
                 let tried = stored_hash(member, user);
                 let mut token = log_in(member, user, password).await?;

@@ -9,6 +9,8 @@ pub(crate) use credentials::{Credentials, Identity};
 use super::Member;
 use super::api::{header, refuse};
 use super::driver::catch_up;
+use super::groups::{own_coordinator, refresh_users};
+use super::keyring::Keyring;
 use super::unary::{Recipient, seal};
 use crate::transport::grpc::Responder;
 use credentials::Verified;
@@ -71,6 +73,7 @@ pub(super) fn serve_login(member: &Rc<Member>, request: AuthenticateRequest, mut
 pub(super) async fn try_to_catch_up(member: &Member) {
     if member.status().log.leader.is_some() {
         let _ = timeout(CATCH_UP_TIMEOUT, catch_up(member)).await;
+        refresh_users(member).await;
     }
 }
 
@@ -90,6 +93,7 @@ async fn authenticate(
 ) -> Result<AuthenticateResponse, Refusal> {
     // Otherwise a member that lags behind could accept an old password.
     catch_up(member).await?;
+    refresh_users(member).await;
     let revision = checked(member).ok_or(Refusal::AUTH_NOT_ENABLED)?;
     let stored = stored_hash(member, &name);
     let permit = hashing_permit(member, waiting).await?;
@@ -97,8 +101,8 @@ async fn authenticate(
         return Err(Refusal::AUTH_FAILED);
     }
     drop(permit);
-    let seal = seal(member).await?;
-    let token = Token::new(name, revision).sealed(&seal, member.applied_index());
+    let keyring = Keyring::new(seal(member).await?);
+    let token = Token::new(name, revision).signed(&keyring, own_coordinator(member), member.applied_index());
     Ok(AuthenticateResponse { header: Some(header(member)), token })
 }
 

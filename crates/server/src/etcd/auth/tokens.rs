@@ -1,21 +1,20 @@
 //! Tokens of authenticated users.
 //!
-//! A token contains the user's name, the revision of users and roles, and the time of its creation. It is
-//! sealed with HMAC-SHA256 under the cluster's secret. So all members accept it, without a log entry for each
-//! token. As in etcd, a token expires if a member has not seen it for a while.
+//! A token contains the group that has issued it, the user's name, the revision of users and roles, and the
+//! time of its creation. That group signs it. So the members of all groups accept it, without a log entry for
+//! each token. As in etcd, a token expires if a member has not seen it for a while.
 //!
-//! The text ends with a point and a log index. A member that has not applied the log that far waits, because
-//! it may not know the secret or the user yet.
+//! The text ends with a point and an index of the issuer's log. A member of that group that has not applied
+//! the log that far waits, because it may not know the key or the user yet.
 
-use crate::etcd::session::Seal;
+use crate::etcd::keyring::{Keyring, is_signed};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use synod_protocols::Time;
+use synod_keyspaces::GroupKey;
 use synod_protocols::log::Index;
+use synod_protocols::{NodeId, Time};
 
 /// Time for which a token is valid after its creation, and after each use at the same member. As in etcd.
 const TTL: Duration = Duration::from_secs(300);
@@ -23,9 +22,7 @@ const TTL: Duration = Duration::from_secs(300);
 const USED_MAX: usize = 100_000;
 /// Maximum length of a token's text. Longer ones are invalid.
 const TEXT_BYTES_MAX: usize = 4 << 10;
-/// Length of the seal at the end of a token.
-const SEAL_BYTES: usize = 32;
-/// Prefix of all sealed data: the secret also seals other tokens.
+/// Prefix of all signed data.
 const CONTEXT: &[u8] = b"synod auth token 1\0";
 
 /// Content of a token.
@@ -43,81 +40,70 @@ impl Token {
         Token { user, revision, created: seconds_now() }
     }
 
-    /// Returns the text for the client. `applied` is the last log index that this member has applied.
-    pub(super) fn sealed(&self, seal: &Seal, applied: Index) -> String {
-        let mut bytes = self.revision.to_be_bytes().to_vec();
-        bytes.extend_from_slice(&self.created.to_be_bytes());
+    /// Returns the text for the client. `issuer` is the coordinator of this group, and `applied` the last log
+    /// index that this member has applied.
+    pub(super) fn signed(&self, keyring: &Keyring, issuer: NodeId, applied: Index) -> String {
+        let mut bytes = [issuer.0, self.revision, self.created].map(u64::to_be_bytes).concat();
         bytes.extend_from_slice(self.user.as_bytes());
-        let mac: [u8; SEAL_BYTES] = mac(seal, &bytes).finalize().into_bytes().into();
-        bytes.extend_from_slice(&mac);
+        bytes.extend(keyring.sign(&[CONTEXT, &bytes].concat()));
         format!("{}.{}", URL_SAFE_NO_PAD.encode(bytes), applied.0)
     }
+}
 
-    /// Opens a client's token. Returns `None` if it was not sealed by this cluster.
-    fn open(seal: &Seal, text: &str) -> Option<Token> {
-        if text.len() > TEXT_BYTES_MAX {
-            return None;
-        }
-        let bytes = URL_SAFE_NO_PAD.decode(text.rsplit_once('.')?.0).ok()?;
-        let (content, tag) = bytes.split_at_checked(bytes.len().checked_sub(SEAL_BYTES)?)?;
-        mac(seal, content).verify_slice(tag).ok()?;
-        let (revision, rest) = content.split_first_chunk()?;
+/// A client's token whose signature is not verified yet.
+pub(super) struct Unverified {
+    pub(super) issuer: NodeId,
+    pub(super) index: Option<Index>,
+    token: Token,
+    /// Content and signature. The index is not signed: with it, a client could present one token as many.
+    bytes: Vec<u8>,
+}
+
+impl Unverified {
+    pub(super) fn parse(text: &str) -> Option<Unverified> {
+        let (signed, index) = text.rsplit_once('.').filter(|_| text.len() <= TEXT_BYTES_MAX)?;
+        let bytes = URL_SAFE_NO_PAD.decode(signed).ok()?;
+        let (issuer, rest) = bytes.split_last_chunk::<64>()?.0.split_first_chunk()?;
+        let (revision, rest) = rest.split_first_chunk()?;
         let (created, user) = rest.split_first_chunk()?;
-        Some(Token {
-            user: String::from_utf8(user.to_vec()).ok()?,
-            revision: u64::from_be_bytes(*revision),
-            created: u64::from_be_bytes(*created),
-        })
+        let [issuer, revision, created] = [*issuer, *revision, *created].map(u64::from_be_bytes);
+        let token = Token { user: String::from_utf8(user.to_vec()).ok()?, revision, created };
+        Some(Unverified { issuer: NodeId(issuer), index: index.parse().ok().map(Index), token, bytes })
     }
-}
-
-/// Returns the log index at the end of a token's text.
-pub(super) fn index(text: &str) -> Option<Index> {
-    text.rsplit_once('.')?.1.parse().ok().map(Index)
-}
-
-fn mac(seal: &Seal, content: &[u8]) -> Hmac<Sha256> {
-    let secret: Vec<u8> = seal.secret.0.iter().flat_map(|word| word.to_le_bytes()).collect();
-    let mut mac = Hmac::<Sha256>::new_from_slice(&secret).expect("a secret may have any length");
-    mac.update(CONTEXT);
-    mac.update(&seal.cluster.0.to_le_bytes());
-    mac.update(content);
-    mac
 }
 
 fn seconds_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Tokens that this member has seen, with their last use. They are kept without the log index, which is not
-/// sealed: a client could otherwise present one token as many.
+/// Tokens that this member has verified, with their issuer's key and their last use.
 #[derive(Default)]
-pub(super) struct Used(HashMap<String, Time>);
+pub(super) struct Used(HashMap<(GroupKey, Vec<u8>), Time>);
 
 impl Used {
-    /// Returns the content of a token that has not expired, and remembers its use.
-    pub(super) fn open(&mut self, seal: &Seal, text: &str, now: Time) -> Option<Token> {
-        self.open_at(seal, text, now, seconds_now())
+    /// Returns the content of a token that was signed with `key` and has not expired. Remembers its use.
+    pub(super) fn open(&mut self, key: GroupKey, shown: Unverified, now: Time) -> Option<Token> {
+        self.open_at(key, shown, now, seconds_now())
     }
 
-    fn open_at(&mut self, seal: &Seal, text: &str, now: Time, seconds: u64) -> Option<Token> {
-        let token = Token::open(seal, text)?;
-        let (sealed, _) = text.rsplit_once('.')?;
+    fn open_at(&mut self, key: GroupKey, shown: Unverified, now: Time, seconds: u64) -> Option<Token> {
+        let (token, entry) = (shown.token, (key, shown.bytes));
         let is_recent = |last: &Time| now.since(*last) <= TTL;
-        // The clock of the member that created the token may be ahead.
-        let is_new = seconds.saturating_sub(token.created) <= TTL.as_secs();
-        if !is_new && !self.0.get(sealed).is_some_and(is_recent) {
-            return None;
-        }
-        if let Some(last) = self.0.get_mut(sealed) {
+        if let Some(last) = self.0.get_mut(&entry).filter(|last| is_recent(last)) {
             *last = now;
             return Some(token);
+        }
+        // The clock of the member that created the token may be ahead.
+        let is_new = seconds.saturating_sub(token.created) <= TTL.as_secs();
+        let (content, signature) = entry.1.split_last_chunk()?;
+        if !is_new || !is_signed(key, &[CONTEXT, content].concat(), signature) {
+            return None;
         }
         if self.0.len() >= USED_MAX {
             self.0.retain(|_, last| is_recent(last));
         }
         if self.0.len() < USED_MAX {
-            self.0.insert(sealed.to_owned(), now);
+            self.0.insert(entry, now);
         }
         Some(token)
     }
@@ -126,57 +112,63 @@ impl Used {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::etcd::session::Seal;
     use synod_protocols::weak::{ClusterId, Secret};
 
     const SEAL: Seal = Seal { secret: Secret([1, 2]), cluster: ClusterId(3) };
 
+    fn issue() -> (Token, String) {
+        let token = Token { user: "ann".to_owned(), revision: 7, created: 1_000 };
+        let text = token.signed(&Keyring::new(SEAL), NodeId(5), Index(9));
+        (token, text)
+    }
+
+    fn open(used: &mut Used, seal: Seal, text: &str, seconds: u64) -> Option<Token> {
+        let now = Time::from_millis(seconds * 1_000);
+        used.open_at(Keyring::new(seal).public(), Unverified::parse(text)?, now, seconds)
+    }
+
     #[test]
-    fn only_sealed_tokens_of_this_cluster_are_opened() {
-        let token = Token::new("ann".to_owned(), 7);
-        let text = token.sealed(&SEAL, Index(9));
-        assert_eq!((Token::open(&SEAL, &text), index(&text)), (Some(token), Some(Index(9))));
+    fn only_tokens_with_the_signature_of_their_issuer_are_opened() {
+        let ((token, text), used) = (issue(), &mut Used::default());
+        assert_eq!(open(used, SEAL, &text, 1_000), Some(token));
+        assert_eq!(
+            Unverified::parse(&text).map(|it| (it.issuer, it.index)),
+            Some((NodeId(5), Some(Index(9))))
+        );
         for other in [Seal { secret: Secret([1, 3]), ..SEAL }, Seal { cluster: ClusterId(4), ..SEAL }] {
-            assert_eq!(Token::open(&other, &text), None);
+            assert_eq!(open(used, other, &text, 1_000), None);
         }
-        let sealed = text.strip_suffix(".9").expect("the index");
-        let mut bytes = URL_SAFE_NO_PAD.decode(sealed).expect("base64");
+        let mut bytes = URL_SAFE_NO_PAD.decode(text.strip_suffix(".9").expect("the index")).expect("base64");
         for at in 0..bytes.len() {
             bytes[at] ^= 1;
             assert_eq!(
-                Token::open(&SEAL, &format!("{}.9", URL_SAFE_NO_PAD.encode(&bytes))),
+                open(used, SEAL, &format!("{}.9", URL_SAFE_NO_PAD.encode(&bytes)), 1_000),
                 None,
-                "byte {at}"
+                "{at}"
             );
             bytes[at] ^= 1;
         }
         for text in ["", "bad", "bad.1", &"A".repeat(TEXT_BYTES_MAX + 1)] {
-            assert_eq!(Token::open(&SEAL, text), None);
+            assert_eq!(open(used, SEAL, text, 1_000), None);
         }
     }
 
     #[test]
     fn a_token_with_another_log_index_is_the_same_token() {
-        let text = Token { user: "ann".to_owned(), revision: 7, created: 1_000 }.sealed(&SEAL, Index(9));
-        let mut used = Used::default();
+        let ((_, text), used) = (issue(), &mut Used::default());
         for text in [text.clone(), format!("{text}0"), text.replace(".9", ".0009")] {
-            assert!(used.open_at(&SEAL, &text, Time::from_millis(0), 1_000).is_some(), "{text}");
+            assert!(open(used, SEAL, &text, 1_000).is_some(), "{text}");
         }
         assert_eq!(used.0.len(), 1);
     }
 
     #[test]
     fn a_token_expires_unless_it_is_used() {
-        let token = Token { user: "ann".to_owned(), revision: 7, created: 1_000 };
-        let text = token.sealed(&SEAL, Index(9));
-        let mut used = Used::default();
-        let mut opened =
-            |seconds: u64| used.open_at(&SEAL, &text, Time::from_millis(seconds * 1000), seconds).is_some();
+        let ((_, text), used) = (issue(), &mut Used::default());
+        let mut opened = |seconds| open(used, SEAL, &text, seconds).is_some();
         assert!(opened(1_000) && opened(1_250) && opened(1_500) && opened(1_800));
         assert!(!opened(2_101));
-        assert_eq!(
-            Used::default().open_at(&SEAL, &text, Time::from_millis(0), 1_301),
-            None,
-            "another member"
-        );
+        assert_eq!(open(&mut Used::default(), SEAL, &text, 1_301), None, "another member");
     }
 }

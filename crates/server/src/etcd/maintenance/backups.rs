@@ -42,7 +42,7 @@ pub(crate) async fn run(member: Rc<Member>) {
         }
         due = Instant::now() + interval;
         // The backups of the first group cover all others.
-        if crate::etcd::groups::first_group(&member).is_some() {
+        if crate::etcd::groups::is_outside_first(&member) {
             return;
         }
         let time = SystemTime::now();

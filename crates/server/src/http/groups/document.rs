@@ -56,7 +56,7 @@ pub(in crate::http) fn paths() -> Value {
     let show = shows("Show groups, ranges and the current move", "", None);
     let exchange = operation(
         "Exchange messages between groups",
-        "For members, not for applications. The body is binary, and sealed with the secret of the groups.",
+        "For members, not for applications. The body is binary, and sealed with the keys of both groups.",
         [],
         [page(200, "The sealed response.", "application/octet-stream")],
     );

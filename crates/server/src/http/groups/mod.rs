@@ -6,8 +6,11 @@ mod document;
 #[cfg(test)]
 pub(super) use document::paths;
 
-use super::{Answer, Call, keyspaces, leader};
-use crate::etcd::groups::{first_group, lacks_users};
+use super::{Answer, Call, keyspaces, leader, relay};
+use crate::etcd::groups::{
+    first_group, is_first_unreachable, is_outside_first, lacks_users, unreachable_first,
+};
+use crate::etcd::tunnel::{self, Carried};
 use crate::participants::{Base, ENDPOINTS_MAX};
 use crate::transactions::{endpoints, groups::link};
 use crate::transport::http1::{ApiError, Content, json_response};
@@ -30,7 +33,7 @@ const RANGE_FORM: &str = r#"{"action":"move","keyspace":"accounts","key":"m","to
 const BALANCER_FORM: &str = r#"{"on":false}"#;
 
 /// Age of its last report from which on a group is shown as unreachable.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
+pub(super) const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -66,13 +69,15 @@ struct NamedBranch {
     participant: String,
 }
 
-/// Succeeds if this member's group serves the request. Otherwise the error is a redirect to the first group.
-pub(super) fn redirect(call: &Call) -> Result<(), ApiError> {
+/// True if this member belongs to another group, and the first one must serve the request.
+pub(super) fn is_foreign(call: &Call) -> bool {
     let member = call.member();
-    let Some(first) = first_group(member) else { return Ok(()) };
+    if !is_outside_first(member) {
+        return false;
+    }
     let is_known = |name: &str| keyspaces::known(member, name).is_ok();
     let is_served = match call.route.name {
-        name if !name.contains("/v1/") || name.ends_with(link::PATH) => return Ok(()),
+        name if !name.contains("/v1/") || name.ends_with(link::PATH) => return false,
         _ if call.headers.contains_key("synod-sequencer") => false,
         "POST /v1/transactions" => {
             let body: Participants = serde_json::from_slice(&call.body).unwrap_or_default();
@@ -81,13 +86,25 @@ pub(super) fn redirect(call: &Call) -> Result<(), ApiError> {
         name if name.contains("{keyspace}/") => is_known(call.parameter("keyspace")),
         name => name.contains(" /v1/transactions"),
     };
-    if is_served
-        && !lacks_users(member)
-        && member.state().keyspaces().membership().is_some_and(|it| it.is_live())
-    {
-        return Ok(());
+    !is_served || lacks_users(member) || !is_live(call)
+}
+
+fn is_live(call: &Call) -> bool {
+    call.member().state().keyspaces().membership().is_some_and(|it| it.is_live())
+}
+
+/// Redirects a request to the first group. As within a group, [`relay::HEADER`] lets this member pass it on.
+pub(super) async fn pass_on(call: &Call) -> Answer {
+    let member = call.member();
+    if call.headers.contains_key(relay::HEADER) {
+        let request = (&call.method, call.target.as_str(), &call.headers, &call.body);
+        return tunnel::pass_http(member, &call.caller, Carried::Http, request).await;
     }
-    let endpoint = member.service().groups.first_endpoint.clone().or(first.into_iter().next());
+    if is_live(call) && is_first_unreachable(member) {
+        let why = unreachable_first("none of its members answers. Try again later");
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "group-unavailable", why));
+    }
+    let endpoint = first_group(member).and_then(|(endpoints, _)| endpoints.into_iter().next());
     let why = "the first group serves this request: send it there (curl --location does)";
     let error = ApiError::new(StatusCode::TEMPORARY_REDIRECT, "other-group", why);
     Err(match endpoint.and_then(|it| HeaderValue::from_str(&format!("{it}{}", call.target)).ok()) {
@@ -98,10 +115,9 @@ pub(super) fn redirect(call: &Call) -> Result<(), ApiError> {
 
 /// Answers a member of this cluster.
 pub(super) async fn exchange(call: &Call) -> Answer {
-    let why =
-        "the message is not from this member's cluster: a new group needs members with empty directories";
-    let sealed = call.transactions.answer_member(&call.body).await;
-    let sealed = sealed.ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "other-cluster", why))?;
+    let consul = async |request| Box::pin(crate::consul::answer_group(call.member(), request)).await;
+    let sealed = call.transactions.answer_member(&call.body, consul).await;
+    let sealed = sealed.map_err(|why| ApiError::new(StatusCode::CONFLICT, "other-cluster", why))?;
     Ok(Response::new(Content::Whole(Some(sealed))))
 }
 

@@ -1,6 +1,7 @@
 //! The answer to `GET /metrics`. All values are read from the member for each request.
 
 mod etcd;
+mod groups;
 mod integrity;
 mod latency;
 mod transactions;
@@ -16,7 +17,7 @@ use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::transport::Link;
 
 /// Returns all metrics in Prometheus' text format.
-pub(super) fn text(member: &Member, work: &Stats) -> String {
+pub(super) fn text(member: &Member, work: &Stats, reports: &groups::Reports) -> String {
     // Measure this only once, because it reads the metadata of every file.
     let (size, in_use) = disk_bytes(member);
     let mut out = Metrics::default();
@@ -31,6 +32,7 @@ pub(super) fn text(member: &Member, work: &Stats) -> String {
     member.weak().metrics(&mut out);
     integrity::write(member, &mut out);
     transactions::write(work, &mut out);
+    groups::write(member, reports, &mut out);
     zookeeper::write(member, &mut out);
     latency::write(member, &mut out);
     etcd::write(member, (size, in_use), &mut out);

@@ -41,11 +41,12 @@ async fn read(
         return read_here(member, &request);
     }
     let known = with_layout(member, |layout| {
-        Some((layout.group(group)?.endpoints.iter().cycle().nth(turn)?.clone(), layout.secret))
+        let group = layout.group(group)?;
+        Some((group.endpoints.iter().cycle().nth(turn)?.clone(), group.key))
     });
-    let (endpoint, secret) = known.ok_or("its addresses are unknown")?;
+    let (endpoint, key) = known.ok_or("its addresses are unknown")?;
     let wait = if request.must_be_fresh() { CLOCK_WAIT } else { PART_WAIT };
-    match caller.ask((&endpoint, secret), &Question::Export { request }, wait).await? {
+    match caller.ask(member, (&endpoint, key), &Question::Export { request }, wait).await? {
         Reply::Export { part } => Ok(part),
         _ => Err(format!("{endpoint} has sent a wrong response")),
     }

@@ -1,20 +1,21 @@
 //! Requests between the members of different groups, on their client ports.
 //!
-//! A body is an HMAC-SHA256 under the secret of the groups, a nonce, and the request. The response is sealed
-//! together with the request's tag, so an old one is refused. A repeated request is harmless.
+//! A body is a nonce and the request, [sealed](Keyring::seal) for the other group. The response is sealed
+//! together with the request's tag, so an old one is refused. A repeated request is harmless. An empty
+//! request only asks for the key of a cluster that is about to join.
 
 use crate::etcd::Member;
+use crate::etcd::groups::{first_group, unreachable_first};
+use crate::etcd::keyring::{Keyring, Sealed};
 use crate::participants::{Base, Client, Credentials};
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::transactions::groups::Envelope;
-use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, LIST_BYTES_MAX, Layout, Secret};
+use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, GroupKey, LIST_BYTES_MAX, Layout};
 use synod_protocols::commit::{READ_BYTES_MAX, one_line};
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
@@ -38,7 +39,10 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(1);
 /// Pause after no member of a group has accepted its envelopes.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-const TAG_BYTES: usize = 32;
+thread_local! {
+    /// Connections for [`ask_first`]. A member is one thread.
+    static TO_FIRST: Rc<Caller> = Rc::new(Caller::new());
+}
 
 pub(crate) enum Question {
     /// Encoded envelopes, for the leader of the group with this coordinator.
@@ -47,12 +51,21 @@ pub(crate) enum Question {
         envelopes: Vec<Bytes>,
     },
     Clock,
-    /// For the first group.
-    Users,
-    /// For a new group, with the entry that copies the users.
+    /// For the first group: its users, unless they still have this version.
+    Users {
+        known: u64,
+    },
+    /// For a new group. It contains nothing secret.
     Join {
         invitation: Box<Layout>,
-        users: Bytes,
+    },
+    /// For a group that has joined, and is not added yet.
+    CopyUsers {
+        entry: Bytes,
+    },
+    /// For Consul's front end in the first group.
+    Consul {
+        request: Bytes,
     },
     /// For any member of a group with ranges.
     Export {
@@ -63,12 +76,14 @@ pub(crate) enum Question {
 wire_format!(enum Question {
     1 => Deliver { to, envelopes },
     2 => Clock,
-    3 => Users,
-    4 => Join { invitation, users },
+    3 => Users { known },
+    4 => Join { invitation },
     5 => Export { request },
+    6 => CopyUsers { entry },
+    7 => Consul { request },
 });
 
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Delivered,
     NotLeader,
     Refused {
@@ -78,9 +93,13 @@ pub(super) enum Reply {
     Clock {
         wall_us: u64,
         users: u64,
+        has_leader: bool,
     },
     Users {
-        entry: Bytes,
+        entry: Option<Bytes>,
+    },
+    Consul {
+        response: Bytes,
     },
     Joined {
         coordinator: NodeId,
@@ -95,40 +114,24 @@ wire_format!(enum Reply {
     1 => Delivered,
     2 => NotLeader,
     3 => Refused { why },
-    4 => Clock { wall_us, users },
+    4 => Clock { wall_us, users, has_leader },
     5 => Users { entry },
     6 => Joined { coordinator, endpoints },
     7 => Export { part },
+    8 => Consul { response },
 });
 
-/// A body whose tag is not verified yet.
-pub(super) struct Sealed {
-    pub(super) tag: Bytes,
-    pub(super) content: Bytes,
-}
-
-impl Sealed {
-    pub(super) fn of(body: &Bytes) -> Option<Sealed> {
-        (body.len() >= TAG_BYTES)
-            .then(|| Sealed { tag: body.slice(..TAG_BYTES), content: body.slice(TAG_BYTES..) })
+/// Tries the members of the first group until one answers, each for at most `wait`.
+pub(crate) async fn ask_first(member: &Member, question: &Question, wait: Duration) -> Result<Reply, String> {
+    let (endpoints, key) = first_group(member).ok_or("this member is being repaired")?;
+    let (caller, mut failure) = (TO_FIRST.with(Rc::clone), None);
+    for endpoint in &endpoints {
+        match caller.ask(member, (endpoint, key), question, wait).await {
+            Ok(reply) => return Ok(reply),
+            Err(why) => failure = failure.or(Some(why)),
+        }
     }
-
-    /// `request` is the tag of the request to which this responds, or empty.
-    pub(super) fn is_authentic(&self, secret: Secret, request: &[u8]) -> bool {
-        mac(secret, request, &self.content).verify_slice(&self.tag).is_ok()
-    }
-}
-
-pub(super) fn seal(secret: Secret, request: &[u8], content: &[u8]) -> Bytes {
-    [&mac(secret, request, content).finalize().into_bytes()[..], content].concat().into()
-}
-
-fn mac(secret: Secret, request: &[u8], content: &[u8]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&secret.to_bytes()).expect("a secret may have any length");
-    for part in [&b"synod groups 1\0"[..], &[request.len() as u8], request, content] {
-        mac.update(part);
-    }
-    mac
+    Err(unreachable_first(&failure.unwrap_or_default()))
 }
 
 /// Returns a random number.
@@ -146,26 +149,43 @@ impl Caller {
 
     pub(super) async fn ask(
         &self,
-        (endpoint, secret): (&str, Secret),
+        member: &Member,
+        (endpoint, key): (&str, GroupKey),
         question: &Question,
         wait: Duration,
     ) -> Result<Reply, String> {
-        let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
-        let mut content = nonce().to_bytes().to_vec();
+        let (keyring, mut content) = (Keyring::of(member)?, nonce().to_bytes().to_vec());
         question.encode(&mut content);
-        let body = seal(secret, &[], &content);
-        let answer = self.0.post(&base, PATH, &[], &body, (wait, BODY_BYTES_MAX)).await?;
+        let request = keyring.seal(key, &[], content.into())?;
+        let response = self.post(endpoint, &request, wait).await?;
+        let is_authentic = response.sender == key && keyring.verify(&response, &request.tag).is_ok();
+        match is_authentic.then(|| Reply::from_bytes(response.content)) {
+            Some(Ok(Reply::Refused { why })) => Err(why),
+            Some(Ok(reply)) => Ok(reply),
+            _ => Err(format!("{endpoint} is not a member of this cluster")),
+        }
+    }
+
+    /// Returns the key that a member claims for its group. Its reply to a question proves the claim.
+    pub(super) async fn key_at(
+        &self,
+        member: &Member,
+        endpoint: &str,
+        wait: Duration,
+    ) -> Result<GroupKey, String> {
+        let request = Sealed { sender: Keyring::of(member)?.public(), tag: [0; 32], content: Bytes::new() };
+        Ok(self.post(endpoint, &request, wait).await?.sender)
+    }
+
+    async fn post(&self, endpoint: &str, request: &Sealed, wait: Duration) -> Result<Sealed, String> {
+        let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
+        let answer = self.0.post(&base, PATH, &[], &request.to_bytes(), (wait, BODY_BYTES_MAX)).await?;
         if !answer.status.is_success() {
             let said: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
             let why = said["error"]["message"].as_str().unwrap_or(answer.status.as_str());
             return Err(one_line(&format!("{base}: {why}")));
         }
-        let sealed = Sealed::of(&answer.body).filter(|it| it.is_authentic(secret, &body[..TAG_BYTES]));
-        match sealed.map(|sealed| Reply::from_bytes(sealed.content)) {
-            Some(Ok(Reply::Refused { why })) => Err(why),
-            Some(Ok(reply)) => Ok(reply),
-            _ => Err(format!("{base} is not a member of this cluster")),
-        }
+        Sealed::parse(&answer.body).map_err(|why| format!("{base}: {why}"))
     }
 }
 
@@ -232,9 +252,7 @@ async fn deliver(
             large = subject;
         }
         queued.borrow_mut().bytes -= bytes;
-        let Some((target, secret)) =
-            super::with_layout(&member, |it| Some((it.group(group)?.clone(), it.secret)))
-        else {
+        let Some(target) = super::with_layout(&member, |it| it.group(group).cloned()) else {
             queued.borrow_mut().subjects.clear();
             continue;
         };
@@ -243,7 +261,12 @@ async fn deliver(
             target.endpoints.iter().enumerate().cycle().skip(leader).take(target.endpoints.len())
         {
             match caller
-                .ask((endpoint, secret), &question, DELIVERY_WAIT * (1 + bytes / BATCH_BYTES) as u32)
+                .ask(
+                    &member,
+                    (endpoint, target.key),
+                    &question,
+                    DELIVERY_WAIT * (1 + bytes / BATCH_BYTES) as u32,
+                )
                 .await
             {
                 Ok(Reply::Delivered) => {

@@ -6,21 +6,24 @@ pub(crate) mod link;
 mod watch;
 
 pub(super) use export::read_parts;
-pub(super) use watch::watch;
+pub(super) use watch::{refresh_users, watch};
 
 use super::host::Event;
 use super::{Transactions, endpoints};
-use crate::etcd::groups::first_group;
+use crate::etcd::groups::{is_outside_first, own_coordinator, was_removed};
+use crate::etcd::keyring::{FOREIGN, Keyring, Sealed};
 use crate::etcd::{Member, session};
 use bytes::Bytes;
-use link::{Caller, Question, Reply, Sealed, seal};
+use link::{Caller, Question, Reply};
 use std::time::{Duration, SystemTime};
-use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::transactions::groups::{Envelope, Report};
 use synod_keyspaces::transactions::{
     Abort, Branch, HostError, Input, Request, Response, TIMEOUT_MAX, Transaction, Work,
 };
-use synod_keyspaces::{Change, Command, GroupCommand, GroupId, LIST_BYTES_MAX, Layout, Secret, Version};
+use synod_keyspaces::{
+    Change, Command, Group, GroupCommand, GroupId, GroupKey, GroupState, LIST_BYTES_MAX, Layout, Secret,
+    Version,
+};
 use synod_protocols::commit::{Found, KeyOp};
 use synod_protocols::log::Role;
 use synod_protocols::{NodeId, Wire};
@@ -28,6 +31,9 @@ use synod_replica::Outcome;
 
 /// Time in which another member must answer a request that needs its log.
 const CALL_WAIT: Duration = Duration::from_secs(15);
+
+/// Maximum size of a stranger's request, in bytes. A larger one is refused: decoding multiplies its size.
+const INVITATION_BYTES_MAX: usize = 64 << 10;
 
 /// A version, and pairs in order.
 type Page = (Version, Vec<(String, Bytes)>);
@@ -77,9 +83,17 @@ impl Transactions {
         }
     }
 
+    /// Same as [`Transactions::reports`], without a quorum. Only the first group's leader has any.
+    pub(crate) async fn known_reports(&self) -> Vec<(GroupId, Duration, Report)> {
+        match self.request(Request::Reports).await {
+            Ok(Response::Reports(reports)) => reports,
+            _ => Vec::new(),
+        }
+    }
+
     /// Changes the layout. The inner error is the reason for a refusal.
     pub(crate) async fn change_layout(&self, change: Change) -> Result<Result<(), String>, HostError> {
-        self.apply(Command::Groups { command: GroupCommand::Change { change } }.to_log()).await
+        apply(&self.member, Command::Groups { command: GroupCommand::Change { change } }.to_log()).await
     }
 
     /// Lets an empty cluster join, and adds it as a group. Returns the id of its coordinator.
@@ -89,36 +103,64 @@ impl Transactions {
         clock_error: Duration,
     ) -> Result<Result<NodeId, String>, HostError> {
         let member = &self.member;
-        let secret = session::draw_secret().map_err(|_| HostError::Unavailable)?;
-        let _ = self.apply(Command::Seal { secret }.to_log()).await?;
-        let (invitation, users) = match invite(member, members, clock_error) {
-            Ok(invitation) => (Box::new(invitation), member.state().users().copy_entry()),
+        own_secret(member).await?;
+        let (invitation, mut failure) = match invite(member, members, clock_error) {
+            Ok(invitation) => (Box::new(invitation), String::new()),
             Err(why) => return Ok(Err(why)),
         };
-        let (question, mut failure) =
-            (Question::Join { invitation: invitation.clone(), users }, String::new());
         for endpoint in members {
-            match Caller::new().ask((endpoint, invitation.secret), &question, CALL_WAIT).await {
-                Ok(Reply::Joined { coordinator, endpoints }) => {
+            match let_join(member, endpoint, invitation.clone()).await {
+                Ok((coordinator, key, endpoints)) => {
                     let endpoints = if endpoints.is_empty() { members.to_vec() } else { endpoints };
                     let added =
-                        self.change_layout(Change::Add { invitation, coordinator, endpoints }).await?;
+                        self.change_layout(Change::Add { invitation, coordinator, key, endpoints }).await?;
                     return Ok(added.map(|()| coordinator));
                 }
-                other => failure = other.err().unwrap_or_default(),
+                Err(why) => failure = why,
             }
         }
         Ok(Err(format!("the group was not added: {failure}")))
     }
+}
 
-    async fn apply(&self, entry: Bytes) -> Result<Result<(), String>, HostError> {
-        use {synod_keyspaces::Response::Groups, synod_service::Response::Keyspaces};
-        match self.member.request(synod_replica::Request::Command(entry)).await {
-            Ok(Outcome::Applied { response: Keyspaces(Groups(result)), .. }) => Ok(result),
-            Ok(_) => Ok(Ok(())),
-            Err(_) => Err(HostError::UnknownOutcome),
-        }
+async fn apply(member: &Member, entry: Bytes) -> Result<Result<(), String>, HostError> {
+    use {synod_keyspaces::Response::Groups, synod_service::Response::Keyspaces};
+    match member.request(synod_replica::Request::Command(entry)).await {
+        Ok(Outcome::Applied { response: Keyspaces(Groups(result)), .. }) => Ok(result),
+        Ok(_) => Ok(Ok(())),
+        Err(_) => Err(HostError::UnknownOutcome),
     }
+}
+
+/// Returns this group's secret. Creates one if there is none.
+async fn own_secret(member: &Member) -> Result<Secret, HostError> {
+    if member.state().registry().secret().is_none() {
+        let secret = session::draw_secret().map_err(|_| HostError::Unavailable)?;
+        let _ = apply(member, Command::Seal { secret }.to_log()).await;
+    }
+    member.state().registry().secret().ok_or(HostError::Unavailable)
+}
+
+/// Lets a cluster join, and returns its coordinator, key and endpoints. It gets the users only after it has
+/// joined, but before it is added: so it never has data without them.
+async fn let_join(
+    member: &Member,
+    endpoint: &str,
+    invitation: Box<Layout>,
+) -> Result<(NodeId, GroupKey, Vec<String>), String> {
+    let caller = Caller::new();
+    let key = caller.key_at(member, endpoint, CALL_WAIT).await?;
+    let is_known = with_layout(member, |layout| layout.group_with(key).map(drop)).is_some();
+    let joined = caller.ask(member, (endpoint, key), &Question::Join { invitation }, CALL_WAIT).await?;
+    let Reply::Joined { coordinator, endpoints } = joined else {
+        return Err(format!("{endpoint} has not joined"));
+    };
+    // A known group is refused if it was removed. Otherwise it copies the users itself.
+    if !is_known && with_layout(member, |layout| layout.group_of(coordinator).map(drop)).is_none() {
+        let entry = member.state().users().copy_entry();
+        caller.ask(member, (endpoint, key), &Question::CopyUsers { entry }, CALL_WAIT).await?;
+    }
+    Ok((coordinator, key, endpoints))
 }
 
 /// Cuts a page after the pair that exceeds its size. Some group may have left out the keys after that.
@@ -151,97 +193,113 @@ fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<
     if endpoints(member).is_empty() {
         return Err("the members' addresses for clients are unknown: add them to each `--member`".into());
     }
-    // It is derived, so that a repetition has the same one, and so that it cannot seal this group's tokens.
-    // A restored cluster has another id, so the old groups cannot join it with their data.
-    let own = state.registry().secret().ok_or("this member is being repaired: try again")?;
-    let tag = seal(own, b"secret", &member.config.cluster_id().0.to_le_bytes());
-    let secret =
-        Secret([0, 8].map(|at| tag[at..at + 8].iter().fold(0, |word, byte| word << 8 | u64::from(*byte))));
-    Ok(Layout::new(coordinator_of(member.config.cluster_id()), endpoints(member), clock_error, secret))
+    Ok(Layout::new(own_coordinator(member), endpoints(member), clock_error, Keyring::of(member)?.public()))
 }
 
 /// Requests of other members.
 impl Transactions {
-    /// Returns the sealed response to a request, or `None` if that is not authentic.
-    pub(crate) async fn answer_member(&self, body: &Bytes) -> Option<Bytes> {
-        let (sealed, known) = (Sealed::of(body)?, with_layout(&self.member, |layout| Some(layout.secret)));
-        if known.is_some_and(|secret| !sealed.is_authentic(secret, &[])) {
-            return None;
-        }
-        // Decoding takes far more memory than the body. Strangers may cause that only in an empty cluster.
-        if known.is_none() && self.member.state().has_first_group_data() {
-            return None;
-        }
-        let (_, question) = <(u64, Question)>::from_bytes(sealed.content).ok()?;
-        let secret = match &question {
+    /// Returns the sealed response to a request, or the reason why that is not authentic. `consul` answers
+    /// the requests for that front end.
+    pub(crate) async fn answer_member(
+        &self,
+        body: &Bytes,
+        consul: impl AsyncFn(Bytes) -> Result<Bytes, String>,
+    ) -> Result<Bytes, String> {
+        let (member, request) = (&self.member, Sealed::parse(body)?);
+        let sender = with_layout(member, |layout| layout.group_with(request.sender).cloned());
+        if sender.is_none() {
             // An empty cluster has no users, so anybody may administer it.
-            Question::Join { invitation, .. } => known.unwrap_or(invitation.secret),
-            _ => known?,
+            let is_used =
+                member.state().keyspaces().membership().is_some() || member.state().has_first_group_data();
+            if is_used || body.len() > INVITATION_BYTES_MAX {
+                return Err(FOREIGN.into());
+            }
+            own_secret(member).await.map_err(|error| error.to_string())?;
+        }
+        let keyring = Keyring::of(member)?;
+        if request.content.is_empty() {
+            return Ok(Sealed { sender: keyring.public(), ..request }.to_bytes());
+        }
+        keyring.verify(&request, &[])?;
+        let (_, question) = <(u64, Question)>::from_bytes(request.content).map_err(|_| FOREIGN)?;
+        let reply = match (question, sender) {
+            _ if member.service().groups.is_cut_off => Err("a fault has cut this member off".into()),
+            (Question::Join { invitation }, None) => self.join(request.sender, invitation).await,
+            (question, Some(sender)) => self.reply(&sender, question, consul).await,
+            (_, None) => Err(FOREIGN.into()),
         };
-        let reply = self.reply(question).await.unwrap_or_else(|why| Reply::Refused { why });
-        Some(seal(secret, &sealed.tag, &reply.to_bytes()))
+        let reply = reply.unwrap_or_else(|why| Reply::Refused { why });
+        Ok(keyring.seal(request.sender, &request.tag, reply.to_bytes())?.to_bytes())
     }
 
-    async fn reply(&self, question: Question) -> Result<Reply, String> {
-        let (member, own) = (&self.member, coordinator_of(self.member.config.cluster_id()));
-        if member.service().groups.is_cut_off {
-            return Err("a fault has cut this member off".into());
-        }
+    async fn reply(
+        &self,
+        sender: &Group,
+        question: Question,
+        consul: impl AsyncFn(Bytes) -> Result<Bytes, String>,
+    ) -> Result<Reply, String> {
+        let (member, own) = (&self.member, own_coordinator(&self.member));
         Ok(match question {
             Question::Deliver { to, .. } if to != own || member.log_status().role != Role::Leader => {
                 Reply::NotLeader
             }
             Question::Deliver { envelopes, .. } => {
                 let envelopes = envelopes.into_iter().flat_map(Envelope::from_bytes);
-                envelopes.for_each(|envelope| self.mailbox.send(Event::Group(Input::Envelope(envelope))));
+                envelopes
+                    .filter_map(|it| {
+                        with_layout(member, |layout| it.may_come_from(sender, layout).then_some(it))
+                    })
+                    .for_each(|envelope| self.mailbox.send(Event::Group(Input::Envelope(envelope))));
                 Reply::Delivered
             }
-            Question::Clock => {
-                let users = if first_group(member).is_some() { 0 } else { member.state().users().version() };
-                Reply::Clock { wall_us: wall_clock(member).as_micros() as u64, users }
+            _ if sender.state == GroupState::Removed => return Err(was_removed(sender.id)),
+            Question::Clock => Reply::Clock {
+                wall_us: wall_clock(member).as_micros() as u64,
+                users: if is_outside_first(member) { 0 } else { member.state().users().version() },
+                has_leader: member.log_status().leader.is_some(),
+            },
+            Question::Users { known } => {
+                if member.state().users().version() <= known {
+                    // Without a quorum, the last known users apply.
+                    let _ = self.catch_up().await;
+                }
+                let state = member.state();
+                Reply::Users { entry: (state.users().version() > known).then(|| state.users().copy_entry()) }
             }
-            Question::Users => Reply::Users { entry: member.state().users().copy_entry() },
-            Question::Join { invitation, users } => {
-                self.join(own, invitation, users).await.map_err(|error| error.to_string())??;
-                Reply::Joined { coordinator: own, endpoints: endpoints(member) }
+            Question::Join { invitation } => self.join(sender.key, invitation).await?,
+            Question::CopyUsers { .. } if sender.id != GroupId::FIRST => return Err(FOREIGN.into()),
+            Question::CopyUsers { entry } => {
+                copy_users(member, entry).await.map_err(|error| error.to_string())??;
+                Reply::Delivered
             }
+            Question::Consul { request } => Reply::Consul { response: consul(request).await? },
             Question::Export { request } => Reply::Export { part: self.export(request).await? },
         })
     }
 
-    async fn join(
-        &self,
-        coordinator: NodeId,
-        invitation: Box<Layout>,
-        users: Bytes,
-    ) -> Result<Result<(), String>, HostError> {
-        self.catch_up().await?;
-        let is_used = {
-            let state = self.member.state();
-            state.keyspaces().membership().is_none() && state.has_first_group_data()
-        };
-        if is_used {
-            return Ok(
-                Err("these members have keys or users: start new ones, with empty directories".into()),
-            );
+    async fn join(&self, sender: GroupKey, invitation: Box<Layout>) -> Result<Reply, String> {
+        let (member, coordinator) = (&self.member, own_coordinator(&self.member));
+        if invitation.group(GroupId::FIRST).is_none_or(|first| first.key != sender) {
+            return Err(FOREIGN.into());
         }
-        match self
-            .apply(Command::Groups { command: GroupCommand::Join { coordinator, invitation } }.to_log())
-            .await?
-        {
-            Ok(()) => self.copy_users(users).await,
-            refused => Ok(refused),
+        let secret = own_secret(member).await.map_err(|error| error.to_string())?;
+        self.catch_up().await.map_err(|error| error.to_string())?;
+        if member.state().keyspaces().membership().is_none() && member.state().has_first_group_data() {
+            return Err("these members have keys or users: start new ones, with empty directories".into());
         }
+        let command = GroupCommand::Join { coordinator, invitation, secret };
+        apply(member, Command::Groups { command }.to_log()).await.map_err(|error| error.to_string())??;
+        Ok(Reply::Joined { coordinator, endpoints: endpoints(member) })
     }
+}
 
-    async fn copy_users(&self, entry: Bytes) -> Result<Result<(), String>, HostError> {
-        // The first byte of an entry selects its kind.
-        if entry.first() != synod_etcd::auth::Auth::default().copy_entry().first() {
-            return Ok(Err("the copy of the users is invalid: use one version of Synod".into()));
-        }
-        if entry.len() as u64 > self.member.config.request_size_max {
-            return Ok(Err("users and roles exceed request-size-max: delete some, or raise it".into()));
-        }
-        self.apply(entry).await
+async fn copy_users(member: &Member, entry: Bytes) -> Result<Result<(), String>, HostError> {
+    // The first byte of an entry selects its kind.
+    if entry.first() != synod_etcd::auth::Auth::default().copy_entry().first() {
+        return Ok(Err("the copy of the users is invalid: use one version of Synod".into()));
     }
+    if entry.len() as u64 > member.config.request_size_max {
+        return Ok(Err("users and roles exceed request-size-max: delete some, or raise it".into()));
+    }
+    apply(member, entry).await
 }

@@ -23,9 +23,9 @@ const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 /// A response in progress. Each message waits until the client has room for it.
 pub(crate) struct Messages {
-    stream: SendStream<Bytes>,
-    request: InProgress,
-    counted: CountedCall,
+    pub(super) stream: SendStream<Bytes>,
+    pub(super) request: InProgress,
+    pub(super) counted: CountedCall,
 }
 
 /// The client has disconnected or cancelled the call.
@@ -127,7 +127,7 @@ impl Messages {
     }
 
     /// Sends a frame in pieces. Each piece shows that the client has read something.
-    async fn send_frame(&mut self, mut frame: Bytes) -> Result<(), Disconnected> {
+    pub(super) async fn send_frame(&mut self, mut frame: Bytes) -> Result<(), Disconnected> {
         while !frame.is_empty() {
             self.stream.reserve_capacity(frame.len().min(ANSWER_AT_ONCE_BYTES));
             // `poll_capacity` reports only increases.

@@ -1,6 +1,104 @@
 //! The users of the first group apply in all groups.
 
 use super::*;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+fn add(root: &As, endpoint: &str) -> client::Answer {
+    root.http(
+        "POST",
+        "/v1/groups",
+        &json!({"members": [format!("http://{endpoint}")], "clock-error-max-us": 1_000}),
+    )
+}
+
+fn new_group(root: &As) -> (Cluster, String) {
+    let (cluster, mut endpoints) = Cluster::start(1).with_endpoints();
+    until("it is added", || (add(root, &endpoints[0]).status == 200).then_some(()));
+    (cluster, endpoints.remove(0))
+}
+
+fn log_in(endpoint: &str, name: &str) -> As {
+    let form = json!({"name": name, "password": name}).to_string();
+    let token =
+        || Some(ask(endpoint, "POST", "/v3/auth/authenticate", &[], &form).json()["token"].as_str()?.into());
+    As { endpoint: endpoint.to_owned(), authorization: Some(until("there is a token", token)) }
+}
+
+fn await_status(client: &As, status: u16) {
+    until(&format!("{status} at {}", client.endpoint), || {
+        (client.get("/status").status == status).then_some(())
+    });
+}
+
+/// Adds a group through a proxy. Returns the status, and true if the proxy has seen the hash of a password.
+fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
+    let (proxy, seen) = (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::new(Mutex::new(Vec::new())));
+    let (address, target, record) =
+        (proxy.local_addr().expect("an address"), endpoint.to_owned(), seen.clone());
+    std::thread::spawn(move || {
+        for near in proxy.incoming().flatten() {
+            let (far, mut buffer) = (TcpStream::connect(&target).expect("it listens"), [0; 4_096]);
+            std::thread::scope(|scope| {
+                scope.spawn(|| std::io::copy(&mut &far, &mut &near));
+                while let Ok(count @ 1..) = (&near).read(&mut buffer) {
+                    record.lock().expect("a lock").extend_from_slice(&buffer[..count]);
+                    let _ = (&far).write_all(&buffer[..count]);
+                }
+                let _ = far.shutdown(Shutdown::Both);
+            });
+        }
+    });
+    let status = add(root, &address.to_string()).status;
+    (status, seen.lock().expect("a lock").windows(7).any(|bytes| bytes == b"$2b$10$"))
+}
+
+#[test]
+fn a_token_of_any_group_works_in_all_until_the_password_changes() {
+    let (_first, root) = single();
+    let [(_second, second), (_third, third)] = [(); 2].map(|()| new_group(&root));
+    root.add_user("ann");
+    let endpoints = [&root.endpoint, &second, &third];
+    let tokens = endpoints.map(|issuer| log_in(issuer, "ann"));
+    let everywhere = || tokens.iter().flat_map(|token| endpoints.map(|endpoint| token.at(endpoint)));
+    everywhere().for_each(|client| await_status(&client, 200));
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        password: "new".into(),
+        ..Default::default()
+    };
+    root.at(&second).change("UserChangePassword", &change);
+    everywhere().for_each(|client| await_status(&client, 401));
+}
+
+#[test]
+fn only_a_cluster_that_has_joined_gets_the_users() {
+    let ((_first, root), [(_a, used), (_b, empty)]) =
+        (single(), [1, 1].map(|count| Cluster::start(count).with_endpoints()));
+    root.nobody().at(&used[0]).create("own", "linearizable");
+    assert_eq!(add_watched(&root, &used[0]), (409, false));
+    assert_eq!(add_watched(&root, &empty[0]), (200, true));
+}
+
+#[test]
+fn a_removed_group_loses_its_links_tunnels_and_tokens() {
+    let (_first, root) = single();
+    let (_second, second) = new_group(&root);
+    let token = log_in(&second, "root").at(&root.endpoint);
+    await_status(&token, 200);
+    let login = [("authorization", root.authorization.as_deref().expect("a password"))];
+    let mut watch = streams::Stream::open_with(&second, "/etcdserverpb.Watch/Watch", &login);
+    assert_eq!(root.status("DELETE", "/v1/groups/2", &Value::Null), 200);
+    await_status(&token, 401);
+    assert!(watch.status().starts_with("14"));
+    let read = framed(&pb::RangeRequest { key: "k".into(), ..Default::default() });
+    let refusal =
+        || root.at(&second).grpc("/etcdserverpb.KV/Range", read.clone(), CALL).expect_err("a refusal");
+    until("it says why", || refusal().message.contains("group 2 was removed").then_some(()));
+    assert_eq!(root.add_user("ann").at(&second).get("/status").status, 401, "it gets no more users");
+    assert_eq!(add_watched(&root, &second), (409, false));
+}
 
 #[test]
 fn another_group_follows_the_users_of_the_first() {

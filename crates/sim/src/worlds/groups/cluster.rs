@@ -8,7 +8,7 @@ use crate::worlds::replica_host::MemberSettings;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::processes::coordinator_of;
-use synod_keyspaces::{Change, Command, GroupCommand, Keyspaces, Layout, Model, Secret};
+use synod_keyspaces::{Change, Command, GroupCommand, GroupKey, Keyspaces, Layout, Model, Secret};
 use synod_protocols::NodeId;
 use synod_protocols::log::{Ticket, Timing};
 use synod_replica::{ClusterId, LogProtocol};
@@ -72,12 +72,13 @@ impl Shape {
     pub(super) fn add<'a>(&self, world: &mut impl World<'a, Machine = KeyspaceMember>, group: u64) {
         let endpoints = |group| self.members_of(group).map(|id| id.0.to_string()).collect();
         let first =
-            Layout::new(coordinator_of(cluster_id(1)), endpoints(1), self.clock_error, Secret([3, 4]));
+            Layout::new(coordinator_of(cluster_id(1)), endpoints(1), self.clock_error, GroupKey([1; 32]));
+        let (key, secret) = (GroupKey([group as u8; 32]), Secret([3, 4]));
         let (invitation, coordinator) = (Box::new(first), coordinator_of(cluster_id(group)));
         match self.state(world.hosts(), group).and_then(Keyspaces::membership) {
-            None => self.command(world, group, GroupCommand::Join { coordinator, invitation }),
+            None => self.command(world, group, GroupCommand::Join { coordinator, invitation, secret }),
             Some(_) => {
-                self.change(world, Change::Add { invitation, coordinator, endpoints: endpoints(group) })
+                self.change(world, Change::Add { invitation, coordinator, key, endpoints: endpoints(group) })
             }
         }
     }

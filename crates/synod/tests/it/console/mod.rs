@@ -3,6 +3,7 @@
 mod administration;
 mod cluster;
 mod demo;
+mod groups;
 mod keys;
 mod transactions;
 mod zookeeper;

@@ -153,8 +153,7 @@ impl TransactionHost {
                 self.groups.leading.peers.entry(sender.id).or_default().heard =
                     (envelope.layout, context.now);
                 self.maybe_send_layout(sender.id, membership, context);
-                // A group may answer its last requests after it has reported that it is drained.
-                if sender.state != GroupState::Removed || matches!(envelope.message, Message::Answer { .. }) {
+                if sender.state != GroupState::Removed {
                     self.on_message(sender.id, envelope.message, context);
                 }
             }

@@ -214,14 +214,14 @@ fn removal<'a>(layout: &Layout, report: impl Fn(GroupId) -> Option<&'a Report>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Group, KeyspaceId, Secret, Span};
+    use crate::{Group, GroupKey, KeyspaceId, Span};
     use synod_protocols::NodeId;
 
     #[test]
     fn a_silent_group_is_removed_only_if_no_owner_can_wait_for_its_decisions() {
         let (group, placement) = (GroupId(2), Version(5));
         let mut layout =
-            Layout { placement, ..Layout::new(NodeId(1), Vec::new(), Duration::ZERO, Secret([0, 0])) };
+            Layout { placement, ..Layout::new(NodeId(1), Vec::new(), Duration::ZERO, GroupKey([1; 32])) };
         layout.groups.push(Group { id: group, state: GroupState::Draining, ..layout.groups[0].clone() });
         layout.ranges.push(Range {
             span: Span::whole(KeyspaceId(1)),
