@@ -14,14 +14,14 @@ groups:
             `synod member replace`.
 
       - alert: SynodNoLeader
-        expr: max by (job) (synod_has_leader) == 0
+        expr: max by (job, group) (synod_group_info * ignoring (group) group_left () synod_has_leader) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: The Synod cluster {{ $labels.job }} has no leader
+          summary: Group {{ $labels.group }} of the Synod cluster {{ $labels.job }} has no leader
           description: >-
-            No client can write. A majority of the members must run and reach each other. See "Recovery after
-            losing a majority" in docs/operations.md if it is lost.
+            No client can write its data. A majority of its members must run and reach each other. See
+            "Recovery after losing a majority" in docs/operations.md if it is lost.
 
       - alert: SynodMemberNotReady
         expr: synod_ready == 0
@@ -64,7 +64,10 @@ groups:
             and the disks, or increase `election-timeout`.
 
       - alert: SynodMemberBehind
-        expr: max by (job) (synod_log_committed_index) - on (job) group_right () synod_applied_index > 10000
+        expr: >-
+          max by (job, group) (synod_group_info * ignoring (group) group_left () synod_log_committed_index)
+          - on (job, group) group_right ()
+          (synod_group_info * ignoring (group) group_left () synod_applied_index) > 10000
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -131,3 +134,66 @@ groups:
         annotations:
           summary: The Synod member {{ $labels.instance }} has no recent backup
           description: Search its log for `a scheduled backup has failed`, and check the backups' disk.
+
+      - alert: SynodGroupUnreachable
+        expr: max by (job, group) (synod_group_up) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Group {{ $labels.group }} of the Synod cluster {{ $labels.job }} does not report
+          description: Requests for its keys may fail. Check its leader, and the network between the groups.
+
+      - alert: SynodFirstGroupUnreachable
+        expr: synod_first_group_reachable == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The Synod member {{ $labels.instance }} cannot reach the first group
+          description: Its clients of etcd, ZooKeeper and Consul fail, and it misses changes of the users.
+
+      - alert: SynodUsersStale
+        expr: synod_users_stale == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The Synod member {{ $labels.instance }} cannot copy the users of the first group
+          description: It sends all clients there. Check its log, and the quorum of its group.
+
+      - alert: SynodGroupRemovalSlow
+        expr: max by (job, group) (synod_group_draining) == 1
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: The removal of group {{ $labels.group }} from {{ $labels.job }} does not end
+          description: Run `synod group list`. Another group needs room for its ranges.
+
+      - alert: SynodMovesUndone
+        expr: sum by (job) (increase(synod_moves_undone_total[15m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: Moves of ranges in the Synod cluster {{ $labels.job }} are undone repeatedly
+          description: Each can pause its range for seconds. Run `synod group list` and `synod txn list`.
+
+      - alert: SynodRangeFrozen
+        expr: synod_range_frozen == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A moving range stays frozen at {{ $labels.instance }}
+          description: Requests for its keys fail. Only the first group can end the move, so check that one.
+
+      - alert: SynodClockDrifts
+        expr: abs(synod_clock_offset_seconds) > synod_clock_error_max_seconds
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.instance }} differs from the others by more than its error
+          description: Reads may miss acknowledged writes. Check the time service of its machine.
+
+      - alert: SynodClockWrong
+        expr: synod_clock_wrong == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The clock of the Synod member {{ $labels.instance }} disagrees with most others
+          description: It refuses work whenever it leads. Correct the clock.
