@@ -9,6 +9,10 @@ protocol: raft
 added: 0
 # Number of groups, each with `founders` members. Run `synod group remove` before you lower it.
 groups: 1
+# Required with several groups: the most that a node's clock differs from true time, such as 5ms.
+clockErrorMax: ""
+# Secret whose key `user` is NAME:PASSWORD of an administrator. Adding groups needs it after `auth enable`.
+existingAdminSecret: ""
 
 tls:
   # Encrypts the connections of clients, and requires their certificates.

@@ -28,6 +28,16 @@
 {{- end }}
 {{- end }}
 
+{{/* Client URLs of the founders of the StatefulSet `set`, as one quoted text. */}}
+{{- define "synod.endpoints" -}}
+{{- $urls := list }}
+{{- $scheme := ternary "https" "http" .root.Values.tls.enabled }}
+{{- range until (int .root.Values.founders) }}
+{{- $urls = append $urls (printf "%s://%s-%d.%s:2379" $scheme $.set . (include "synod.domain" $.root)) }}
+{{- end }}
+{{- join "," $urls | quote }}
+{{- end }}
+
 {{- define "synod.claim" -}}
 accessModes: [ReadWriteOnce]
 resources:
