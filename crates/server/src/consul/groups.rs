@@ -27,6 +27,7 @@ const GUEST: &str = "synod-consul-node";
 const WAIT: Duration = Duration::from_secs(2);
 
 /// A member's own request to the first group.
+#[allow(clippy::large_enum_variant, reason = "each value is encoded at once")]
 pub(crate) enum GroupRequest {
     Heartbeat { guest: Guest },
     Probes { guest: Guest },
@@ -77,7 +78,7 @@ impl Host {
     }
 }
 
-/// Sends a request to the first group. Logs the reason if there is no response.
+/// Sends a request to the first group. A failure is logged.
 pub(super) async fn ask<T: Wire>(member: &Member, request: GroupRequest) -> Option<T> {
     let reply = Box::pin(ask_first(member, &Question::Consul { request: request.to_bytes() }, WAIT)).await;
     match reply.inspect_err(|why| member.log_once(member.id, format!("Consul's catalog: {why}"))) {
