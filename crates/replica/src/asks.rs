@@ -159,7 +159,6 @@ fn extents(runs: &[Run]) -> Vec<Extent> {
 
 /// Decodes the requested records, and drops those that later records replaced.
 fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<Vec<AnyRecord>, Damage> {
-    let Ask { from, to, bytes_max } = reading.ask;
     let mut found: Vec<(Index, Index, usize, AnyRecord)> = Vec::new();
     for (_, extent, bytes) in &reading.extents {
         let segment = extent.segment;
@@ -202,7 +201,15 @@ fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<V
             offset += len as u64;
         }
     }
-    let start = found.partition_point(|(_, last, ..)| *last < from);
+    Ok(select(found, reading.ask))
+}
+
+/// Returns the records that answer a request. Each has its first and last position, and its size in bytes.
+///
+/// Only the first positions ascend: a record whose end was replaced can reach beyond several later ones.
+fn select<R>(mut found: Vec<(Index, Index, usize, R)>, Ask { from, to, bytes_max }: Ask) -> Vec<R> {
+    let newest = found.partition_point(|(first, ..)| *first <= from).checked_sub(1);
+    let Some(start) = newest.filter(|at| from <= found[*at].1) else { return Vec::new() };
     let mut end = start;
     let mut bytes = 0;
     while let Some((first, last, len, _)) = found.get(end) {
@@ -215,7 +222,22 @@ fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<V
         bytes += len;
         end += 1;
     }
-    let records: Vec<_> = found.drain(start..end).collect();
-    let holds_from = records.first().is_some_and(|(first, ..)| *first <= from);
-    Ok(if holds_from { records.into_iter().map(|(.., record)| record).collect() } else { Vec::new() })
+    found.drain(start..end).map(|(.., record)| record).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_begins_with_the_newest_record_of_its_first_position() {
+        let spans = [(1, 1), (2, 2), (3, 20), (5, 6), (7, 8)];
+        let answer = |from| {
+            let found = spans.map(|(first, last)| (Index(first), Index(last), 100, first));
+            select(found.to_vec(), Ask { from: Index(from), to: Index(20), bytes_max: 1 })
+        };
+        assert_eq!(answer(7), [7]);
+        assert_eq!(answer(4), [3, 5], "a record comes with the one that replaces its end");
+        assert!(answer(9).is_empty());
+    }
 }
