@@ -349,3 +349,15 @@ fn the_first_group_does_not_join_even_with_its_own_key() {
     let join = GroupCommand::Join { coordinator: NodeId(1), invitation: from(2), secret: Secret([1, 2]) };
     assert!(matches!(machine.apply_to_groups(join), Ok(Err(_))));
 }
+
+#[test]
+fn joining_replaces_the_secret_once() {
+    let mut machine = empty();
+    machine.registry.seal(Secret([1, 2]));
+    for secret in [Secret([3, 4]), Secret([5, 6])] {
+        let invitation = Box::new(Layout::new(NodeId(1), Vec::new(), Duration::ZERO, GroupKey([1; 32])));
+        let join = GroupCommand::Join { coordinator: NodeId(2), invitation, secret };
+        assert!(matches!(machine.apply_to_groups(join), Ok(Ok(()))));
+        assert_eq!(machine.registry().secret(), Some(Secret([3, 4])));
+    }
+}

@@ -81,6 +81,11 @@ pub(crate) fn was_removed(group: GroupId) -> String {
     format!("{group} was removed from the cluster: use a member of another group")
 }
 
+/// Returns the refusal of a call that began before this member's cluster became a group of another one.
+pub(super) fn has_joined() -> Refusal {
+    Refusal::new(Code::Unavailable, "this member has just joined another cluster: try again")
+}
+
 pub(crate) fn own_coordinator(member: &Member) -> NodeId {
     coordinator_of(member.config.cluster_id())
 }

@@ -67,7 +67,7 @@ pub enum GroupCommand {
         coordinator: NodeId,
         /// The other cluster, from [`Layout::new`].
         invitation: Box<Layout>,
-        /// This group's secret, unless it has one. The keyspaces that it gets need it for sessions.
+        /// This group's new secret. Anybody may have the old one, from a backup of the empty cluster.
         secret: Secret,
     },
     /// Replaces the copy of the layout, if this one is newer.
@@ -298,9 +298,7 @@ impl Keyspaces {
             _ if !IS_LINKED => {}
             GroupCommand::Change { change } => return self.change_layout(change),
             GroupCommand::Join { coordinator, invitation, secret } => {
-                self.registry.seal(secret);
-                self.table.put(super::REGISTRY_KEY, self.registry.to_bytes());
-                return self.join(coordinator, *invitation);
+                return self.join(coordinator, *invitation, secret);
             }
             GroupCommand::Install { layout } => {
                 let is_older =
@@ -372,7 +370,12 @@ impl Keyspaces {
         }
     }
 
-    fn join(&mut self, coordinator: NodeId, invitation: Layout) -> Result<Result<(), String>, ModelError> {
+    fn join(
+        &mut self,
+        coordinator: NodeId,
+        invitation: Layout,
+        secret: Secret,
+    ) -> Result<Result<(), String>, ModelError> {
         let is_used = self.registry.keyspaces().count() + self.registry.external_participants().count() > 0;
         let first = |layout: &Layout| layout.group(GroupId::FIRST).map(|first| first.key);
         let why = match self.membership() {
@@ -382,7 +385,11 @@ impl Keyspaces {
             Some(_) => "these members belong to another cluster with groups",
             // The ids of dropped keyspaces could be those of the first group's keyspaces.
             None if is_used || self.version() > Version(0) => "these members have used keyspaces",
-            None => return self.install(coordinator, invitation).map(Ok),
+            None => {
+                self.registry.replace_secret(secret);
+                self.table.put(super::REGISTRY_KEY, self.registry.to_bytes());
+                return self.install(coordinator, invitation).map(Ok);
+            }
         };
         Ok(Err(format!("{why}: start new ones, with empty directories")))
     }

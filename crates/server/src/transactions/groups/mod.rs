@@ -148,10 +148,13 @@ async fn let_join(
     endpoint: &str,
     invitation: Box<Layout>,
 ) -> Result<(NodeId, GroupKey, Vec<String>), String> {
-    let caller = Caller::new();
+    let (caller, join) = (Caller::new(), Question::Join { invitation });
+    let old_key = caller.key_at(member, endpoint, CALL_WAIT).await?;
+    caller.ask(member, (endpoint, old_key), &join, CALL_WAIT).await?;
+    // Joining has replaced its key. A repetition changes nothing, and proves that it has the new one.
     let key = caller.key_at(member, endpoint, CALL_WAIT).await?;
     let is_known = with_layout(member, |layout| layout.group_with(key).map(drop)).is_some();
-    let joined = caller.ask(member, (endpoint, key), &Question::Join { invitation }, CALL_WAIT).await?;
+    let joined = caller.ask(member, (endpoint, key), &join, CALL_WAIT).await?;
     let Reply::Joined { coordinator, endpoints } = joined else {
         return Err(format!("{endpoint} has not joined"));
     };
@@ -282,7 +285,7 @@ impl Transactions {
         if invitation.group(GroupId::FIRST).is_none_or(|first| first.key != sender) {
             return Err(FOREIGN.into());
         }
-        let secret = own_secret(member).await.map_err(|error| error.to_string())?;
+        let secret = session::draw_secret().map_err(|error| error.to_string())?;
         self.catch_up().await.map_err(|error| error.to_string())?;
         if member.state().keyspaces().membership().is_none() && member.state().has_first_group_data() {
             return Err("these members have keys or users: start new ones, with empty directories".into());
