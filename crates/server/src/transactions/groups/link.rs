@@ -1,8 +1,8 @@
 //! Requests between the members of different groups, on their client ports.
 //!
-//! A body is a nonce and the request, [sealed](Keyring::seal) for the other group. The response is sealed
-//! together with the request's tag, so an old one is refused. A repeated request is harmless. An empty
-//! request only asks for the key of a cluster that is about to join.
+//! A body is a nonce, the time and the request, [sealed](Keyring::seal) for the other group. The response is
+//! sealed together with the request's tag, so an old one is refused. A request expires, unless its repetition
+//! is harmless. An empty request only asks for the key of a cluster that is about to join.
 
 use crate::etcd::Member;
 use crate::etcd::groups::{first_group, unreachable_first};
@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use synod_keyspaces::transactions::groups::Envelope;
 use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, GroupKey, LIST_BYTES_MAX, Layout};
 use synod_protocols::commit::{READ_BYTES_MAX, one_line};
@@ -38,6 +38,9 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(1);
 
 /// Pause after no member of a group has accepted its envelopes.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Maximum difference between the time in a request that expires and the recipient's clock, in seconds.
+const AGE_SECONDS_MAX: u64 = 300;
 
 thread_local! {
     /// Connections for [`ask_first`]. A member is one thread.
@@ -82,6 +85,19 @@ wire_format!(enum Question {
     6 => CopyUsers { entry },
     7 => Consul { request },
 });
+
+impl Question {
+    /// True if the request is too old. A recorded one would otherwise read the newest data for ever. The
+    /// others must also work with a wrong clock.
+    pub(super) fn has_expired(&self, sent_seconds: u64) -> bool {
+        matches!(self, Question::Users { .. } | Question::Consul { .. } | Question::Export { .. })
+            && seconds_now().abs_diff(sent_seconds) > AGE_SECONDS_MAX
+    }
+}
+
+fn seconds_now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
 
 pub(crate) enum Reply {
     Delivered,
@@ -154,7 +170,7 @@ impl Caller {
         question: &Question,
         wait: Duration,
     ) -> Result<Reply, String> {
-        let (keyring, mut content) = (Keyring::of(member)?, nonce().to_bytes().to_vec());
+        let (keyring, mut content) = (Keyring::of(member)?, (nonce(), seconds_now()).to_bytes().to_vec());
         question.encode(&mut content);
         let request = keyring.seal(key, &[], content.into())?;
         let response = self.post(endpoint, &request, wait).await?;
@@ -288,5 +304,17 @@ async fn deliver(
             queued.take();
             tokio::time::sleep(FAILURE_PAUSE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recorded_request_for_the_users_expires() {
+        let (users, now) = (Question::Users { known: 0 }, seconds_now());
+        assert!(!users.has_expired(now) && users.has_expired(now - 3_600) && users.has_expired(now + 3_600));
+        assert!(!Question::Clock.has_expired(0));
     }
 }

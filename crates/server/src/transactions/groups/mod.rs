@@ -224,7 +224,11 @@ impl Transactions {
             return Ok(Sealed { sender: keyring.public(), ..request }.to_bytes());
         }
         keyring.verify(&request, &[])?;
-        let (_, question) = <(u64, Question)>::from_bytes(request.content).map_err(|_| FOREIGN)?;
+        let (_, sent_seconds, question) =
+            <(u64, u64, Question)>::from_bytes(request.content).map_err(|_| FOREIGN)?;
+        if question.has_expired(sent_seconds) {
+            return Err("the request has expired: correct the clocks of both members".into());
+        }
         let reply = match (question, sender) {
             _ if member.service().groups.is_cut_off => Err("a fault has cut this member off".into()),
             (Question::Join { invitation }, None) => self.join(request.sender, invitation).await,
