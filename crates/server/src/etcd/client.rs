@@ -1,7 +1,7 @@
 //! The client of a request, and checks of its permissions outside the etcd service.
 
 use super::auth::{self, Credentials};
-use super::{Member, integrity};
+use super::{Member, groups, integrity};
 use std::rc::Rc;
 use synod_etcd::Refusal;
 use synod_etcd::auth::Auth;
@@ -30,6 +30,9 @@ impl Client {
         if !integrity::knows_users(&self.member) {
             return Err(integrity::refusal(&self.member));
         }
+        if groups::lacks_users(&self.member) {
+            return Err(groups::stale_users());
+        }
         let login = self.credentials.login(&self.member);
         let state = self.member.state();
         let auth = state.store().auth();
@@ -42,7 +45,8 @@ impl Client {
     /// # Errors
     /// The refusal for the client.
     pub(crate) async fn permit_locally(&self, permission: Permission<'_>) -> Result<(), Refusal> {
-        if !self.is_restricted() && integrity::knows_users(&self.member) {
+        if !self.is_restricted() && integrity::knows_users(&self.member) && !groups::lacks_users(&self.member)
+        {
             return Ok(());
         }
         self.credentials.verify(&self.member).await?;

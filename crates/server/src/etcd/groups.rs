@@ -113,21 +113,25 @@ pub(crate) fn lacks_users(member: &Member) -> bool {
     member.state().users().version() < member.service().groups.users
 }
 
-/// True if the first group must serve a call. The others serve logins, and the calls about their members.
+/// Returns the refusal of a member that [lacks the users](lacks_users).
+pub(crate) fn stale_users() -> Refusal {
+    Refusal::new(Code::Unavailable, "this member lacks the newest users: try again")
+}
+
+/// True if the first group must serve a call. The others serve the calls about their members, and logins
+/// unless their users are stale.
 pub(super) fn is_foreign(member: &Member, path: &str) -> bool {
-    const OWN: [&str; 4] = [
-        "/etcdserverpb.Cluster/",
-        "/etcdserverpb.Maintenance/",
-        "/grpc.health.",
-        "/etcdserverpb.Auth/Authenticate",
-    ];
+    const OWN: [&str; 3] = ["/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/", "/grpc.health."];
+    if path == "/etcdserverpb.Auth/Authenticate" {
+        return is_outside_first(member) && lacks_users(member);
+    }
     is_outside_first(member) && (path.ends_with("/Snapshot") || !OWN.iter().any(|own| path.starts_with(own)))
 }
 
 /// Returns the method of a gRPC path, unless this member would have to check it with stale users.
 pub(super) fn method(member: &Member, path: &str) -> Result<Rpc, Refusal> {
     match lacks_users(member) && !is_foreign(member, path) {
-        true => Err(Refusal::new(Code::Unavailable, "this member lacks the newest users: try again")),
+        true => Err(stale_users()),
         false => Rpc::of(path),
     }
 }

@@ -10,6 +10,7 @@
 //! - A write to a causal or eventual keyspace needs no quorum, and uses the last known permissions.
 
 use super::{Call, leader};
+use crate::etcd::groups::stale_users;
 use crate::etcd::{Access, AskError, Permission};
 use crate::participants::Description;
 use crate::transport::http1::ApiError;
@@ -172,6 +173,13 @@ fn refused(refusal: &Refusal, needed: &dyn Fn() -> String) -> ApiError {
         }
         _ if *refusal == Refusal::AUTH_FAILED => "the user name or the password is wrong: correct it",
         _ if *refusal == Refusal::INVALID_TOKEN => "the token is invalid or has expired: log in again",
+        _ if *refusal == stale_users() => {
+            return ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "group-unavailable",
+                refusal.message.to_string(),
+            );
+        }
         _ if refusal.is_about_access() => return denied(&needed()),
         _ if *refusal == ClientError::Damaged.into() => {
             return AskError::Replica(ClientError::Damaged).into();

@@ -130,3 +130,16 @@ fn another_group_follows_the_users_of_the_first() {
     expect(&ann, "b", 200);
     expect(&ann, "a", 403);
 }
+
+#[test]
+fn a_group_that_cannot_copy_the_users_permits_nothing_and_passes_logins_on() {
+    let (_first, root) = single();
+    let (_second, second) = new_group(&root);
+    // Together, they exceed `request-size-max`.
+    let large = [b'a', b'b'].map(|byte| Permission { key: vec![byte; 1 << 20].into(), ..Default::default() });
+    root.add_user("ann");
+    root.set("ann", &large);
+    root.add_user("bob");
+    assert!(log_in(&second, "bob").authorization.is_some());
+    until("it refuses", || (ask(&second, "GET", "/status", &root.headers(), "").status == 503).then_some(()));
+}
