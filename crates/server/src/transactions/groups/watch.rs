@@ -25,6 +25,9 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time in which a member must answer. A slower reading would say little.
 const CLOCK_WAIT: Duration = Duration::from_millis(500);
 
+/// The same after a round in which the first group was silent. A new connection takes several round trips.
+const RECONNECT_WAIT: Duration = Duration::from_secs(2);
+
 /// Number of members from which on the clocks of further groups are not read.
 const WITNESSES_MAX: usize = 9;
 
@@ -47,15 +50,18 @@ pub(crate) async fn watch(transactions: Transactions) {
             sleep(IDLE_INTERVAL).await;
             continue;
         };
+        let was_silent = member.service().groups.first.values().min().is_some_and(|best| best.unanswered > 0);
+        let wait = if was_silent { RECONNECT_WAIT } else { CLOCK_WAIT };
         let readings = witnesses.iter().map(|(endpoint, key)| async move {
             let asked = clock::now();
-            let reply = caller.ask(member, (endpoint, *key), &Question::Clock, CLOCK_WAIT).await;
+            let reply = caller.ask(member, (endpoint, *key), &Question::Clock, wait).await;
             let Ok(Reply::Clock { wall_us, users, has_leader }) = reply else { return None };
             let clock = ClockSample { asked, answered: clock::now(), wall: Duration::from_micros(wall_us) };
             Some(Reading { endpoint, clock, users, has_leader })
         });
         let readings: Vec<_> = join_all(readings).await.into_iter().flatten().collect();
-        let clocks: Vec<_> = readings.iter().map(|reading| reading.clock).collect();
+        let mut clocks: Vec<_> = readings.iter().map(|reading| reading.clock).collect();
+        clocks.retain(|it| !was_silent || it.answered.since(it.asked) <= CLOCK_WAIT);
         let offset = offset_seconds(member, &clocks);
         member.service_mut().groups.stats.clock_offset_seconds = offset;
         let surroundings =
