@@ -20,6 +20,8 @@ pub(crate) struct GroupStatus {
     pub(crate) users: u64,
     pub(crate) refresh_users: Option<fn(&Member) -> LocalBoxFuture<'_, ()>>,
     pub(crate) users_lock: Rc<tokio::sync::Mutex<()>>,
+    /// Notified about once a second while this member belongs to another group than the first.
+    pub(crate) joined: Rc<tokio::sync::Notify>,
     pub(super) keyring: Option<Rc<Keyring>>,
     /// The members of the first group, by their endpoints.
     pub(crate) first: BTreeMap<String, Silence>,
@@ -126,6 +128,14 @@ pub(super) fn is_foreign(member: &Member, path: &str) -> bool {
         return is_outside_first(member) && lacks_users(member);
     }
     is_outside_first(member) && (path.ends_with("/Snapshot") || !OWN.iter().any(|own| path.starts_with(own)))
+}
+
+/// Waits until the first group must serve a call that has begun here.
+pub(super) async fn becomes_foreign(member: &Member, path: &str) {
+    let joined = Rc::clone(&member.service().groups.joined);
+    while !is_foreign(member, path) {
+        joined.notified().await;
+    }
 }
 
 /// Returns the method of a gRPC path, unless this member would have to check it with stale users.

@@ -68,6 +68,9 @@ pub(crate) async fn watch(transactions: Transactions) {
             Input::Surroundings { clocks, endpoints: endpoints(member), is_full: is_out_of_space(member) };
         transactions.mailbox.send(Event::Group(surroundings));
         count_silence(member, &readings);
+        if is_outside_first(member) {
+            member.service().groups.joined.notify_waiters();
+        }
         let users = readings.iter().map(|reading| reading.users).max().unwrap_or_default();
         if is_outside_first(member) && users > member.state().users().version() {
             refresh_users(member).await;

@@ -143,3 +143,11 @@ fn a_group_that_cannot_copy_the_users_permits_nothing_and_passes_logins_on() {
     assert!(log_in(&second, "bob").authorization.is_some());
     until("it refuses", || (ask(&second, "GET", "/status", &root.headers(), "").status == 503).then_some(()));
 }
+
+#[test]
+fn a_watch_of_the_empty_cluster_ends_when_that_joins() {
+    let ((_first, root), (_second, endpoints)) = (single(), Cluster::start(1).with_endpoints());
+    let mut watch = streams::Watch::prefix(&endpoints[0], "k", 0);
+    until("it is added", || (add(&root, &endpoints[0]).status == 200).then_some(()));
+    assert!(watch.0.status().starts_with("14"));
+}
