@@ -20,6 +20,8 @@ pub(crate) struct GroupStatus {
     pub(crate) users: u64,
     pub(crate) refresh_users: Option<fn(&Member) -> LocalBoxFuture<'_, ()>>,
     pub(crate) users_lock: Rc<tokio::sync::Mutex<()>>,
+    /// Notified about once a second while this member belongs to another group than the first.
+    pub(crate) joined: Rc<tokio::sync::Notify>,
     pub(super) keyring: Option<Rc<Keyring>>,
     /// The members of the first group, by their endpoints.
     pub(crate) first: BTreeMap<String, Silence>,
@@ -81,6 +83,11 @@ pub(crate) fn was_removed(group: GroupId) -> String {
     format!("{group} was removed from the cluster: use a member of another group")
 }
 
+/// Returns the refusal of a call that began before this member's cluster became a group of another one.
+pub(super) fn has_joined() -> Refusal {
+    Refusal::new(Code::Unavailable, "this member has just joined another cluster: try again")
+}
+
 pub(crate) fn own_coordinator(member: &Member) -> NodeId {
     coordinator_of(member.config.cluster_id())
 }
@@ -108,21 +115,33 @@ pub(crate) fn lacks_users(member: &Member) -> bool {
     member.state().users().version() < member.service().groups.users
 }
 
-/// True if the first group must serve a call. The others serve logins, and the calls about their members.
+/// Returns the refusal of a member that [lacks the users](lacks_users).
+pub(crate) fn stale_users() -> Refusal {
+    Refusal::new(Code::Unavailable, "this member lacks the newest users: try again")
+}
+
+/// True if the first group must serve a call. The others serve the calls about their members, and logins
+/// unless their users are stale.
 pub(super) fn is_foreign(member: &Member, path: &str) -> bool {
-    const OWN: [&str; 4] = [
-        "/etcdserverpb.Cluster/",
-        "/etcdserverpb.Maintenance/",
-        "/grpc.health.",
-        "/etcdserverpb.Auth/Authenticate",
-    ];
+    const OWN: [&str; 3] = ["/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/", "/grpc.health."];
+    if path == "/etcdserverpb.Auth/Authenticate" {
+        return is_outside_first(member) && lacks_users(member);
+    }
     is_outside_first(member) && (path.ends_with("/Snapshot") || !OWN.iter().any(|own| path.starts_with(own)))
+}
+
+/// Waits until the first group must serve a call that has begun here.
+pub(super) async fn becomes_foreign(member: &Member, path: &str) {
+    let joined = Rc::clone(&member.service().groups.joined);
+    while !is_foreign(member, path) {
+        joined.notified().await;
+    }
 }
 
 /// Returns the method of a gRPC path, unless this member would have to check it with stale users.
 pub(super) fn method(member: &Member, path: &str) -> Result<Rpc, Refusal> {
     match lacks_users(member) && !is_foreign(member, path) {
-        true => Err(Refusal::new(Code::Unavailable, "this member lacks the newest users: try again")),
+        true => Err(stale_users()),
         false => Rpc::of(path),
     }
 }
