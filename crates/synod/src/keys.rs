@@ -41,6 +41,13 @@ impl Fencing {
     pub fn sequencer(&self) -> Option<String> {
         self.sequencer.as_ref().map(Sequencer::to_string)
     }
+
+    /// Posts a request with the sequencer, under an idempotency key. The default is a random one.
+    pub fn post(&self, cluster: &Cluster, path: &str, body: &Value, key: Option<&str>) -> Result<Value, CallError> {
+        let (mut session, key) = (Session::of(cluster)?, key.map_or_else(new_key, str::to_owned));
+        session.set_sequencer(self.sequencer());
+        synod_client::runtime::block_on(session.call_once(Method::POST, path, Some(body), &key))
+    }
 }
 
 /// Consistency level of a keyspace or a request.

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use synod_client::api::{self, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
-use synod_client::runtime::block_on;
 use synod_server::participants::check_numbers;
 
 pub const EXAMPLE: &str = "\
@@ -21,7 +20,7 @@ Examples:
   synod txn run --at bank1 'put a 500' --at bank2 'put b 0'
   synod txn run --at bank1 'add a -100 min 0' --at bank2 'add b 100'
   synod txn run --at bank1 'get a' --at bank2 'get b'
-  # Refused unless one log entry is enough
+  # Refused unless one group could do it in one log entry
   synod txn run --at bank1 'expect owner none; put owner ann' --route one-entry
   # A keyspace and a database: see `synod participant`
   synod txn run --at bank1 'add a -100 min 0' --at ledger \\
@@ -107,7 +106,7 @@ pub struct TxnRun {
 pub enum Route {
     /// One log entry if possible, otherwise two-phase commit
     Auto,
-    /// One log entry; refused if that is not possible
+    /// One log entry, or a refusal; several groups still use two-phase commit if they need it
     OneEntry,
     /// Two-phase commit
     TwoPhase,
@@ -192,10 +191,8 @@ fn execute(options: &TxnRun) -> Done {
         let time = options.cluster.timeout.saturating_sub(ANSWER_MARGIN).max(options.cluster.timeout / 2);
         request["timeout-ms"] = (time.as_millis() as u64).into();
     }
-    let key = options.idempotency_key.clone().unwrap_or_else(api::new_key);
-    let mut session = api::Session::of(&options.cluster)?;
-    session.set_sequencer(options.fencing.sequencer());
-    let answer = block_on(session.call_once(Method::POST, "/v1/transactions", Some(&request), &key))?;
+    let key = options.idempotency_key.as_deref();
+    let answer = options.fencing.post(&options.cluster, "/v1/transactions", &request, key)?;
     match options.cluster.json {
         true => println!("{answer}"),
         false => print!("{}", ended(&request, &answer)),

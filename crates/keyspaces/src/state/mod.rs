@@ -45,6 +45,7 @@ pub use groups::{
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
+pub(crate) use prepared::LOCKS;
 pub(crate) use sagas::Mark;
 pub use sagas::{History, Label};
 pub(crate) use values::View;
@@ -238,6 +239,8 @@ pub struct Keyspaces {
     registry: Registry,
     /// Number of changes of the registry in this incarnation, so that a host notices them.
     generation: u64,
+    /// Number of applied [`GroupCommand::PauseFenced`], in the same way.
+    pub(crate) pauses: u64,
     /// See [`Keyspaces::must_run`].
     must_run: MustRun,
     prepared: Prepared,
@@ -415,6 +418,7 @@ impl DataModel for Keyspaces {
             table,
             registry,
             generation: 0,
+pauses: 0,
             must_run,
             prepared,
             clock,

@@ -10,9 +10,11 @@
 //!   version at which the last keyspace here has prepared it. It has all of its locks here from then on. A
 //!   snapshot from that version on names it as in doubt, and its host waits. Another **group** is
 //!   treated in the same way, but its decision brings a higher version.
+//! - A transaction with a **sequencer** is in doubt in the same way, whoever coordinates it. It must precede
+//!   all reads of the lock's next holder, and those may come before its decision.
 //!
-//! Either way, a transaction has one version in all keyspaces of this log. The limits of a participant bound
-//! the number and the size of prepared transactions.
+//! In each case, a transaction has one version in all keyspaces of this log. The limits of a participant
+//! bound the number and the size of prepared transactions.
 
 use super::values::Range;
 use super::{KeyspaceId, Keyspaces, ProcessId, Span, Version, decode, is_placement};
@@ -25,6 +27,9 @@ use synod_protocols::commit::{
 use synod_protocols::{NodeId, Wire};
 use synod_replica::model::ModelError;
 
+/// Id of the participant that checks a transaction's sequencer. All others have a log index in their id.
+pub(crate) const LOCKS: NodeId = NodeId(0);
+
 /// The transactions that are prepared at keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Prepared(BTreeMap<TxnId, Promise>);
@@ -34,8 +39,16 @@ struct Promise {
     version: Version,
     /// True if this cluster's coordinator has recorded the commit.
     is_committed: bool,
+    /// True if this cluster coordinates it, and it depends on a sequencer.
+    is_fenced: bool,
     /// The branches that have not ended.
     branches: BTreeMap<KeyspaceId, Branch>,
+}
+
+impl Promise {
+    fn awaits_locks(&self) -> bool {
+        self.is_fenced && !self.is_committed
+    }
 }
 
 #[derive(Debug)]
@@ -57,6 +70,12 @@ impl Keyspaces {
         self.prepared.0.get(&txn).is_some_and(|promise| promise.branches.contains_key(&space))
     }
 
+    /// True if this group's coordinator may still commit at or below the current version. A copy of this
+    /// state would lack that commit, but a snapshot of all groups at its version would have it.
+    pub fn has_undecided_fenced(&self) -> bool {
+        self.division().is_some() && self.prepared.0.values().any(Promise::awaits_locks)
+    }
+
     pub(crate) fn is_prepared_anywhere(&self, txn: TxnId) -> bool {
         self.prepared.0.contains_key(&txn)
     }
@@ -76,7 +95,7 @@ impl Keyspaces {
         space: KeyspaceId,
         reads: &Footprint,
     ) -> Option<Refusal> {
-        self.prepared.foreign((own, at), space).find_map(|(holder, branch)| {
+        self.prepared.undecided((own, at), space).find_map(|(holder, branch)| {
             branch.locks.write_within(reads).map(|name| Refusal::Locked { name: name.into(), holder })
         })
     }
@@ -127,7 +146,12 @@ impl Keyspaces {
         for record in records {
             match self.prepared.follow(process, record.clone()) {
                 Some((txn, None)) => {
-                    let version = self.tick();
+                    let version = match self.prepared.0[&txn] {
+                        Promise { is_fenced: true, is_committed: true, version, .. } => {
+                            self.timing.and_then(|timing| timing.commit).unwrap_or(version)
+                        }
+                        _ => self.tick(),
+                    };
                     self.prepared.0.entry(txn).or_default().version = version;
                     self.table.put(&version_key(txn), version.to_bytes());
                 }
@@ -159,14 +183,14 @@ impl Keyspaces {
 }
 
 impl Prepared {
-    /// Returns a transaction of another coordinator than `own` that may have written to a range up to `at`.
+    /// Returns a transaction with an unknown decision that may have written to a range up to `at`.
     pub(super) fn in_doubt(
         &self,
         own: (NodeId, Version),
         space: KeyspaceId,
         range: Range<'_>,
     ) -> Option<TxnId> {
-        self.foreign(own, space).find(|(_, branch)| !branch.writes_to(range).is_empty()).map(|(txn, _)| txn)
+        self.undecided(own, space).find(|(_, branch)| !branch.writes_to(range).is_empty()).map(|(txn, _)| txn)
     }
 
     pub(super) fn version(&self, txn: TxnId) -> Option<Version> {
@@ -196,8 +220,10 @@ impl Prepared {
             return (!was_committed).then_some((txn, None));
         };
         let (txn, decision) = match ParticipantRecord::from_bytes(record).ok()? {
-            ParticipantRecord::Prepared { txn, work, .. } => {
-                let old = self.0.entry(txn).or_default().branches.insert(space, Branch::new(work));
+            ParticipantRecord::Prepared { txn, work, peers, .. } => {
+                let promise = self.0.entry(txn).or_default();
+                promise.is_fenced = peers.iter().any(|peer| peer.id == LOCKS);
+                let old = promise.branches.insert(space, Branch::new(work));
                 return old.is_none().then_some((txn, None));
             }
             ParticipantRecord::Committed { txn } => (txn, Decision::Commit),
@@ -216,14 +242,14 @@ impl Prepared {
         self.0.iter().filter_map(move |(txn, promise)| Some((*txn, promise, promise.branches.get(&space)?)))
     }
 
-    fn foreign(
+    fn undecided(
         &self,
         (own, at): (NodeId, Version),
         space: KeyspaceId,
     ) -> impl Iterator<Item = (TxnId, &Branch)> {
-        let foreign =
-            self.at(space).filter(move |(txn, promise, _)| txn.coordinator != own && promise.version <= at);
-        foreign.map(|(txn, _, branch)| (txn, branch))
+        let undecided =
+            self.at(space).filter(move |(txn, promise, _)| (txn.coordinator != own || promise.awaits_locks()) && promise.version <= at);
+        undecided.map(|(txn, _, branch)| (txn, branch))
     }
 }
 

@@ -32,9 +32,11 @@ pub struct Label {
     pub traceparent: String,
     /// Idempotency key of its client.
     pub key: Option<IdempotencyKey>,
+    /// See [`Transaction::guard`](crate::transactions::Transaction::guard).
+    pub guard: Bytes,
 }
 
-wire_format!(struct Label { name, user, traceparent, key });
+wire_format!(struct Label { name, user, traceparent, key, guard });
 
 impl Label {
     /// Returns the label of a plan, or an empty one.

@@ -1,9 +1,10 @@
 //! The host of transactions and sagas on one member.
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
-//! sagas at keyspaces. `groups` connects them to the other groups of the cluster.
+//! sagas at keyspaces. `groups` connects them to the other groups of the cluster. `fencing` checks sequencers.
 
 mod expiry;
+mod fencing;
 mod groups;
 mod jobs;
 
@@ -17,9 +18,11 @@ use super::queue::Queue;
 use super::steps::KeyspaceStep;
 use super::{PARTICIPANTS_MAX, StepCall, TIMEOUT_MAX, participant_names};
 use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordinator_of};
+use crate::state::LOCKS;
 use crate::{Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, ProcessId, Receipt, Registry, Retention};
 use bytes::Bytes;
 use expiry::Expiry;
+use fencing::{Check, Fencing};
 use groups::Groups;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -71,6 +74,7 @@ pub struct TransactionHost {
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
     steps: BTreeSet<StepCall>,
     expiry: Expiry,
+    fencing: Fencing,
     groups: Groups,
     /// The coordinator's oldest transaction, and the time since which it is the oldest.
     oldest: Option<(TxnId, Time)>,
@@ -85,6 +89,8 @@ pub struct TransactionHost {
 enum Waiter {
     Saga(Ticket, Option<IdempotencyKey>),
     Resolution(Ticket),
+    /// The request is the host's own.
+    Nobody,
 }
 
 /// The arguments of one step.
@@ -112,7 +118,7 @@ impl TransactionHost {
         let wait = TIMEOUT_MAX + VOTE_MARGIN;
         let timing = Timing { retry: RETRY, vote: wait, open: wait };
         let mut coordinator = commit::Config { timing, ..commit::Config::new(coordinator_of(cluster)) };
-        coordinator.limits.participants_max = PARTICIPANTS_MAX * crate::GROUPS_MAX;
+        coordinator.limits.participants_max = PARTICIPANTS_MAX * crate::GROUPS_MAX + [LOCKS].len();
         coordinator.limits.work_bytes_max = work_bytes_max;
         TransactionHost {
             work_bytes_max,
@@ -129,6 +135,7 @@ impl TransactionHost {
             keys: BTreeSet::new(),
             steps: BTreeSet::new(),
             expiry: Expiry::new(retention),
+            fencing: Fencing::default(),
             groups: Groups { nonce, ..Groups::default() },
             oldest: None,
             now: Time::ZERO,
@@ -226,6 +233,7 @@ impl TransactionHost {
             self.run_processes(context);
         }
         self.retry_deferred(context);
+        self.poll_fences(context);
         self.poll_groups(context);
         if let Some(retention) = self.expiry.poll(context.now, context.state.version()) {
             context.propose(Proposer::Expiry, self.timed(Command::Expire { retention }, context));
@@ -249,6 +257,10 @@ impl TransactionHost {
                 return self.on_executed(id, Ok(executed), context);
             }
             (Proposer::Job(id), Err(error)) => return self.on_executed(id, Err(error), context),
+            (Proposer::Check(id), outcome) => {
+                let is_valid = outcome.ok().map(|(_, response)| response == crate::Response::Groups(Ok(())));
+                return self.on_checked(id, is_valid, context);
+            }
             (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
             (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
             (Proposer::Layout | Proposer::Transfer | Proposer::Clock, outcome) => {
@@ -271,6 +283,10 @@ impl TransactionHost {
                 context.propose(Proposer::Process(id), self.timed(Command::Process { step }, context));
             }
             for sent in effects.messages {
+                if sent.to == LOCKS {
+                    self.fencing.on_message(sent.message);
+                    continue;
+                }
                 let external = self.maybe_send_to_group(sent, context);
                 context.out.messages.extend(external);
             }
@@ -336,17 +352,11 @@ impl TransactionHost {
                 return self.resolve(client, txn, resolvable(registry, &participant)?, decision, registry);
             }
             (Request::Forget { txn, participant }, _) => self.forget(client, txn, &participant, registry)?,
-            (Request::Saga(request), _) => {
-                self.keys.extend(key.as_ref().map(|key| key.id.clone()));
-                let ticket = self.register(Waiter::Saga(client, key));
-                self.inputs.push_back(processes::Input::Saga(match request {
-                    SagaRequest::Begin(plan) => saga::Request::Begin { ticket, plan },
-                    SagaRequest::Intervene { saga, by, what } => {
-                        saga::Request::Intervene { ticket, saga, by, what }
-                    }
-                    SagaRequest::Report { from, message } => saga::Request::Report { ticket, from, message },
-                }));
+            (Request::Saga(SagaRequest::Begin(plan)), _) if !Label::of(&plan).guard.is_empty() => {
+                self.keys.extend(key.map(|key| key.id));
+                self.check(Label::of(&plan).guard, Check::Begin(client, plan), context);
             }
+            (Request::Saga(request), _) => self.orchestrate(client, key, request),
             (Request::ListTransactions, _) => {
                 return Ok(Some(Response::Transactions(PartialListing::new(
                     context.now,
@@ -360,6 +370,18 @@ impl TransactionHost {
         }
         Ok(None)
     }
+
+    fn orchestrate(&mut self, client: Ticket, key: Option<IdempotencyKey>, request: SagaRequest) {
+                self.keys.extend(key.as_ref().map(|key| key.id.clone()));
+                let ticket = self.register(Waiter::Saga(client, key));
+                self.inputs.push_back(processes::Input::Saga(match request {
+                    SagaRequest::Begin(plan) => saga::Request::Begin { ticket, plan },
+                    SagaRequest::Intervene { saga, by, what } => {
+                        saga::Request::Intervene { ticket, saga, by, what }
+                    }
+                    SagaRequest::Report { from, message } => saga::Request::Report { ticket, from, message },
+                }));
+            }
 
     /// True if the answer would be incomplete, because a process that has run before is not ready yet.
     fn must_defer(&self, request: &Request, state: &Keyspaces) -> bool {
@@ -461,6 +483,7 @@ impl TransactionHost {
                 client
             }
             Some(Waiter::Resolution(client)) => client,
+            Some(Waiter::Nobody) => return,
             None => return self.on_coordinated(ticket, outcome, context),
         };
         let result = match outcome {
@@ -504,16 +527,24 @@ impl TransactionHost {
         let saga =
             self.processes.orchestrator().and_then(|orchestrator| orchestrator.sagas().get(&call.saga));
         let Some((saga, step)) = saga.and_then(|saga| Some((saga, saga.place(&call.step)?))) else { return };
-        let timeout = saga.plan.steps[step].retry.timeout;
+        let (timeout, is_pivot) = (saga.plan.steps[step].retry.timeout, saga.plan.steps[step].is_pivot);
+        let Label { traceparent, guard, .. } = Label::of(&saga.plan);
+        // A saga must be able to end. So compensations, and the steps after the pivot, need no lock.
+        let is_fenced = matches!(message, saga::Message::Act { is_final: true, .. });
+        let guard = if is_fenced { guard } else { Bytes::new() };
         let external = registry.external_participants().find(|external| external.id.0 == service.0);
         if registry.keyspace_on_log(KeyspaceId(service.0)).is_some() {
             if self.steps.insert(call.clone()) {
                 // A wait for locks ends first, so that the attempt shows its reason.
-                self.continue_step(Box::new(KeyspaceStep::new(call, message)), timeout / 2, context);
+                self.continue_step(Box::new(KeyspaceStep::new(call, message, guard)), timeout / 2, context);
             }
         } else if matches!(external.map(ExternalKind::of), Some(ExternalKind::Http { .. })) {
-            let traceparent = Label::of(&saga.plan).traceparent;
-            context.out.calls.push(ServiceCall { call, message, timeout, traceparent });
+            let call = ServiceCall { call, message, timeout, traceparent };
+            // Only the service knows if an earlier attempt of a pivot has acted.
+            match guard.is_empty() || is_pivot {
+                true => context.out.calls.push(call),
+                false => self.check(guard, Check::Call(Box::new(call)), context),
+            }
         } else {
             self.inputs.push_back(processes::Input::Served { from: service, message: call.unregistered() });
         }

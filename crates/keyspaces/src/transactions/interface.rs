@@ -135,6 +135,8 @@ pub struct ProposalId(pub(super) Proposer);
 pub(super) enum Proposer {
     Process(processes::ProposalId),
     Job(Ticket),
+    /// An entry that only checks a sequencer.
+    Check(Ticket),
     Expiry,
     /// An entry that may change which keys this group serves.
     Layout,

@@ -63,6 +63,9 @@ pub fn participant_name(registry: &Registry, id: NodeId) -> String {
     if let Some((group, space)) = GroupId::of_participant(id) {
         return format!("{} in {group}", participant_name(registry, NodeId(space.0)));
     }
+    if id == crate::state::LOCKS {
+        return "the locks".into();
+    }
     let found = participant_names(registry).find(|(other, _)| *other == id);
     found.map_or_else(|| id.to_string(), |(_, name)| name.to_owned())
 }

@@ -65,7 +65,8 @@ pub enum Work {
 pub enum RouteChoice {
     /// The cheapest possible way.
     Auto,
-    /// A single log entry. Refused if that is not possible.
+    /// A single log entry. Refused if a cluster of one group could not do that. The route among several
+    /// groups depends on their ranges, which move, so it is no reason for a refusal.
     OneEntry,
     /// Two-phase commit. A transaction on a single keyspace of this cluster still takes one log entry.
     TwoPhase,
@@ -168,17 +169,8 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
         others: others.into_iter().collect(),
         route,
         needs_two_phases,
-        guard: check_guard(guard, route)?,
+        guard,
     })
-}
-
-/// A sequencer is checked in one log entry, so all the work must be in that entry.
-fn check_guard(guard: Bytes, route: Route) -> Result<Bytes, HostError> {
-    if guard.is_empty() || route == Route::OneEntry {
-        return Ok(guard);
-    }
-    let why = "two-phase commit cannot depend on a sequencer: compare the fencing token in the work instead";
-    Err(HostError::refused("sequencer-not-here", why.to_owned()))
 }
 
 /// Checks the limits, and returns the size of all work in bytes.

@@ -31,6 +31,8 @@ pub(super) struct KeyspaceStep {
     given: Vec<Given>,
     /// The condition of the step's entry.
     pub(super) once: Once,
+    /// See [`Transaction::guard`](super::Transaction::guard).
+    pub(super) guard: Bytes,
 }
 
 /// The next thing that the host must do for a step.
@@ -43,7 +45,7 @@ pub(super) enum Next {
 
 impl KeyspaceStep {
     /// Creates the step for the message that `call` identifies.
-    pub(super) fn new(call: StepCall, message: Message) -> KeyspaceStep {
+    pub(super) fn new(call: StepCall, message: Message, guard: Bytes) -> KeyspaceStep {
         let (work, given, once) = match message {
             Message::Act { saga, step, work, given, is_final, .. } => {
                 (work, given, Once::Action { saga, step, is_final })
@@ -53,7 +55,7 @@ impl KeyspaceStep {
             }
             _ => unreachable!("a call is an action or a compensation"),
         };
-        KeyspaceStep { call, work, given, once }
+        KeyspaceStep { call, work, given, once, guard }
     }
 
     /// Answers from the step's mark, or returns the work that sets it. Only marks of the applied state are

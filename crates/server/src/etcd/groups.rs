@@ -14,6 +14,9 @@ use tokio::sync::mpsc;
 /// Maximum number of keys in one part of an export.
 const PAGE_KEYS_MAX: u64 = 4_096;
 
+/// Interval at which a backup asks for a pause of the transactions with sequencers. It is shorter than one.
+const PAUSE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
+
 /// The knowledge about other groups that the layer above keeps current.
 #[derive(Default)]
 pub(crate) struct GroupStatus {
@@ -43,6 +46,20 @@ pub(crate) struct PageRequest {
 }
 
 wire_format!(struct PageRequest { space, after, limit, at });
+
+/// Waits until the state has all decisions up to its version. A backup must copy it before the next `await`.
+pub(super) async fn await_fenced(member: &Member) -> Result<(), Refusal> {
+    let (pause, since) = (Command::Groups { command: GroupCommand::PauseFenced }, std::time::Instant::now());
+    while member.state().keyspaces().has_undecided_fenced() {
+        if since.elapsed() > synod_keyspaces::transactions::TIMEOUT_MAX {
+            let text = "a transaction with a sequencer is not decided: see `synod txn list`, and try again";
+            return Err(Refusal::new(Code::Unavailable, text));
+        }
+        member.request(Request::Command(pause.to_log())).await.map_err(refusal_of)?;
+        tokio::time::sleep(PAUSE_INTERVAL).await;
+    }
+    Ok(())
+}
 
 /// Returns the endpoints of the first group, if this member belongs to another one.
 pub(crate) fn first_group(member: &Member) -> Option<Vec<String>> {

@@ -178,6 +178,7 @@ async fn open(member: &Member) -> Result<Snapshot, Refusal> {
     member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
     Export::catch_up(member).await?;
     weak::catch_up(member).await.map_err(incomplete)?;
+    super::groups::await_fenced(member).await?;
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
     let files = [file()?, file()?];

@@ -188,6 +188,34 @@ fn a_lost_group_affects_only_its_ranges_and_is_named() {
 }
 
 #[test]
+fn writes_in_all_groups_depend_on_a_sequencer_and_let_a_backup_begin() {
+    let (clusters, [first, second]) = divided();
+    let held = succeed(&first, "POST", "/v1/locks/bank/claims", &json!({"ttl-ms": 3_600_000}));
+    let [claim, sequencer] = ["claim", "sequencer"].map(|field| held[field].as_str().expect("a text"));
+    let write = |keys: &str, value: &str| {
+        let work: Value = keys.chars().map(|key| json!({"put": {"key": key, "value": value}})).collect();
+        let body = json!({"branches": [{"participant": "bank", "work": work}]}).to_string();
+        until("it is decided", || {
+            Some(ask(&second, "POST", "/v1/transactions", &[("synod-sequencer", sequencer)], &body))
+                .filter(|it| it.status < 500 && it.json()["retry"] != true)
+        })
+    };
+    let (all, file) = (["a", "z", "by", "cx"], clusters[0].directory.path().join("backup"));
+    let commits = |keys| assert_eq!(write(keys, "1").json()["decision"], "commit");
+    all.into_iter().for_each(commits);
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| _ = save(&first, &file));
+        let load = |keys| std::iter::repeat(keys).take_while(|_| !backup.is_finished()).for_each(commits);
+        std::thread::scope(|scope| all.into_iter().for_each(|keys| _ = scope.spawn(move || load(keys))));
+    });
+    succeed(&first, "DELETE", &format!("/v1/locks/bank/claims/{claim}"), &Value::Null);
+    for keys in ["a", "z", "az"] {
+        assert_eq!(write(keys, "2").code(), "sequencer-stale", "{keys}");
+    }
+    assert_eq!(balances(&second), [1, 1]);
+}
+
+#[test]
 fn a_member_with_a_wrong_clock_refuses_work() {
     let (_clusters, [first, second, _]) = divided();
     let version = |endpoint| {

@@ -3,6 +3,7 @@
 mod parameters;
 mod plan;
 
+use crate::keys::Fencing;
 use crate::{ops, txn};
 use clap::{Args, Subcommand};
 use http::Method;
@@ -79,6 +80,8 @@ pub struct SagaRun {
     /// Key of the saga; a repetition gets the first saga [default: a random one]
     #[arg(long, value_name = "KEY", value_parser = txn::idempotency_key)]
     pub idempotency_key: Option<String>,
+    #[command(flatten)]
+    pub fencing: Fencing,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -235,7 +238,7 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
 fn begin(options: &SagaRun) -> Done {
     let request = read(&options.file, &options.set)?;
     let cluster = &options.cluster;
-    let answer = api::post_once(cluster, "/v1/sagas", &request, options.idempotency_key.as_deref())?;
+    let answer = options.fencing.post(cluster, "/v1/sagas", &request, options.idempotency_key.as_deref())?;
     let id = answer["saga"].as_str().unwrap_or("?");
     if !options.wait {
         match cluster.json {

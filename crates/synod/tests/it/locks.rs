@@ -135,7 +135,7 @@ fn a_command_is_suspended_in_jeopardy_and_then_resumed_or_killed() {
 #[test]
 fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     let (demo, null) = (Demo::start("sequencers"), &Value::Null);
-    demo.make_keyspaces(&["one", "two"]);
+    demo.make_keyspaces(&["one", "two", "bank1", "bank2"]);
     demo.surely(&["keyspace", "create", "feed", "--model", "causal"]);
     let request = json!({"ttl-ms": 3_600_000, "lock-delay-ms": 60_000});
     let claim = |key| ask(&demo, "POST /v1/locks/a%2Fb/claims", &[("idempotency-key", key)], &request).1;
@@ -151,21 +151,21 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
         answer(&demo, &Vec::from_iter(line.split('|').chain(["--timeout=30s", "--sequencer", sequencer])))
     };
     let txn = "txn|run|--at|one|put t VALUE|--at|two|put t VALUE";
-    let writes = ["del|k", "put|k|VALUE", "del|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn];
+    let two_phase = format!("{txn}|--route|two-phase");
+    let writes = ["del|k", "put|k|VALUE", "del|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn, &two_phase];
     let once = "txn|run|--at|one|put once 1|--idempotency-key|once";
     for write in writes.into_iter().chain([once]) {
         assert_eq!(fenced(&write.replace("VALUE", "valid")).0, 0, "{write}");
     }
-    for write in ["put|k|v|--keyspace|feed", &format!("{txn}|--route|two-phase")] {
-        assert!(matches!(fenced(write), (1, why) if why.contains("a sequencer")), "{write}");
-    }
+    assert!(matches!(fenced("put|k|v|--keyspace|feed"), (1, why) if why.contains("a sequencer")));
     let headers = [("synod-sequencer", sequencer), ("synod-member", &demo.leader())];
     assert_eq!(ask(&demo, "GET /v1/keyspaces", &headers, null).1["error"]["code"], "sequencer-not-here");
 
     ask(&demo, &format!("DELETE /v1/locks/a%2Fb/claims/{id}?failed=true"), &[], null);
     assert_eq!(claim("third")["error"]["code"], "lock-delay");
     assert_eq!(ask(&demo, &format!("POST /v1/locks/a%2Fb/claims/{id}/renew"), &[], null).0, 404);
-    for write in writes.into_iter().chain(["txn|run|--at|one|get t"]) {
+    let saga = concat!("saga|run|", env!("CARGO_MANIFEST_DIR"), "/../../examples/transfer.toml");
+    for write in writes.into_iter().chain(["txn|run|--at|one|get t", saga]) {
         assert!(matches!(fenced(write), (1, why) if why.contains("is stale")), "{write}");
     }
     for name in ["synod-sequencer", "grpc-metadata-synod-sequencer"] {

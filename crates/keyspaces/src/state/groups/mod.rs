@@ -79,6 +79,8 @@ pub enum GroupCommand {
     },
     /// Removes some keys that the group does not own.
     Sweep,
+    /// Asks the leader to begin no transaction with a sequencer for a moment, so that a backup can begin.
+    PauseFenced,
     /// Raises the clock, for reads.
     Raise {
         /// Lowest new value.
@@ -94,6 +96,7 @@ wire_format!(enum GroupCommand {
     5 => Stage { chunk },
     6 => Sweep,
     7 => Raise { to },
+    127 => PauseFenced,
 });
 
 /// The timestamps that the leader of a group adds to an entry.
@@ -101,7 +104,8 @@ wire_format!(enum GroupCommand {
 pub struct Timing {
     /// The clock is raised to this version first.
     pub(crate) floor: Version,
-    /// Version that another group has decided for the transaction that the entry commits.
+    /// Version of the transaction that the entry commits, if another group has decided it, or if it was
+    /// fixed before the check of a sequencer.
     pub(crate) commit: Option<Version>,
 }
 
@@ -285,6 +289,7 @@ impl Keyspaces {
             }
             GroupCommand::Freeze { id } => self.freeze(id),
             GroupCommand::Stage { chunk } => self.stage(chunk)?,
+            GroupCommand::PauseFenced => self.pauses += 1,
             GroupCommand::Sweep => self.sweep_unowned()?,
             GroupCommand::Raise { to } => self.raise(to),
         }

@@ -13,6 +13,7 @@ pub use survey::Usage;
 
 use crate::state::{Chunk, Cursor};
 use crate::{Branches, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version};
+use bytes::Bytes;
 use synod_protocols::{Describe, NodeId, commit, wire_format};
 
 /// Maximum size of the data that one group returns to another for a snapshot, in bytes. A larger one aborts.
@@ -48,6 +49,7 @@ pub(super) enum Message {
         id: RequestId,
         branches: Branches,
         route: Route,
+        guard: Bytes,
         key: IdempotencyKey,
         timeout_ms: u64,
     },
@@ -61,6 +63,9 @@ pub(super) enum Message {
         version: Version,
         result: Result<Outcome, Rejection>,
     },
+    /// A coordinator asks the first group if a transaction's sequencer is valid.
+    Check { txn: commit::TxnId, guard: Bytes },
+    Checked { txn: commit::TxnId, is_valid: bool },
     /// The target of a move asks for the next chunk.
     Fetch {
         id: Version,
@@ -77,12 +82,14 @@ pub(super) enum Message {
 wire_format!(enum Message {
     1 => Layout { layout },
     2 => Commit { space, is_for_coordinator, version, message },
-    3 => Forward { id, branches, route, key, timeout_ms },
+    3 => Forward { id, branches, route, guard, key, timeout_ms },
     4 => Read { id, part },
     5 => Answer { id, version, result },
     6 => Fetch { id, from },
     7 => Chunk { chunk },
     8 => Report { report },
+    126 => Check { txn, guard },
+    127 => Checked { txn, is_valid },
 });
 
 /// Identifies an attempt of a job among those of all leaders.
@@ -154,6 +161,8 @@ impl Describe for Envelope {
             Message::Forward { .. } => "Forward",
             Message::Read { .. } => "Read",
             Message::Answer { .. } => "Answer",
+            Message::Check { .. } => "Check",
+            Message::Checked { .. } => "Checked",
             Message::Fetch { .. } => "Fetch",
             Message::Chunk { .. } => "Chunk",
             Message::Report { .. } => "Report",

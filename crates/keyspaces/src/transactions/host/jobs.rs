@@ -5,10 +5,11 @@ use super::super::participant_name;
 use super::super::plan::{Planned, Transaction, plan};
 use super::super::queue::{Job, Owner, Recipient};
 use super::super::steps::{KeyspaceStep, Next};
+use super::fencing::stale;
 use super::groups::Held;
 use super::{Context, TransactionHost};
 use crate::processes;
-use crate::state::{Assembly, participant_in};
+use crate::state::{Assembly, LOCKS, participant_in};
 use crate::{
     Command, Executed, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Once, Outcome, Receipt, Route, Version,
 };
@@ -70,7 +71,7 @@ impl TransactionHost {
                     others: Vec::new(),
                     route: Route::OneEntry,
                     needs_two_phases: false,
-                    guard: Default::default(),
+                    guard: step.guard.clone(),
                 };
                 let job = Job::new(context.now, Owner::Step(step), work, (None, timeout));
                 self.enqueue(job, context);
@@ -156,9 +157,9 @@ impl TransactionHost {
         match executed {
             Ok(Executed::Ended(outcome)) => self.finish(job, outcome, context),
             Ok(Executed::Locked(why)) => self.retry(id, job, (None, why), context),
-            Ok(Executed::Skipped) => self.on_skipped(job, HostError::UnknownOutcome, context),
+            Ok(Executed::Skipped) => self.on_skipped(job, context),
             // An earlier attempt may have committed while the sequencer was valid.
-            Ok(Executed::Fenced) => self.on_skipped(job, HostError::Fenced, context),
+            Ok(Executed::Fenced) => self.conclude(id, job, (None, stale()), Version(0), context),
             Err(error) => self.fail(job, host_error(error), context),
         }
     }
@@ -184,8 +185,10 @@ impl TransactionHost {
             processes::Outcome::Decided { txn, answers, .. } => {
                 self.queue.on_committed(txn, &mut job);
                 let result = Ok(assembly_of(&job).assemble(answers.into_iter().collect()));
-                let version =
-                    context.state.decided_version(txn).ok().flatten().unwrap_or(context.state.version());
+                let Ok(version) = context.state.decided_version(txn) else {
+                    return self.fail(job, HostError::UnknownOutcome, context);
+                };
+                let version = version.unwrap_or(context.state.version());
                 self.finish(
                     job,
                     Outcome { txn: Some(txn), route: Route::TwoPhase, version, result },
@@ -211,6 +214,7 @@ impl TransactionHost {
                 || context.state.registry().keyspace_on_log(KeyspaceId(id.0)).is_some()
         };
         match why {
+            AbortReason::No { participant: LOCKS, .. } => self.conclude(id, job, (Some(txn), why), Version(0), context),
             _ if context.state.division().is_none() => self.abort(id, job, (Some(txn), why), context),
             AbortReason::No { participant, ref why } if is_keyspace(participant) && is_about_values(why) => {
                 (job.routing.is_checking, job.not_before) = (true, context.now + Duration::from_nanos(1));
@@ -290,7 +294,7 @@ impl TransactionHost {
     }
 
     /// Answers from the receipt or the mark that an earlier entry has stored.
-    pub(super) fn on_skipped(&mut self, job: Job, without_receipt: HostError, context: &mut Context<'_>) {
+    pub(super) fn on_skipped(&mut self, job: Job, context: &mut Context<'_>) {
         let receipt = match job.owner {
             Owner::Step(step) => return self.continue_step(step, job.timeout, context),
             Owner::Client { ref key, .. } => key.as_ref().map_or(Ok(None), |key| context.state.receipt(key)),
@@ -298,8 +302,7 @@ impl TransactionHost {
         match receipt {
             Ok(Some(Receipt::Transaction { outcome })) => self.finish(job, outcome, context),
             Ok(Some(_)) => self.fail(job, HostError::KeyReused, context),
-            Ok(None) => self.fail(job, without_receipt, context),
-            Err(_) => self.fail(job, HostError::UnknownOutcome, context),
+            Ok(None) | Err(_) => self.fail(job, HostError::UnknownOutcome, context),
         }
     }
 
@@ -360,6 +363,9 @@ impl TransactionHost {
         timeout: Duration,
         context: &mut Context<'_>,
     ) {
+        if matches!(outcome.result, Err(AbortReason::No { participant: LOCKS, .. })) {
+            return context.reply(ticket, Err(HostError::Fenced));
+        }
         let error =
             if outcome.route == Route::Snapshot { HostError::NotLeader } else { HostError::UnknownOutcome };
         let (version, response) = (outcome.version, Response::Ended(self.ended(outcome, timeout, context)));
@@ -407,6 +413,9 @@ fn coordination(ticket: Ticket, job: &Job, timeout: Duration, state: &Keyspaces)
                     .map(|(space, ops)| (participant_in(membership.own, *group, *space), ops.to_bytes())),
             );
         }
+    }
+    if !job.work.guard.is_empty() {
+        branches.insert(LOCKS, job.work.guard.clone());
     }
     let once = Some(job.once()).filter(|once| *once != Once::Untracked);
     let receipt = once.map(|once| (once, assembly_of(job)).to_bytes());

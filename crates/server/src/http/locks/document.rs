@@ -90,8 +90,8 @@ pub(in crate::http) fn claim_paths() -> Value {
 pub(in crate::http) fn sequencer() -> Value {
     json!({
         "name": "Synod-Sequencer", "in": "header", "schema": {"type": "string"},
-        "description": "The request takes effect only if this sequencer is valid at its log entry. Not for \
-            causal and eventual keyspaces, and not with two-phase commit."
+        "description": "The request takes effect only if this sequencer is valid when it has its keys. A \
+            saga is compensated if it becomes stale. Not for causal and eventual keyspaces."
     })
 }
 

@@ -131,7 +131,7 @@ pub(in super::super) fn paths() -> Value {
                     "Steps run in the order given by `after`, and otherwise concurrently. If a step is \
                      refused, the completed steps are compensated in reverse order. The saga continues after \
                      crashes.",
-                    [idempotency::parameter()],
+                    [idempotency::parameter(), super::super::locks::document::sequencer()],
                     [answered(201, "The saga was started.", name()), elsewhere()],
                 ),
                 plan,

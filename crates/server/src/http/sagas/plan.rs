@@ -2,7 +2,7 @@
 
 use super::super::access::{self, Keys};
 use super::super::keyspaces::{acquainted, known};
-use super::super::{Call, keys};
+use super::super::{Call, keys, locks};
 use crate::etcd::Member;
 use crate::participants::{Description, HttpService};
 use crate::transport::http1::ApiError;
@@ -81,7 +81,7 @@ pub(super) async fn of_request(call: &Call, key: Option<IdempotencyKey>) -> Resu
     }
     let (user, traceparent) =
         (call.client.credentials.name().unwrap_or_default(), call.traceparent().to_owned());
-    plan(call.member(), &form, &Label { name: form.name.clone(), user, traceparent, key })
+    plan(call.member(), &form, &Label { name: form.name.clone(), user, traceparent, key, guard: locks::guard(call)? })
 }
 
 /// Checks the permissions for the action and the compensation of a step. They are not checked again when the

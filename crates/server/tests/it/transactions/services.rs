@@ -213,3 +213,74 @@ fn a_planned_stop_moves_a_slow_transaction_to_the_next_leader() {
         assert_eq!(ended["decision"], "commit", "{ended}");
     });
 }
+
+/// Acquires a lock. Returns its sequencer, and a function that releases it.
+fn hold(endpoint: &str) -> (String, impl Fn()) {
+    let held = surely(endpoint, "POST", "/v1/locks/shop/claims", &json!({"ttl-ms": 3_600_000})).json();
+    let [claim, sequencer] = ["claim", "sequencer"].map(|it| held[it].as_str().expect("a text").to_owned());
+    let path = format!("/v1/locks/shop/claims/{claim}");
+    (sequencer, move || assert!(surely(endpoint, "DELETE", &path, &Value::Null).status < 300))
+}
+
+#[test]
+fn a_transaction_aborts_if_its_lock_is_lost_before_the_last_vote() {
+    let ((_cluster, endpoint), is_open) = (two_banks(|_| {}), Arc::new(AtomicBool::new(true)));
+    let gate = Arc::clone(&is_open);
+    let service = Service::start(move |request| {
+        until("it may vote", || (request.path != "/prepare" || gate.load(Ordering::Relaxed)).then_some(()));
+        (200, "{}".into())
+    });
+    service.register(&endpoint, TOKEN);
+    let ((sequencer, release), mut request) = (hold(&endpoint), transfer("x", "y", 10));
+    request["branches"][1] = json!({"participant": "shop", "work": [{"buy": "book"}]});
+    request["timeout-ms"] = 60_000.into();
+    let buy = |key| {
+        let headers = [("synod-sequencer", sequencer.as_str()), ("idempotency-key", key)];
+        ask(&endpoint, "POST", "/v1/transactions", &headers, &request.to_string())
+    };
+    assert_eq!(buy("first").json()["decision"], "commit");
+    is_open.store(false, Ordering::Relaxed);
+    std::thread::scope(|scope| {
+        let late = scope.spawn(|| buy("second"));
+        let branch = json!({"participant": "bank1", "work": [{"get": {"key": "x"}}]});
+        let read = json!({"branches": [branch], "timeout-ms": 50});
+        until("readers wait", || (run(&endpoint, &read).json()["code"] == "locked").then_some(()));
+        release();
+        is_open.store(true, Ordering::Relaxed);
+        assert_eq!(late.join().expect("no panic").code(), "sequencer-stale");
+    });
+    service.header("/abort", "authorization");
+    assert_eq!(buy("first").json()["decision"], "commit");
+    assert_eq!(value(&endpoint, "bank1", "x"), "90");
+}
+
+#[test]
+fn a_saga_that_loses_its_lock_is_compensated_unless_its_pivot_is_done() {
+    let ((_cluster, endpoint), service) = (two_banks(|_| {}), Service::start(|_| (200, "{}".into())));
+    service.register(&endpoint, TOKEN);
+    let (ops, post) = (|key, by| json!({"ops": [add(key, by)]}), |path| json!({"post": {"path": path}}));
+    for (next, action, undo, is_pivot, state) in [
+        ("bank2", ops("y", 10), ops("y", -10), false, "compensated"),
+        ("shop", post("/order"), post("/cancel"), false, "compensated"),
+        ("bank2", ops("y", 10), Value::Null, true, "done"),
+    ] {
+        let (sequencer, release) = hold(&endpoint);
+        let plan = json!({"name": "order", "steps": [
+            {"name": "look", "service": "shop", "action": post("/look"), "compensation": post("/leave")},
+            {"name": "pay", "service": "bank1", "after": ["look"], "pivot": is_pivot,
+             "action": ops("x", -10), "compensation": (!is_pivot).then(|| ops("x", 10))},
+            {"name": "next", "service": next, "after": ["pay"], "waits-for-person": true,
+             "action": action, "compensation": undo},
+        ]});
+        let begin = || ask(&endpoint, "POST", "/v1/sagas", &[("synod-sequencer", &sequencer)], &plan.to_string());
+        let saga = begin().json()["saga"].take();
+        until("it has paid", || (value(&endpoint, "bank1", "x") == "90").then_some(()));
+        release();
+        let resume = format!("/v1/sagas/{}/steps/next/resume", saga.as_str().expect("an id"));
+        until("it resumes", || (surely(&endpoint, "POST", &resume, &Value::Null).status == 200).then_some(()));
+        assert_eq!(saga_in(&endpoint, &saga, state).to_string().contains("stale"), !is_pivot);
+        assert_eq!(begin().code(), "sequencer-stale");
+    }
+    assert_eq!([value(&endpoint, "bank1", "x"), value(&endpoint, "bank2", "y")], ["90", "110"]);
+    assert!(service.requests.lock().expect("no panic").iter().all(|request| request.path != "/order"));
+}

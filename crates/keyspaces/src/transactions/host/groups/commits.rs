@@ -20,8 +20,9 @@ impl TransactionHost {
         let clock = &self.groups.clock;
         let latest = if clock.is_trusted(context.now) { clock.latest() } else { Version(0) };
         let (floor, commit) = match &command {
-            Command::Process { step: Step { process: ProcessId::Coordinator, .. } } => {
-                (self.groups.heard, None)
+            Command::Process { step: Step { process: ProcessId::Coordinator, entry, .. } } => {
+                let records = if let Entry::Records { records, .. } = entry { &records[..] } else { &[] };
+                (self.groups.heard, self.fencing.version_in(records))
             }
             Command::Process { step: Step { process, entry: Entry::Records { records, .. }, .. } } => {
                 let txn = context.state.commit_of_other_group(*process, records);

@@ -12,6 +12,8 @@ mod snapshots;
 use super::super::groups::clock::Clock;
 use super::super::groups::{Envelope, Message, Report};
 use super::super::interface::{HostError, Proposer, Response};
+use super::fencing::Check;
+use bytes::Bytes;
 use super::{Context, RETRY, TransactionHost};
 use crate::{Command, GroupCommand, GroupId, GroupState, Keyspaces, Layout, Membership, Version, processes};
 use std::collections::{BTreeMap, VecDeque};
@@ -74,6 +76,8 @@ pub(super) enum Held {
     Reply(Ticket, Response, HostError),
     /// The answer to a saga's step. The orchestrator repeats the step if it is dropped.
     Step(processes::Input),
+    /// The check of a transaction's guard. The coordinator repeats its request if it is dropped.
+    Check(TxnId, Bytes),
 }
 
 impl Groups {
@@ -175,13 +179,15 @@ impl TransactionHost {
             Message::Commit { space, is_for_coordinator, version, message } => {
                 self.on_commit_message((from, space), is_for_coordinator, version, message, context)
             }
-            Message::Forward { id, branches, route, key, timeout_ms } => self.on_forward(
+            Message::Forward { id, branches, route, guard, key, timeout_ms } => self.on_forward(
                 (from, id),
-                (branches, route),
+                (branches, route, guard),
                 key,
                 Duration::from_millis(timeout_ms),
                 context,
             ),
+            Message::Check { txn, guard } => self.check(guard, Check::Vote(from, txn), context),
+            Message::Checked { txn, is_valid } => self.vote_for_locks(txn, is_valid),
             Message::Read { id, part } => self.on_read((from, id), part, context),
             Message::Answer { id, version, result } => self.on_answer((from, id), version, result, context),
             Message::Fetch { id, from } => self.groups.leading.mover.asked = Some((id, from)),
@@ -269,6 +275,8 @@ impl TransactionHost {
         match held {
             Held::Reply(ticket, response, _) if is_past => context.reply(ticket, Ok(response)),
             Held::Reply(ticket, _, error) => context.reply(ticket, Err(error)),
+            Held::Check(txn, guard) if is_past => self.ask_locks(txn, guard, context),
+            Held::Check(..) => {}
             Held::Step(answer) => self.inputs.extend(is_past.then_some(answer)),
         }
     }

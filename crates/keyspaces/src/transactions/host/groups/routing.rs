@@ -10,7 +10,7 @@ use super::super::super::interface::HostError;
 use super::super::super::plan::Planned;
 use super::super::super::queue::{Job, Owner, Recipient};
 use super::{Context, RETRY, TransactionHost};
-use crate::state::{Parts, participant_in};
+use crate::state::{LOCKS, Parts, participant_in};
 use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Membership, Outcome, Route, Version};
 use bytes::Bytes;
 use std::time::Duration;
@@ -34,11 +34,6 @@ impl TransactionHost {
                     Ok(false)
                 }
             }
-            _ if !job.work.guard.is_empty() && !is_in_first_group(&job, membership) => {
-                let why = "a sequencer guards only keys of the first group: move their range there, or \
-                           compare the fencing token in the work";
-                Err(HostError::refused("sequencer-not-here", why))
-            }
             _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
                 self.gather(id, &mut job, membership, context).map(|()| false)
             }
@@ -56,7 +51,7 @@ impl TransactionHost {
         match may_start {
             Err(error) => self.fail(job, error, context),
             Ok(true) if job.key().is_some_and(has_receipt) => {
-                self.on_skipped(job, HostError::UnknownOutcome, context)
+                self.on_skipped(job, context)
             }
             Ok(may_start) => {
                 self.queue.waiting.insert(id, job);
@@ -69,8 +64,13 @@ impl TransactionHost {
     /// Divides the work of a job whose home is this group. False if it must wait for a move.
     fn divide(&mut self, job: &mut Job, membership: &Membership, context: &Context<'_>) -> bool {
         let Membership { own, layout, .. } = membership;
+        let is_fenced = !job.work.guard.is_empty() && context.state.division().is_some();
         if job.routing.divided.as_ref().is_none_or(|(placement, _)| *placement != layout.placement) {
-            let parts = Parts::new(layout, *own, job.branches_in(context.state));
+            let mut parts = Parts::new(layout, *own, job.branches_in(context.state));
+            // An empty branch shows the transaction to `Keyspaces::has_undecided_fenced`.
+            if let Some(&(space, _)) = parts.work.values().flatten().next().filter(|_| is_fenced) {
+                parts.work.entry(*own).or_insert_with(|| vec![(space, Vec::new())]);
+            }
             for (space, ops) in parts.work.get(own).into_iter().flatten() {
                 self.groups.leading.mover.survey.count(layout, *space, ops);
             }
@@ -79,6 +79,15 @@ impl TransactionHost {
             job.routing.divided = Some((layout.placement, parts));
         }
         job.routing.is_away = false;
+        if is_fenced {
+            // A single entry could not wait for its version to pass before it checks the sequencer.
+            job.work.route = Route::TwoPhase;
+            let until = self.fencing.paused_until(context.now, context.state);
+            if context.now < until {
+                self.groups.wake_at(until);
+                return false;
+            }
+        }
         let mut local = job.routing.divided.iter().filter_map(|(_, parts)| parts.work.get(own)).flatten();
         local.all(|(space, ops)| context.state.misplacement(*space, ops).is_none())
             && !(self.groups.is_changing() && job.work.route == Route::TwoPhase)
@@ -100,7 +109,8 @@ impl TransactionHost {
         let (key, route) = (key.get_or_insert_with(own_key).clone(), job.routing.planned);
         (job.routing.forwarded, job.routing.is_away) = (Some(home), true);
         job.not_before = job.deadline().min(context.now + RETRY);
-        self.send(home, Message::Forward { id: request, branches, route, key, timeout_ms }, context);
+        let guard = job.work.guard.clone();
+        self.send(home, Message::Forward { id: request, branches, route, guard, key, timeout_ms }, context);
     }
 
     pub(super) fn request_id(&self, id: Ticket, job: &Job) -> RequestId {
@@ -110,7 +120,7 @@ impl TransactionHost {
     pub(super) fn on_forward(
         &mut self,
         (from, id): (GroupId, RequestId),
-        (branches, route): (Branches, Route),
+        (branches, route, guard): (Branches, Route, Bytes),
         key: IdempotencyKey,
         timeout: Duration,
         context: &mut Context<'_>,
@@ -123,7 +133,7 @@ impl TransactionHost {
             Some(AbortReason::No { participant: own.participant(*space), why: Refusal::Unavailable { why } })
         });
         let keys = branches.into_iter().map(|(space, ops)| (NodeId(space.0), ops)).collect();
-        let work = Planned { keys, others: Vec::new(), route, needs_two_phases: false, guard: Bytes::new() };
+        let work = Planned { keys, others: Vec::new(), route, needs_two_phases: false, guard };
         let anchor = key.anchor.clone();
         let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
         let mut job = Job::new(context.now, owner, work, (None, timeout.min(TIMEOUT_MAX)));
@@ -179,15 +189,12 @@ impl TransactionHost {
     pub(in super::super) fn silent_participant(&self, job: &Job, context: &Context<'_>) -> Option<NodeId> {
         let (own, (_, parts)) = (context.state.membership()?.own, job.routing.divided.as_ref()?);
         let heard = |group: &GroupId| self.groups.leading.peers.get(group).map(|peer| peer.heard.1);
-        let others = parts.work.iter().filter(|(group, _)| **group != own);
-        let (group, branches) = others.min_by_key(|(group, _)| heard(group))?;
-        Some(participant_in(own, *group, branches.first()?.0))
+        let keys = parts.work.iter().filter_map(|(group, branches)| Some((*group, branches.first()?.0)));
+        let locks = (!job.work.guard.is_empty()).then_some((GroupId::FIRST, KeyspaceId(LOCKS.0)));
+        let others = keys.chain(locks).filter(|(group, _)| *group != own);
+        let (group, space) = others.min_by_key(|(group, _)| heard(group))?;
+        Some(participant_in(own, group, space))
     }
-}
-
-/// True if this is the first group, which has the locks, and if it owns all keys of the job.
-fn is_in_first_group(job: &Job, Membership { own, layout, .. }: &Membership) -> bool {
-    *own == GroupId::FIRST && Parts::new(layout, *own, job.branches()).work.keys().all(|group| group == own)
 }
 
 fn home(job: &Job, membership: &Membership) -> GroupId {

@@ -1,0 +1,173 @@
+//! Two-phase commit and sagas that depend on a sequencer.
+//!
+//! The locks are a further participant, [`LOCKS`], which votes last:
+//!
+//! 1. All others have voted yes. The keys are locked, and their readers wait for the decision.
+//! 2. The commit's version is fixed. With several groups, commit wait lets it pass.
+//! 3. An empty entry in the first group's log checks the sequencer. Its result is the vote.
+//!
+//! The next holder gets the lock after that entry. So its requests have later versions, and find the keys
+//! locked or written. Nothing here is durable: a new coordinator aborts all that is undecided.
+//!
+//! A saga's action at a keyspace is such a transaction, or one entry. The beginning of a saga, and a call of
+//! a service, only follow a check.
+
+use super::super::groups::Message as GroupMessage;
+use super::super::interface::{HostError, Proposal, ProposalId, Proposer, Request, SagaRequest, ServiceCall};
+use super::groups::Held;
+use super::{Context, RETRY, TransactionHost, Waiter};
+use crate::processes::{self, ProcessMessage};
+use crate::state::LOCKS;
+use crate::{Command, GroupCommand, GroupId, Keyspaces, Label, Version};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use synod_protocols::commit::{
+    AbortReason, Coordinator, CoordinatorRecord, Message, Phase, Refusal, TxnId, Vote,
+};
+use synod_protocols::log::Ticket;
+use synod_protocols::saga::{self, Failure, Intervention, Plan};
+use synod_protocols::{Time, Wire};
+
+/// The work in progress that depends on sequencers.
+#[derive(Debug, Default)]
+pub(super) struct Fencing {
+    /// The coordinator's undecided transactions, whose number it limits.
+    fences: BTreeMap<TxnId, Fence>,
+    /// Purposes of the proposed checks, whose number the replica limits.
+    checks: BTreeMap<Ticket, Check>,
+    /// Number of the last [`GroupCommand::PauseFenced`], and the end of its pause.
+    pause: (u64, Time),
+}
+
+#[derive(Debug, Default)]
+struct Fence {
+    /// The guard of the last `Prepare`, until its check begins. The coordinator repeats that message.
+    unchecked: Option<Bytes>,
+    version: Option<Version>,
+}
+
+/// The purpose of a check.
+#[derive(Debug)]
+pub(super) enum Check {
+    /// A vote for the coordinator of a group.
+    Vote(GroupId, TxnId),
+    /// The beginning of a client's saga.
+    Begin(Ticket, Plan),
+    Call(Box<ServiceCall>),
+}
+
+/// Returns the reason for the abort of work whose sequencer is stale.
+pub(super) fn stale() -> AbortReason {
+    AbortReason::No { participant: LOCKS, why: refusal() }
+}
+
+fn refusal() -> Refusal {
+    Refusal::Declined { why: "the sequencer is stale".into() }
+}
+
+impl Fencing {
+    /// Handles a message for [`LOCKS`]. They need no decision, and know none.
+    pub(super) fn on_message(&mut self, message: Message) {
+        if let Message::Prepare { txn, work, .. } = message {
+            self.fences.entry(txn).or_default().unchecked = work;
+        }
+    }
+
+    /// Returns the fixed version of the commit among these records of the coordinator.
+    pub(super) fn version_in(&self, records: &[Bytes]) -> Option<Version> {
+        records.iter().take_while(|_| !self.fences.is_empty()).find_map(|record| {
+            match CoordinatorRecord::from_bytes(record.clone()) {
+                Ok(CoordinatorRecord::Committed { txn, .. }) => self.fences.get(&txn)?.version,
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns the time before which no transaction with a sequencer begins.
+    pub(super) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
+        if self.pause.0 != state.pauses {
+            self.pause = (state.pauses, now + RETRY);
+        }
+        self.pause.1
+    }
+}
+
+impl TransactionHost {
+    /// Continues the transactions that lack only the vote of the locks.
+    pub(super) fn poll_fences(&mut self, context: &mut Context<'_>) {
+        if self.fencing.fences.is_empty() {
+            return;
+        }
+        let (mut fences, mut due) = (std::mem::take(&mut self.fencing.fences), Vec::new());
+        let open = self.processes.coordinator().into_iter().flat_map(Coordinator::transactions);
+        for open in open.filter(|open| open.phase == Phase::Preparing) {
+            let Some(mut fence) = fences.remove(&open.txn) else { continue };
+            if let Some(guard) = fence.unchecked.take_if(|_| open.waits_for == [LOCKS]) {
+                let fixed = *fence.version.get_or_insert(self.newest(context.state));
+                due.push((fixed, Held::Check(open.txn, guard)));
+            }
+            self.fencing.fences.insert(open.txn, fence);
+        }
+        due.into_iter().for_each(|(fixed, check)| self.after_commit_wait(fixed, check, context));
+    }
+
+    /// Asks the first group for the vote of the locks.
+    pub(super) fn ask_locks(&mut self, txn: TxnId, guard: Bytes, context: &mut Context<'_>) {
+        match context.state.membership() {
+            Some(_) => self.send(GroupId::FIRST, GroupMessage::Check { txn, guard }, context),
+            None => self.check(guard, Check::Vote(GroupId::FIRST, txn), context),
+        }
+    }
+
+    /// Proposes an entry that does nothing, under a guard.
+    pub(super) fn check(&mut self, guard: Bytes, purpose: Check, context: &mut Context<'_>) {
+        let ticket = self.next_ticket();
+        self.fencing.checks.insert(ticket, purpose);
+        let command = Command::Groups { command: GroupCommand::Raise { to: Version(0) } };
+        context.out.proposals.push(Proposal { id: ProposalId(Proposer::Check(ticket)), command, guard });
+    }
+
+    /// Handles the result of a check. It is `None` if the entry has failed.
+    pub(super) fn on_checked(&mut self, ticket: Ticket, is_valid: Option<bool>, context: &mut Context<'_>) {
+        let Some(purpose) = self.fencing.checks.remove(&ticket) else { return };
+        match (purpose, is_valid) {
+            (Check::Begin(client, plan), _) => self.maybe_begin_saga(client, plan, is_valid, context),
+            _ if !self.leads() => {}
+            (Check::Vote(..), None) => {}
+            (Check::Vote(GroupId::FIRST, txn), Some(is_valid)) => self.vote_for_locks(txn, is_valid),
+            (Check::Vote(group, txn), Some(is_valid)) => {
+                self.send(group, GroupMessage::Checked { txn, is_valid }, context)
+            }
+            (Check::Call(it), Some(true)) => context.out.calls.push(*it),
+            // An earlier attempt may have acted. So the step is not refused, but compensated too.
+            (Check::Call(it), Some(false)) => {
+                let (ticket, saga) = (self.register(Waiter::Nobody), it.call.saga);
+                let (by, what) = ("a stale sequencer".into(), Intervention::Cancel);
+                self.inputs.push_back(processes::Input::Saga(saga::Request::Intervene { ticket, saga, by, what }));
+            }
+            (Check::Call(it), None) => {
+                let message = it.call.failed(Failure::error("the sequencer was not checked in time"));
+                self.inputs.push_back(processes::Input::Served { from: it.call.service, message });
+            }
+        }
+    }
+
+    pub(super) fn vote_for_locks(&mut self, txn: TxnId, is_valid: bool) {
+        let vote = if is_valid { Vote::ReadOnly } else { Vote::No { why: refusal() } };
+        let (to, message) = (self.coordinator_id(), Message::Vote { txn, vote });
+        self.inputs.push_back(processes::Input::Message(ProcessMessage { from: LOCKS, to, message }));
+    }
+
+    fn maybe_begin_saga(&mut self, client: Ticket, plan: Plan, is_valid: Option<bool>, context: &mut Context<'_>) {
+        let (key, request) = (Label::of(&plan).key, SagaRequest::Begin(plan));
+        key.iter().for_each(|key| _ = self.keys.remove(&key.id));
+        match is_valid {
+            _ if key.as_ref().is_some_and(|key| context.state.receipt(key) != Ok(None)) => {
+                self.on_request(client, Request::Saga(request), context)
+            }
+            Some(true) => self.orchestrate(client, key, request),
+            Some(false) => context.reply(client, Err(HostError::Fenced)),
+            None => context.reply(client, Err(HostError::Unavailable)),
+        }
+    }
+}
