@@ -14,7 +14,7 @@ const CLIENTS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     waiting: LiteMap<Ticket, Client>,
-    named: LiteMap<TxnId, Ticket>,
+    pub(super) named: LiteMap<TxnId, Ticket>,
     /// Committed transactions that some keyspaces may not have applied yet.
     decided: LiteMap<TxnId, Commit>,
 }

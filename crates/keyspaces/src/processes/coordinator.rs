@@ -25,6 +25,11 @@ impl ProcessHost {
         }
     }
 
+    /// Returns the ticket of the request that waits for a transaction's decision.
+    pub(crate) fn ticket_of(&self, txn: commit::TxnId) -> Option<Ticket> {
+        self.clients.named.get(&txn).copied()
+    }
+
     /// Aborts the transactions of clients that have timed out.
     pub(super) fn expire_clients(&mut self, now: Time, out: &mut Outbox) {
         let is_running = self.coordinator.running().is_some();

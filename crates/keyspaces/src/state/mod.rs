@@ -418,7 +418,7 @@ impl DataModel for Keyspaces {
             table,
             registry,
             generation: 0,
-pauses: 0,
+            pauses: 0,
             must_run,
             prepared,
             clock,

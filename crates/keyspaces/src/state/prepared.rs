@@ -247,8 +247,9 @@ impl Prepared {
         (own, at): (NodeId, Version),
         space: KeyspaceId,
     ) -> impl Iterator<Item = (TxnId, &Branch)> {
-        let undecided =
-            self.at(space).filter(move |(txn, promise, _)| (txn.coordinator != own || promise.awaits_locks()) && promise.version <= at);
+        let undecided = self.at(space).filter(move |(txn, promise, _)| {
+            (txn.coordinator != own || promise.awaits_locks()) && promise.version <= at
+        });
         undecided.map(|(txn, _, branch)| (txn, branch))
     }
 }

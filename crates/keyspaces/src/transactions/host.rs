@@ -223,6 +223,7 @@ impl TransactionHost {
             return;
         }
         self.open_envelopes(context);
+        self.poll_contenders(context);
         self.inputs.extend(self.queue.take_messages(context.now).into_iter().map(processes::Input::Message));
         self.inputs.push_back(processes::Input::Timeout);
         self.run_processes(context);
@@ -372,16 +373,14 @@ impl TransactionHost {
     }
 
     fn orchestrate(&mut self, client: Ticket, key: Option<IdempotencyKey>, request: SagaRequest) {
-                self.keys.extend(key.as_ref().map(|key| key.id.clone()));
-                let ticket = self.register(Waiter::Saga(client, key));
-                self.inputs.push_back(processes::Input::Saga(match request {
-                    SagaRequest::Begin(plan) => saga::Request::Begin { ticket, plan },
-                    SagaRequest::Intervene { saga, by, what } => {
-                        saga::Request::Intervene { ticket, saga, by, what }
-                    }
-                    SagaRequest::Report { from, message } => saga::Request::Report { ticket, from, message },
-                }));
-            }
+        self.keys.extend(key.as_ref().map(|key| key.id.clone()));
+        let ticket = self.register(Waiter::Saga(client, key));
+        self.inputs.push_back(processes::Input::Saga(match request {
+            SagaRequest::Begin(plan) => saga::Request::Begin { ticket, plan },
+            SagaRequest::Intervene { saga, by, what } => saga::Request::Intervene { ticket, saga, by, what },
+            SagaRequest::Report { from, message } => saga::Request::Report { ticket, from, message },
+        }));
+    }
 
     /// True if the answer would be incomplete, because a process that has run before is not ready yet.
     fn must_defer(&self, request: &Request, state: &Keyspaces) -> bool {

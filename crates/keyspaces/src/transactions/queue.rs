@@ -1,8 +1,12 @@
 //! The order in which the leader starts conflicting work.
 //!
 //! A job names all of its keys before it starts. It waits until it can have all of them, and holds nothing
-//! meanwhile. So waiting cannot deadlock, also between clusters. Participants never wait: a conflict that
-//! this leader cannot see aborts the attempt, and the job is queued again.
+//! meanwhile. So waiting cannot deadlock, also between clusters. A conflict that this leader cannot see
+//! aborts the attempt, and the job is queued again.
+//!
+//! The work of another group holds locks there, so it follows *wait-die* (Rosenkrantz, Stearns and Lewis,
+//! 1978): it waits for younger transactions, and is refused for older ones. A job keeps its time of arrival
+//! in all attempts, so it becomes the oldest, and cannot starve.
 //!
 //! Safety does not depend on this queue. It only avoids attempts that would fail.
 
@@ -15,7 +19,7 @@ use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Once, Rout
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_protocols::commit::{AbortReason, Coordinator, Footprint, KeyOp, Message, Refusal, TxnId};
+use synod_protocols::commit::{AbortReason, Coordinator, Footprint, KeyOp, Message, Refusal, TxnId, Vote};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time, Wire};
 
@@ -50,6 +54,8 @@ pub(super) struct Job {
 /// The way of a job through the groups.
 #[derive(Debug)]
 pub(super) struct Routing {
+    /// Time of its arrival, by the wall clock. A wrong clock only changes its turn.
+    pub(super) arrival: Version,
     /// Its route if all keys are in one group.
     pub(super) planned: Route,
     /// The key whose owner decides it; `None` for the first group.
@@ -98,6 +104,7 @@ impl Job {
     ) -> Job {
         let claims = Claims(work.keys.iter().map(|(id, ops)| (*id, Footprint::of(ops))).collect());
         let routing = Routing {
+            arrival: Version(0),
             planned: work.route,
             anchor: None,
             divided: None,
@@ -191,6 +198,18 @@ pub(super) struct Queue {
     /// Work of other clusters that waits for entries with its keys, because it would read values that they
     /// change. It also waits for snapshots, which would otherwise starve.
     messages: Vec<(ProcessMessage, Claims)>,
+    /// Undecided branches of other groups, oldest first.
+    contenders: BTreeMap<(Version, TxnId, NodeId), Contender>,
+}
+
+/// A branch of another group's transaction.
+#[derive(Debug)]
+struct Contender {
+    claims: Claims,
+    /// Its `Prepare`, while that waits.
+    waiting: Option<ProcessMessage>,
+    /// Time from which on it does not wait, and nobody waits for it.
+    until: Time,
 }
 
 impl Queue {
@@ -201,7 +220,12 @@ impl Queue {
     /// Returns the next time after `now` at which a waiting job may start or expire without another event.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
         let times = |job: &Job| [job.not_before, job.since + RESERVATION, job.deadline()];
-        self.waiting.values().flat_map(times).filter(|time| *time > now).min()
+        self.waiting
+            .values()
+            .flat_map(times)
+            .chain(self.contenders.values().map(|it| it.until))
+            .filter(|time| *time > now)
+            .min()
     }
 
     /// Returns the reason why a waiting job cannot start. `own` is the id of this cluster's coordinator.
@@ -235,10 +259,13 @@ impl Queue {
             self.waiting.range(..id).map(|(_, job)| job).filter(|job| now < job.since + RESERVATION);
         let jobs = self.running.values().chain(reserving).filter(|other| job.excludes(other));
         let messages = self.messages.iter().filter(|_| job.work.route == Route::OneEntry);
-        let mut others = jobs.map(|other| &other.claims).chain(messages.map(|(_, claims)| claims));
+        let mut others = jobs
+            .map(|other| &other.claims)
+            .chain(messages.map(|(_, claims)| claims))
+            .chain(self.contenders.values().map(|it| &it.claims));
         committing.or_else(|| {
             let (participant, name) = others.find_map(|other| job.claims.conflict(other))?;
-            Some(no(participant, Refusal::Conflict { why: format!("other transactions are using {name}") }))
+            Some(no(participant, in_use(name)))
         })
     }
 
@@ -285,7 +312,7 @@ impl Queue {
 
     /// Forgets all that only a leader needs. Returns the jobs that have not started.
     pub(super) fn step_down(&mut self) -> BTreeMap<Ticket, Job> {
-        (self.committing, self.messages) = Default::default();
+        (self.committing, self.messages, self.contenders) = Default::default();
         std::mem::take(&mut self.waiting)
     }
 
@@ -298,4 +325,84 @@ impl Queue {
             .chain(self.waiting.values().filter(is_reserving))
             .any(|job| job.claims.conflict(claims).is_some())
     }
+}
+
+/// Wait-die.
+impl Queue {
+    /// Keeps another group's `Prepare` for [`Queue::take_contenders`]. Returns it if it is repeated after its
+    /// turn, or if there is no room.
+    pub(super) fn contend(
+        &mut self,
+        now: Time,
+        (arrival, txn): (Version, TxnId),
+        ops: &[KeyOp],
+        sent: ProcessMessage,
+    ) -> Option<ProcessMessage> {
+        let (place, claims) = ((arrival, txn, sent.to), Claims(vec![(sent.to, Footprint::of(ops))]));
+        match self.contenders.get(&place) {
+            Some(Contender { waiting: Some(_), .. }) => None,
+            None if self.contenders.len() < MESSAGES_MAX => {
+                self.contenders
+                    .insert(place, Contender { claims, waiting: Some(sent), until: now + RESERVATION });
+                None
+            }
+            _ => Some(sent),
+        }
+    }
+
+    /// Forgets a branch that is decided or refused.
+    pub(super) fn end_contender(&mut self, txn: TxnId, participant: NodeId) {
+        self.contenders.retain(|(_, other, at), _| (*other, *at) != (txn, participant));
+    }
+
+    /// Returns each `Prepare` whose wait is over. An error is the no vote that answers one.
+    pub(super) fn take_contenders(&mut self, now: Time) -> Vec<Result<ProcessMessage, ProcessMessage>> {
+        let (waiting, mut taken) =
+            (self.contenders.iter().filter(|(_, it)| it.waiting.is_some()), Vec::new());
+        for place @ (arrival, txn, _) in waiting.map(|(place, _)| *place).collect::<Vec<_>>() {
+            let mut it = self.contenders.remove(&place).expect("it was just found");
+            let sent = it.waiting.take().expect("it waits");
+            match self.oldest_rival(now, arrival, &it.claims) {
+                Some((rival, _)) if arrival < rival && now < it.until => it.waiting = Some(sent),
+                Some((_, name)) => {
+                    let message = Message::Vote { txn, vote: Vote::No { why: in_use(name) } };
+                    taken.push(Err(ProcessMessage { from: sent.to, to: sent.from, message }));
+                    continue;
+                }
+                None => {
+                    it.until = now + RESERVATION;
+                    taken.push(Ok(sent));
+                }
+            }
+            self.contenders.insert(place, it);
+        }
+        self.contenders.retain(|_, it| now < it.until);
+        taken
+    }
+
+    /// Returns the oldest work that has one of these keys, or has an earlier turn for it: its time of
+    /// arrival, and the key.
+    fn oldest_rival<'a>(
+        &'a self,
+        now: Time,
+        arrival: Version,
+        claims: &'a Claims,
+    ) -> Option<(Version, &'a str)> {
+        // An entry waits for nothing, so everybody may wait for it.
+        let running = self.running.values().map(|job| match job.work.route {
+            Route::TwoPhase => (job.routing.arrival, &job.claims),
+            _ => (Version(u64::MAX), &job.claims),
+        });
+        let reserves = |job: &&Job| {
+            job.routing.arrival < arrival && !job.routing.is_away && now < job.since + RESERVATION
+        };
+        let waiting = self.waiting.values().filter(reserves).map(|job| (job.routing.arrival, &job.claims));
+        let others = self.contenders.iter().filter(|(place, it)| it.waiting.is_none() || place.0 < arrival);
+        let all = running.chain(waiting).chain(others.map(|(place, it)| (place.0, &it.claims)));
+        all.filter_map(|(arrival, other)| Some((arrival, claims.conflict(other)?.1))).min()
+    }
+}
+
+fn in_use(name: &str) -> Refusal {
+    Refusal::Conflict { why: format!("other transactions are using {name}") }
 }

@@ -37,7 +37,8 @@ pub(super) enum Message {
     Layout {
         layout: Box<Layout>,
     },
-    /// A message of two-phase commit. `version` is that of a commit, or else the sender's clock.
+    /// A message of two-phase commit. `version` is that of a commit, the transaction's time of arrival in a
+    /// `Prepare`, or else the sender's clock.
     Commit {
         space: KeyspaceId,
         is_for_coordinator: bool,
@@ -64,8 +65,14 @@ pub(super) enum Message {
         result: Result<Outcome, Rejection>,
     },
     /// A coordinator asks the first group if a transaction's sequencer is valid.
-    Check { txn: commit::TxnId, guard: Bytes },
-    Checked { txn: commit::TxnId, is_valid: bool },
+    Check {
+        txn: commit::TxnId,
+        guard: Bytes,
+    },
+    Checked {
+        txn: commit::TxnId,
+        is_valid: bool,
+    },
     /// The target of a move asks for the next chunk.
     Fetch {
         id: Version,

@@ -143,7 +143,12 @@ impl TransactionHost {
             (Check::Call(it), Some(false)) => {
                 let (ticket, saga) = (self.register(Waiter::Nobody), it.call.saga);
                 let (by, what) = ("a stale sequencer".into(), Intervention::Cancel);
-                self.inputs.push_back(processes::Input::Saga(saga::Request::Intervene { ticket, saga, by, what }));
+                self.inputs.push_back(processes::Input::Saga(saga::Request::Intervene {
+                    ticket,
+                    saga,
+                    by,
+                    what,
+                }));
             }
             (Check::Call(it), None) => {
                 let message = it.call.failed(Failure::error("the sequencer was not checked in time"));
@@ -158,7 +163,13 @@ impl TransactionHost {
         self.inputs.push_back(processes::Input::Message(ProcessMessage { from: LOCKS, to, message }));
     }
 
-    fn maybe_begin_saga(&mut self, client: Ticket, plan: Plan, is_valid: Option<bool>, context: &mut Context<'_>) {
+    fn maybe_begin_saga(
+        &mut self,
+        client: Ticket,
+        plan: Plan,
+        is_valid: Option<bool>,
+        context: &mut Context<'_>,
+    ) {
         let (key, request) = (Label::of(&plan).key, SagaRequest::Begin(plan));
         key.iter().for_each(|key| _ = self.keys.remove(&key.id));
         match is_valid {

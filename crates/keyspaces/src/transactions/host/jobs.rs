@@ -81,7 +81,8 @@ impl TransactionHost {
         }
     }
 
-    pub(super) fn enqueue(&mut self, job: Job, context: &mut Context<'_>) {
+    pub(super) fn enqueue(&mut self, mut job: Job, context: &mut Context<'_>) {
+        job.routing.arrival = self.groups.clock.latest();
         let id = self.next_ticket();
         self.queue.waiting.insert(id, job);
         self.maybe_start(id, context);
@@ -214,7 +215,9 @@ impl TransactionHost {
                 || context.state.registry().keyspace_on_log(KeyspaceId(id.0)).is_some()
         };
         match why {
-            AbortReason::No { participant: LOCKS, .. } => self.conclude(id, job, (Some(txn), why), Version(0), context),
+            AbortReason::No { participant: LOCKS, .. } => {
+                self.conclude(id, job, (Some(txn), why), Version(0), context)
+            }
             _ if context.state.division().is_none() => self.abort(id, job, (Some(txn), why), context),
             AbortReason::No { participant, ref why } if is_keyspace(participant) && is_about_values(why) => {
                 (job.routing.is_checking, job.not_before) = (true, context.now + Duration::from_nanos(1));

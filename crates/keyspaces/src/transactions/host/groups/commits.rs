@@ -55,10 +55,17 @@ impl TransactionHost {
             self.inputs.push_back(processes::Input::Message(ProcessMessage { from: to, to: from, message }));
             return None;
         };
+        if let Message::Vote { txn, vote: Vote::No { .. } } = message {
+            self.queue.end_contender(txn, from);
+        }
         let version = match message {
             // Without a version, all have acknowledged the commit.
             Message::Decide { txn, decision: Decision::Commit, .. } => {
                 context.state.decided_version(txn).ok()??
+            }
+            Message::Prepare { txn, .. } => {
+                let job = self.processes.ticket_of(txn).and_then(|id| self.queue.running.get(&id));
+                job.map_or(self.groups.clock.latest(), |job| job.routing.arrival)
             }
             _ => self.newest(context.state),
         };
@@ -81,7 +88,10 @@ impl TransactionHost {
             false => (sender.coordinator, sender.coordinator, NodeId(space.0)),
         };
         let Some(mut message) = admitted(coordinator, is_for_coordinator, message) else { return };
-        let mut answer = None;
+        let (mut answer, mut contender) = (None, None);
+        if let Message::Decide { txn, .. } = message {
+            self.queue.end_contender(txn, to);
+        }
         match &mut message {
             other if !is_for_coordinator && context.state.registry().keyspace_on_log(space).is_none() => {
                 let Some(absent) = answer_for_absent(other) else { return };
@@ -100,6 +110,7 @@ impl TransactionHost {
                 self.groups.leading.mover.survey.count(layout, space, &ops);
                 let why = self.obstacle(&ops, context);
                 answer = why.map(|why| Message::Vote { txn: *txn, vote: unavailable(why.into()) });
+                contender = (!context.state.is_prepared(space, *txn)).then_some((*txn, ops));
             }
             _ => {}
         }
@@ -108,8 +119,28 @@ impl TransactionHost {
                 _ = self.maybe_send_to_group(ProcessMessage { from: to, to: from, message }, context)
             }
             None => {
-                let sent = self.queue.admit(context.now, ProcessMessage { from, to, message });
+                let sent = ProcessMessage { from, to, message };
+                let sent = match contender {
+                    Some((txn, ops)) => self.queue.contend(context.now, (version, txn), &ops, sent),
+                    None => Some(sent),
+                };
+                let sent = sent.and_then(|sent| self.queue.admit(context.now, sent));
                 self.inputs.extend(sent.map(processes::Input::Message));
+            }
+        }
+    }
+
+    /// Prepares or refuses the work of other groups that need not wait any more.
+    pub(in super::super) fn poll_contenders(&mut self, context: &mut Context<'_>) {
+        if context.state.membership().is_none() || self.groups.is_changing() {
+            return;
+        }
+        // The votes that have just arrived may free keys.
+        self.run_processes(context);
+        for taken in self.queue.take_contenders(context.now) {
+            match taken {
+                Ok(prepare) => self.inputs.push_back(processes::Input::Message(prepare)),
+                Err(vote) => _ = self.maybe_send_to_group(vote, context),
             }
         }
     }

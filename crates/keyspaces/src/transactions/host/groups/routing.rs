@@ -50,9 +50,7 @@ impl TransactionHost {
         let has_receipt = |key| context.state.receipt(key).is_ok_and(|receipt| receipt.is_some());
         match may_start {
             Err(error) => self.fail(job, error, context),
-            Ok(true) if job.key().is_some_and(has_receipt) => {
-                self.on_skipped(job, context)
-            }
+            Ok(true) if job.key().is_some_and(has_receipt) => self.on_skipped(job, context),
             Ok(may_start) => {
                 self.queue.waiting.insert(id, job);
                 return may_start;
