@@ -43,7 +43,13 @@ impl Fencing {
     }
 
     /// Posts a request with the sequencer, under an idempotency key. The default is a random one.
-    pub fn post(&self, cluster: &Cluster, path: &str, body: &Value, key: Option<&str>) -> Result<Value, CallError> {
+    pub fn post(
+        &self,
+        cluster: &Cluster,
+        path: &str,
+        body: &Value,
+        key: Option<&str>,
+    ) -> Result<Value, CallError> {
         let (mut session, key) = (Session::of(cluster)?, key.map_or_else(new_key, str::to_owned));
         session.set_sequencer(self.sequencer());
         synod_client::runtime::block_on(session.call_once(Method::POST, path, Some(body), &key))

@@ -178,7 +178,8 @@ pub(super) fn guard(call: &Call) -> Result<Bytes, ApiError> {
 /// Refuses a request with a sequencer that its route would ignore.
 pub(super) fn require_guarded(call: &Call) -> Result<(), ApiError> {
     let (method, path) = call.route.name.split_once(' ').unwrap_or_default();
-    let is_guarded = matches!(path, "/v1/transactions" | "/v1/sagas") || path.starts_with("/v1/keyspaces/{keyspace}/");
+    let is_guarded =
+        matches!(path, "/v1/transactions" | "/v1/sagas") || path.starts_with("/v1/keyspaces/{keyspace}/");
     if call.headers.contains_key(SEQUENCER) && (method == Method::GET || !is_guarded) {
         let why = "only writes, transactions and new sagas can depend on a sequencer: omit Synod-Sequencer";
         return Err(bad_request("sequencer-not-here", why.into()));

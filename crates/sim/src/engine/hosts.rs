@@ -152,6 +152,10 @@ pub(crate) trait World<'a>: Sized {
         let text = format!("`{change}` is not supported by this simulation");
         self.hosts_mut().run.show(&Event::Note { text });
     }
+    /// Starts a second process of a member, or returns to the first. False if that is not possible.
+    fn on_twin(&mut self, _id: NodeId, _is_start: bool) -> bool {
+        false
+    }
 
     /// Schedules the actions of the script and starts all machines.
     fn begin(&mut self) {
@@ -449,6 +453,14 @@ impl<'a, W: World<'a>> Machines<'a> for W {
 
     fn report_violation(&mut self, promise: &'static str, detail: String) {
         self.report(promise, detail);
+    }
+
+    fn start_twin(&mut self, index: u8) -> bool {
+        self.on_twin(id(index), true)
+    }
+
+    fn swap_twins(&mut self, index: u8) -> bool {
+        self.on_twin(id(index), false)
     }
 
     fn begin_change(&mut self, change: OperatorChange) {

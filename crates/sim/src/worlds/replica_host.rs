@@ -1,16 +1,18 @@
-//! A machine that runs the server's [`Replica`] with a [`Service`] on top of it. The members are fixed.
+//! A machine that runs the server's [`Replica`] with a [`Service`] on top of it.
 //!
 //! The replica's own code handles frames, group commit, recovery, forwarding and snapshots. Only the disk,
 //! the clock and the network are simulated.
 
 use super::cluster::disk::{SimDisk, UnsyncedAppend};
+use super::cluster::machine::SimMap;
 use super::cluster::member::records_in;
 use super::packet::Packet;
 use crate::engine::machine::{InputOf, Write};
 use crate::engine::{Machine, MachineInput, Outbox, OutboxOf};
 use crate::script::DiskAction;
 use litemap::LiteMap;
-use synod_protocols::log::{LogLimits, Role, Ticket, Timing};
+use std::time::Duration;
+use synod_protocols::log::{Lease, LogLimits, Role, Ticket, Timing};
 use synod_protocols::{DecodeError, Describe, LinkSession, NodeId, Reader, Rng, Time, Wire};
 use synod_replica::{
     Bootstrap, ClusterId, Disk, DiskCommand, DiskReply, Input, Introduction, LogProtocol, Notice,
@@ -34,6 +36,10 @@ pub(crate) trait Service: Sized {
     fn crash(&mut self, rng: &mut Rng);
     /// Deletes the storage of the state machine.
     fn wipe(&mut self);
+    /// Returns that storage, if faults can damage and copy it.
+    fn map(&mut self) -> Option<&mut SimMap> {
+        None
+    }
     fn deadline(&self) -> Option<Time>;
     fn handle(&mut self, input: ServiceInput<Self>, context: &mut Context<'_, Self>);
     /// Makes the service's own requests. Called once for each input of the machine.
@@ -93,11 +99,28 @@ pub(crate) struct MemberSettings {
     pub(crate) timing: Timing,
 }
 
+/// Settings that only some faults need.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Options {
+    /// A machine that may join the founders.
+    pub(crate) spare: Option<NodeId>,
+    pub(crate) lease: Option<Lease>,
+    /// Interval at which the members compare their states.
+    pub(crate) compare_interval: Option<Duration>,
+}
+
 /// A member, with its disk.
 pub(crate) struct ReplicaHost<S: Service> {
     settings: MemberSettings,
+    pub(crate) options: Options,
+    /// True once a peer has proved that the member has lost data. It does not start again.
+    pub(crate) is_refused: bool,
+    /// Set when it has installed the state of a peer.
+    pub(crate) has_installed: bool,
     service: S,
     disk: SimDisk,
+    /// Last copy of the files.
+    copy: Option<(SimDisk, SimMap)>,
     /// True after the first sync. An empty disk then means lost data.
     has_synced: bool,
     has_lost_data: bool,
@@ -121,17 +144,34 @@ struct Running<M: StateMachine> {
 }
 
 impl<S: Service> ReplicaHost<S> {
-    /// Creates a founding member with a blank disk, without starting it.
+    /// Creates a member with a blank disk, without starting it.
     pub(crate) fn new(settings: MemberSettings, service: S) -> ReplicaHost<S> {
         ReplicaHost {
             settings,
+            options: Options::default(),
+            is_refused: false,
+            has_installed: false,
             service,
+            copy: None,
             disk: SimDisk::new(),
             has_synced: false,
             has_lost_data: false,
             failure: None,
             steps: 0,
             running: None,
+        }
+    }
+
+    /// Creates a second process on a copy of the log, without starting it. Each lacks the other's writes.
+    pub(crate) fn twin(&mut self, service: S) -> ReplicaHost<S> {
+        self.has_lost_data = true;
+        let blank = ReplicaHost::new(self.settings.clone(), service);
+        ReplicaHost {
+            options: self.options,
+            disk: self.disk.copy(),
+            has_synced: self.has_synced,
+            has_lost_data: true,
+            ..blank
         }
     }
 
@@ -161,12 +201,21 @@ impl<S: Service> ReplicaHost<S> {
             cluster,
             id,
             members: self.settings.members.clone(),
-            bootstrap: if self.has_synced { Bootstrap::Existing } else { Bootstrap::Found },
+            bootstrap: match self.has_synced {
+                _ if self.is_refused => Bootstrap::Refused,
+                true => Bootstrap::Existing,
+                false if self.options.spare == Some(id) => Bootstrap::Join,
+                false => Bootstrap::Found,
+            },
             timing,
             log: LogLimits::default(),
             priority: 1,
-            lease: None,
-            limits: ReplicaLimits { segment_bytes: SEGMENT_BYTES, ..ReplicaLimits::default() },
+            lease: self.options.lease,
+            limits: ReplicaLimits {
+                segment_bytes: SEGMENT_BYTES,
+                compare_interval: self.options.compare_interval.or(ReplicaLimits::default().compare_interval),
+                ..ReplicaLimits::default()
+            },
             seed: rng.next(),
             nonce: rng.next(),
             salt: rng.next(),
@@ -244,6 +293,7 @@ impl<S: Service> ReplicaHost<S> {
                 Notice::Role { role, .. } => {
                     self.pass(now, ServiceInput::Role { leads: role == Role::Leader }, out);
                 }
+                Notice::Installed { .. } => self.has_installed = true,
                 Notice::Fatal(why) => self.failure = Some(why.to_string()),
                 _ => {}
             }
@@ -286,7 +336,7 @@ impl<S: Service> Machine for ReplicaHost<S> {
 
     fn step(&mut self, now: Time, input: InputOf<Self>, out: &mut OutboxOf<Self>) {
         let Some(running) = &mut self.running else { return };
-        let members = &self.settings.members;
+        let is_peer = |id| self.settings.members.contains(&id) || self.options.spare == Some(id);
         match input {
             MachineInput::Message { from, message } if message.is_for_replica => {
                 let Ok((introduction, message)) = unpack(self.settings.protocol, message) else { return };
@@ -301,10 +351,10 @@ impl<S: Service> Machine for ReplicaHost<S> {
                 self.pass(now, ServiceInput::Packet { from, packet: message }, out);
             }
             MachineInput::Request(request) => self.pass(now, ServiceInput::Request(request), out),
-            MachineInput::LinkUp { peer, session } if members.contains(&peer) => {
+            MachineInput::LinkUp { peer, session } if is_peer(peer) => {
                 running.links.insert(peer, session);
             }
-            MachineInput::LinkDown { peer } if members.contains(&peer) => {
+            MachineInput::LinkDown { peer } if is_peer(peer) => {
                 if running.links.remove(&peer).is_none() {
                     running.inputs.push(Input::LinkDown { peer });
                 }
@@ -358,6 +408,27 @@ impl<S: Service> Machine for ReplicaHost<S> {
                 self.service.wipe();
                 self.has_synced
             }
+            DiskAction::Copy => {
+                self.copy = self.service.map().map(|map| (self.disk.copy(), map.copy()));
+                return self.copy.is_some();
+            }
+            DiskAction::Restore => {
+                let Some(((disk, old), map)) = self.copy.as_ref().zip(self.service.map()) else {
+                    return false;
+                };
+                self.disk.restore(disk);
+                *map = old.copy();
+                true
+            }
+            DiskAction::Cut if self.service.map().is_some() => {
+                self.disk.cut(rng);
+                true
+            }
+            DiskAction::Truncate if self.service.map().is_some() => {
+                self.disk.truncate(rng);
+                true
+            }
+            DiskAction::State(fault) => self.service.map().is_some_and(|map| map.inject(fault, 0, 1, rng)),
             flag => return self.disk.faults_mut().set(flag),
         };
         self.has_lost_data |= has_lost_data;

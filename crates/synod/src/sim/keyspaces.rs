@@ -61,6 +61,11 @@ pub struct Keyspaces {
     pub story: bool,
 }
 
+/// Lets `--faults` accept the further faults of `synod sim groups`.
+pub fn faults_of_groups(option: clap::Arg) -> clap::Arg {
+    option.help(names(&groups::FAULTS)).value_parser(|text: &str| Faults::parse(text, &groups::FAULTS))
+}
+
 pub fn run(world @ World { play, .. }: &World, options: &Keyspaces) -> Done {
     if let Some(count) = options.seeds {
         return campaign(world, options, count);

@@ -116,7 +116,7 @@ pub enum SimCommand {
     #[command(after_help = keyspaces::EXAMPLE)]
     Keyspaces(keyspaces::Keyspaces),
     /// Check transactions across three groups, with moving ranges and wrong clocks
-    #[command(after_help = keyspaces::GROUPS_EXAMPLE)]
+    #[command(after_help = keyspaces::GROUPS_EXAMPLE, mut_arg("faults", keyspaces::faults_of_groups))]
     Groups(keyspaces::Keyspaces),
     /// Measure what each consistency level costs in one partition (CAP)
     #[command(after_help = cap::EXAMPLE)]

@@ -152,7 +152,8 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     };
     let txn = "txn|run|--at|one|put t VALUE|--at|two|put t VALUE";
     let two_phase = format!("{txn}|--route|two-phase");
-    let writes = ["del|k", "put|k|VALUE", "del|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn, &two_phase];
+    let writes =
+        ["del|k", "put|k|VALUE", "del|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn, &two_phase];
     let once = "txn|run|--at|one|put once 1|--idempotency-key|once";
     for write in writes.into_iter().chain([once]) {
         assert_eq!(fenced(&write.replace("VALUE", "valid")).0, 0, "{write}");

@@ -81,7 +81,11 @@ pub(super) async fn of_request(call: &Call, key: Option<IdempotencyKey>) -> Resu
     }
     let (user, traceparent) =
         (call.client.credentials.name().unwrap_or_default(), call.traceparent().to_owned());
-    plan(call.member(), &form, &Label { name: form.name.clone(), user, traceparent, key, guard: locks::guard(call)? })
+    plan(
+        call.member(),
+        &form,
+        &Label { name: form.name.clone(), user, traceparent, key, guard: locks::guard(call)? },
+    )
 }
 
 /// Checks the permissions for the action and the compensation of a step. They are not checked again when the

@@ -272,12 +272,15 @@ fn a_saga_that_loses_its_lock_is_compensated_unless_its_pivot_is_done() {
             {"name": "next", "service": next, "after": ["pay"], "waits-for-person": true,
              "action": action, "compensation": undo},
         ]});
-        let begin = || ask(&endpoint, "POST", "/v1/sagas", &[("synod-sequencer", &sequencer)], &plan.to_string());
+        let begin =
+            || ask(&endpoint, "POST", "/v1/sagas", &[("synod-sequencer", &sequencer)], &plan.to_string());
         let saga = begin().json()["saga"].take();
         until("it has paid", || (value(&endpoint, "bank1", "x") == "90").then_some(()));
         release();
         let resume = format!("/v1/sagas/{}/steps/next/resume", saga.as_str().expect("an id"));
-        until("it resumes", || (surely(&endpoint, "POST", &resume, &Value::Null).status == 200).then_some(()));
+        until("it resumes", || {
+            (surely(&endpoint, "POST", &resume, &Value::Null).status == 200).then_some(())
+        });
         assert_eq!(saga_in(&endpoint, &saga, state).to_string().contains("stale"), !is_pivot);
         assert_eq!(begin().code(), "sequencer-stale");
     }

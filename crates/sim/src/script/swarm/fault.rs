@@ -199,7 +199,7 @@ impl Fault {
 
     /// Returns the faults to draw from in a script that tests this one. Membership changes and leases need
     /// other faults to have an effect. A fault that is listed more often is more likely.
-    pub(super) fn company(self) -> Vec<Fault> {
+    pub(crate) fn company(self) -> Vec<Fault> {
         use Fault::*;
         match self {
             Churn => {

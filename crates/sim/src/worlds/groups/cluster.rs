@@ -4,13 +4,13 @@ use super::Scenario;
 use super::workload::{COUNTERS, KEYSPACES};
 use crate::engine::{Hosts, Machine as _, MachineInput, World};
 use crate::worlds::keyspaces::member::{ClientRequest, KeyspaceMember, Setup, WallClocks, keyspace_member};
-use crate::worlds::replica_host::MemberSettings;
+use crate::worlds::replica_host::{MemberSettings, Options};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::{Change, Command, GroupCommand, Keyspaces, Layout, Model, Secret};
 use synod_protocols::NodeId;
-use synod_protocols::log::{Ticket, Timing};
+use synod_protocols::log::{Lease, Ticket, Timing};
 use synod_replica::{ClusterId, LogProtocol};
 
 /// Ticket of the operator's requests. Those of clients are lower.
@@ -21,21 +21,36 @@ pub(super) const OPERATOR: Ticket = Ticket(u64::MAX);
 pub(super) struct Shape {
     pub(super) groups: u64,
     pub(super) members: u64,
+    /// True if each group has a further machine, which may replace a member. These have the last ids.
+    pub(super) has_spares: bool,
     pub(super) clock_error: Duration,
     pub(super) clocks: Rc<WallClocks>,
 }
 
 impl Shape {
-    pub(super) fn members_of(&self, group: u64) -> impl Iterator<Item = NodeId> + use<> {
+    pub(super) fn founders_of(&self, group: u64) -> impl Iterator<Item = NodeId> + use<> {
         ((group - 1) * self.members + 1..=group * self.members).map(NodeId)
     }
 
+    pub(super) fn spare_of(&self, group: u64) -> Option<NodeId> {
+        self.has_spares.then_some(NodeId(self.groups * self.members + group))
+    }
+
+    pub(super) fn members_of(&self, group: u64) -> impl Iterator<Item = NodeId> + use<> {
+        self.founders_of(group).chain(self.spare_of(group))
+    }
+
+    pub(super) fn machines(&self) -> u64 {
+        self.groups * (self.members + u64::from(self.has_spares))
+    }
+
     pub(super) fn group_of(&self, member: NodeId) -> u64 {
-        member.0.div_ceil(self.members)
+        let founders = self.groups * self.members;
+        if member.0 > founders { member.0 - founders } else { member.0.div_ceil(self.members) }
     }
 
     pub(super) fn add_machines<A>(&self, scenario: &Scenario, hosts: &mut Hosts<'_, KeyspaceMember, A>) {
-        for id in (1..=self.groups * self.members).map(NodeId) {
+        for id in (1..=self.machines()).map(NodeId) {
             let group = self.group_of(id);
             let keyspaces = KEYSPACES.iter().filter(|_| group == 1).map(|name| (*name, Model::Linearizable));
             let clocks = Some(Rc::clone(&self.clocks));
@@ -45,11 +60,17 @@ impl Shape {
                 protocol: LogProtocol::named(scenario.log.name()).expect("a `Log` is a known protocol"),
                 cluster: cluster_id(group),
                 id,
-                members: self.members_of(group).collect(),
+                members: self.founders_of(group).collect(),
                 seed: scenario.seed,
                 timing: Timing::default(),
             };
-            hosts.add(Box::new(keyspace_member(settings, setup)));
+            let mut member = Box::new(keyspace_member(settings, setup));
+            member.options = Options {
+                spare: self.spare_of(group),
+                lease: hosts.run.script.lease.map(|drift| Lease { drift_ppm: drift.0 }),
+                compare_interval: hosts.run.script.verify.map(|span| Duration::from_nanos(span.0)),
+            };
+            hosts.add(member);
         }
     }
 
@@ -58,19 +79,20 @@ impl Shape {
         leaders.max_by_key(|id| hosts.machine(*id).replica().map(|replica| replica.log_status().epoch))
     }
 
-    /// Returns the state of a group's running member that has applied the most.
+    /// Returns the state of a group's running member that has applied the most, and has lost no data.
     pub(super) fn state<'s, A>(
         &self,
         hosts: &'s Hosts<'_, KeyspaceMember, A>,
         group: u64,
     ) -> Option<&'s Keyspaces> {
-        let replicas = self.members_of(group).filter_map(|id| hosts.machine(id).replica());
+        let intact = self.members_of(group).map(|id| hosts.machine(id)).filter(|it| !it.has_lost_data());
+        let replicas = intact.filter_map(KeyspaceMember::replica);
         Some(replicas.max_by_key(|replica| replica.applied())?.machine().keyspaces())
     }
 
     /// Takes the next step of adding a group.
     pub(super) fn add<'a>(&self, world: &mut impl World<'a, Machine = KeyspaceMember>, group: u64) {
-        let endpoints = |group| self.members_of(group).map(|id| id.0.to_string()).collect();
+        let endpoints = |group| self.founders_of(group).map(|id| id.0.to_string()).collect();
         let first =
             Layout::new(coordinator_of(cluster_id(1)), endpoints(1), self.clock_error, Secret([3, 4]));
         let (invitation, coordinator) = (Box::new(first), coordinator_of(cluster_id(group)));

@@ -15,6 +15,7 @@ use synod_keyspaces::transactions::{Request, Response};
 use synod_keyspaces::{Change, GroupId};
 use synod_protocols::NodeId;
 use synod_protocols::commit::KeyOp;
+use synod_protocols::log::Ticket;
 
 /// Number of measured transactions. They take less time than an expiry of versions or a checkpoint.
 const TRANSACTIONS: u64 = 5;
@@ -37,6 +38,8 @@ struct Quiet<'a> {
     hosts: Hosts<'a, KeyspaceMember, ()>,
     shape: Shape,
     commits: u64,
+    aborts: u64,
+    answered: Vec<Ticket>,
 }
 
 /// Measures transactions that write to the last `involved` of `groups` groups. Their client asks their home.
@@ -44,45 +47,14 @@ struct Quiet<'a> {
 /// # Panics
 /// Unless `involved` is from 1 to `groups`, and that is at most 16.
 pub fn cost(groups: u8, involved: u8) -> Cost {
-    let fixed = Delay::Fixed(Span::millis(1));
-    let script = Script {
-        nodes: groups,
-        transport: Transport::Datagrams,
-        latency: fixed,
-        disk: fixed,
-        ..Script::default()
-    };
-    let shape = Shape {
-        groups: groups.into(),
-        members: 1,
-        clock_error: Duration::from_millis(1),
-        clocks: Rc::default(),
-    };
-    let mut sink = NoTrace;
-    let mut world = Quiet { hosts: Hosts::new(&script, groups, &mut sink), shape: shape.clone(), commits: 0 };
-    shape.add_machines(&Scenario::new(0), &mut world.hosts);
-    world.begin();
-    world.hosts.ids().for_each(|id| tell(&mut world, id, OPERATOR, ClientRequest::Clocks(Vec::new())));
-    world.pass(20);
-    let registry = shape.state(&world.hosts, 1).expect("it is running").registry();
-    let (space, key) =
-        (registry.keyspace(KEYSPACES[0]).expect("it was created").id, |group| format!("{group:02}"));
-    for group in 2..=shape.groups {
-        for _ in ["join", "add"] {
-            shape.add(&mut world, group);
-            world.pass(1);
-        }
-        shape.change(&mut world, Change::Split { space, key: key(group) });
-        shape.change(&mut world, Change::Move { space, key: key(group), to: GroupId(group) });
-        world.pass(5);
-    }
-    world.pass(50);
+    let (script, mut sink) = (script(groups), NoTrace);
+    let mut world = start(&script, &mut sink);
     let home = u64::from(groups - involved + 1);
     let mut measure = |rounds: u64, writes: bool| {
         let before = world.counts();
         for round in 0..rounds {
             let put = |group| KeyOp::Put { key: key(group), value: Some(round.to_string().into()) };
-            let asked = transaction(&[(KEYSPACES[0], (home..=shape.groups).map(put).collect())].into());
+            let asked = transaction(&[(KEYSPACES[0], (home..=groups.into()).map(put).collect())].into());
             if writes {
                 tell(&mut world, NodeId(home), OPERATOR, ClientRequest::Host(Request::Run(asked)));
             }
@@ -101,6 +73,76 @@ pub fn cost(groups: u8, involved: u8) -> Cost {
         syncs: syncs / TRANSACTIONS,
         first_group_entries: first_group_entries.div_ceil(TRANSACTIONS),
     }
+}
+
+/// Lets `clients` write to two of three groups each, with one key in each group, for a second. Returns the
+/// number of transactions that each client has ended, and the number of all that have aborted.
+pub fn contention(clients: u64) -> (Vec<u64>, u64) {
+    let (script, mut sink) = (script(3), NoTrace);
+    let (mut world, mut ended) = (start(&script, &mut sink), vec![0; clients as usize]);
+    let (mut idle, end) = ((1..=clients).map(Ticket).collect::<Vec<_>>(), world.hosts.now() + PAUSE * 10);
+    while world.advance_once(end) {
+        for client in idle {
+            let groups = [[1, 2], [1, 3], [2, 3]][client.0 as usize % 3];
+            let puts = groups.map(|group| KeyOp::Put { key: key(group), value: Some("hot".into()) });
+            let asked = transaction(&[(KEYSPACES[0], puts.into())].into());
+            tell(&mut world, NodeId(groups[0]), client, ClientRequest::Host(Request::Run(asked)));
+        }
+        idle = std::mem::take(&mut world.answered);
+        idle.iter().for_each(|client| ended[client.0 as usize - 1] += 1);
+    }
+    (ended, world.aborts)
+}
+
+fn key(group: u64) -> String {
+    format!("{group:02}")
+}
+
+fn script(groups: u8) -> Script {
+    let fixed = Delay::Fixed(Span::millis(1));
+    Script {
+        nodes: groups,
+        transport: Transport::Datagrams,
+        latency: fixed,
+        disk: fixed,
+        ..Script::default()
+    }
+}
+
+/// Starts groups that each own their [`key`].
+fn start<'a>(script: &'a Script, sink: &'a mut NoTrace) -> Quiet<'a> {
+    let groups = script.nodes;
+    let shape = Shape {
+        groups: groups.into(),
+        members: 1,
+        has_spares: false,
+        clock_error: Duration::from_millis(1),
+        clocks: Rc::default(),
+    };
+    let mut world = Quiet {
+        hosts: Hosts::new(script, groups, sink),
+        shape: shape.clone(),
+        commits: 0,
+        aborts: 0,
+        answered: Vec::new(),
+    };
+    shape.add_machines(&Scenario::new(0), &mut world.hosts);
+    world.begin();
+    world.hosts.ids().for_each(|id| tell(&mut world, id, OPERATOR, ClientRequest::Clocks(Vec::new())));
+    world.pass(20);
+    let registry = shape.state(&world.hosts, 1).expect("it is running").registry();
+    let space = registry.keyspace(KEYSPACES[0]).expect("it was created").id;
+    for group in 2..=shape.groups {
+        for _ in ["join", "add"] {
+            shape.add(&mut world, group);
+            world.pass(1);
+        }
+        shape.change(&mut world, Change::Split { space, key: key(group) });
+        shape.change(&mut world, Change::Move { space, key: key(group), to: GroupId(group) });
+        world.pass(5);
+    }
+    world.pass(50);
+    world
 }
 
 impl Quiet<'_> {
@@ -128,8 +170,11 @@ impl<'a> World<'a> for Quiet<'a> {
     }
 
     fn hear(&mut self, _: NodeId, event: MemberEvent) {
-        if let MemberEvent::Answer(_, Answer::Host(Response::Ended(ended))) = event {
+        let MemberEvent::Answer(ticket, answer) = event else { return };
+        self.answered.push(ticket);
+        if let Answer::Host(Response::Ended(ended)) = answer {
             self.commits += u64::from(ended.abort.is_none());
+            self.aborts += u64::from(ended.abort.is_some());
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use synod_keyspaces::Version;
 use synod_keyspaces::transactions::Ended;
 use synod_protocols::Wire;
-use synod_protocols::commit::{Changes, KeyOp, Values, execute};
+use synod_protocols::commit::{Changes, Footprint, KeyOp, Values, execute};
 
 /// A transaction that has committed, or has found that a condition on values does not hold.
 #[derive(Debug)]
@@ -16,11 +16,19 @@ pub(super) struct Observed {
     pub(super) version: Version,
     /// True times of its first request and its answer. `None` for a read of an earlier version.
     pub(super) interval: Option<(Version, Version)>,
+    /// True time at which its sequencer became stale, if that was before its answer.
+    pub(super) lock_lost: Option<Version>,
 }
 
 impl Observed {
     pub(super) fn writes(&self) -> bool {
         self.ended.abort.is_none() && self.ops.values().flatten().any(KeyOp::writes)
+    }
+
+    fn conflicts(&self, other: &Observed) -> bool {
+        let footprints =
+            |(name, ops): (_, &Vec<_>)| Some((Footprint::of(ops), Footprint::of(other.ops.get(name)?)));
+        self.ops.iter().filter_map(footprints).any(|(own, other)| own.conflict(&other).is_some())
     }
 
     fn place(&self) -> (Version, bool) {
@@ -80,9 +88,25 @@ pub(super) fn check_real_time(history: &[Observed]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that each version lies between its request and its answer.
+/// Checks that each version lies between its request and its answer, and before the loss of its lock.
 pub(super) fn check_true_time(history: &[Observed]) -> Result<(), Violation> {
-    let is_outside =
-        |it: &&Observed| it.interval.is_some_and(|(from, to)| !(from..=to).contains(&it.version));
+    let is_outside = |it: &&Observed| {
+        it.interval.is_some_and(|(from, to)| {
+            !(from..=it.lock_lost.filter(|_| it.writes()).unwrap_or(to)).contains(&it.version)
+        })
+    };
     history.iter().find(is_outside).map_or(Ok(()), |it| Err(("versions are true times", format!("{it:?}"))))
+}
+
+/// Checks that a write with a sequencer precedes all that began after its lock was lost. With wrong clocks,
+/// that holds only for conflicting writes.
+pub(super) fn check_fencing(history: &[Observed], has_wrong_clocks: bool) -> Result<(), Violation> {
+    for (old, lost) in history.iter().filter(|it| it.writes()).filter_map(|it| Some((it, it.lock_lost?))) {
+        let counts = |it: &&Observed| !has_wrong_clocks || it.writes() && it.conflicts(old);
+        let later = history.iter().filter(|it| it.interval.is_some_and(|(asked, _)| lost < asked));
+        if let Some(next) = later.filter(|it| it.place() <= old.place()).find(counts) {
+            return Err(("an old holder does not write after the next", format!("{old:?} follows {next:?}")));
+        }
+    }
+    Ok(())
 }

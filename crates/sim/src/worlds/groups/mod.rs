@@ -11,16 +11,19 @@
 //! | a snapshot has one answer, or is too old | by the replay |
 //! | the commits in the order of their versions explain all reads, scans and conditions | by the replay |
 //! | a version lies between its request and its answer, unless clocks are wrong | against virtual time |
-//! | no lock, move or unowned key remains | after the faults |
+//! | no lock, move, unowned key or replaced value remains | after the faults |
+//! | work with a sequencer precedes all that begins after its lock is lost | against virtual time |
 
 mod cluster;
 mod costs;
+mod faults;
 mod history;
 mod workload;
 mod world;
 
-pub use super::keyspaces::{FAULTS, Outcome, Scenario};
-pub use costs::{Cost, cost};
+pub use super::keyspaces::{Outcome, Scenario};
+pub use costs::{Cost, contention, cost};
+pub use faults::FAULTS;
 pub use world::run;
 
 use crate::report::situations::{Situation, situations};
@@ -35,6 +38,13 @@ situations! {
         REPEAT_AFTER_MOVE = "request repeated after a move",
         SAGA_DONE = "saga done among several groups",
         MOVED = "range moved",
+        FENCED_COMMIT = "transaction with a sequencer committed",
+        FENCED_MEANWHILE = "lock lost during a transaction",
+        FENCED_SAGA = "lock lost during a saga",
+        SNAPSHOT_IN_MOVE = "snapshot installed during a move",
+        MEMBER_REPLACED = "member of a group replaced",
+        LOST_DATA_PROVED = "member of a group refused for lost data",
+        STATE_REPAIRED = "member of a group repaired its state",
         MOVE_CANCELLED = "move cancelled",
         SPLIT = "range split",
         MERGED = "ranges merged",
@@ -57,7 +67,7 @@ situations! {
 pub const SITUATIONS: &[Situation] = ALL;
 
 /// Number of seeds from which on a campaign must reach all [`SITUATIONS`].
-pub const CAMPAIGN_SEEDS_MIN: u64 = 60;
+pub const CAMPAIGN_SEEDS_MIN: u64 = 100;
 
 /// The name of an invariant, and the details of its violation.
 type Violation = (&'static str, String);

@@ -99,8 +99,18 @@ pub(super) fn update(rng: &mut Rng, number: usize, seen: Option<Version>) -> Ops
     ops
 }
 
+/// Returns a transaction that only reads its second keyspace, and one that changes what it has read.
+///
+/// The second must get the higher version, although its group's clock may be behind the first one's commit.
+pub(super) fn read_and_overwrite(rng: &mut Rng) -> (Ops, Ops) {
+    let [written, read, _] = KEYSPACES;
+    let key = pick(rng, &COUNTERS);
+    let first = [(written, vec![add(pick(rng, &COUNTERS), 1)]), (read, vec![KeyOp::Get { key: key.into() }])];
+    (first.into(), [(read, vec![add(key, 1)])].into())
+}
+
 /// Returns a saga that adds to the first and the last counter in one step.
-pub(super) fn saga(number: usize, orders: KeyspaceId, must_fail: bool) -> Plan {
+pub(super) fn saga(number: usize, orders: KeyspaceId, must_fail: bool, guard: Bytes) -> Plan {
     let both =
         |by: i64| json!([{"add": {"key": COUNTERS[0], "by": by}}, {"add": {"key": COUNTERS[3], "by": by}}]);
     let check = json!([{"expect": {"key": "c9", "value": must_fail.then_some("never")}}]);
@@ -108,5 +118,5 @@ pub(super) fn saga(number: usize, orders: KeyspaceId, must_fail: bool) -> Plan {
         Step::new(name, NodeId(orders.0), Bytes::from(action.to_string()), Bytes::from(undo.to_string()))
     };
     let steps = vec![step("add", &both(1), both(-1)), step("check", &check, json!([])).after(&["add"])];
-    Plan { steps, label: Label { key: key(number), ..Label::default() }.to_bytes() }
+    Plan { steps, label: Label { key: key(number), guard, ..Label::default() }.to_bytes() }
 }

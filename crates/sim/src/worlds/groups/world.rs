@@ -1,22 +1,26 @@
 //! The world: it sends the clients' requests, records the answers, and checks the end.
 
+mod locks;
+mod members;
 mod operator;
 
 use super::cluster::{OPERATOR, Shape, tell};
 use super::history::{self, Observed};
 use super::workload::{self, COUNTERS, ORDERS, Ops, pick};
 use super::{
-    COMMIT_ACROSS_GROUPS, CONDITION_ACROSS_GROUPS, OLD_SNAPSHOT, Outcome, REAL_TIME_LOST, REPEAT_AFTER_MOVE,
-    SAGA_DONE, Scenario, TOO_OLD, Violation, WRONG_CLOCK_REFUSED,
+    COMMIT_ACROSS_GROUPS, CONDITION_ACROSS_GROUPS, FENCED_COMMIT, OLD_SNAPSHOT, Outcome, REAL_TIME_LOST,
+    REPEAT_AFTER_MOVE, SAGA_DONE, Scenario, TOO_OLD, Violation, WRONG_CLOCK_REFUSED,
 };
 use crate::engine::hosts::index;
 use crate::engine::{Hosts, Machines, World};
 use crate::report::event::{Event, Sink};
-use crate::script::Delay;
+use crate::script::OperatorChange;
+use crate::script::swarm::Fault;
 use crate::script::units::Span;
 use crate::worlds::keyspaces::member::{Answer, ClientRequest, KeyspaceMember, MemberEvent};
+use locks::{Holder, saga_in};
 use operator::{Clocks, Operator};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::transactions::{
@@ -38,6 +42,13 @@ const BEGIN: Span = Span::secs(2);
 /// End of the load and the faults.
 const END: Time = Time(BEGIN.0 + crate::worlds::keyspaces::SPAN.0);
 
+/// The time in which clients only write. Snapshots raise the groups' clocks, which hides a commit that fails
+/// to do so.
+const WITHOUT_SNAPSHOTS: std::ops::Range<u64> = BEGIN.0 + Span::secs(2).0..BEGIN.0 + Span::secs(3).0;
+
+/// Time after which a transaction has usually locked its keys, and has not ended.
+const OVERWRITE_DELAY: Duration = Duration::from_millis(20);
+
 /// Maximum pause of a client between an answer and its next request.
 const THINK_MAX: Duration = Duration::from_millis(40);
 
@@ -49,18 +60,24 @@ const SETTLE_SECONDS_MAX: u32 = 90;
 
 /// Runs a scenario and writes events to `sink`.
 pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
-    let mut script =
-        scenario.script((GROUPS * MEMBERS) as u8, Delay::Uniform(Span::millis(1), Span::millis(6)));
+    let (mut script, kinds) = super::faults::script(scenario, (GROUPS * MEMBERS) as u8);
     script.actions.iter_mut().for_each(|timed| timed.at.0 += BEGIN.0);
     let mut rng = Rng::new(scenario.seed ^ 0x6209);
     let clock_error = Duration::from_millis(pick(&mut rng, &[2, 40]));
+    let has_spares = kinds.contains(&Fault::Churn) || kinds.contains(&Fault::Replaced);
+    let shape = Shape { groups: GROUPS, members: MEMBERS, has_spares, clock_error, clocks: Rc::default() };
     let mut world = Groups {
-        hosts: Hosts::new(&script, script.nodes, sink),
-        shape: Shape { groups: GROUPS, members: MEMBERS, clock_error, clocks: Rc::default() },
-        operator: Operator::new(scenario, &mut rng),
+        hosts: Hosts::new(&script, shape.machines() as u8, sink),
+        shape,
+        operator: Operator::new(scenario, &kinds, &mut rng),
         rng,
+        replaced: BTreeMap::new(),
+        repaired: BTreeSet::new(),
+        twin: None,
+        holders: Vec::new(),
         requests: Vec::new(),
         open: BTreeMap::new(),
+        surplus_clients: 0,
         last_ticket: Ticket(0),
         history: Vec::new(),
         idle_leaders: 0,
@@ -85,6 +102,8 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
 enum Alarm {
     /// A client makes its next request.
     Ask,
+    /// A further client makes a single request.
+    Overwrite(Ops),
     GiveUp(Ticket),
     Operate,
     Crash(NodeId),
@@ -96,9 +115,16 @@ struct Groups<'a> {
     shape: Shape,
     operator: Operator,
     rng: Rng,
+    /// The member that each group replaces; `None` when that is done.
+    replaced: BTreeMap<u64, Option<NodeId>>,
+    repaired: BTreeSet<NodeId>,
+    /// The first process of a member, while its second one is connected.
+    twin: Option<KeyspaceMember>,
+    holders: Vec<Holder>,
     requests: Vec<Asked>,
     /// Numbers of the requests that wait for an answer.
     open: BTreeMap<Ticket, usize>,
+    surplus_clients: usize,
     last_ticket: Ticket,
     history: Vec<Observed>,
     /// Number of leaders that had nothing open when the operator last asked.
@@ -111,6 +137,9 @@ struct Asked {
     kind: Kind,
     request: Request,
     ops: Ops,
+    /// Number of the holder on whose sequencer it depends.
+    holder: Option<usize>,
+    saga: Option<saga::SagaId>,
     /// True time of the first attempt, and the placement then.
     since: (Version, Option<Version>),
     /// True if it has taken effect, with its version. `None` while that is unknown.
@@ -154,10 +183,17 @@ impl Groups<'_> {
     fn ask(&mut self) {
         let orders = self.state(1).and_then(|state| state.registry().keyspace(ORDERS)).map(|space| space.id);
         let (number, rng) = (self.requests.len(), &mut self.rng);
-        let seen = self.history.iter().rev().nth(rng.below(12) as usize).map(|it| it.version);
+        // Some versions are old enough to expire.
+        let age_max = pick(rng, &[12, 12, 150]);
+        let seen = self.history.iter().rev().nth(rng.below(age_max) as usize).map(|it| it.version);
         let earlier =
             number.checked_sub(1 + rng.below(40) as usize).filter(|it| self.requests[*it].kind.is_repeated());
         let (kind, ops) = match (rng.below(24), earlier) {
+            _ if WITHOUT_SNAPSHOTS.contains(&self.hosts.now().0) => {
+                let (reader, writer) = workload::read_and_overwrite(rng);
+                self.hosts.alarm(self.hosts.now() + OVERWRITE_DELAY, Alarm::Overwrite(writer));
+                (Kind::Update, reader)
+            }
             (0..=3, Some(earlier)) => return self.send(earlier),
             (4, _) if orders.is_some() => (Kind::Saga { must_fail: rng.chance(1, 3) }, Ops::new()),
             (5, _) => {
@@ -172,21 +208,26 @@ impl Groups<'_> {
         // In a cluster of one group, two-phase commit has no version.
         let is_forced = self.operator.is_always_divided && rng.chance(1, 8);
         let route = if is_forced { RouteChoice::TwoPhase } else { RouteChoice::Auto };
+        let is_fenced = kind.is_repeated() && rng.chance(1, if kind == Kind::Update { 5 } else { 2 });
+        let holder = self.holders.len().checked_sub(pick(rng, &[1, 1, 1, 1, 1, 2])).filter(|_| is_fenced);
+        let guard = holder.map(|it| self.holders[it].sequencer.guard()).unwrap_or_default();
         let request = match (kind, orders) {
             (Kind::Saga { must_fail }, Some(orders)) => {
-                Request::Saga(SagaRequest::Begin(workload::saga(number, orders, must_fail)))
+                Request::Saga(SagaRequest::Begin(workload::saga(number, orders, must_fail, guard)))
             }
-            (Kind::Update, _) => Request::Run(Transaction { key: workload::key(number), route, ..asked }),
+            (Kind::Update, _) => {
+                Request::Run(Transaction { key: workload::key(number), route, guard, ..asked })
+            }
             (Kind::OldRead, _) => Request::Run(Transaction { at: seen, ..asked }),
             (Kind::Read, _) if ops.len() == 1 => Request::Page(asked),
             _ => Request::Run(asked),
         };
-        self.begin_request(kind, request, ops);
+        self.begin_request(kind, request, ops, holder);
     }
 
-    fn begin_request(&mut self, kind: Kind, request: Request, ops: Ops) {
+    fn begin_request(&mut self, kind: Kind, request: Request, ops: Ops, holder: Option<usize>) {
         let since = (self.true_time(), self.layout().map(|layout| layout.placement));
-        self.requests.push(Asked { kind, request, ops, since, outcome: None });
+        self.requests.push(Asked { kind, request, ops, holder, saga: None, since, outcome: None });
         self.send(self.requests.len() - 1);
     }
 
@@ -194,7 +235,7 @@ impl Groups<'_> {
     fn send(&mut self, number: usize) {
         let request = self.requests[number].request.clone();
         let groups = if matches!(request, Request::Saga(_)) { 1 } else { GROUPS };
-        let members = (1..=groups * MEMBERS).map(NodeId);
+        let members = (1..=groups).flat_map(|group| self.shape.members_of(group));
         let leaders: Vec<NodeId> = members.filter(|id| self.hosts.machine(*id).service().leads()).collect();
         self.last_ticket.0 += 1;
         let (ticket, member) =
@@ -218,7 +259,10 @@ impl Groups<'_> {
         let asked = &mut self.requests[number];
         match answer {
             Answer::Host(Response::Ended(ended)) => self.on_ended(number, ended),
-            Answer::Host(Response::Saga(Ok(_))) => asked.outcome = Some((true, None)),
+            Answer::Host(Response::Saga(Ok(saga))) => {
+                (asked.outcome, asked.saga) = (Some((true, None)), Some(saga))
+            }
+            Answer::Refused(why) if why == HostError::Fenced.to_string() => self.on_fenced(number),
             Answer::Refused(_) if asked.kind == Kind::Keyless => asked.outcome = Some((false, None)),
             Answer::Refused(why) if why == HostError::WrongClock.to_string() => {
                 self.hosts.run.reach(WRONG_CLOCK_REFUSED)
@@ -247,6 +291,7 @@ impl Groups<'_> {
         match code {
             _ if asked.kind == Kind::Keyless => return,
             None if asked.kind == Kind::OldRead => self.hosts.run.reach(OLD_SNAPSHOT),
+            None if asked.holder.is_some() => self.hosts.run.reach(FENCED_COMMIT),
             None if is_across => self.hosts.run.reach(COMMIT_ACROSS_GROUPS),
             Some("unexpected" | "overdraft") if is_across => self.hosts.run.reach(CONDITION_ACROSS_GROUPS),
             None | Some("unexpected" | "overdraft" | "unknown") => {}
@@ -255,7 +300,8 @@ impl Groups<'_> {
         }
         let interval = (asked.kind != Kind::OldRead).then_some((asked.since.0, now));
         let version = ended.version.expect("all these transactions have a version");
-        self.history.push(Observed { ops: asked.ops.clone(), ended, version, interval });
+        let lock_lost = asked.holder.and_then(|it| self.holders[it].lost);
+        self.history.push(Observed { ops: asked.ops.clone(), ended, version, interval, lock_lost });
     }
 }
 
@@ -288,9 +334,10 @@ impl Groups<'_> {
 
     fn check_end(&mut self) -> Result<(), Violation> {
         let ops = workload::everything();
-        self.begin_request(Kind::LastRead, Request::Run(workload::transaction(&ops)), ops);
+        self.begin_request(Kind::LastRead, Request::Run(workload::transaction(&ops)), ops, None);
         self.settle()?;
         history::check_serial_order(&mut self.history)?;
+        history::check_fencing(&self.history, self.operator.clocks == Clocks::Wrong)?;
         match history::check_real_time(&self.history) {
             Err(_) if self.operator.clocks == Clocks::Wrong => self.hosts.run.reach(REAL_TIME_LOST),
             checked => checked?,
@@ -313,8 +360,14 @@ impl Groups<'_> {
         let count = |kind, outcome| {
             self.requests.iter().filter(|it| it.kind == kind && it.outcome.map(|it| it.0) == outcome).count()
         };
-        let (sagas, known) =
-            (count(Kind::Saga { must_fail: false }, Some(true)), count(Kind::Keyless, Some(true)));
+        // A saga that has lost its lock during its last step may end either way.
+        let is_done = |it: &&Asked| match it.saga.filter(|_| it.kind == Kind::Saga { must_fail: false }) {
+            Some(id) if it.holder.is_some() => {
+                self.state(1).and_then(|state| saga_in(state, id)).is_some_and(|saga| saga.backward.is_none())
+            }
+            begun => begun.is_some(),
+        };
+        let (sagas, known) = (self.requests.iter().filter(is_done).count(), count(Kind::Keyless, Some(true)));
         let keyless = known..=known + count(Kind::Keyless, None);
         match COUNTERS.map(counter) {
             [Some(a), Some(b), Some(c), Some(d)]
@@ -356,14 +409,25 @@ impl<'a> World<'a> for Groups<'a> {
                 self.hosts.run.reach(SAGA_DONE)
             }
             MemberEvent::Saga(saga::Event::Ended { .. }) => {}
+            MemberEvent::Held(sequencer) => {
+                self.holders.push(Holder { sequencer, is_released: false, lost: None })
+            }
+            MemberEvent::Broken(_) if self.hosts.machine(id).has_lost_data() => {}
             other => self.report("members keep running", format!("{id}: {other:?}")),
         }
     }
 
     fn on_alarm(&mut self, alarm: Alarm) {
         match alarm {
+            Alarm::Ask if self.surplus_clients > 0 => self.surplus_clients -= 1,
             Alarm::Ask if self.hosts.now() < END => self.ask(),
             Alarm::GiveUp(ticket) => self.on_answer(ticket, Answer::Unknown),
+            Alarm::Overwrite(ops) => {
+                let asked =
+                    Transaction { key: workload::key(self.requests.len()), ..workload::transaction(&ops) };
+                self.surplus_clients += 1;
+                self.begin_request(Kind::Update, Request::Run(asked), ops, None);
+            }
             Alarm::Operate => self.operate(),
             Alarm::Crash(member) => _ = self.as_machines().crash_if_up(index(member)),
             Alarm::Restart(member) if !self.is_up(index(member)) => self.start(index(member)),
@@ -372,7 +436,16 @@ impl<'a> World<'a> for Groups<'a> {
     }
 
     fn stepped(&mut self, id: NodeId) {
+        self.observe_member(id);
         self.observe(id);
+    }
+
+    fn on_twin(&mut self, id: NodeId, is_start: bool) -> bool {
+        self.change_twin(id, is_start)
+    }
+
+    fn on_change(&mut self, change: OperatorChange) {
+        self.change_members(change);
     }
 
     fn report(&mut self, promise: &'static str, detail: String) {

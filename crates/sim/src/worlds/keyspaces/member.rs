@@ -102,6 +102,10 @@ pub(crate) enum ClientRequest {
     Confirmed(transactions::Request),
     /// An operator's command. It has no answer.
     Command(Command),
+    /// A command about locks. It has no answer.
+    Lock(synod_locks::Command),
+    /// A change of the members or of the leader. It has no answer.
+    Change(synod_replica::Change),
     /// The answer of a service. It has no answer.
     Served(NodeId, saga::Message),
     /// Current readings of wall clocks. It has no answer.
@@ -136,6 +140,8 @@ pub(crate) enum MemberEvent {
     /// A request to a service, with the description that this member has of it.
     Call(ServiceCall, Bytes),
     Reached(Situation),
+    /// A claim has got its lock.
+    Held(synod_locks::Sequencer),
     /// A failure that no simulated fault explains.
     Broken(String),
 }
@@ -175,6 +181,8 @@ pub(crate) struct KeyspaceService {
     writes: LiteMap<Ticket, Session>,
     /// True while a request of [`Service::prepare`] is in progress.
     is_preparing: bool,
+    /// True if the replica leads. The host follows it while the state is trusted.
+    is_elected: bool,
     /// Number of batches of inputs.
     batches: u64,
 }
@@ -205,18 +213,7 @@ pub(crate) fn keyspace_member(settings: MemberSettings, setup: Setup) -> Keyspac
         retention: RETENTION,
         nonce: settings.id.0 << 32,
     };
-    let service = KeyspaceService {
-        config,
-        members: settings.members.clone(),
-        setup,
-        map: SimMap::new(),
-        host: TransactionHost::new(config),
-        submitted: LiteMap::new(),
-        reads: LiteMap::new(),
-        writes: LiteMap::new(),
-        is_preparing: false,
-        batches: 0,
-    };
+    let service = KeyspaceService::new(config, settings.members.clone(), setup, SimMap::new());
     ReplicaHost::new(settings, service)
 }
 
@@ -233,11 +230,15 @@ impl Service for KeyspaceService {
         self.map.crash(rng);
         self.config.nonce += 1;
         (self.host, self.is_preparing) = (TransactionHost::new(self.config), false);
-        (self.submitted, self.reads, self.writes) = Default::default();
+        (self.submitted, self.reads, self.writes, self.is_elected) = Default::default();
     }
 
     fn wipe(&mut self) {
         self.map = SimMap::new();
+    }
+
+    fn map(&mut self) -> Option<&mut SimMap> {
+        Some(&mut self.map)
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -249,6 +250,7 @@ impl Service for KeyspaceService {
     }
 
     fn handle(&mut self, input: ServiceInput<Self>, context: &mut Context<'_, Self>) {
+        self.follow_role(context);
         match input {
             ServiceInput::Request((ticket, request)) => {
                 if let Err(answer) = self.on_request(ticket, request, context) {
@@ -265,7 +267,10 @@ impl Service for KeyspaceService {
                     packet.open().and_then(|envelope| self.open(envelope, context.replica.machine()));
                 message.into_iter().for_each(|message| self.step(Input::Message(message), context));
             }
-            ServiceInput::Role { leads } => self.step(Input::Role { leads }, context),
+            ServiceInput::Role { leads } => {
+                self.is_elected = leads;
+                self.follow_role(context);
+            }
             ServiceInput::Reply(reply) => self.on_reply(reply, context),
         }
     }
@@ -294,6 +299,7 @@ impl Service for KeyspaceService {
     }
 
     fn flush(&mut self, context: &mut Context<'_, Self>) {
+        self.follow_role(context);
         self.batches += 1;
         if self.batches.is_multiple_of(INTERRUPT_EVERY) {
             self.step(Input::Interrupt, context);
@@ -306,8 +312,42 @@ impl Service for KeyspaceService {
 }
 
 impl KeyspaceService {
+    fn new(config: TransactionConfig, members: Vec<NodeId>, setup: Setup, map: SimMap) -> KeyspaceService {
+        KeyspaceService {
+            config,
+            members,
+            setup,
+            map,
+            host: TransactionHost::new(config),
+            submitted: LiteMap::new(),
+            reads: LiteMap::new(),
+            writes: LiteMap::new(),
+            is_preparing: false,
+            is_elected: false,
+            batches: 0,
+        }
+    }
+
+    /// Creates the services of a second process, on a copy of the state.
+    pub(crate) fn twin(&self) -> KeyspaceService {
+        let config = TransactionConfig { nonce: self.config.nonce + (1 << 16), ..self.config };
+        KeyspaceService::new(config, self.members.clone(), self.setup.clone(), self.map.copy())
+    }
+
     pub(crate) fn leads(&self) -> bool {
         self.host.leads()
+    }
+
+    /// Returns the storage of the state.
+    pub(crate) fn stored(&self) -> &SimMap {
+        &self.map
+    }
+
+    fn follow_role(&mut self, context: &mut Context<'_, Self>) {
+        let leads = self.is_elected && context.replica.is_state_trusted();
+        if leads != self.host.leads() {
+            self.step(Input::Role { leads }, context);
+        }
     }
 
     /// Begins a request. The error is its immediate answer.
@@ -328,11 +368,19 @@ impl KeyspaceService {
             ClientRequest::Command(command) => {
                 self.submitted.insert(context.submit(Request::Command(command.to_log())), Submitted::Command);
             }
+            ClientRequest::Lock(command) => {
+                self.submitted.insert(context.submit(Request::Command(command.to_log())), Submitted::Command);
+            }
+            ClientRequest::Change(change) => {
+                self.submitted.insert(context.submit(Request::Change(change)), Submitted::Command);
+            }
             ClientRequest::Served(from, message) => self.step(Input::Served { from, message }, context),
             ClientRequest::Clocks(readings) => {
                 let sample = |wall| ClockSample { asked: context.now, answered: context.now, wall };
                 let clocks = readings.into_iter().map(sample).collect();
-                self.step(Input::Surroundings { clocks, endpoints: Vec::new(), is_full: false }, context);
+                let endpoints =
+                    context.replica.process().members().iter().map(|it| it.id.0.to_string()).collect();
+                self.step(Input::Surroundings { clocks, endpoints, is_full: false }, context);
             }
             _ if !self.host.leads() => {
                 let leader = context.replica.log_status().leader.filter(|id| *id != self.config.member);
@@ -422,6 +470,10 @@ impl KeyspaceService {
     fn on_reply(&mut self, Reply { ticket, outcome }: Reply<Machine>, context: &mut Context<'_, Self>) {
         match (self.submitted.remove(&ticket).expect("a request has one reply"), outcome) {
             (Submitted::Setup, _) => self.is_preparing = false,
+            (
+                Submitted::Command,
+                Outcome::Applied { response: synod_service::Response::Locks(Ok(Some(claim))), .. },
+            ) => context.out.events.extend(claim.sequencer.map(MemberEvent::Held)),
             (Submitted::Command, _) => {}
             (Submitted::Confirmation(client) | Submitted::Deferred(client, _), Outcome::Failed(error)) => {
                 self.reads.remove(&client);
@@ -435,6 +487,9 @@ impl KeyspaceService {
                 let outcome = match outcome {
                     Outcome::Applied { index, response: synod_service::Response::Keyspaces(response) } => {
                         Ok((index, response))
+                    }
+                    Outcome::Applied { index, response: synod_service::Response::Locks(Err(_)) } => {
+                        Ok((index, synod_keyspaces::Response::Executed(synod_keyspaces::Executed::Fenced)))
                     }
                     Outcome::Failed(error) => Err(error),
                     other => unreachable!("a proposal is answered in kind: {other:?}"),

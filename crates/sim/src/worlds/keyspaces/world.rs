@@ -523,6 +523,7 @@ impl<'a> World<'a> for Clusters<'a> {
             }
             MemberEvent::Saga(event) => self.report("transactions and sagas end", format!("{id}: {event:?}")),
             MemberEvent::Call(call, description) => self.on_call(id, call, &description),
+            MemberEvent::Held(_) => {}
             MemberEvent::Reached(situation) => self.hosts.run.reach(situation),
             MemberEvent::Broken(why) => self.report("members keep running", format!("{id}: {why}")),
         }

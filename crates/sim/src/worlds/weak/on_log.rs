@@ -54,7 +54,9 @@ impl Member for KeyspaceMember {
         let (ticket, answer) = match event {
             MemberEvent::Answer(ticket, answer) => (ticket, answer),
             MemberEvent::Broken(why) => return Some(Output::Broken(why)),
-            MemberEvent::Saga(_) | MemberEvent::Call(..) | MemberEvent::Reached(_) => return None,
+            MemberEvent::Saga(_) | MemberEvent::Call(..) | MemberEvent::Reached(_) | MemberEvent::Held(_) => {
+                return None;
+            }
         };
         Some(match answer {
             Answer::Read { mut pairs, token } => {

@@ -35,7 +35,11 @@ impl BadPairs {
     pub(super) fn add(&mut self, map: &MemoryMap, member: u8, size: u8, rng: &mut Rng) {
         let BadPairs::Keys(bad) = self else { return };
         let owner = |key: &Bytes| key.iter().fold(0, |sum: u8, byte| sum.wrapping_add(*byte)) % size;
-        let is_of_client = |key: &Bytes| key[0] == StoredChange::CURRENT || key[0] >= StoredChange::OLD;
+        let has_groups = map.iter().any(|(key, _)| key == "Kkm");
+        let is_of_client = |key: &Bytes| match has_groups {
+            true => key.starts_with(b"Kk"),
+            false => key[0] == StoredChange::CURRENT || key[0] >= StoredChange::OLD,
+        };
         let keys = map.iter().map(|(key, _)| key).filter(|key| is_of_client(key) && owner(key) == member);
         let keys: Vec<&Bytes> = keys.collect();
         for _ in 0..PAIRS_PER_FAULT.min(keys.len()) {

@@ -6,15 +6,17 @@ use super::super::{
     ALONE_AGAIN, CRASH_ADOPTED, CRASH_BEGUN, CRASH_DECIDED, CRASH_FROZEN, CRASH_LISTING, CRASH_READY,
     CRASH_STAGED, CRASH_SWEEPING, GROUP_REMOVED, MERGED, MOVE_CANCELLED, MOVED, SPLIT, Scenario,
 };
-use super::{Alarm, BEGIN, END, GROUPS, Groups, MEMBERS};
+use super::{Alarm, BEGIN, END, GROUPS, Groups, MEMBERS, WITHOUT_SNAPSHOTS};
 use crate::engine::World;
 use crate::report::situations::Situation;
-use crate::script::swarm::Faults;
+use crate::script::swarm::{Fault, Faults};
+use crate::worlds::cluster::machine::SimMap;
 use crate::worlds::keyspaces::member::ClientRequest;
 use std::time::Duration;
 use synod_keyspaces::{Change, GroupId, GroupState, Keyspaces, Layout, Membership, Transfer};
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Rng};
+use synod_replica::map::OrderedMap;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -56,11 +58,13 @@ struct Seen {
 }
 
 impl Operator {
-    pub(super) fn new(scenario: &Scenario, rng: &mut Rng) -> Operator {
+    pub(super) fn new(scenario: &Scenario, kinds: &[Fault], rng: &mut Rng) -> Operator {
+        // The peers that can prove an outdated log must be up.
+        let may_crash = !kinds.iter().any(|it| matches!(it, Fault::OldCopy | Fault::CutLog | Fault::Twin));
         Operator {
             clocks: pick(rng, &[Clocks::Right, Clocks::Right, Clocks::Jumping, Clocks::Wrong, Clocks::Wrong]),
             is_always_divided: rng.chance(3, 4),
-            has_crashes: rng.chance(1, 2) && scenario.faults == Faults::All,
+            has_crashes: rng.chance(1, 2) && scenario.faults == Faults::All && may_crash,
             seen: Default::default(),
         }
     }
@@ -71,6 +75,10 @@ impl Groups<'_> {
         let now = self.hosts.now();
         self.hosts.alarm(now + if now < END { INTERVAL } else { INTERVAL * 10 }, Alarm::Operate);
         self.set_clocks();
+        self.replace_members();
+        if now < END && self.rng.chance(1, 6) {
+            self.pass_lock();
+        }
         let (shape, is_steady) = (self.shape.clone(), self.operator.is_always_divided);
         let Some(first) = self.state(1).filter(|_| now < END) else { return };
         let has_data =
@@ -92,11 +100,16 @@ impl Groups<'_> {
         let (now, clocks) = (self.hosts.now(), self.shape.clocks.clone());
         let is_faulty = (BEGIN.0..END.0).contains(&now.0);
         let kind = if is_faulty { self.operator.clocks } else { Clocks::Right };
-        if !is_faulty || self.rng.chance(1, 10) {
+        let ahead = self.group_ahead().filter(|_| WITHOUT_SNAPSHOTS.contains(&now.0));
+        if !is_faulty || self.rng.chance(1, if ahead.is_some() { 2 } else { 10 }) {
             let max =
                 if kind == Clocks::Wrong { WRONG_US } else { self.shape.clock_error.as_micros() as i64 };
-            let mut errors: Vec<i64> =
-                self.hosts.ids().map(|_| pick(&mut self.rng, &[-max, 0, max])).collect();
+            let error = |id| match ahead {
+                Some(group) if group.0 == self.shape.group_of(id) => max,
+                Some(_) => -max,
+                None => pick(&mut self.rng, &[-max, 0, max]),
+            };
+            let mut errors: Vec<i64> = self.hosts.ids().map(error).collect();
             if kind == Clocks::Jumping {
                 errors[self.rng.below(GROUPS * MEMBERS) as usize] = pick(&mut self.rng, &[-JUMP_US, JUMP_US]);
             }
@@ -116,11 +129,19 @@ impl Groups<'_> {
         }
     }
 
+    /// Returns a group that coordinates many transactions. Its fast clock puts commits ahead of the others.
+    fn group_ahead(&self) -> Option<GroupId> {
+        let space = self.state(1)?.registry().keyspace(KEYSPACES[0])?.id;
+        Some(self.layout()?.owner(space, COUNTERS[1].as_bytes()))
+    }
+
     /// Follows a member's state, if that is the latest of its group.
     pub(super) fn observe(&mut self, id: NodeId) {
         let group = self.shape.group_of(id);
         let old = &mut self.operator.seen[group as usize - 1];
-        let Some(replica) = self.hosts.machine(id).replica().filter(|it| it.applied() > old.applied) else {
+        let Some(replica) =
+            self.hosts.machine(id).replica().filter(|it| it.applied() > old.applied && it.is_state_trusted())
+        else {
             return;
         };
         let (applied, state) = (replica.applied(), replica.machine().keyspaces());
@@ -129,6 +150,9 @@ impl Groups<'_> {
         let ((changes, steps), has_gap) =
             (progress(old, &new), state.membership().is_some_and(|it| has_gap(&it.layout)));
         *old = new;
+        if group == 1 {
+            self.observe_locks(id);
+        }
         let [a, b, c] = self.operator.seen.each_ref().map(|seen| seen.served);
         if has_gap || a & b | a & c | b & c != 0 {
             self.report("each key has one owner", format!("the groups serve {a:b}, {b:b} and {c:b}"));
@@ -151,6 +175,12 @@ impl Groups<'_> {
         if layout.moving.is_some() || layout.groups.iter().any(|group| group.state == GroupState::Draining) {
             return Some(format!("a move or a removal has not ended: {layout:?}"));
         }
+        let mut leaders = (1..=GROUPS).filter_map(|group| self.shape.leader(&self.hosts, group));
+        if let Some(rest) =
+            leaders.find_map(|id| Some((id, temporary_in(self.hosts.machine(id).service().stored())?)))
+        {
+            return Some(format!("{} still stores {}", rest.0, rest.1));
+        }
         layout.groups.iter().find_map(|group| {
             let Some(state) = self.state(group.id.0) else { return Some(format!("{} is down", group.id)) };
             let wrong = layout.ranges.iter().find(|range| match range.group == group.id {
@@ -160,6 +190,19 @@ impl Groups<'_> {
             wrong.map(|range| format!("{} disagrees about {range:?}", group.id))
         })
     }
+}
+
+/// Names stored data that must go away by itself. The prefixes are those of `keyspaces/src/state/mod.rs`.
+fn temporary_in(map: &SimMap) -> Option<&'static str> {
+    let kinds = [(b"Kku", "a replaced value"), (b"Kkp", "a prepared transaction"), (b"Kkt", "a decision")];
+    kinds.into_iter().find_map(|(prefix, name)| {
+        let mut is_found = false;
+        let scanned = map.scan(prefix, None, &mut |key, _| {
+            is_found = key.starts_with(prefix);
+            std::ops::ControlFlow::Break(())
+        });
+        (is_found || scanned.is_err()).then_some(name)
+    })
 }
 
 fn any_change(layout: &Layout, rng: &mut Rng) -> Option<Change> {
