@@ -1,7 +1,8 @@
 //! The host of transactions and sagas on one member.
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
-//! sagas at keyspaces. `groups` connects them to the other groups of the cluster. `fencing` checks sequencers.
+//! sagas at keyspaces. `groups` connects them to the other groups of the cluster. `fencing` checks
+//! sequencers.
 
 mod expiry;
 mod fencing;

@@ -61,6 +61,7 @@ fn router() -> Router {
         .add("GET /v1/groups", groups::show)
         .add("POST /v1/groups", groups::add)
         .add("DELETE /v1/groups/{group}", groups::remove)
+        .add("POST /v1/groups/{group}/keep", groups::keep)
         .add("POST /v1/ranges", groups::change_range)
         .add("PUT /v1/balancer", groups::set_balancer)
         .add("POST /v1/group/messages", groups::exchange)
@@ -147,7 +148,8 @@ async fn version(_: &Call) -> Answer {
 async fn metrics(call: &Call) -> Answer {
     // Only the leader has any.
     let work = call.transactions.stats(false).await.unwrap_or_default();
-    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member(), &work)))
+    let reports = call.transactions.known_reports().await;
+    Ok(respond(StatusCode::OK, "text/plain; version=0.0.4", metrics::text(call.member(), &work, &reports)))
 }
 
 async fn document(_: &Call) -> Answer {

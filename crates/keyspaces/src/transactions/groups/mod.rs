@@ -12,12 +12,11 @@ pub use clock::ClockSample;
 pub use survey::Usage;
 
 use crate::state::{Chunk, Cursor};
-use crate::{Branches, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version};
+use crate::{
+    Branches, Group, GroupId, GroupState, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version,
+};
 use bytes::Bytes;
-use synod_protocols::{Describe, NodeId, commit, wire_format};
-
-/// Maximum size of the data that one group returns to another for a snapshot, in bytes. A larger one aborts.
-pub const ANSWER_BYTES_MAX: usize = 8 << 20;
+use synod_protocols::{Describe, NodeId, Wire, commit, wire_format};
 
 /// A message from the leader of one group to that of another.
 #[derive(Clone, Debug)]
@@ -31,6 +30,29 @@ pub struct Envelope {
 }
 
 wire_format!(struct Envelope { from, to, layout, message });
+
+impl Envelope {
+    /// True if the link may accept this from `sender`. No group speaks for another. A removed one may only
+    /// report with an older layout: the report is ignored, and the response tells it of its removal.
+    pub fn may_come_from(&self, sender: &Group, layout: &Layout) -> bool {
+        let is_old_report = matches!(self.message, Message::Report { .. }) && self.layout < layout.version;
+        self.from == sender.coordinator && (sender.state != GroupState::Removed || is_old_report)
+    }
+
+    /// Returns an id that a message shares with its repetitions, if it can be large. A link should drop those
+    /// while the first one is on its way.
+    pub fn subject(&self) -> Option<(&'static str, Bytes)> {
+        let id = match &self.message {
+            Message::Commit { space, message: commit::Message::Prepare { txn, .. }, .. } => {
+                (*space, *txn).to_bytes()
+            }
+            Message::Forward { id, .. } | Message::Answer { id, .. } => id.to_bytes(),
+            Message::Chunk { chunk } => (chunk.id, chunk.from.clone()).to_bytes(),
+            _ => return None,
+        };
+        Some((self.name(), id))
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum Message {
@@ -79,7 +101,7 @@ pub(super) enum Message {
         from: Cursor,
     },
     Chunk {
-        chunk: Chunk,
+        chunk: Box<Chunk>,
     },
     Report {
         report: Report,
@@ -150,14 +172,18 @@ pub struct Report {
     pub has_wrong_clock: bool,
     /// See [`Transfer::steps`](crate::Transfer::steps).
     pub(super) steps: u64,
-    /// The move for which it has all data, with the source's clock.
+    /// The move for which it has all data, with the source's oldest version.
     pub(super) ready: Option<(Version, Version)>,
     /// True if it can be removed.
     pub(super) is_drained: bool,
+    /// The groups whose decisions its prepared transactions wait for.
+    pub awaited: Vec<GroupId>,
+    /// The drop for which it is ready, with true if it has keys of that keyspace.
+    pub(super) closed: Option<(Version, bool)>,
 }
 
 wire_format!(struct Report {
-    layout, endpoints, usage, moved_bytes, is_full, has_wrong_clock, steps, ready, is_drained
+    layout, endpoints, usage, moved_bytes, is_full, has_wrong_clock, steps, ready, is_drained, awaited, closed
 });
 
 impl Describe for Envelope {
@@ -183,5 +209,27 @@ impl Describe for Envelope {
             Message::Forward { id, .. } | Message::Answer { id, .. } => format!("request {}", id.job),
             _ => format!("layout {}", self.layout),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::GroupKey;
+
+    #[test]
+    fn no_group_speaks_for_another_and_a_removed_one_only_reports() {
+        let layout = Layout::new(NodeId(1), Vec::new(), Default::default(), GroupKey([1; 32]));
+        let layout = Layout { version: Version(5), ..layout };
+        let accepts = |state, from, version, message: &Message| {
+            let (from, message) = (NodeId(from), message.clone());
+            Envelope { from, to: NodeId(3), layout: Version(version), message }
+                .may_come_from(&Group { state, ..layout.groups[0].clone() }, &layout)
+        };
+        let report = &Message::Report { report: Report::default() };
+        let forged = &Message::Layout { layout: Box::new(layout.clone()) };
+        assert!(accepts(GroupState::Active, 1, 4, forged) && !accepts(GroupState::Active, 2, 4, forged));
+        assert!(accepts(GroupState::Removed, 1, 4, report) && !accepts(GroupState::Removed, 1, 4, forged));
+        assert!(!accepts(GroupState::Removed, 1, 9, report));
     }
 }

@@ -1,36 +1,37 @@
 //! Requests between the members of different groups, on their client ports.
 //!
-//! A body is an HMAC-SHA256 under the secret of the groups, a nonce, and the request. The response is sealed
-//! together with the request's tag, so an old one is refused. A repeated request is harmless.
+//! A body is a nonce and the request, [sealed](Keyring::seal) for the other group. The response is sealed
+//! together with the request's tag, so an old one is refused. A repeated request is harmless. An empty
+//! request only asks for the key of a cluster that is about to join.
 
 use crate::etcd::Member;
-use crate::etcd::groups::{Page, PageRequest};
+use crate::etcd::groups::{first_group, unreachable_first};
+use crate::etcd::keyring::{Keyring, Sealed};
 use crate::participants::{Base, Client, Credentials};
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::transactions::groups::{ANSWER_BYTES_MAX, Envelope};
-use synod_keyspaces::{GroupId, Layout, Secret};
-use synod_protocols::commit::one_line;
+use synod_keyspaces::transactions::groups::Envelope;
+use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, GroupKey, LIST_BYTES_MAX, Layout};
+use synod_protocols::commit::{READ_BYTES_MAX, one_line};
 use synod_protocols::{NodeId, Wire, wire_format};
+use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub(crate) const PATH: &str = "/v1/group/messages";
 
-/// Maximum size of a request or a response, in bytes. A larger one is refused.
-pub(crate) const BODY_BYTES_MAX: usize = ANSWER_BYTES_MAX + 2 * BATCH_BYTES;
+/// Maximum size of a response, in bytes. The largest value fits. A larger response is refused.
+const BODY_BYTES_MAX: usize = REQUEST_BYTES_MAX_MAX + BATCH_BYTES;
 
 /// Size from which on a request takes no further envelope, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Size of the envelopes that wait for one group, in bytes. Further ones are dropped, and repeated later.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
+const QUEUE_BYTES_MAX: usize = 4 * REQUEST_BYTES_MAX_MAX;
 
 /// Time in which a member must accept envelopes, and again for each batch size. Then the next one is tried.
 const DELIVERY_WAIT: Duration = Duration::from_secs(1);
@@ -38,7 +39,10 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(1);
 /// Pause after no member of a group has accepted its envelopes.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-const TAG_BYTES: usize = 32;
+thread_local! {
+    /// Connections for [`ask_first`]. A member is one thread.
+    static TO_FIRST: Rc<Caller> = Rc::new(Caller::new());
+}
 
 pub(crate) enum Question {
     /// Encoded envelopes, for the leader of the group with this coordinator.
@@ -47,28 +51,39 @@ pub(crate) enum Question {
         envelopes: Vec<Bytes>,
     },
     Clock,
-    /// For the first group.
-    Users,
-    /// For a new group, with the entry that copies the users.
+    /// For the first group: its users, unless they still have this version.
+    Users {
+        known: u64,
+    },
+    /// For a new group. It contains nothing secret.
     Join {
         invitation: Box<Layout>,
-        users: Bytes,
     },
-    /// For the leader of the first group.
-    Page {
-        request: PageRequest,
+    /// For a group that has joined, and is not added yet.
+    CopyUsers {
+        entry: Bytes,
+    },
+    /// For Consul's front end in the first group.
+    Consul {
+        request: Bytes,
+    },
+    /// For any member of a group with ranges.
+    Export {
+        request: ExportRequest,
     },
 }
 
 wire_format!(enum Question {
     1 => Deliver { to, envelopes },
     2 => Clock,
-    3 => Users,
-    4 => Join { invitation, users },
-    5 => Page { request },
+    3 => Users { known },
+    4 => Join { invitation },
+    5 => Export { request },
+    6 => CopyUsers { entry },
+    7 => Consul { request },
 });
 
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Delivered,
     NotLeader,
     Refused {
@@ -78,16 +93,20 @@ pub(super) enum Reply {
     Clock {
         wall_us: u64,
         users: u64,
+        has_leader: bool,
     },
     Users {
-        entry: Bytes,
+        entry: Option<Bytes>,
+    },
+    Consul {
+        response: Bytes,
     },
     Joined {
         coordinator: NodeId,
         endpoints: Vec<String>,
     },
-    Page {
-        page: Page,
+    Export {
+        part: Result<ExportPart, ExportError>,
     },
 }
 
@@ -95,40 +114,24 @@ wire_format!(enum Reply {
     1 => Delivered,
     2 => NotLeader,
     3 => Refused { why },
-    4 => Clock { wall_us, users },
+    4 => Clock { wall_us, users, has_leader },
     5 => Users { entry },
     6 => Joined { coordinator, endpoints },
-    7 => Page { page },
+    7 => Export { part },
+    8 => Consul { response },
 });
 
-/// A body whose tag is not verified yet.
-pub(super) struct Sealed {
-    pub(super) tag: Bytes,
-    pub(super) content: Bytes,
-}
-
-impl Sealed {
-    pub(super) fn of(body: &Bytes) -> Option<Sealed> {
-        (body.len() >= TAG_BYTES)
-            .then(|| Sealed { tag: body.slice(..TAG_BYTES), content: body.slice(TAG_BYTES..) })
+/// Tries the members of the first group until one answers, each for at most `wait`.
+pub(crate) async fn ask_first(member: &Member, question: &Question, wait: Duration) -> Result<Reply, String> {
+    let (endpoints, key) = first_group(member).ok_or("this member is being repaired")?;
+    let (caller, mut failure) = (TO_FIRST.with(Rc::clone), None);
+    for endpoint in &endpoints {
+        match caller.ask(member, (endpoint, key), question, wait).await {
+            Ok(reply) => return Ok(reply),
+            Err(why) => failure = failure.or(Some(why)),
+        }
     }
-
-    /// `request` is the tag of the request to which this responds, or empty.
-    pub(super) fn is_authentic(&self, secret: Secret, request: &[u8]) -> bool {
-        mac(secret, request, &self.content).verify_slice(&self.tag).is_ok()
-    }
-}
-
-pub(super) fn seal(secret: Secret, request: &[u8], content: &[u8]) -> Bytes {
-    [&mac(secret, request, content).finalize().into_bytes()[..], content].concat().into()
-}
-
-fn mac(secret: Secret, request: &[u8], content: &[u8]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&secret.to_bytes()).expect("a secret may have any length");
-    for part in [&b"synod groups 1\0"[..], &[request.len() as u8], request, content] {
-        mac.update(part);
-    }
-    mac
+    Err(unreachable_first(&failure.unwrap_or_default()))
 }
 
 /// Returns a random number.
@@ -146,45 +149,87 @@ impl Caller {
 
     pub(super) async fn ask(
         &self,
-        (endpoint, secret): (&str, Secret),
+        member: &Member,
+        (endpoint, key): (&str, GroupKey),
         question: &Question,
         wait: Duration,
     ) -> Result<Reply, String> {
-        let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
-        let mut content = nonce().to_bytes().to_vec();
+        let (keyring, mut content) = (Keyring::of(member)?, nonce().to_bytes().to_vec());
         question.encode(&mut content);
-        let body = seal(secret, &[], &content);
-        let answer = self.0.post(&base, PATH, &[], &body, (wait, BODY_BYTES_MAX)).await?;
+        let request = keyring.seal(key, &[], content.into())?;
+        let response = self.post(endpoint, &request, wait).await?;
+        let is_authentic = response.sender == key && keyring.verify(&response, &request.tag).is_ok();
+        match is_authentic.then(|| Reply::from_bytes(response.content)) {
+            Some(Ok(Reply::Refused { why })) => Err(why),
+            Some(Ok(reply)) => Ok(reply),
+            _ => Err(format!("{endpoint} is not a member of this cluster")),
+        }
+    }
+
+    /// Returns the key that a member claims for its group. Its reply to a question proves the claim.
+    pub(super) async fn key_at(
+        &self,
+        member: &Member,
+        endpoint: &str,
+        wait: Duration,
+    ) -> Result<GroupKey, String> {
+        let request = Sealed { sender: Keyring::of(member)?.public(), tag: [0; 32], content: Bytes::new() };
+        Ok(self.post(endpoint, &request, wait).await?.sender)
+    }
+
+    async fn post(&self, endpoint: &str, request: &Sealed, wait: Duration) -> Result<Sealed, String> {
+        let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
+        let answer = self.0.post(&base, PATH, &[], &request.to_bytes(), (wait, BODY_BYTES_MAX)).await?;
         if !answer.status.is_success() {
             let said: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
             let why = said["error"]["message"].as_str().unwrap_or(answer.status.as_str());
             return Err(one_line(&format!("{base}: {why}")));
         }
-        let sealed = Sealed::of(&answer.body).filter(|it| it.is_authentic(secret, &body[..TAG_BYTES]));
-        match sealed.map(|sealed| Reply::from_bytes(sealed.content)) {
-            Some(Ok(Reply::Refused { why })) => Err(why),
-            Some(Ok(reply)) => Ok(reply),
-            _ => Err(format!("{base} is not a member of this cluster")),
-        }
+        Sealed::parse(&answer.body).map_err(|why| format!("{base}: {why}"))
     }
 }
 
-/// A leader's queues to the other groups, each with its size. Dropping them ends their tasks.
+/// Returns the size that a request may have beside two values, in bytes. It has room for a batch, and for a
+/// page or the most that a transaction reads. Small pairs are up to twice as large when they are encoded.
+pub(crate) fn reads_bytes_max(keyspaces: usize) -> usize {
+    2 * (BATCH_BYTES + LIST_BYTES_MAX.max(keyspaces * READ_BYTES_MAX))
+}
+
+/// See [`Envelope::subject`].
+type Subject = (&'static str, Bytes);
+
+/// An encoded envelope, with its subject if it is large.
+type Queued = (Bytes, Option<Subject>);
+
 #[derive(Default)]
-pub(crate) struct Links(BTreeMap<GroupId, (UnboundedSender<Bytes>, Rc<Cell<usize>>)>);
+struct Backlog {
+    /// Size of the envelopes in the queue.
+    bytes: usize,
+    /// The large envelopes that are not delivered yet. Their repetitions would fill the queue.
+    subjects: BTreeSet<Subject>,
+}
+
+/// A leader's queues to the other groups. Dropping them ends their tasks.
+#[derive(Default)]
+pub(crate) struct Links(BTreeMap<GroupId, (UnboundedSender<Queued>, Rc<RefCell<Backlog>>)>);
 
 impl Links {
     pub(crate) fn send(&mut self, member: &Rc<Member>, group: GroupId, envelope: &Envelope) {
-        let (queue, bytes) = self.0.entry(group).or_insert_with(|| {
-            let ((sender, receiver), bytes) = (unbounded_channel(), Rc::default());
-            spawn_local(deliver(Rc::clone(member), group, receiver, Rc::clone(&bytes)));
-            (sender, bytes)
+        let (queue, backlog) = self.0.entry(group).or_insert_with(|| {
+            let ((sender, receiver), backlog) = (unbounded_channel(), Rc::default());
+            spawn_local(deliver(Rc::clone(member), group, receiver, Rc::clone(&backlog)));
+            (sender, backlog)
         });
-        if bytes.get() < QUEUE_BYTES_MAX && !member.service().groups.is_cut_off {
-            let envelope = envelope.to_bytes();
-            bytes.set(bytes.get() + envelope.len());
+        let backlog = &mut *backlog.borrow_mut();
+        let is_repeated = !backlog.subjects.is_empty()
+            && envelope.subject().is_some_and(|it| backlog.subjects.contains(&it));
+        if backlog.bytes < QUEUE_BYTES_MAX && !is_repeated && !member.service().groups.is_cut_off {
+            let encoded = envelope.to_bytes();
+            let subject = if encoded.len() < BATCH_BYTES { None } else { envelope.subject() };
+            backlog.bytes += encoded.len();
+            backlog.subjects.extend(subject.clone());
             // Ignore send errors: the member is stopping.
-            let _ = queue.send(envelope);
+            let _ = queue.send((encoded, subject));
         }
     }
 }
@@ -193,22 +238,22 @@ impl Links {
 async fn deliver(
     member: Rc<Member>,
     group: GroupId,
-    mut queue: UnboundedReceiver<Bytes>,
-    queued: Rc<Cell<usize>>,
+    mut queue: UnboundedReceiver<Queued>,
+    queued: Rc<RefCell<Backlog>>,
 ) {
     let (caller, mut leader, mut was_reached) = (Caller::new(), 0, true);
-    while let Some(first) = queue.recv().await {
+    while let Some((first, mut large)) = queue.recv().await {
         let (mut bytes, mut envelopes) = (first.len(), vec![first]);
         while bytes < BATCH_BYTES
-            && let Ok(next) = queue.try_recv()
+            && let Ok((next, subject)) = queue.try_recv()
         {
             bytes += next.len();
             envelopes.push(next);
+            large = subject;
         }
-        queued.set(queued.get() - bytes);
-        let Some((target, secret)) =
-            super::with_layout(&member, |it| Some((it.group(group)?.clone(), it.secret)))
-        else {
+        queued.borrow_mut().bytes -= bytes;
+        let Some(target) = super::with_layout(&member, |it| it.group(group).cloned()) else {
+            queued.borrow_mut().subjects.clear();
             continue;
         };
         let (question, mut failure) = (Question::Deliver { to: target.coordinator, envelopes }, None);
@@ -216,7 +261,12 @@ async fn deliver(
             target.endpoints.iter().enumerate().cycle().skip(leader).take(target.endpoints.len())
         {
             match caller
-                .ask((endpoint, secret), &question, DELIVERY_WAIT * (1 + bytes / BATCH_BYTES) as u32)
+                .ask(
+                    &member,
+                    (endpoint, target.key),
+                    &question,
+                    DELIVERY_WAIT * (1 + bytes / BATCH_BYTES) as u32,
+                )
                 .await
             {
                 Ok(Reply::Delivered) => {
@@ -227,6 +277,7 @@ async fn deliver(
                 Err(why) => failure = Some(why),
             }
         }
+        queued.borrow_mut().subjects.retain(|subject| Some(subject) != large.as_ref());
         match (std::mem::replace(&mut was_reached, failure.is_none()), failure) {
             (true, Some(why)) => tracing::warn!("{group} cannot be reached: {why}"),
             (false, None) => tracing::info!("{group} can be reached again"),
@@ -234,7 +285,7 @@ async fn deliver(
         }
         if !was_reached {
             while queue.try_recv().is_ok() {}
-            queued.set(0);
+            queued.take();
             tokio::time::sleep(FAILURE_PAUSE).await;
         }
     }
