@@ -448,7 +448,9 @@ impl<'a> World<'a> for Groups<'a> {
 
     fn stepped(&mut self, id: NodeId) {
         self.observe_member(id);
+        self.hosts.machine(id).service().stored().hide_damage(true);
         self.observe(id);
+        self.hosts.machine(id).service().stored().hide_damage(false);
     }
 
     fn on_twin(&mut self, id: NodeId, is_start: bool) -> bool {
