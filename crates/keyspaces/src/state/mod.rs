@@ -46,6 +46,7 @@ pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, Export
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
+pub(crate) use prepared::LOCKS;
 pub(crate) use sagas::Mark;
 pub use sagas::{History, Label};
 pub(crate) use values::View;
@@ -239,6 +240,8 @@ pub struct Keyspaces {
     registry: Registry,
     /// Number of changes of the registry in this incarnation, so that a host notices them.
     generation: u64,
+    /// Number of applied [`GroupCommand::PauseFenced`], in the same way.
+    pub(crate) pauses: u64,
     /// See [`Keyspaces::must_run`].
     must_run: MustRun,
     prepared: Prepared,
@@ -419,6 +422,7 @@ impl DataModel for Keyspaces {
             table,
             registry,
             generation: 0,
+            pauses: 0,
             must_run,
             prepared,
             clock,

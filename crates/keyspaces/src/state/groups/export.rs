@@ -159,10 +159,11 @@ impl Export {
         pairs
     }
 
-    /// Sets the state that the backup contains. False if that is older than the last one that was polled.
+    /// Sets the state that the backup contains. False if that is older than the last one that was polled, or
+    /// [lacks a decision](Keyspaces::has_undecided_fenced).
     #[must_use]
     pub fn cut(&mut self, first: &Keyspaces) -> bool {
-        if self.phase != Phase::ReadingClocks || first.version() < self.at {
+        if self.phase != Phase::ReadingClocks || first.version() < self.at || first.has_undecided_fenced() {
             return false;
         }
         let receipts =

@@ -59,7 +59,8 @@ pub(super) enum Message {
     Layout {
         layout: Box<Layout>,
     },
-    /// A message of two-phase commit. `version` is that of a commit, or else the sender's clock.
+    /// A message of two-phase commit. `version` is that of a commit, the transaction's time of arrival in a
+    /// `Prepare`, or else the sender's clock.
     Commit {
         space: KeyspaceId,
         is_for_coordinator: bool,
@@ -71,6 +72,7 @@ pub(super) enum Message {
         id: RequestId,
         branches: Branches,
         route: Route,
+        guard: Bytes,
         key: IdempotencyKey,
         timeout_ms: u64,
     },
@@ -83,6 +85,15 @@ pub(super) enum Message {
         id: RequestId,
         version: Version,
         result: Result<Outcome, Rejection>,
+    },
+    /// A coordinator asks the first group if a transaction's sequencer is valid.
+    Check {
+        txn: commit::TxnId,
+        guard: Bytes,
+    },
+    Checked {
+        txn: commit::TxnId,
+        is_valid: bool,
     },
     /// The target of a move asks for the next chunk.
     Fetch {
@@ -100,12 +111,14 @@ pub(super) enum Message {
 wire_format!(enum Message {
     1 => Layout { layout },
     2 => Commit { space, is_for_coordinator, version, message },
-    3 => Forward { id, branches, route, key, timeout_ms },
+    3 => Forward { id, branches, route, guard, key, timeout_ms },
     4 => Read { id, part },
     5 => Answer { id, version, result },
     6 => Fetch { id, from },
     7 => Chunk { chunk },
     8 => Report { report },
+    126 => Check { txn, guard },
+    127 => Checked { txn, is_valid },
 });
 
 /// Identifies an attempt of a job among those of all leaders.
@@ -181,6 +194,8 @@ impl Describe for Envelope {
             Message::Forward { .. } => "Forward",
             Message::Read { .. } => "Read",
             Message::Answer { .. } => "Answer",
+            Message::Check { .. } => "Check",
+            Message::Checked { .. } => "Checked",
             Message::Fetch { .. } => "Fetch",
             Message::Chunk { .. } => "Chunk",
             Message::Report { .. } => "Report",

@@ -95,6 +95,7 @@ impl Groups<'_> {
             Kind::Update,
             Request::Run(Transaction { key, ..workload::transaction(&ops) }),
             ops,
+            None,
         );
         self.settle()?;
         self.backups.running[0] = self.begin_backup();
@@ -122,6 +123,8 @@ impl Groups<'_> {
                 let map = copy(replica.machine().map());
                 if backup.export.cut(&Keyspaces::open(map.clone()).expect(MEMORY)) {
                     backup.cut = Some(Cut { map, applied: replica.applied(), time: self.hosts.now() });
+                } else {
+                    self.shape.clone().command(self, 1, synod_keyspaces::GroupCommand::PauseFenced);
                 }
             }
             // The hold of a member that has crashed must lapse.
@@ -143,9 +146,14 @@ impl Groups<'_> {
         let any = pick(&mut self.rng, &self.shape.members_of(group.0).collect::<Vec<_>>());
         let state = match request.must_be_fresh() {
             true => self.latest(group.0).map(|(_, state)| state),
-            false => self.hosts.machine(any).replica().map(|replica| replica.machine().keyspaces()),
+            false => self
+                .hosts
+                .machine(any)
+                .replica()
+                .filter(|it| it.is_state_trusted())
+                .map(|it| it.machine().keyspaces()),
         };
-        match state.map(|state| state.export(request).expect(MEMORY)) {
+        match state.and_then(|state| state.export(request).ok()) {
             Some(Ok(part)) => {
                 let pairs = backup.export.on_part(part);
                 backup.cut.iter_mut().for_each(|cut| put_all(&mut cut.map, pairs.clone()));
@@ -222,7 +230,7 @@ impl Restored {
             answers: answers.collect(),
             index: Index::ZERO,
         };
-        Observed { ops, ended, version: self.at, interval: None }
+        Observed { ops, ended, version: self.at, interval: None, lock_lost: None }
     }
 
     /// Checks that each step with an effect belongs to a saga that is done, or is reported to the operator.
