@@ -46,8 +46,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
     Endpoint("GET /v1/health/checks/", |r| read(r, Query::Health(service(r)?), Form::ServiceChecks)),
     Endpoint("GET /v1/health/node/", |r| read(r, Query::NodeChecks(node(r)?), Form::Checks(None))),
     Endpoint("GET /v1/health/state/", |r| {
-        let status = (r.named("check state")? != "any").then(|| definitions::status(&r.name)).transpose()?;
-        read(r, Query::Checks, Form::Checks(status))
+        read(r, Query::Checks, Form::Checks(Some(r.named("check state")?).filter(|name| name != "any")))
     }),
     Endpoint("GET /v1/status/leader", |r| describe(r, Description::Leader)),
     Endpoint("GET /v1/status/peers", |r| describe(r, Description::Peers)),
@@ -122,6 +121,13 @@ impl Endpoint {
             None if path == "/" => Reply::text(200, "Synod, with Consul's API below /v1/"),
             None => Reply { status: 404, ..unsupported("this path") },
         })
+    }
+
+    /// True if the path is that of an endpoint without its final slash.
+    pub fn lacks_slash(path: &str) -> bool {
+        let mut own =
+            ENDPOINTS.iter().filter_map(|Endpoint(name, _)| name.strip_suffix('/')?.strip_suffix(path));
+        own.any(|method| method.ends_with(' '))
     }
 
     /// Returns the method and the path.

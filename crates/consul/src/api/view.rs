@@ -33,8 +33,8 @@ pub(super) enum Form {
     Tags,
     Flat,
     Nested,
-    /// The checks with a status, or all.
-    Checks(Option<Status>),
+    /// The checks whose status has this name, or all. Any name is valid, such as `unknown`.
+    Checks(Option<String>),
     /// The checks of instances, without those of their nodes.
     ServiceChecks,
     Members {
@@ -74,8 +74,12 @@ impl View {
             form,
         };
         for text in request.all("filter").filter(|text| !text.trim().is_empty()) {
-            let status = if let Form::Checks(Some(status)) = view.form { status } else { Status::Passing };
-            let Some(sample) = view.documents(&sample(status)).pop() else {
+            let row = sample();
+            let sample = match view.form {
+                Form::Checks(_) => Some(documents::check(&row, &row.checks[0])),
+                _ => view.documents(&row).pop(),
+            };
+            let Some(sample) = sample else {
                 return bad("This endpoint has no filters: remove ?filter");
             };
             let filter = Filter::parse(text, &sample);
@@ -185,7 +189,7 @@ impl View {
         };
         vec![match (&self.form, &row.service) {
             (Form::Checks(status), _) => {
-                return checks(&|check| status.is_none_or(|one| one == check.status));
+                return checks(&|check| status.as_ref().is_none_or(|one| one == check.status.name()));
             }
             (Form::ServiceChecks, _) => return checks(&|check| !check.service.is_empty()),
             (Form::AgentChecks, _) => return checks(&|check| check.id != MEMBER_CHECK),
@@ -246,7 +250,7 @@ fn keys(items: &[Item], prefix: &str, separator: &str) -> Value {
 }
 
 /// Returns a row in which every field is present. Its document tells which selectors a filter can use.
-fn sample(status: Status) -> Row {
+fn sample() -> Row {
     fn new<T: Default>(record: T) -> Indexed<T> {
         Indexed { record, ..Indexed::default() }
     }
@@ -255,6 +259,6 @@ fn sample(status: Status) -> Row {
     let node = Node { tagged_addresses: pairs.clone(), meta: pairs.clone(), ..Node::default() };
     let service =
         Service { id: any(), tags: vec![any()], tagged_addresses, meta: pairs, ..Service::default() };
-    let check = Check { service: any(), status, ..Check::default() };
+    let check = Check { service: any(), status: Status::Passing, ..Check::default() };
     Row { node: new(node), service: Some(new(service)), checks: vec![new(check)] }
 }

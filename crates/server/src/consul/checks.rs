@@ -5,7 +5,7 @@
 //! shows its own certificate.
 
 use super::Host;
-use crate::config::Config;
+use super::lookups::Lookups;
 use http::{StatusCode, Uri};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,7 +16,7 @@ use synod_http::client::{Answer, Connection, Request};
 use synod_runtime::runtime::add;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::{Client, ClientFiles, Protocol, Stream, outgoing};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -36,6 +36,13 @@ const RELOAD_FACTOR: u32 = 10;
 
 type Attempt<T> = Result<T, Box<dyn Error>>;
 
+/// The parts that all checks share.
+struct Prober {
+    host: Host,
+    permits: Semaphore,
+    lookups: Lookups,
+}
+
 /// The task of a check. It ends when this value is dropped.
 struct Runner(Probe, JoinHandle<()>);
 
@@ -47,7 +54,8 @@ impl Drop for Runner {
 
 /// Keeps one task for each check, for as long as the member runs.
 pub(super) async fn run(host: Host) {
-    let (node, permits) = (&host.site().agent.node, Rc::new(Semaphore::new(PROBES_MAX)));
+    let prober = Rc::new(Prober { host, permits: Semaphore::new(PROBES_MAX), lookups: Lookups::new() });
+    let (host, node) = (&prober.host, &prober.host.site().agent.node);
     let (query, mut runners) = (Query::NodeChecks(node.clone()), BTreeMap::<String, Runner>::new());
     while !host.member.is_stopping() {
         let began = Instant::now();
@@ -57,21 +65,22 @@ pub(super) async fn run(host: Host) {
         };
         runners.retain(|id, runner| checks.get(id) == Some(&runner.0));
         for (id, probe) in checks {
-            runners.entry(id.clone()).or_insert_with(|| {
-                Runner(probe.clone(), spawn_local(repeat(host.clone(), id, probe, Rc::clone(&permits))))
-            });
+            runners
+                .entry(id.clone())
+                .or_insert_with(|| Runner(probe.clone(), spawn_local(repeat(Rc::clone(&prober), id, probe))));
         }
         tokio::join!(host.changed(&query), sleep(RELOAD_PAUSE.max(began.elapsed() * RELOAD_FACTOR)));
     }
 }
 
-async fn repeat(host: Host, id: String, probe: Probe, permits: Rc<Semaphore>) {
+async fn repeat(prober: Rc<Prober>, id: String, probe: Probe) {
+    let Prober { host, permits, .. } = &*prober;
     let Probe::Connect { target, http, interval_ms, timeout_ms, thresholds } = &probe else { return };
     let (node, limit) = (&host.site().agent.node, Duration::from_millis(*timeout_ms));
     let (mut successes, mut failures, mut next_output) = (0, 0, Instant::now());
     loop {
         let permit = permits.acquire().await;
-        let result = timeout(limit, Box::pin(attempt(&host.member.config, target, http.as_ref()))).await;
+        let result = timeout(limit, Box::pin(attempt(&prober, target, http.as_ref()))).await;
         drop(permit);
         add(&host.shared.probes, 1);
         let result = result.unwrap_or_else(|_| Err(format!("no answer within {limit:?}").into()));
@@ -95,14 +104,14 @@ async fn repeat(host: Host, id: String, probe: Probe, permits: Rc<Semaphore>) {
 }
 
 /// Runs a check once. The output omits the URL, which may contain a secret.
-async fn attempt(config: &Config, target: &str, http: Option<&HttpProbe>) -> Attempt<(Status, String)> {
+async fn attempt(prober: &Prober, target: &str, http: Option<&HttpProbe>) -> Attempt<(Status, String)> {
     let Some(mut http) = http.cloned() else {
-        connect(config, target).await?;
+        connect(prober, target).await?;
         return Ok((Status::Passing, format!("TCP connect {target}: Success")));
     };
     let mut url: Uri = target.parse()?;
     for _ in 0..=REDIRECTS_MAX {
-        let answer = fetch(config, &url, &http).await?;
+        let answer = fetch(prober, &url, &http).await?;
         let follows = http.follows_redirects && answer.status.is_redirection();
         let Some(location) = answer.header("location").filter(|_| follows) else {
             let status = match answer.status {
@@ -125,7 +134,7 @@ async fn attempt(config: &Config, target: &str, http: Option<&HttpProbe>) -> Att
     Err(format!("more than {REDIRECTS_MAX} redirects").into())
 }
 
-async fn fetch(config: &Config, url: &Uri, http: &HttpProbe) -> Attempt<Answer> {
+async fn fetch(prober: &Prober, url: &Uri, http: &HttpProbe) -> Attempt<Answer> {
     let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
         return Err("the URL must begin with http:// or https://".into());
     };
@@ -134,7 +143,7 @@ async fn fetch(config: &Config, url: &Uri, http: &HttpProbe) -> Attempt<Answer> 
     }
     let (host, has_tls) = (authority.host(), scheme == "https");
     let port = authority.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
-    let socket = connect(config, &format!("{host}:{port}")).await?;
+    let socket = connect(prober, &format!("{host}:{port}")).await?;
     let stream = if has_tls {
         let client = match http.skips_verification {
             true => Client::new(&ClientFiles { skip_verification: true, ..ClientFiles::default() })?.into(),
@@ -160,16 +169,16 @@ async fn fetch(config: &Config, url: &Uri, http: &HttpProbe) -> Attempt<Answer> 
     Ok(connection.ask_for_any_size(&request, BODY_BYTES_MAX).await?.0)
 }
 
-async fn connect(config: &Config, target: &str) -> Attempt<TcpStream> {
-    let failed = |error| format!("cannot connect to {target}: {error}");
-    // As in Go, an empty host is this machine.
-    let host = if target.starts_with(':') { "localhost" } else { "" };
-    let addresses = lookup_host(format!("{host}{target}")).await.map_err(failed)?;
-    let allowed: Vec<_> = addresses.filter(|address| config.allows_check_of(address.ip())).collect();
+async fn connect(prober: &Prober, target: &str) -> Attempt<TcpStream> {
+    let failed = |why: String| format!("cannot connect to {target}: {why}");
+    let (config, addresses) =
+        (&prober.host.member.config, prober.lookups.addresses(target).await.map_err(failed)?);
+    let allowed: Vec<_> =
+        addresses.into_iter().filter(|address| config.allows_check_of(address.ip())).collect();
     if allowed.is_empty() {
         return Err(format!("{target} is outside the allowed networks: see --consul-check-networks").into());
     }
-    Ok(TcpStream::connect(&allowed[..]).await.map_err(failed)?)
+    Ok(TcpStream::connect(&allowed[..]).await.map_err(|error| failed(error.to_string()))?)
 }
 
 /// Returns the URL to which a header `Location` refers.

@@ -4,6 +4,7 @@ mod agent;
 mod checks;
 pub(crate) mod dns;
 mod driver;
+mod lookups;
 mod requests;
 
 pub(crate) use requests::answer;

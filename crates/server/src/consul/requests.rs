@@ -213,22 +213,26 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Redirects a path with `//` to the one without, as Consul does.
+/// Redirects a path with `//`, or without the slash before its name, as Consul does.
 fn redirect(request: &http::Request<Body>) -> Option<http::Response<Content>> {
-    let path = Some(request.uri().path()).filter(|path| path.starts_with("/v1/") && path.contains("//"))?;
+    let path = match request.uri().path() {
+        path if path.starts_with("/v1/") && path.contains("//") => path.to_owned(),
+        path if Endpoint::lacks_slash(path) => format!("{path}/"),
+        _ => return None,
+    };
     // With an empty variable, `app/$NAME/` would become all of `app/`.
     if request.method() == Method::DELETE && request.uri().query().is_some_and(|all| all.contains("recurse"))
     {
-        let why = "The prefix has a double slash, so nothing was deleted: remove one, or write it as %2F";
+        let why = "A slash is missing or doubled, so nothing was deleted: correct it, or write it as %2F";
         return Some(http1::text(StatusCode::BAD_REQUEST, why));
     }
-    let mut target = path.as_bytes().to_vec();
+    let mut target = path.into_bytes();
     target.dedup_by(|a, b| (*a, *b) == (b'/', b'/'));
     target.extend(request.uri().query().into_iter().flat_map(|query| "?".bytes().chain(query.bytes())));
     // After a 301, clients would turn a write into a read.
     let is_read = request.method() == Method::GET;
     let status = if is_read { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
-    let mut response = http1::text(status, "Remove the double slash");
+    let mut response = http1::text(status, "A slash is missing or doubled");
     response.headers_mut().insert(LOCATION, HeaderValue::from_bytes(&target).ok()?);
     Some(response)
 }

@@ -99,6 +99,7 @@ fn checks_connect_only_to_allowed_networks_also_after_a_redirect() {
     });
     for (kind, target, status, output) in [
         ("TCP", own.to_owned(), "passing", "Success"),
+        ("TCP", own.replace("127.0.0.1", "localhost"), "passing", "connect localhost"),
         ("TCP", own.replace("127.0.0.1", "0.0.0.0"), "critical", "outside the allowed networks"),
         ("HTTP", format!("http://{own}"), "passing", "200 OK"),
         ("HTTP", format!("http://{own}/none"), "critical", "404"),
@@ -150,7 +151,20 @@ fn a_recursive_deletion_is_not_redirected_to_a_shorter_prefix() {
     let cluster = Cluster::with(1, open_ports);
     let config = &cluster.configs[0];
     surely(config, "PUT", "kv/app/k", &json!(1));
-    assert_eq!(ask(address(config), "DELETE", "/v1/kv/app//?recurse=", &[], "").status, 400);
+    for target in ["/v1/kv/app//?recurse=", "/v1/kv?recurse"] {
+        assert_eq!(ask(address(config), "DELETE", target, &[], "").status, 400);
+    }
+}
+
+#[test]
+fn a_missing_slash_is_redirected_and_an_unknown_state_has_no_checks() {
+    let cluster = Cluster::with(1, open_ports);
+    let config = &cluster.configs[0];
+    let checks = |state: &str| surely(config, "GET", &format!("health/state/{state}"), &Value::Null).json();
+    until("the member has its check", || checks("passing").get(0).map(drop));
+    assert_eq!([checks("unknown"), checks("unknown?filter=Node==n1")], [json!([]), json!([])]);
+    let moved = ask(address(config), "GET", "/v1/kv?recurse", &[], "");
+    assert_eq!((moved.status, moved.header("location")), (301, Some("/v1/kv/?recurse")));
 }
 
 #[test]

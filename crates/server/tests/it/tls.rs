@@ -339,3 +339,41 @@ fn consuls_port_requires_the_same_certificates() {
     assert!(get_page(address, &client(&secured.authority, None), path).is_err());
     assert_ne!(page(address, path).map(|(status, _)| status), Some(200));
 }
+
+#[test]
+fn an_https_check_verifies_its_server_and_shows_no_certificate() {
+    let secured = Secured::with(crate::consul::open_ports);
+    let (client, consul) =
+        (secured.good_client("good", 1), crate::consul::address(&secured.cluster.configs[0]));
+    let stranger = Authority::new(secured.cluster.directory.path(), "stranger");
+    let servers = [(&secured.authority, "web"), (&stranger, "other")].map(|(authority, name)| {
+        let host = rcgen::SanType::DnsName("web.test".try_into().expect("a name"));
+        let (cert, key) = authority.issue(name, |params| params.subject_alt_names.push(host));
+        let security = Security { cert_file: Some(cert), key_file: Some(key), ..Security::default() };
+        let mut server = Cluster::stopped(1);
+        server.configs[0].client_transport_security = security;
+        server.up(0);
+        server
+    });
+    let (trusted, unknown, own) = (servers[0].endpoint(0), servers[1].endpoint(0), secured.endpoint());
+    for (id, address, name, skips, status, output) in [
+        ("trusted", &trusted, "", false, "passing", "200 OK"),
+        ("named", &trusted, "web.test", false, "passing", "200 OK"),
+        ("misnamed", &trusted, "other.test", false, "critical", "other.test"),
+        ("unknown", &unknown, "", false, "critical", "not trusted"),
+        ("unverified", &unknown, "", true, "passing", "200 OK"),
+        ("mutual", &own, "", false, "critical", "requires a client certificate"),
+    ] {
+        let check = serde_json::json!({
+            "Name": id, "HTTP": format!("https://{address}/livez"), "Interval": "1s", "Timeout": "1m",
+            "TLSServerName": name, "TLSSkipVerify": skips,
+        });
+        let register = || ask(consul, &client, &Method::PUT, "/v1/agent/check/register", &check.to_string());
+        until("it is registered", || register().ok().filter(|(status, _)| status.is_success()));
+        until(id, || {
+            let (_, checks) = get_page(consul, &client, "/v1/agent/checks").ok()?;
+            let check = &serde_json::from_str::<serde_json::Value>(&checks).ok()?[id];
+            (check["Status"] == status && check["Output"].as_str()?.contains(output)).then_some(())
+        });
+    }
+}
